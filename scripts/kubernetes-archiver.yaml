@@ -1,4 +1,4 @@
-# An archiver that copies all logs to S3. Follow bookie/docs/archive.md up to `archive init`, enter the image and the
+# An archiver that copies all logs to S3. Follow bookie/docs/deploy.md up to `archive init`, enter the image and the
 # URL below, and create two secrets. In archiver.toml, set certs = ".".
 #
 #   kubectl create secret generic inkfast-archiver --from-file=archiver.toml \

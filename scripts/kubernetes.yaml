@@ -1,6 +1,6 @@
 # Three metastore members, four bookies, and a pod for the `inkfast` command.
 #
-# Follow bookie/docs/kubernetes.md: you must push an image and enter its name below, create two secrets, and
+# Follow bookie/docs/deploy.md: you must push an image and enter its name below, create two secrets, and
 # bootstrap the metastore once. This file holds no state, so you can apply it again.
 apiVersion: v1
 kind: Service

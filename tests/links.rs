@@ -1,4 +1,4 @@
-//! Checks that every relative link and anchor in the Markdown files resolves.
+//! Checks that links, and the pages and messages that files name, exist.
 #![expect(clippy::unwrap_used, reason = "a test")]
 
 use std::fs;
@@ -9,7 +9,7 @@ fn every_relative_link_resolves() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let mut checked = 0;
     let mut problems = Vec::new();
-    for page in pages(root) {
+    for page in files(root).into_iter().filter(|it| is_page(it)) {
         let text = fs::read_to_string(&page).unwrap();
         for link in relative_links(&text) {
             checked += 1;
@@ -23,6 +23,46 @@ fn every_relative_link_resolves() {
 }
 
 #[test]
+fn every_page_that_code_or_configuration_names_exists() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let manual = ["bookie/docs", "client/docs"].map(|it| files(&root.join(it))).concat();
+    let headings =
+        Vec::from_iter(manual.iter().flat_map(fs::read_to_string).flat_map(|it| anchors(&it)));
+    let mut named = 0;
+    for (file, text) in sources(root).filter(|it| !it.0.ends_with("links.rs")) {
+        let words = text.split(|c: char| !c.is_alphanumeric() && !"/._-".contains(c));
+        for word in words.map(|it| it.trim_end_matches('.')) {
+            if let Some(at) = ["bookie/docs/", "client/docs/", "metastore/docs/"]
+                .iter()
+                .find_map(|it| word.find(it))
+            {
+                named += 1;
+                assert!(root.join(&word[at..]).exists(), "{} names {word}", file.display());
+            }
+        }
+        for before in text.split("\\\" in the manual").collect::<Vec<_>>().split_last().unwrap().1 {
+            let title = before.rsplit('"').next().unwrap();
+            assert!(headings.contains(&anchor(title)), "{} names {title}", file.display());
+        }
+    }
+    assert!(named > 20, "the names were not found");
+}
+
+#[test]
+fn the_headings_of_troubleshooting_are_parts_of_messages() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let is_product = |file: &Path| !file.starts_with(root.join("tests"));
+    let code = Vec::from_iter(sources(root).filter(|it| is_product(&it.0)).map(|it| it.1));
+    let page = fs::read_to_string(root.join("bookie/docs/troubleshooting.md")).unwrap();
+    let messages =
+        Vec::from_iter(page.lines().filter_map(|it| it.strip_prefix("### `")?.strip_suffix('`')));
+    assert!(messages.len() > 10, "the headings were not found");
+    for message in messages {
+        assert!(code.iter().any(|text| text.contains(message)), "no message has {message:?}");
+    }
+}
+
+#[test]
 fn links_and_headings_in_code_are_ignored() {
     let text =
         "## Roles (ACLs), `a_b`\n[a](a.md#x) `[b](b.md)` [c](https://c)\n```sh\n# [d](d.md)\n```\n";
@@ -30,8 +70,21 @@ fn links_and_headings_in_code_are_ignored() {
     assert_eq!(anchors(text), ["roles-acls-a_b"]);
 }
 
-/// Returns the Markdown files under a directory, except those in hidden and build directories.
-fn pages(directory: &Path) -> Vec<PathBuf> {
+fn is_page(file: &Path) -> bool {
+    file.extension().is_some_and(|extension| extension == "md")
+}
+
+/// Returns the text files that are neither pages nor recordings of a release. Continued lines are joined.
+fn sources(root: &Path) -> impl Iterator<Item = (PathBuf, String)> {
+    let is_source = |it: &PathBuf| !is_page(it) && !it.starts_with(root.join("tests/releases"));
+    files(root).into_iter().filter(is_source).filter_map(|file| {
+        let text = fs::read_to_string(&file).ok()?;
+        Some((file, text.split("\\\n").map(str::trim_start).collect()))
+    })
+}
+
+/// Returns the files under a directory, except those in hidden and build directories.
+fn files(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).unwrap() {
         let entry = entry.unwrap();
@@ -40,8 +93,8 @@ fn pages(directory: &Path) -> Vec<PathBuf> {
             continue;
         }
         if entry.file_type().unwrap().is_dir() {
-            found.extend(pages(&path));
-        } else if path.extension().is_some_and(|extension| extension == "md") {
+            found.extend(files(&path));
+        } else {
             found.push(path);
         }
     }
@@ -67,12 +120,13 @@ fn relative_links(text: &str) -> Vec<&str> {
         .collect()
 }
 
-/// Returns the anchor of each heading, as GitHub derives it.
+/// Returns the anchor of a heading, as GitHub derives it.
+fn anchor(heading: &str) -> String {
+    let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+    title.chars().filter(|c| c.is_alphanumeric() || matches!(c, '-' | '_')).collect()
+}
+
 fn anchors(text: &str) -> Vec<String> {
-    let anchor = |heading: &str| {
-        let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
-        title.chars().filter(|c| c.is_alphanumeric() || matches!(c, '-' | '_')).collect()
-    };
     prose(text).filter(|line| line.starts_with('#')).map(anchor).collect()
 }
 

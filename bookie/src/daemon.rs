@@ -75,8 +75,8 @@ pub struct Bookie {
     service: Task,
     registrar: Task,
     stop_registrar: oneshot::Sender<()>,
-    marks: Task,
-    stop_marks: oneshot::Sender<()>,
+    batches: Task,
+    stop_batches: oneshot::Sender<()>,
     /// Receives an error if a newer process of the same bookie has started.
     replaced: mpsc::Receiver<Error>,
 }
@@ -96,7 +96,7 @@ impl Bookie {
 
     /// Like [`start`](Self::start), with advanced settings.
     pub fn start_with(config: Config, options: Options) -> BoxFuture<'static, Result<Self, Error>> {
-        // Boxed, so that this large future is compiled once and not in every crate that awaits it.
+        // This large future is boxed, so that it is compiled once, and not in every crate that awaits it.
         Self::start_all(config, options).boxed()
     }
 
@@ -113,7 +113,8 @@ impl Bookie {
         let (bookie, OpenedDirectories { directories, store_tasks, monitor }) =
             open_directories(&config, &catalog, claimed).await?;
         let endpoint = listen(&config, &bookie).await?.with_loss_limit(options.loss_limit);
-        // Before the first stream is served.
+        // This check must come before we serve any request, because a stale directory would report lost entries as
+        // absent.
         let (states, writers) =
             check_directories(&remote, (predecessor, options), process, &directories).await?;
         retention::begin(&catalog).await;
@@ -146,10 +147,15 @@ impl Bookie {
             started: started_with(&directories, &states),
             directories: directories.clone(),
         };
-        let [(registered, is_registered), (stop_registrar, stop), (stop_marks, last_marks)] =
+        let [(registered, is_registered), (stop_registrar, stop), (stop_batches, last_batches)] =
             std::array::from_fn(|_| oneshot::channel());
-        let marks =
-            stale_directories::publish_marks(catalog, bookie.id, directories, states, last_marks);
+        let batches = stale_directories::publish_batches(
+            catalog,
+            bookie.id,
+            directories,
+            states,
+            last_batches,
+        );
         let (newer, replaced) = mpsc::channel(1);
         let newer = Newer { endpoint: endpoint.clone(), error: newer };
         let stores = store_tasks.into_iter().map(|task| Task::new("store", task));
@@ -163,8 +169,8 @@ impl Bookie {
             service: Task::new("service", tokio::spawn(service)),
             registrar: newer.end_task("registration", registrar.run(registered, stop)),
             stop_registrar,
-            marks: newer.end_task("durable marks", marks),
-            stop_marks,
+            batches: newer.end_task("durable batches", batches),
+            stop_batches,
             replaced,
         };
         // This waits if the metastore has become unavailable. The registrar logs that.
@@ -186,7 +192,7 @@ impl Bookie {
     /// bookie continues to serve reads.
     pub async fn failed(&mut self) -> Error {
         let tasks = self.stores.iter_mut().chain(&mut self.maintenance);
-        let tasks = tasks.chain([&mut self.service, &mut self.registrar, &mut self.marks]);
+        let tasks = tasks.chain([&mut self.service, &mut self.registrar, &mut self.batches]);
         let ends = tasks.map(|task| {
             Box::pin(async {
                 let _ = (&mut task.handle).await;
@@ -200,14 +206,15 @@ impl Bookie {
     /// Shuts the bookie down gracefully: deregisters it, closes its connections, and writes the
     /// entries that it has already accepted.
     pub async fn stop(self) {
-        // It fails if the registrar has ended already.
+        // The send fails only if the registrar has already exited.
         let _ = self.stop_registrar.send(());
         self.registrar.finish().await;
         self.endpoint.close("the bookie is shutting down").await;
         self.service.finish().await;
-        // Nothing is acknowledged any more.
-        let _ = self.stop_marks.send(());
-        self.marks.finish().await;
+        // The service has stopped and acknowledges nothing more, so the durable batches that are published next are
+        // final.
+        let _ = self.stop_batches.send(());
+        self.batches.finish().await;
         // These tasks hold handles to the stores, whose tasks end with the last handle.
         drop(self.maintenance);
         for task in self.stores {

@@ -209,7 +209,7 @@ impl LedgerDirectories {
         let Some(number) = find_ledger(&self.0.open, ledger, self.has_unavailable()).await? else {
             return Ok(self.ledger_store(self.choose()?, None));
         };
-        // So that the next request needs no lookup.
+        // We remember the directory, so that the next request needs no lookup.
         let assignment = self.0.assignments.lock().hold(ledger);
         let _ = assignment.set(number);
         Ok(self.ledger_store(number, Some(assignment)))
@@ -239,15 +239,17 @@ impl LedgerDirectories {
         self.0.open.iter().map(|directory| &directory.store)
     }
 
-    /// Returns the first ledger of which no directory can have lost entries; none if no directory is in limbo.
+    /// Returns the ledger id from which on no directory can have lost entries, or `None` if no directory is in limbo.
     pub(crate) fn limbo_end(&self) -> Option<LedgerId> {
         self.stores().filter_map(|store| store.limbo().end()).max()
     }
 
-    /// Returns whether entries of a ledger may be missing, because of a lost disk or a gap in an index.
+    /// Returns whether entries of a ledger may be missing, because of a lost disk or an omission in an index.
     pub(crate) fn may_miss_entries(&self, ledger: LedgerId) -> bool {
-        let has_gap = |store: &Store| store.gap().borrow().is_some_and(|gap| gap.concerns(ledger));
-        self.stores().any(|store| store.limbo().contains(ledger) || has_gap(store))
+        let has_omission = |store: &Store| {
+            store.omission().borrow().is_some_and(|omission| omission.concerns(ledger))
+        };
+        self.stores().any(|store| store.limbo().contains(ledger) || has_omission(store))
     }
 
     /// Returns all stores, each with the free space of its directory.
@@ -257,7 +259,7 @@ impl LedgerDirectories {
         self.0.open.iter().map(|directory| (&directory.store, directory.gauge.free_space()))
     }
 
-    /// Refuses the writers of all ledgers below this id as fenced. Fails unless all that they added before is answered.
+    /// Fences the writers of all ledgers below this id. Fails if their earlier adds do not get a response in time.
     pub(crate) async fn fence_writers_below(&self, first: LedgerId) -> Result<(), Refusal> {
         let fencing = self.stores().map(|store| store.fence_writers_below(first));
         let fenced = join_all(fencing.map(|fencing| timeout(RESPONSE_TIMEOUT, fencing))).await;
@@ -321,7 +323,7 @@ impl LedgerDirectories {
             }
             !is_behind
         };
-        // The sender is `self`.
+        // The wait cannot fail, because `self` owns the sender.
         let _ = self.0.mirrored.subscribe().wait_for(is_done).await;
     }
 
@@ -340,8 +342,8 @@ impl LedgerDirectories {
         self.0.has_set_aside.load(Ordering::Relaxed)
     }
 
-    /// Sets the mirrors aside that a restore has lost, or removes those that it has used. Fails if that is not done in
-    /// the directory that gets the `next` mirror.
+    /// Sets aside the mirrors whose changes a restore has lost, or removes those that a restore has used. Fails if this
+    /// fails in the directory `next`, where the new mirror would overwrite the old one.
     pub(crate) async fn follow_restore(&self, history: &History, next: &Path) -> io::Result<()> {
         let mut has_any = false;
         for directory in self.open_directories() {

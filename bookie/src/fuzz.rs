@@ -80,7 +80,7 @@ fn index(bytes: &[u8]) -> BTreeSet<String> {
     let read = || {
         let index = Index::open(&*disk, JOURNAL, 1 << 20)?;
         let mut read = BTreeSet::new();
-        read.insert(format!("{:?} {:?}", index.replay_start()?, index.gap()?));
+        read.insert(format!("{:?} {:?}", index.replay_start()?, index.omission()?));
         read.insert(format!("{:?}", index.segments()?));
         read.insert(format!("{:?}", index.ledgers(None, 1000)?));
         index.for_each_location(None, 1000, &mut |ledger, entry, location| {
@@ -143,7 +143,7 @@ fn an_index() -> Vec<u8> {
         position: JournalPosition { segment: SEGMENT, offset: 1 << 20, sequence: 3 },
         segments: [(SEGMENT, 1 << 20)].into(),
         verified: [(SEGMENT, 77)].into(),
-        gap: None,
+        omission: None,
         corrupt: BTreeSet::new(),
         ledgers: [(ledger, index::StoredLedger { fenced: true, ..Default::default() })].into(),
         entries: [(ledger, (0..600).map(location).collect())].into(),

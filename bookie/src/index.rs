@@ -28,11 +28,11 @@ use crate::journal::{ReplayStart, SegmentNumber};
 mod checkpoint;
 mod database;
 mod error;
-mod gap;
 mod live_bytes;
 mod location;
 mod location_rows;
 mod lookups;
+mod omission;
 mod pages;
 mod rows;
 #[cfg(test)]
@@ -41,11 +41,11 @@ mod tests;
 pub(crate) use checkpoint::{Checkpoint, SegmentInfo, StoredLedger};
 use database::IndexDatabase;
 pub(crate) use error::IndexError;
-pub(crate) use gap::IndexGap;
 use live_bytes::LiveBytesDelta;
 pub(crate) use location::{EntryLocation, index_of};
 use location_rows::LOCATIONS;
 pub(crate) use lookups::Lookups;
+pub(crate) use omission::IndexOmission;
 use pages::Pages;
 use rows::{LEDGERS, META, SEGMENTS};
 
@@ -129,9 +129,10 @@ impl Index {
                 }
                 _ => rows::set_position(&mut meta, checkpoint.position)?,
             }
-            gap::set_gap(&mut meta, checkpoint.gap)?;
+            omission::set_omission(&mut meta, checkpoint.omission)?;
 
-            // The rows of ledgers and entries come first: they tell how the live bytes change.
+            // We write the rows of ledgers and entries before those of segments, because they determine how the live
+            // bytes of each segment change.
             let mut delta = LiveBytesDelta::default();
             checkpoint.corrupt.iter().for_each(|segment| delta.pin_corrupt(*segment));
             let mut ledgers = tables.open_table(LEDGERS)?;
@@ -171,8 +172,8 @@ impl Index {
     }
 
     /// Returns the records that the index lacks before its position; none if it is complete.
-    pub(crate) fn gap(&self) -> Result<Option<IndexGap>, IndexError> {
-        self.0.read(|tables| gap::gap(&tables.open_table(META)?))
+    pub(crate) fn omission(&self) -> Result<Option<IndexOmission>, IndexError> {
+        self.0.read(|tables| omission::omission(&tables.open_table(META)?))
     }
 
     /// Returns the segments that existed at the index's position.
@@ -217,7 +218,7 @@ impl Index {
 
     /// Returns the location of each of these entries of a ledger, which have to be ascending. None
     /// means that the journal did not have the entry at the index's position, or that the entry is in
-    /// the [`gap`](Self::gap).
+    /// the [`omission`](Self::omission).
     pub(crate) fn find(
         &self,
         ledger: LedgerId,

@@ -27,6 +27,24 @@
 //! `memory_budget` divides the configured memory among caches and entries in flight. Checkpoints
 //! bound the gates and locations.
 //!
+//! Besides that budget, a bookie uses up to 32 MiB for connections and repairs, and 2 to 20 MiB of I/O buffers per
+//! directory. Each client that reads adds up to 12 MiB that wait to be sent and 16 MiB that are not acknowledged, or
+//! more for the largest records.
+//!
+//! # Files
+//! * `log-<number>` is a journal segment, of up to 256 MiB. Small entries that a writer appends together are stored as
+//!   one *run* with one checksum, so a read reads the whole run, and corruption affects all its entries. Writers of
+//!   striped ledgers form no runs.
+//! * `spare-*` is one of up to two freed segments, which are kept because overwriting is faster.
+//! * `bookie` and `bookie.copy` hold the bookie's identity. Either is sufficient.
+//! * `.mirror`, in one of the directories, is a copy of the metadata. The bookie rewrites it at each start, and when it
+//!   has tripled in size. `.mirror.at-<revision>` is a mirror that was set aside, until the next recovery.
+//! * `.probe` is written and synced by health checks.
+//!
+//! On Linux, the journal is written with direct I/O (`O_DIRECT` and `O_DSYNC`), in blocks of 4 KiB. If the file system
+//! refuses that, for example on a device with larger sectors, the bookie logs a warning, and uses buffered I/O for that
+//! directory until it restarts. An I/O error never causes this fallback.
+//!
 //! # Corruption
 //! A lost or corrupt index is rebuilt from the journal, even while the bookie is running. This
 //! takes minutes on a large disk, during which the bookie serves requests.
@@ -35,12 +53,12 @@
 //! * If they are, the fences, writers and tombstones among them are still known. Only entries are
 //!   lost. Reading them returns "corrupt", and nothing else is affected, not even their ledgers.
 //!   This is the corruption that scrubbing finds.
-//! * If they are not, a fence may be lost, and the index has a *gap*. This applies to corrupt
+//! * If they are not, a fence may be lost, and the index has an *omission*. This applies to corrupt
 //!   records after the last checkpoint, and to all corrupt records that a rebuild finds.
 //!
-//! An index also has a gap while it is being rebuilt. For every gap, the bookie allocates a new
+//! An index also has an omission while it is being rebuilt. For every omission, the bookie allocates a new
 //! ledger id from the metastore, which divides the ledgers in two:
-//! * Ledgers with a higher id were created after the gap, so none of their records can be missing.
+//! * Ledgers with a higher id were created after the omission, so none of their records can be missing.
 //!   They are served as usual.
 //! * Ledgers with a lower id may have missing records. Entries that are found are served, and all
 //!   others are "unknown", never "absent". Fences and recoveries are admitted. Writers are refused,
@@ -58,6 +76,7 @@
 //! Each directory lists the journals of all the others. While a directory is missing, the ledgers
 //! in the others are served as usual. All other ledgers are "unknown", and the bookie accepts no
 //! new ones.
+//! It also adds no directory then, because an empty one could be the mount point of the missing disk.
 //!
 //! # Deletion and compaction
 //! 1. Garbage collection in `cluster` learns from the metastore which ledgers were deleted. The
@@ -117,9 +136,13 @@
 //! metastore. [`doctor`] examines the directory of a stopped bookie.
 //!
 //! # Limitations
-//! * Corrupt segments are kept permanently, so that a rebuild finds the corruption again.
+//! * A corrupt segment that a replay or a rebuild has found is kept permanently, so that the next rebuild finds the
+//!   corruption again. One that only the scrub has found is compacted as usual.
 //! * Ledgers never move between directories. A lost directory cannot be removed from a bookie, only
 //!   replaced by an empty one with [`Config::rejoin_empty`].
+//! * On macOS, journal space is not preallocated, so only the minimum of free space keeps writes from failing on a full
+//!   disk. Scrubbing may read the page cache instead of the disk. After a crash, a restarted bookie waits for its
+//!   previous lease to expire.
 
 pub use daemon::{Bookie, Config, Options};
 pub use error::Error;

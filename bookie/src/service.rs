@@ -111,7 +111,7 @@ impl Service for BookieService {
             Err(error) => Err(error),
         };
         if let Err(error) = served {
-            // Not a warning: clients may disconnect at any time.
+            // This is not a warning, because clients may disconnect at any time.
             tracing::debug!(peer = %peer.name.name, %error, "stream failed");
         }
     }
@@ -171,15 +171,17 @@ impl BookieService {
     async fn fence(&self, request: &Frame) -> Result<FenceStatus, Refusal> {
         let request: Fence = decode(request)?;
         let identity = request.parse()?;
-        // A deletion fences the writer, but reads no entry.
+        // A client that deletes a ledger needs its status and must fence it, so the delete permission is enough here.
         let store = match request.fence {
             true => self.fenced_store(identity, &[Right::Write, Right::Delete]).await?,
             false => self.store_for(identity, &[Right::Read, Right::Delete]).await?,
         };
         let ledger = identity.id;
-        // Before the status, because a refill may end in between.
+        // We check this before we read the status. A refill may end in between, and we would then take a status from
+        // before its end for complete.
         let may_miss_entries = self.directories.may_miss_entries(ledger);
-        // All entries before this one are confirmed, and the later ones were sent to the present disk.
+        // Even a bookie that may have lost entries can give a safe last add confirmed if the writer has reconnected:
+        // all entries before `resumed_at` are confirmed, and the later ones were sent to the current disk.
         let resumed_at =
             self.writers.resumes_at(ledger).filter(|_| may_miss_entries && !request.fence);
         let status = store.status(ledger).await?;

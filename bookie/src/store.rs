@@ -18,7 +18,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use uuid::Uuid;
 
-use crate::index::{Index, IndexError, IndexGap, StoredLedger};
+use crate::index::{Index, IndexError, IndexOmission, StoredLedger};
 use crate::journal::{BATCH_BYTES_MAX, JournalError, Reader, ReplayReport};
 use crate::memory_budget::MemoryBudget;
 use crate::metrics::DirectoryMetrics;
@@ -100,7 +100,7 @@ pub(crate) struct Store {
     queries: Arc<Semaphore>,
     executor: Executor,
     read_only: watch::Receiver<bool>,
-    gap: watch::Receiver<Option<IndexGap>>,
+    omission: watch::Receiver<Option<IndexOmission>>,
     /// Writers of all ledgers below this id are refused as fenced.
     writers_fenced_below: Arc<AtomicU64>,
     limbo: Arc<Limbo>,
@@ -152,9 +152,9 @@ impl Store {
         let index_bytes = memory.index_bytes;
         let mut opened = executor.run(move || replay::open(opening, journal, index_bytes)).await?;
         let report = mem::take(&mut opened.report);
-        let refuses_all = opened.gap().is_some_and(|gap| gap.concerns_all());
+        let refuses_all = opened.omission().is_some_and(|omission| omission.concerns_all());
         let (index_sender, index) = watch::channel(Some(opened.index.clone()));
-        let (gap_sender, gap) = watch::channel(opened.gap());
+        let (omission_sender, omission) = watch::channel(opened.omission());
         let (read_only_sender, read_only) = watch::channel(refuses_all);
         let [writers_fenced_below, durable_batch] = <[Arc<AtomicU64>; 2]>::default();
         let limbo = Arc::<Limbo>::default();
@@ -168,7 +168,7 @@ impl Store {
             index: index_sender,
             status: StatusSender {
                 read_only: read_only_sender,
-                gap: gap_sender,
+                omission: omission_sender,
                 writers_fenced_below: Arc::clone(&writers_fenced_below),
                 limbo: Arc::clone(&limbo),
                 durable_batch: Arc::clone(&durable_batch),
@@ -186,7 +186,7 @@ impl Store {
             index,
             executor,
             read_only,
-            gap,
+            omission,
             writers_fenced_below,
             limbo,
             durable_batch,
@@ -216,7 +216,7 @@ impl Store {
             Arc::clone(&share.0).acquire_many_owned(shared).await.map_err(|_| stopped())?;
         // Requests that exceed the whole budget wait until all of it is free.
         let bytes = u32::try_from(bytes.min(self.budget_bytes)).unwrap_or(u32::MAX);
-        // A last add confirmed without entries waits for no disk.
+        // We time only adds with entries: a last add confirmed alone does not wait for the disk.
         let timer = adds.iter().any(|add| add.entries.is_some()).then(|| self.metrics.start_add());
         let budget = Arc::clone(&self.budget).acquire_many_owned(bytes).await;
         let budget = Arc::new((budget.map_err(|_| stopped())?, shared, timer));
@@ -278,8 +278,8 @@ impl Store {
         }
     }
 
-    /// Returns whether the store has records of a ledger. One whose first record was on its way to
-    /// a journal that has failed counts as present: the record may be on disk.
+    /// Returns whether the store has records of a ledger. If the journal failed while it was writing the ledger's first
+    /// record, the ledger counts as present, because that record may be on disk.
     pub(crate) async fn presence(&self, ledger: LedgerId) -> Result<Presence, Refusal> {
         let unsure = self.ask(|reply| Command::Presence { ledger, reply }).await?;
         let Some((index, unindexed)) = unsure else { return Ok(Presence::Present) };
@@ -307,7 +307,7 @@ impl Store {
 
     /// Notes that the store has its entries of an open ledger up to `confirmed`, and that these are confirmed.
     pub(crate) async fn note_refilled(&self, ledger: LedgerId, confirmed: EntryId) {
-        // A store that has stopped has no readers.
+        // We ignore a failed send: the store has stopped then, and has no readers to notify.
         let _ = self.commands.send(Command::Refilled { ledger, confirmed }).await;
     }
 
@@ -333,15 +333,17 @@ impl Store {
         self.read_only.clone()
     }
 
-    /// Watches the gap of the index: the part of the journal that it lacks.
-    pub(crate) fn gap(&self) -> watch::Receiver<Option<IndexGap>> {
-        self.gap.clone()
+    /// Watches the omission of the index: the part of the journal that it lacks.
+    pub(crate) fn omission(&self) -> watch::Receiver<Option<IndexOmission>> {
+        self.omission.clone()
     }
 
     /// Waits until the index has all records of the journal that can be read.
     pub(crate) async fn rebuilt(&self) -> Result<(), Refusal> {
-        let is_rebuilt = |gap: &Option<IndexGap>| gap.is_none_or(|gap| gap.unread_before.is_none());
-        self.gap().wait_for(is_rebuilt).await.map(drop).map_err(|_| stopped())
+        let is_rebuilt = |omission: &Option<IndexOmission>| {
+            omission.is_none_or(|omission| omission.unread_before.is_none())
+        };
+        self.omission().wait_for(is_rebuilt).await.map(drop).map_err(|_| stopped())
     }
 
     /// Returns the index as of the last checkpoint.
@@ -371,7 +373,7 @@ impl Store {
     }
 }
 
-/// An index that cannot be read proves nothing, least of all that an entry is absent.
+/// Turns an index error into `Unknown`. An unreadable index must never make an entry look absent.
 fn index_unreadable(error: IndexError) -> Refusal {
     Refusal::Unknown(error.to_string())
 }

@@ -20,6 +20,8 @@ type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 /// How many keys a snapshot writes before it releases the lock.
 const SNAPSHOT_CHUNK: usize = 100;
+/// A snapshot ends by setting this key to the position at which it began.
+const SNAPSHOT_KEY: &str = "snapshot";
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Identifies a request. A client numbers its requests, and repeats each until it has a response.
@@ -34,6 +36,8 @@ struct RequestId {
 struct Replica {
     state: State,
     position: u64,
+    /// The position at which the replay began.
+    start: u64,
     /// An operator has accepted the gaps that end at this position or before.
     accepted_gap: u64,
 }
@@ -81,7 +85,7 @@ impl Replica {
         let is_trimmed = self.position < first;
         if is_trimmed {
             // The trimmed records may have deleted keys. The remaining ones hold the whole state.
-            (self.state, self.position) = (State::new(), first);
+            (self.state, self.position, self.start) = (State::new(), first, first);
         }
         Ok(is_trimmed)
     }
@@ -106,6 +110,11 @@ impl Leader {
             replica = Replica::default();
         }
         replica.follow(log, |position| writer.read(position..)).await?;
+        let last_snapshot = replica.state.get(SNAPSHOT_KEY).map_or(0, |it| it.cast_unsigned());
+        if replica.accepted_gap > 0 && last_snapshot < replica.start {
+            let why = "the log has no complete snapshot: restore it from an earlier position";
+            return Err(Error::Invalid(why.to_owned()));
+        }
         let leader = Self { writer, state: Mutex::new(replica.state) };
         if replica.accepted_gap > 0 {
             // Its trim deletes the gap, unless a cursor has not passed that yet.
@@ -173,6 +182,9 @@ impl Leader {
             // `ensure_linearizable` waits for the confirmation.
             drop(self.writer.append(record).await?);
         }
+        let end = format!("{SNAPSHOT_KEY}={begin}\n");
+        apply(&mut *self.state.lock().await, &end);
+        drop(self.writer.append(end).await?);
         self.writer.ensure_linearizable().await?;
         self.writer.log().trim_consumed(begin).await.map(drop)
     }

@@ -170,9 +170,9 @@ impl Client {
     pub async fn close(&self) {
         let (client, leases) = (self.clone(), self.leases.ids());
         let disconnect = async move {
-            // A lease that cannot be revoked expires.
+            // Errors are ignored, because a lease that cannot be revoked expires anyway.
             join_all(leases.into_iter().map(|lease| client.catalog.end_announcements(lease))).await;
-            // The socket stays open as long as the client has clones, so the endpoint would wait in vain.
+            // Limit the wait: the endpoint waits for its socket to close, but clones of the client keep that open.
             drop(
                 timeout(
                     DISCONNECT_TIME,
@@ -226,7 +226,7 @@ impl Client {
         let prepared =
             self.prepare_ledger(writer, Rule { replication: options.replication, placement });
         let PreparedLedger { metadata, unwritable } = prepared.await?;
-        // The caller may have copied the custom metadata of another ledger.
+        // The caller may have copied the custom metadata of another ledger, whose lost ranges must not be inherited.
         let mut custom = options.custom_metadata;
         custom.remove(inkfast_protocol::lost::KEY);
         let metadata = LedgerMetadata {
@@ -341,7 +341,8 @@ impl Client {
     /// Permanently gives up the lost entries of a closed ledger. Requires an admin certificate.
     pub async fn accept_losses(&self, remains: &Remains) -> Result<LedgerReader, Error> {
         let close = async {
-            // The first rewind holds if this process dies, and the second one if an archiver runs meanwhile.
+            // Rewind twice. The rewind before the change covers a crash of this process right after the change. The
+            // rewind after it covers an archiver that has skipped the entries again in between.
             self.rewind_archives(remains).await?;
             let closed = forced_end::close(&self.catalog, remains, &self.name, None).await?;
             self.rewind_archives(remains).await.map(|()| closed)
@@ -349,19 +350,21 @@ impl Client {
         Ok(self.reader(self.runtime().run(close).await?))
     }
 
-    /// Has the archivers read the entries again that were lost so far. They have skipped them, but some may be back.
+    /// Makes the archivers reread the entries that were marked as lost. They have skipped these entries, but some may
+    /// be readable again.
     async fn rewind_archives(&self, remains: &Remains) -> Result<(), Error> {
         let ledger = &remains.metadata.value;
-        let hole = ledger.lost_entries().hole_from(EntryId::FIRST);
+        let lost_range = ledger.lost_entries().hole_from(EntryId::FIRST);
         let is_admin = self.certificate_name().role == Role::Admin;
-        let Some((name, hole)) = ledger.log.as_ref().zip(hole).filter(|_| is_admin) else {
+        let Some((name, lost_range)) = ledger.log.as_ref().zip(lost_range).filter(|_| is_admin)
+        else {
             return Ok(());
         };
         let Some(log) = self.catalog.log(name).await? else { return Ok(()) };
         let Some(link) = log.value.link_of(ledger.ledger) else { return Ok(()) };
         Ok(self
             .catalog
-            .rewind_archives(log.value.id, link.segment.first + hole.start.get())
+            .rewind_archives(log.value.id, link.segment.first + lost_range.start.get())
             .await?)
     }
 

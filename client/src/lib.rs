@@ -84,7 +84,8 @@
 //! | [`Metastore`](Error::Metastore), [`Network`](Error::Network) | Retry if the error [is retryable](Error::is_retryable); otherwise check addresses and certificates. |
 //! | [`WriterEnded`](Error::WriterEnded) | Take the log over again. |
 //! | [`RuntimeEnded`](Error::RuntimeEnded) | Connect a new client. |
-//! | [`Trimmed`](Error::Trimmed), [`Lost`](Error::Lost), [`EntriesLost`](Error::EntriesLost) | Resume at the position given in the error, if you can skip the missing records. |
+//! | [`ArchiveUnavailable`](Error::ArchiveUnavailable), [`Restoring`](Error::Restoring) | Retry: a stream continues at the same record. |
+//! | [`Trimmed`](Error::Trimmed), [`Lost`](Error::Lost), [`EntriesLost`](Error::EntriesLost), [`Diverged`](Error::Diverged) | Resume at the position given in the error, if you can skip the missing records. |
 //! | [`LogNotFound`](Error::LogNotFound), [`LogDeleted`](Error::LogDeleted), [`LogFull`](Error::LogFull), [`Sealed`](Error::Sealed), [`CursorMoved`](Error::CursorMoved), [`PropertiesChanged`](Error::PropertiesChanged), [`BudgetFull`](Error::BudgetFull), [`Invalid`](Error::Invalid) | Follow the error message. |
 //! | [`PermissionDenied`](Error::PermissionDenied) | Stop: an admin must grant the permission or unblock the client. |
 //! | [`EntryTooLarge`](Error::EntryTooLarge), [`Closed`](Error::Closed) | Fix the calling code. |
@@ -106,6 +107,27 @@
 //!
 //! # Features
 //! `blocking` enables the [`blocking`] module, a synchronous API.
+//!
+//! # Internal limits
+//! - **Overload.** A client has at most 128 takeovers and 128 metastore requests in progress, and 8 more requests for
+//!   background work such as repairs. Further calls wait, and that counts towards their deadline only while none of the
+//!   earlier ones succeeds. A takeover that waits for bookies that are down lets the next one begin. Waiting reads of
+//!   keys share a request, and lease renewals wait in no queue.
+//! - **Reads.** A client sends a bookie at most 16 long and 256 short read requests at a time, and the others wait in
+//!   the same way. Each read holds about 8 MiB for its caller, and up to 4 MiB of its next segments. A tail holds 4
+//!   MiB.
+//! - **Hedging.** A read also asks a second bookie if the first has sent the client nothing for 100 ms, or this request
+//!   nothing for the `read` deadline. It keeps both requests until one responds. After a burst of 16, needless hedges
+//!   are limited to a tenth of the requests. A request to a busy bookie fails after the `quorum` deadline.
+//! - **Backoff.** A member of the metastore refuses a request as busy once it has waited for 2 s. The client retries
+//!   it, and all its requests back off together, for 0.1 to 2 s. Handshakes with an unresponsive daemon back off for
+//!   0.1 to 3 s, with jitter.
+//! - **Budgets.** One log takes at most half of [`Budgets::unconfirmed_bytes`], and each record counts as at least 1
+//!   KiB. Stalled logs may limit the others to one record at a time, but do not stop them.
+//! - **New ledgers.** A bookie does not count as failed while new ledgers wait for the metastore there, unless 8 MiB of
+//!   their entries hold up the client's other ledgers.
+//! - **Many logs.** Announcements with the same duration share one lease per 1,024 logs. Beyond 128 watches, a client
+//!   receives all changes of the kinds of keys that it watches, over one watch per kind, and filters them itself.
 //!
 //! # Limitations
 //! There are no transactions, and there is no ordering across logs.

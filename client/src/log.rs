@@ -1,7 +1,7 @@
 //! Named logs, the main API.
 //!
 //! A log is a chain of ledgers, its segments. [`inkfast_protocol::log`] defines the operations on a log, and
-//! [`operations`] executes them. A [`writer`] appends to the last ledger, and its [`task`] adds the next one.
+//! [`operations`] executes them, with a [`new_writer`] for a takeover. A [`writer`] appends to the last ledger, and its [`task`] adds the next one.
 //! [`records`] reads across ledgers, and takes trimmed ones from an [archive](archived).
 
 use std::collections::BTreeMap;
@@ -49,6 +49,8 @@ mod consumer;
 mod cursor;
 mod info;
 mod leader;
+mod new_writer;
+mod next_ledger;
 mod operations;
 mod options;
 mod properties;
@@ -60,6 +62,7 @@ mod reserved;
 mod restore;
 mod retention;
 mod roll;
+mod segment_end;
 mod take_over;
 mod task;
 mod times;
@@ -96,7 +99,7 @@ const READ_TRIES_MAX: usize = 10;
 pub struct Log {
     client: Client,
     name: Arc<str>,
-    /// None to use the stored ones.
+    /// The options for takeovers, or `None` to use the options that are stored with the log.
     options: Option<LogOptions>,
 }
 
@@ -152,6 +155,7 @@ impl Log {
     ///
     /// The writer is fenced, tails end after the last record, and takeovers fail with [`Error::Sealed`]. A sealed
     /// log can still be read, trimmed and deleted. A writer seals its own log with [`LogWriter::seal`].
+    /// If the log's last records may be missing, for example after a restore, take the log over first.
     pub async fn seal(&self) -> Result<u64, Error> {
         self.needing(&[Right::Write], run(self, Seal::after(None)))
             .await?
@@ -257,7 +261,8 @@ impl Log {
     /// The writer's unconfirmed appends fail with [`Error::Unknown`], because readers may already have seen
     /// those records. Later appends fail with [`Error::Fenced`].
     pub async fn delete(&self) -> Result<(), Error> {
-        // The permission to write suffices to fence the writer, so the metastore's denial would come too late.
+        // Check the permission first. A deletion begins by fencing the writer, which needs only the permission to
+        // write. A client that may not delete would thus stop the writer before the metastore denies the deletion.
         let caller = self.client.certificate_name();
         if caller.role == Role::Client {
             let rules = self.client.runtime().run(self.client.catalog().access_rules().err_into());
@@ -316,6 +321,17 @@ impl Log {
                 .await?;
         }
         outcome
+    }
+
+    /// Fails if the ACLs deny this client a permission. A dry run uses it to predict the real run.
+    #[doc(hidden)]
+    pub async fn check_permission(&self, right: Right) -> Result<(), Error> {
+        if self.client.certificate_name().role != Role::Client {
+            return Ok(());
+        }
+        let subject = Subject::Log(self.name.to_string());
+        let connections = self.client.bookies().connections();
+        self.client.runtime().run(connections.confirm_denial(&[right], &subject)).await
     }
 
     /// Reads the log's metadata.

@@ -36,8 +36,8 @@ const STALLED_TIMEOUTS: u32 = 4;
 #[derive(Default)]
 pub(crate) struct Terms<'a> {
     pub(crate) turn: Option<&'a mut Turn>,
-    /// A condition of the write that begins the recovery. Unless it holds, the recovery fails with its conflict, and has
-    /// fenced nothing.
+    /// A condition for the metastore write that begins the recovery. If the condition does not hold, the recovery fails
+    /// with a conflict before it has fenced anything.
     pub(crate) premise: Option<Condition>,
 }
 
@@ -95,7 +95,7 @@ async fn run(
     loop {
         while let Some(action) = recovery.next_action() {
             tracing::trace!(%ledger, ?action);
-            // Reads begin when no ack quorum is left to the writer.
+            // The first read shows that fencing is complete: the writer can no longer reach an ack quorum.
             if goal == Goal::Fenced && matches!(action, RecoveryAction::Read { .. }) {
                 return Ok(driver.known);
             }
@@ -103,7 +103,7 @@ async fn run(
                 return Ok(closed);
             }
         }
-        // Once all answers are taken, so that the next entries are requested together.
+        // Send the reads only after all pending responses are handled, so that they go out in one batch.
         if events.is_empty() {
             driver.streams.send_reads();
         }
@@ -145,8 +145,8 @@ struct RecoveryDriver<'a> {
 }
 
 impl RecoveryDriver<'_> {
-    /// Leaves the turn during a backoff for bookies that are down, or that refuse. Slow ones are no reason: further
-    /// takeovers would only add to their load.
+    /// Lets another takeover run while this one waits for bookies that are down or refuse its requests. If the bookies
+    /// are only slow, it keeps its turn, because more takeovers would add to their load.
     fn leave_turn_if_stuck(&mut self) {
         let Some(turn) = self.turn.as_mut().filter(|_| self.retry_at.is_some()) else { return };
         let (connections, ledger) = (self.metadata.connections, &self.known.value);
@@ -154,7 +154,7 @@ impl RecoveryDriver<'_> {
         let is_running =
             |place: &usize| connections.registry().registration(ensemble[*place]).is_some();
         let running: Places = (0..ensemble.len()).filter(is_running).collect();
-        // A retry that fails this soon has not timed out.
+        // If the last retry has failed this quickly, the bookies have refused it. A timeout would have taken longer.
         let is_refused = self.retried_at.is_some_and(|it| it.elapsed() < deadlines.read / 2);
         let timeouts = if running.iter().count() < ensemble.len() { 1 } else { STALLED_TIMEOUTS };
         let is_stalled = self.progressed_at.elapsed() > deadlines.add.saturating_mul(timeouts);
@@ -253,9 +253,9 @@ impl RecoveryDriver<'_> {
         Ok(None)
     }
 
-    /// Returns the bookies that may miss entries of a ledger which is to be closed with this metadata. The
-    /// dead writer may have gone on without any of its last ones, and a recovery does not read what was
-    /// confirmed before. So each of them compares its replica.
+    /// Returns the bookies that may lack entries of a ledger that is to be closed with this metadata. That includes the
+    /// whole last ensemble: the crashed writer may have continued without any one of its bookies, and a recovery does
+    /// not read the entries that were already confirmed. Each of these bookies then checks its replica.
     fn incomplete_bookies(
         &self,
         recovery: &Recovery,
@@ -290,7 +290,7 @@ fn on_event(recovery: &mut Recovery, event: Event) {
     }
 }
 
-/// Chooses bookies for the vacant places: others, or their own if these respond again.
+/// Chooses a bookie for each vacant place: a replacement, or the place's own bookie if that responds again.
 fn choose_bookies(bookies: &Bookies, recovery: &Recovery) -> BTreeMap<usize, BookieId> {
     let registry = bookies.connections().registry();
     let excluded = recovery.excluded_bookies();

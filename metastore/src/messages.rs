@@ -114,7 +114,7 @@ impl Request {
             | Self::MoveMember { .. }
             | Self::RemoveMember(_)
             | Self::TransferLeader(_) => true,
-            // A watch or a backup that has begun ends with its stream.
+            // Watches and backups count as reads, because they leave nothing behind once their stream ends.
             Self::Get { .. }
             | Self::Scan { .. }
             | Self::Watch { .. }

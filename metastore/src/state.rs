@@ -67,7 +67,8 @@ pub fn apply(
     let mut counters = read::<Counters>(rows, COUNTERS)?.unwrap_or_default();
     let time_ms = time_ms.max(counters.time_ms);
     counters.time_ms = time_ms;
-    // Members of the first release do not know the counter, and have the same rows.
+    // The counter stays unset for operations of version 1. Members of the first release do not know it, and all members
+    // must have identical rows.
     if operation.version() > 1 {
         counters.operations = counters.operations.max(operation.version());
     }

@@ -18,7 +18,7 @@ tests:
             exp_annotations:
               summary: b1 is down or unreachable
               description: >-
-                Restart the server. If its disk is lost, see bookie/docs/failures.md or metastore/docs/members.md.
+                Restart the server. If its disk is lost, see bookie/docs/disaster-recovery.md.
       - eval_time: 4m
         alertname: InkfastServerDown
         exp_alerts: []
@@ -376,15 +376,15 @@ tests:
           - exp_labels: {severity: warning, instance: m1}
             exp_annotations:
               summary: The metastore member at m1 is overloaded
-              description: Takeovers are slower than usual. Check the member's CPU and disk. See bookie/docs/failures.md.
+              description: Takeovers are slower than usual. Check the member's CPU and disk. See bookie/docs/troubleshooting.md.
           - exp_labels: {severity: warning, instance: m2}
             exp_annotations:
               summary: The metastore member at m2 is overloaded
-              description: Takeovers are slower than usual. Check the member's CPU and disk. See bookie/docs/failures.md.
+              description: Takeovers are slower than usual. Check the member's CPU and disk. See bookie/docs/troubleshooting.md.
           - exp_labels: {severity: warning, instance: m3}
             exp_annotations:
               summary: The metastore member at m3 is overloaded
-              description: Takeovers are slower than usual. Check the member's CPU and disk. See bookie/docs/failures.md.
+              description: Takeovers are slower than usual. Check the member's CPU and disk. See bookie/docs/troubleshooting.md.
       - eval_time: 18m
         alertname: InkfastOverloaded
         exp_alerts: []
@@ -427,7 +427,7 @@ tests:
               summary: The metastore has no leader
               description: >
                 Open writers continue, but no log can be taken over. Restart the members that are down: Raft needs
-                a majority. See metastore/docs/disaster-recovery.md.
+                a majority. See bookie/docs/disaster-recovery.md.
       - eval_time: 7m
         alertname: InkfastNoLeader
         exp_alerts: []
@@ -542,7 +542,7 @@ tests:
           - exp_labels: {severity: warning, instance: a1}
             exp_annotations:
               summary: The archiver at a1 cannot copy some logs, or finds none
-              description: The archiver's log names the logs and the causes. See bookie/docs/archive.md.
+              description: The archiver's log names the logs and the causes. See bookie/docs/logs.md.
       - eval_time: 61m
         alertname: InkfastArchiveHole
         exp_alerts: []

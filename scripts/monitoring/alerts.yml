@@ -1,4 +1,4 @@
-# Alerting rules for Prometheus, each with a remedy. bookie/docs/monitoring.md lists the metrics.
+# Alerting rules for Prometheus, each with a remedy. bookie/docs/reference/metrics.md lists the metrics.
 # They work with scrape and evaluation intervals of up to 1m. alerts.test.yml has their test cases.
 # An alert about a whole cluster keeps the labels cluster, namespace and job, so one Prometheus can watch several.
 groups:
@@ -10,7 +10,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is down or unreachable"
-          description: Restart the server. If its disk is lost, see bookie/docs/failures.md or metastore/docs/members.md.
+          description: Restart the server. If its disk is lost, see bookie/docs/disaster-recovery.md.
       - alert: InkfastProblems
         # Members of earlier releases export only inkfast_cluster_problems.
         expr: >
@@ -135,7 +135,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The metastore member at {{ $labels.instance }} is overloaded"
-          description: Takeovers are slower than usual. Check the member's CPU and disk. See bookie/docs/failures.md.
+          description: Takeovers are slower than usual. Check the member's CPU and disk. See bookie/docs/troubleshooting.md.
       - alert: InkfastRetentionHeldBack
         expr: max by (cluster, namespace, job) (inkfast_bookie_logs_held_by_cursors) > 0
         for: 1h
@@ -173,7 +173,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The archiver at {{ $labels.instance }} cannot copy some logs, or finds none"
-          description: The archiver's log names the logs and the causes. See bookie/docs/archive.md.
+          description: The archiver's log names the logs and the causes. See bookie/docs/logs.md.
       - alert: InkfastArchiveHole
         expr: >
           inkfast_archiver_skipped_positions_total > 0
@@ -190,7 +190,7 @@ groups:
           summary: The metastore has no leader
           description: >
             Open writers continue, but no log can be taken over. Restart the members that are down: Raft needs
-            a majority. See metastore/docs/disaster-recovery.md.
+            a majority. See bookie/docs/disaster-recovery.md.
       - alert: InkfastElections
         # Counts terms, because several elections may happen between two scrapes.
         expr: >

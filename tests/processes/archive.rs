@@ -11,7 +11,6 @@ use crate::metric_names::metric_names;
 use crate::monitoring::{get, value};
 
 mod buckets;
-mod drill;
 mod reports;
 mod restores;
 mod servers;

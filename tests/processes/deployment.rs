@@ -45,6 +45,18 @@ fn procedures_with_killed_daemons_lose_no_record() {
 
 #[test]
 #[ignore = "slow"]
+fn commands_print_what_the_manual_shows() {
+    run(0, &["sessions"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_manual_brings_back_a_log_two_machines_and_the_cluster() {
+    run(0, &["disasters"]);
+}
+
+#[test]
+#[ignore = "slow"]
 fn wiping_machines_after_can_stop_loses_no_record() {
     run(1, &["wipe", "can-stop"]);
 }

@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
+use crate::access;
 use crate::archive::{assert_fails, assert_notes, assert_prints, json, run};
-use crate::harness::{Cluster, lines};
+use crate::harness::{Cluster, Daemon, lines, reserve_address};
 
 const GAP: u64 = 1 << 32;
 
@@ -86,13 +87,15 @@ fn all_consumers_are_listed_and_moved_to_a_time_or_an_end() {
         ("orders", "audit", "start"),
         ("orders", "billing", "end"),
         ("refunds", "mail", "1h"),
-        ("refunds", "search", "2999-01-01"),
+        ("refunds", "search", "0s"),
     ] {
         run(&cluster, &format!("log cursors {log} --set {cursor} {target}")).expect_success();
     }
     let all = json(&cluster, "log cursors");
     assert_eq!(column(&all, "cursor"), json!(["audit", "mail", "billing", "search"]));
     assert_eq!(column(&all, "records_behind"), json!([100, 7, 0, 0]));
+    let future = run(&cluster, "log cursors orders --set audit 2999-01-01");
+    assert!(future.expect_failure(2).contains("in the future"));
     let of_archive = format!("log cursors orders --set archive-{} end", uuid::Uuid::nil());
     assert_fails(&cluster, &of_archive, "is the cursor of an archive");
 }
@@ -119,7 +122,10 @@ fn settings_are_changed_by_pattern_and_found_in_a_backup() {
     run(&cluster, "log retain --matching orders-* --age 7d --archived-by archiver")
         .expect_success();
     assert_fails(&cluster, "log retain --matching * --age 1d", "not confirmed");
+    assert_fails(&cluster, "log retain --matching * --age 1d --archived-by other", "not confirmed");
     assert_eq!(ages(), json!([week, week, null]));
+    let too_large = format!("log options refunds --dry-run --property a={}", "x".repeat(17_000));
+    assert_fails(&cluster, &too_large, "exceed the limit");
     assert_fails(&cluster, "log retain orders-* --age 1d", "does not exist");
 
     run(&cluster, "log options --matching * --segment-bytes 5MB --property schema=6 --dry-run")
@@ -160,4 +166,59 @@ fn a_host_is_drained_as_a_whole_or_not_at_all() {
     let one = format!("bookie drain {}", cluster.bookies[0].address);
     assert!(text(&cluster, &one).contains("has no ledgers left"));
     assert_eq!(text(&cluster, "bookie stop-drain 127.0.0.2").lines().count(), 2);
+}
+
+#[test]
+fn the_drain_of_a_dead_host_waits_for_a_spare_with_all_its_bookies() {
+    let cluster = Cluster::start_with_short_leases(2);
+    let metastore = cluster.metastore.address.to_string();
+    let ports = [reserve_address(), reserve_address()];
+    let mut host = [("first", &ports[0]), ("second", &ports[1])].map(|(dir, (address, _))| {
+        let args = [
+            "bookie",
+            "--dir",
+            dir,
+            "--certs",
+            "certs",
+            "--metastore",
+            &metastore,
+            "--lease",
+            "3s",
+        ];
+        Daemon::spawn_at(cluster.home(), &args, &format!("127.0.0.3:{}", address.port()))
+            .wait_ready()
+    });
+    write(&cluster, "orders", 0, 10);
+    host.iter_mut().for_each(Daemon::kill);
+    let mut interrupted = cluster.cli.start(&["bookie", "drain", "127.0.0.3"]);
+    interrupted.wait_for_log("have no bookie to move to");
+    interrupted.kill();
+    host.iter_mut().for_each(Daemon::restart);
+    assert_eq!(column(&json(&cluster, "bookie list"), "state"), json!(["running"; 4].to_vec()));
+}
+
+#[test]
+fn a_dry_run_and_the_lag_need_only_the_permissions_of_the_real_command() {
+    let cluster = Cluster::start(3);
+    let janitor = access::client(&cluster, "janitor");
+    for line in ["access grant janitor orders --delete", "access close --force"] {
+        run(&cluster, line).expect_success();
+    }
+    let mut writer = cluster.cli.start(&["log", "write", "orders", "--confirmations"]);
+    writer.send("a record\n");
+    assert!(writer.next_line().is_some());
+    let set = janitor.run(&["log", "cursors", "orders", "--set", "billing", "0", "-o", "json"]);
+    let cursors: Value = serde_json::from_slice(&set.expect_success()).unwrap();
+    assert!(cursors[0]["lag"].is_u64(), "{cursors}");
+    let preview = janitor.run(&["log", "options", "orders", "--property", "a=b", "--dry-run"]);
+    assert!(preview.expect_failure(1).contains("permission denied"));
+}
+
+#[test]
+fn a_bookie_that_restarts_without_its_rack_warns() {
+    let mut cluster = Cluster::start_in_racks(&[Some("a")]);
+    cluster.bookies[0].kill();
+    let metastore = cluster.metastore.address.to_string();
+    let args = ["bookie", "--dir", "bookie-0", "--certs", "certs", "--metastore", &metastore];
+    Daemon::spawn(cluster.home(), &args).wait_for_log("was in rack a");
 }

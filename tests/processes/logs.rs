@@ -86,7 +86,7 @@ fn a_takeover_warns_of_a_low_replication_that_nobody_has_set_for_it() {
     assert!(warns("write", &[]) && warns("write", &["--segment-bytes", "1000"]));
     let script = r#"RUST_LOG=warn exec "$0" log write orders </dev/null"#;
     let logged = cluster.cli.start_by(script, &[]).wait().stderr;
-    assert!(logged.contains("inkfast::log::take_over: log orders inherits"), "{logged}");
+    assert!(logged.contains("inkfast::log::new_writer: log orders inherits"), "{logged}");
 
     assert!(!warns("options", &["--segment-age", "1h"]) && warns("write", &[]));
     assert!(!warns("options", &single));

@@ -21,7 +21,9 @@ const METRIC_SOURCES: [(&str, &str); 5] = [
 #[test]
 fn the_reference_of_options_is_current() {
     let home = TempDir::new().unwrap();
-    let mut page = "# Commands and options\n\nGenerated from `--help`.\n".to_owned();
+    let mut page = "# Commands and options\n\nGenerated from `--help`. Every command also takes `--config`, `--log` \
+                    and `--help`, which the first section describes.\n"
+        .to_owned();
     describe_command(home.path(), &[], &mut page);
     assert!(page.contains("\n## inkfast start bookie\n"), "{page}");
     assert_is_current("options.md", &page);
@@ -32,8 +34,14 @@ fn describe_command(home: &Path, command: &[&str], page: &mut String) {
     let help = Process::start(home, None, &[command, &["--help"]].concat()).wait().expect_success();
     let help = String::from_utf8(help).unwrap();
     let lines: Vec<_> = help.lines().map(str::trim_end).collect();
+    let lines = if command.is_empty() { lines } else { without_global_options(lines) };
     let title = [&["inkfast"], command].concat().join(" ");
-    writeln!(page, "\n## {title}\n\n```text\n{}\n```", lines.join("\n")).unwrap();
+    writeln!(
+        page,
+        "\n## {title}\n\n```text\n{}\n```",
+        lines.join("\n").trim_end_matches("Options:").trim_end()
+    )
+    .unwrap();
     let listed = lines.iter().skip_while(|line| **line != "Commands:").skip(1);
     let listed = listed.take_while(|line| !line.is_empty()).filter(|line| !line.starts_with("   "));
     for name in listed.filter_map(|line| line.split_whitespace().next()).filter(|it| *it != "help")
@@ -42,9 +50,22 @@ fn describe_command(home: &Path, command: &[&str], page: &mut String) {
     }
 }
 
+fn without_global_options(mut lines: Vec<&str>) -> Vec<&str> {
+    let mut is_global = false;
+    lines.retain(|line| {
+        // The description of an option is indented further than its name.
+        if !line.is_empty() && !line.starts_with("       ") {
+            let names = ["--config <", "--log <", "-h, --help"];
+            is_global = names.iter().any(|name| line.trim_start().starts_with(name));
+        }
+        !is_global
+    });
+    lines
+}
+
 #[test]
 fn the_reference_of_metrics_is_current() {
-    let mut page = "# Metrics\n\nGenerated from the code. [Monitoring](../monitoring.md#metrics) \
+    let mut page = "# Metrics\n\nGenerated from the code. [Monitor](../monitor.md#metrics) \
                     explains the labels.\n"
         .to_owned();
     for (section, file) in METRIC_SOURCES {

@@ -1,4 +1,4 @@
-"""Records what clients were told about a log, and checks it against client/docs/guarantees.md and retention.md.
+"""Records what clients were told about a log, and checks it against client/docs/guarantees.md and the bounds of retention.
 
 It uses no code of Inkfast. A contradiction fails at once, and `verify` checks what only the end of the run decides.
 """
@@ -136,7 +136,7 @@ class History:
         return any(when <= to for _, to in self.restores)
 
     def restored(self, lost_at: float) -> None:
-        """Applies "What a recovery loses" of metastore/docs/recovery-reference.md, and fences all writers."""
+        """Applies what bookie/control/src/recovery.rs says that a recovery loses, and fences all writers."""
         self.restores.append((lost_at - MIRROR_LAG, time.monotonic()))
         self.fenced_below = max(self.takeovers, default=-1) + 1
         for cursor in self.cursors.values():

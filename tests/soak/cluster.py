@@ -64,7 +64,7 @@ class Cluster:
         return self.home / f"{identity}.toml"
 
     async def deploy(self) -> None:
-        """Follows bookie/docs/first-week.md, with one bookie in the first rack and two in each of the others."""
+        """Follows bookie/docs/deploy.md, with one bookie in the first rack and two in each of the others."""
         await self.run("certs", "create", "--dir", self.certs, "--cluster", "soak", command=self.installed)
         await self.run("certs", "create", "--dir", self.certs, "--name", *IDENTITIES, command=self.installed)
         self.distribute("*")

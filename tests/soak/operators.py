@@ -165,12 +165,12 @@ class ServerOperator(Operator):
         return daemon
 
     async def replace_disk(self) -> None:
-        """bookie/docs/failures.md, "Lost disk"."""
+        """bookie/docs/disaster-recovery.md, "A disk"."""
         bookie = await self._wipe(self.cluster.bookies[1:])
         await self.cluster.start(bookie, f"--rejoin-empty={bookie.address}")
 
     async def replace_member(self) -> None:
-        """metastore/docs/members.md, "Replace a member"."""
+        """bookie/docs/disaster-recovery.md, "A machine": its member."""
         await self.cluster.start(await self._wipe(self.cluster.members[1:]))
 
     async def lose_bookie(self) -> None:
@@ -183,7 +183,7 @@ class ServerOperator(Operator):
         await self.cluster.run("bookie", "decommission", bookie.address)
 
     async def drain_bookie(self) -> None:
-        """bookie/docs/maintenance.md, "Add a bookie" and "Drain or decommission a bookie"."""
+        """bookie/docs/operate.md, "Add a bookie" and "Remove a bookie"."""
         bookie = self.random.choice(self.cluster.bookies[1:])
         await self.cluster.add_bookie(bookie.rack)
         self.pause("bookie", "drain", bookie.address)
@@ -200,14 +200,14 @@ class ServerOperator(Operator):
         await self.cluster.run("certs", *words, "--dir", self.cluster.certs)
 
     async def renew_certificates(self) -> None:
-        """bookie/docs/first-week.md, "Renew the certificates"."""
+        """bookie/docs/security.md, "Renew the certificates"."""
         await self._certs("renew")
         self.cluster.distribute("*")
         await self._certs("show")
         await self.cluster.run("status", *WAIT)
 
     async def rotate_ca(self) -> None:
-        """bookie/docs/certificates.md, "CA rotation"."""
+        """bookie/docs/security.md, "Rotate the CA"."""
         await self._certs("rotate-ca")
         self.cluster.distribute("ca.pem")
         await self.renew_certificates()
@@ -216,7 +216,7 @@ class ServerOperator(Operator):
         await self.cluster.run("status", *WAIT)
 
     async def restore_metastore(self) -> None:
-        """metastore/docs/backup.md, "Recover": from any scheduled backup, or from the bookies alone."""
+        """bookie/docs/disaster-recovery.md, "The metastore": from any scheduled backup, or from the bookies alone."""
         cluster = self.cluster
         await until("a scheduled backup", lambda: any(cluster.backups.glob("*/*.backup")))
         lost_at = time.monotonic()

@@ -36,7 +36,7 @@ struct Audit<'a> {
 
 struct AuditedLedger<'a> {
     metadata: &'a LedgerMetadata,
-    /// Above all entries that were confirmed before the audit began.
+    /// An entry id above all entries that were confirmed before the audit began.
     end: EntryId,
     progress: BTreeMap<BookieId, Progress>,
     /// The bookies whose replicas are not known to reach the end.
@@ -187,8 +187,9 @@ impl<'a> Audit<'a> {
             self.bookies.insert(*bookie, response);
         }
         for AuditedLedger { metadata, end, progress, pending, .. } in self.ledgers.values_mut() {
-            // Later responses include later entries, so the end only falls. But the first response of a bookie
-            // may have entries that no other has reported.
+            // The writer keeps appending, and the audit must not chase its new entries, so a repeated response can only
+            // lower the end. But a bookie's first response may raise it, with entries that no other bookie has
+            // reported.
             let newest = metadata.confirmed_end_max(progress);
             *end = if joined.contains(&metadata.ledger) { newest } else { newest.min(*end) };
             pending.extend(progress.keys());
@@ -234,7 +235,7 @@ impl<'a> Audit<'a> {
         failed.map(|(bookie, _)| bookie).chain(pending).copied().collect()
     }
 
-    /// Returns whether a bookie has run out of time before it found a missing entry.
+    /// Returns whether a bookie is still comparing a replica: its time ran out before it found a missing entry.
     fn is_comparing(&self) -> bool {
         self.ledgers.values().any(|AuditedLedger { pending, progress, .. }| {
             pending.iter().filter_map(|bookie| progress.get(bookie)).any(|it| !it.is_missing)

@@ -87,7 +87,8 @@ impl<'a> EndQuery<'a> {
     /// Returns the end of each ledger that a bookie has reported.
     pub(crate) async fn ends(&self, ledgers: &[OpenLedger]) -> BTreeMap<LedgerId, End> {
         let mut responses = Responses::new();
-        // The other bookies of a ledger are asked only if the first ones leave its size open.
+        // The first round asks as few bookies of each ledger as possible. The second round asks the rest, but only for
+        // ledgers whose size is not yet exact.
         for is_first_round in [true, false] {
             let mut asked = BTreeMap::<_, Vec<_>>::new();
             for ledger in
@@ -127,7 +128,7 @@ impl<'a> EndQuery<'a> {
     }
 }
 
-/// Returns how many of the first places of an ensemble have a member of every ack quorum among them.
+/// Returns the smallest n for which every ack quorum includes one of the first n places of the ensemble.
 fn fewest_places(replication: Replication) -> usize {
     let is_enough = |count: &usize| replication.is_fenced_by((0..*count).collect());
     (1..replication.ensemble()).find(is_enough).unwrap_or_else(|| replication.ensemble())

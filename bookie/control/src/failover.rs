@@ -2,6 +2,14 @@
 //! whether it could get a new one.
 //!
 //! The health check asks this about the roster as it is. A command asks it about the roster that it is about to make.
+//!
+//! A log can be taken over if it has fewer than 30,000 segments, and both of these hold:
+//! * Enough bookies of its open segment are running to fence the writer, and to write the last entries back.
+//! * The writable bookies can form a new ensemble under the log's stored quorums, rack rule and group. A log without
+//!   stored options has those of its last segment.
+//!
+//! The check does not cover ACLs, or options that a program passes to its next takeover. The JSON field `blocked_logs`
+//! of `inkfast status` counts the logs that fail it.
 
 use std::collections::HashMap;
 use std::fmt;

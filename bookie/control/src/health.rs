@@ -2,6 +2,37 @@
 //! console all report from this evaluation.
 //!
 //! A registration or a membership only says where to ask. A daemon is healthy if it has just responded there.
+//! The evaluation asks every member, and makes a new connection to each bookie, which then writes and syncs the file
+//! `.probe` in each data directory, within 5 s.
+//!
+//! A replica counts as complete only on evidence. A bookie compares each closed ledger with its index, and records the
+//! result in the metastore. For all other replicas, the evaluation queries the bookies, and gives them 1.5 s to catch
+//! up. It therefore reads the metadata of all ledgers, and must be able to reach all bookies.
+//!
+//! # Unhealthy
+//! * Ledgers are under-replicated, because a bookie is down or is missing entries.
+//! * A log that is not sealed could not be taken over (see `failover`), or new logs could not be created. A bookie that
+//!   an operator has drained or made read-only counts only if it has this effect.
+//! * A ledger violates its placement rule, or may have lost entries.
+//! * A registered bookie does not respond: it is dead, frozen or unreachable, or its certificate is unusable.
+//! * A bookie's disk hangs, has failed, is nearly full, corrupt or missing, or is still being refilled.
+//! * The metastore has no leader, or a member is unreachable, not ready, low on disk space or too far from the others.
+//! * A daemon's certificate has expired.
+//! * The metastore was rolled back. This finding replaces all others.
+//! * Logs with a gap wait for bookies that have not registered since a restore of the metastore.
+//!
+//! # Warnings
+//! * A certificate is due for renewal, or a daemon has rejected its new one. These warnings change the exit status of
+//!   `inkfast status`, so its JSON lists them in both `problems` and `warnings`.
+//! * A log has 5,000 segments or more, or its restore from an archive is unfinished.
+//! * A record has waited for the archiver for 25 hours, or a member's scheduled backups fail.
+//! * Retention is paused after a restore, a policy cannot be enforced, or the bookies' clocks differ by more than 10 s.
+//! * A ledger could be spread over more racks, even if the better bookie is down, or it has no group although one of
+//!   its bookies has.
+//! * A recovery of the metastore would not be exact, or could undo a restore.
+//! * A bookie without ledgers is down or not registered, or another bookie has replaced it at its address.
+//! * The cluster has no bookies, only some bookies of a group have a rack, two rack labels differ only in case, or the
+//!   metastore has exactly two voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -108,7 +139,8 @@ impl Health {
         observe: &mut (dyn FnMut(&LedgerMetadata) + Send),
     ) -> Result<(Self, Logs), Error> {
         let catalog = client.catalog();
-        // These reads wait for an election, so the members are asked afterwards.
+        // If the metastore is electing a leader, these reads wait for it. We ask the members only afterwards, so that a
+        // short election is not reported as a problem.
         let (mut bookies, mut logs) = try_join(Bookies::read(catalog), Logs::read(catalog)).await?;
         let roster = bookies.roster();
         let mut misplaced = misplaced::Search::new(Topology::expected(&roster));
@@ -145,7 +177,7 @@ impl Health {
         findings.extend(warnings::of_retention(catalog.is_retention_paused().await?, &loads));
         findings.extend(recovery::of_backup(&bookies, &logs));
         findings.extend(recovery::of_doubt(&bookies, &logs));
-        // The bookies have reported a rollback during their probes.
+        // We read the history last, because a probe makes a bookie report a rollback to the metastore.
         let history = catalog.history().await?;
         if let Some(rollback) = recovery::of_rollback(&history) {
             findings = vec![rollback];
@@ -163,7 +195,7 @@ impl Health {
             misplaced: misplaced.ledgers(),
             blocked_logs,
             missing_since_restore,
-            first_ledger: history.mark().first_ledger,
+            first_ledger: history.point().first_ledger,
             rebalances,
             findings,
             undecodable,

@@ -30,9 +30,25 @@
 //! | Moves misplaced replicas | each bookie, for its share of the ledgers | [`placement`] |
 //! | Evens out the disk usage | the command | [`rebalance`] |
 //! | Enforces retention policies | the running bookie with the lowest id | [`retention`] |
-//! | Rebuilds a lost metastore | the command | [`restore`] |
+//! | Recovers a lost metastore | the command | [`recovery`] |
 //!
 //! The first three only write intents, through a [`planner`]. No entry passes through them.
+//!
+//! # Moves
+//! Repairs, drains, placement and rebalancing all move a replica from a *source* to a *target* bookie:
+//! 1. *Plan.* A planner writes an intent, by a compare-and-set. It copies nothing, so it may be paused, duplicated or
+//!    killed at any time. If two planners disagree, the metastore accepts one intent. Deleting it cancels the move.
+//! 2. *Pull.* The target fetches every entry that the source should have, except those whose loss an admin has
+//!    accepted.
+//! 3. *Publish.* The target itself puts its name in the source's place, so the metadata names a bookie only after the
+//!    entries are durable there. That fails if the ledger or the intent has changed, or if the target has restarted or
+//!    got a new disk since it verified the entries.
+//! 4. *Erase.* The source erases its replica once the ledger is closed, every bookie of the ledger has verified its
+//!    own, and no intent has the source as its target. One transaction confirms all three. Any change of the ledger's
+//!    metadata invalidates the verifications. The source keeps a ledger with lost entries, because it may have them.
+//!
+//! Only fragments with a fixed end move. The last fragment of an open ledger is left to its writer, or is recovered
+//! first if the writer is gone. The transactions are in the modules `moves` and `erasure` of `inkfast-catalog`.
 //!
 //! # Not here
 //! A bookie pulls, completes, collects and erases its own replicas in the crate `inkfast-bookie`. Takeovers, recoveries and
@@ -52,8 +68,8 @@ pub mod placement;
 pub mod planner;
 mod probe;
 pub mod rebalance;
+pub mod recovery;
 pub mod repair;
-pub mod restore;
 pub mod retention;
 pub mod roster;
 pub mod survey;

@@ -92,7 +92,7 @@ impl Logs {
         Self(logs.map(live).collect())
     }
 
-    /// Notes a segment. The last one may have begun after its log was read.
+    /// Records what a scanned ledger says about its log. The ledger may be a segment that began after the log was read.
     pub(crate) fn observe(&mut self, ledger: &LedgerMetadata) {
         let Some(log) = ledger.log.as_ref().and_then(|name| self.0.get_mut(name)) else { return };
         if let Ok(index) =
@@ -109,7 +109,8 @@ impl Logs {
         }
     }
 
-    /// Returns a closed segment with the group of its log's stored options, if that is another one and can store it.
+    /// Returns a closed segment's metadata with the group from its log's stored options, if that group differs from the
+    /// segment's own and can store the segment.
     pub(crate) fn regrouped(
         &self,
         ledger: &LedgerMetadata,
@@ -178,9 +179,9 @@ impl Logs {
         open_ends: &'a BTreeMap<LedgerId, EntryId>,
     ) -> impl Iterator<Item = (&'a str, Restoring, u64)> {
         self.0.iter().filter_map(|(name, log)| {
-            let (mark, last) = (log.metadata.restoring?, log.metadata.last());
+            let (state, last) = (log.metadata.restoring?, log.metadata.last());
             let count = log.last_count.or_else(|| open_ends.get(&last.ledger).map(|end| end.get()));
-            Some((name.as_str(), mark, log.metadata.copied(last.first + count.unwrap_or(0))))
+            Some((name.as_str(), state, log.metadata.copied(last.first + count.unwrap_or(0))))
         })
     }
 

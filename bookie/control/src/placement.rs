@@ -3,6 +3,9 @@
 //! As with [repairs](crate::repair), each bookie handles the ledgers that it owns. It scans the metadata of all
 //! ledgers when a rack or group becomes writable, and otherwise rarely. The fragment that is being written cannot be
 //! moved, so the log is asked to roll.
+//!
+//! A fragment moves only if all its bookies are running. Without a rack rule, they must also all have a rack label, so
+//! a cluster can be labelled during a rolling restart. A ledger without a log stays misplaced until it is closed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,7 +28,7 @@ use crate::topology::{Misplacement, Topology};
 
 /// The shortest time between two scans, unless the sites change or logs have rolled.
 const SCAN_INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// What each ledger adds to that time, for each bookie that scans. This bounds the load on the metastore.
+/// What each ledger adds to the time between two scans, for each bookie that scans. This bounds the metastore's load.
 const SCAN_INTERVAL_PER_LEDGER: Duration = Duration::from_millis(2);
 /// The backoff between requests to roll one log. Its writer may be unable to reach the better bookies.
 const ROLL_BACKOFF: Backoff = Backoff::from_millis(20_000, 3_600_000);
@@ -137,7 +140,8 @@ impl Corrections {
         let intent = Intent { moves: plans::improve(targets, &known.value), ..Intent::default() };
         let mut possible = intent.clone();
         possible.prune(&known.value);
-        // A part of the plan may be no improvement.
+        // We write the plan only if all its moves are still possible, because a part of it may not improve the
+        // placement.
         Ok(!intent.moves.is_empty()
             && possible == intent
             && catalog.plan_moves(&known, None, &intent, &targets.roster).await?.is_some())
@@ -199,7 +203,7 @@ async fn roll(
     Ok(has_rolled)
 }
 
-/// Returns an id that selects the owner of a log. Unlike that of its last ledger, it survives a roll.
+/// Returns the id by which a log is assigned to a bookie. It is a hash of the name, so a roll does not change it.
 fn key_of(log: &str) -> LedgerId {
     LedgerId::new(crc32c::crc32c(log.as_bytes()).into()).expect("a ledger id has more than 32 bits")
 }

@@ -3,6 +3,12 @@
 //!
 //! `enforcer` schedules the logs, `visit` reads and changes one of them, and `decision` decides what to change.
 //! Several enforcers at once, or one that stalls, do no harm: each change is conditional on what it was decided from.
+//!
+//! The enforcer visits a log about a second after one of its segments has ended. It also *sweeps* over all policies
+//! every 5 s, or up to every 60 s if there are many. `Log::set_retention` has the resulting bounds.
+//!
+//! Segments also end, and space is freed, while all bookies are read-only because their disks are full. That uses the
+//! reserve below `--min-free`, so it fails if another program has filled a disk completely.
 
 use std::time::Duration;
 

@@ -77,7 +77,8 @@ impl Census {
         let time_ms = unix_time_ms();
         let before = previous.as_ref().map(|previous| &previous.ledgers);
         sizes::read(client, &health, open, &mut ledgers, before).await;
-        // A daemon may have a single worker thread, which must not pause for 100,000 logs.
+        // Summarizing 100,000 logs takes long, so it runs on a blocking thread: a daemon may have only one worker
+        // thread.
         let summarize = move || {
             let rate = previous.and_then(|previous| {
                 let elapsed = taken_at - previous.taken_at;

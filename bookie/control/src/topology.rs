@@ -59,11 +59,14 @@ impl Topology {
         )
     }
 
-    /// Returns whether a fragment with a replica on a bookie has no other bookie to move it to.
-    pub(crate) fn has_no_target(&self, metadata: &LedgerMetadata, bookie: BookieId) -> bool {
+    /// Returns whether a fragment has more replicas on the leaving bookies than there are other bookies to move them to.
+    pub(crate) fn has_no_target(&self, metadata: &LedgerMetadata, leaving: &[BookieId]) -> bool {
         let rule = Rule::of(metadata);
-        let mut affected = metadata.fragments.iter().filter(|it| it.ensemble.contains(&bookie));
-        affected.any(|fragment| !self.spares(fragment).any(|site| rule.admits(site)))
+        metadata.fragments.iter().any(|Fragment { ensemble, .. }| {
+            let admitted = self.targets.iter().filter(|it| rule.admits(it.0)).flat_map(|it| it.1);
+            let spares = admitted.filter(|it| !ensemble.contains(it) && !leaving.contains(it));
+            spares.count() < ensemble.iter().filter(|it| leaving.contains(it)).count()
+        })
     }
 
     /// Returns the sites that may receive replicas; none if all bookies have the same site, so that no move helps.

@@ -35,6 +35,8 @@ pub struct Withdrawal {
 pub(crate) struct Assessment<'a> {
     roster: &'a Roster,
     bookie: BookieId,
+    /// All bookies that are drained together with this one, including itself.
+    leaving: Vec<BookieId>,
     logs: Logs,
     topology: Topology,
     misplaced: BTreeMap<Misplacement, Sample>,
@@ -42,13 +44,16 @@ pub(crate) struct Assessment<'a> {
 }
 
 impl Withdrawal {
-    /// Scans the logs and the ledgers, and judges the withdrawal of a bookie from a roster.
+    /// Scans the logs and the ledgers, and judges the withdrawal of a bookie from a roster. `leaving` has all bookies
+    /// that are drained together, including this one, because they compete for the spare bookies.
     pub async fn assess(
         catalog: &Catalog,
         roster: &Roster,
         bookie: BookieId,
+        leaving: &[BookieId],
     ) -> Result<Self, Error> {
         let mut assessment = Assessment::new(roster, bookie, Logs::read(catalog).await?);
+        assessment.leaving = leaving.to_vec();
         catalog
             .for_each_ledger(&mut |known: VersionedLedger| assessment.observe(&known.value))
             .await?;
@@ -62,6 +67,7 @@ impl<'a> Assessment<'a> {
         Self {
             roster,
             bookie,
+            leaving: vec![bookie],
             logs,
             topology,
             misplaced: BTreeMap::new(),
@@ -73,7 +79,7 @@ impl<'a> Assessment<'a> {
         self.logs.observe(ledger);
         let regrouped = self.logs.regrouped(ledger, &self.topology);
         let ledger = regrouped.as_ref().unwrap_or(ledger);
-        self.found.has_no_target |= self.topology.has_no_target(ledger, self.bookie);
+        self.found.has_no_target |= self.topology.has_no_target(ledger, &self.leaving);
         let Some(harm) = self.topology.without(ledger, self.bookie) else { return };
         let placement = ledger.placement();
         self.found.violates_rule |= harm == Misplacement::Violation;

@@ -14,27 +14,29 @@ pub(crate) enum Writer {
     Gone { may_have_entries: bool },
 }
 
-/// Asks those bookies of a ledger's last fragment that can be witnesses.
+/// Asks those bookies of a ledger's last fragment that can observe its writer.
 pub(crate) async fn find(
     client: &Client,
     ledger: &LedgerMetadata,
-    is_witness: impl Fn(BookieId) -> bool,
+    is_observer: impl Fn(BookieId) -> bool,
 ) -> Writer {
     let connections = client.bookies().connections();
     let deadline = connections.deadlines().add;
     let ensemble = ledger.last_fragment().ensemble.iter().copied();
-    let witnesses =
-        ensemble.filter(|bookie| ledger.state == LedgerState::Open && is_witness(*bookie));
-    let asking: Vec<_> = witnesses
+    let observers =
+        ensemble.filter(|bookie| ledger.state == LedgerState::Open && is_observer(*bookie));
+    let asking: Vec<_> = observers
         .map(|bookie| connections.status(bookie, ledger.into(), false, deadline))
         .collect();
     judge(ledger, &join_all(asking).await)
 }
 
-/// An error or a timeout is no evidence, so every witness must state that it has no session with the writer.
+/// Decides whether a ledger's writer is gone. An error or a timeout is no evidence, so every observer must state that
+/// it has no session with the writer.
 pub(crate) fn judge(ledger: &LedgerMetadata, responses: &[Result<FenceStatus, Refusal>]) -> Writer {
     if ledger.state != LedgerState::Open {
-        // An idle writer stays connected after it was fenced.
+        // A recovery has begun, so the writer counts as gone. Its sessions say nothing: an idle writer stays connected
+        // even after it was fenced.
         return Writer::Gone { may_have_entries: true };
     }
     let has_no_writer =

@@ -31,7 +31,7 @@ const SMALL_BYTES: u64 = 256 << 10;
 /// The assumed size of an entry whose fragment may still grow.
 const ENTRY_BYTES_GUESS: u64 = 64 << 10;
 /// Missing entries at most this far apart are fetched together, with those between them.
-const RANGE_GAP_MAX: u64 = 64;
+const SKIPPED_ENTRIES_MAX: u64 = 64;
 /// A range has about this many bytes at most, so that other ledgers get their turn.
 pub(super) const RANGE_BYTES: u64 = 64 << 20;
 /// How many logs are remembered for the descriptions of their segments.
@@ -69,10 +69,11 @@ impl Fetcher {
         let slots = if range_bytes(&known.value, &range) > SMALL_BYTES { RANGES_MAX } else { 1 };
         // The semaphore is never closed, so this cannot fail.
         let _slots = self.slots.acquire_many(slots).await;
-        // Other ledgers have to continue while an entry has no replica that can be read.
+        // The reader must fail quickly if an entry has no readable replica, so that it does not hold up other ledgers.
         let reader =
             self.client.reader(known.clone()).without_patience().for_replica(place, self.bookie);
-        // Otherwise the reader would stop at the last add confirmed that the bookies know.
+        // We declare the whole range confirmed, or the reader would stop at the last add confirmed that the bookies
+        // know.
         reader.note_confirmed(Some(*range.end()));
         let mut entries = pin!(reader.read(range));
         let mut transfer = Transfer::new(self.client.bookies(), self.bookie, session);
@@ -93,7 +94,9 @@ impl Fetcher {
     /// restore of the metastore needs that.
     async fn session(&self, ledger: &LedgerMetadata, entry: EntryId) -> Result<OpenSession, Error> {
         let plain = OpenSession::of_recovery(ledger.into());
-        // A bookie keeps only its first description. That of an open ledger must not displace a later fragment.
+        // A bookie keeps only the first fragment description that it gets for a ledger. For an open ledger we therefore
+        // send the last fragment or none: an older one would keep the bookie from storing the description of a later
+        // fragment.
         let fragment = match ledger.entry_count() {
             Some(_) => ledger.fragment_of(entry),
             None if ledger.last_fragment().ensemble.contains(&self.bookie) => {
@@ -145,7 +148,9 @@ pub(super) async fn next_missing(
         let missing = store.missing(ledger.ledger, due.by_ref().take(STEP_ENTRIES).collect()).await;
         for entry in missing.map_err(|refusal| not_examined(ledger.ledger, &refusal))? {
             let (first, last) = range.clone().map_or((entry, entry), RangeInclusive::into_inner);
-            if entry.get() - last.get() > RANGE_GAP_MAX || entry.get() - first.get() > entries_max {
+            if entry.get() - last.get() > SKIPPED_ENTRIES_MAX
+                || entry.get() - first.get() > entries_max
+            {
                 span.first = entry;
                 return Ok(range);
             }

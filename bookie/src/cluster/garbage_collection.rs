@@ -74,8 +74,8 @@ struct Collector {
 }
 
 impl Collector {
-    /// Collects all ledgers that were deleted, and then each one that is. `collected` keeps up to which
-    /// revision an earlier round has done so, and when.
+    /// Collects all ledgers that were deleted, and then follows new deletions. `collected` records the revision that an
+    /// earlier round has reached, and when.
     async fn collect_all(
         &self,
         collected: &mut Option<(Version, Instant)>,
@@ -118,7 +118,7 @@ impl Collector {
 
     /// Removes the deletion records up to this version that no bookie needs any more.
     async fn remove_records(&self, upto: Version) -> Result<(), CatalogError> {
-        // A missing directory may still have entries of the ledgers.
+        // An unavailable directory may still have entries of these ledgers, so the records must stay until it is back.
         if !self.directories.has_unavailable() {
             self.catalog.set_collected(self.bookie, upto).await?;
             let records = self.catalog.remove_collected_deletions().await?;
@@ -152,8 +152,9 @@ impl Collector {
         Ok(())
     }
 
-    /// Waits until the mirror of the catalog has these deletions. A tombstone alone does not tell a restore whether
-    /// a log was trimmed or deleted. A mirror that fails must not keep a full disk from being freed.
+    /// Waits until the mirror of the catalog has these deletions, because a tombstone alone does not tell a restore
+    /// whether a log was trimmed or deleted. The wait is bounded, so that a failing mirror cannot keep a full disk from
+    /// being freed.
     async fn wait_for_mirror(&self, deleted: &[DeletedLedger]) {
         if let Some(needed) = deleted.iter().map(|deleted| deleted.version.get()).max() {
             let _ = timeout(MIRROR_TIMEOUT, self.directories.until_mirrored(needed)).await;
@@ -181,8 +182,8 @@ impl Collector {
         deleted.iter().filter(|deleted| due.contains(&deleted.ledger)).cloned().collect()
     }
 
-    /// Returns the ledgers that a store has live records of, among some. Skips a store that has
-    /// failed or hangs, so that the others are collected.
+    /// Returns those of `ledgers` that a store has live records of. Skips a store that has failed or hangs, so that the
+    /// other stores are still collected.
     async fn live_ledgers(&self, store: &Store, ledgers: Vec<LedgerId>) -> Vec<LedgerId> {
         if let Ok(Ok(live)) = timeout(RESPONSE_TIMEOUT, store.live_ledgers(ledgers)).await {
             return live;
@@ -191,7 +192,8 @@ impl Collector {
         Vec::new()
     }
 
-    /// Returns whether a store's records are certainly not those of another ledger with the same id.
+    /// Returns whether a store's records certainly belong to the deleted ledger, and not to another one with the same
+    /// id.
     async fn is_same(&self, store: &Store, deleted: &DeletedLedger) -> (LedgerId, bool) {
         let ledger = LedgerIdentity { id: deleted.ledger, creation: Some(deleted.writer) };
         let verified = timeout(RESPONSE_TIMEOUT, store.verify(ledger)).await;

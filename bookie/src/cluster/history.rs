@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use inkfast::Error;
 use inkfast_catalog::Catalog;
-use inkfast_catalog::history::{History, Mark, ROLLED_BACK};
+use inkfast_catalog::history::{History, HistoryPoint, ROLLED_BACK};
 use inkfast_disk::{Disk, Executor};
 use inkfast_metastore::Metastore;
 use inkfast_protocol::Refusal;
@@ -34,7 +34,7 @@ struct Shared {
     disks: Mutex<Vec<Arc<dyn Disk>>>,
     executor: Executor,
     /// The latest state that the bookie has seen, and the latest history that has passed.
-    known: Mutex<(Mark, History)>,
+    known: Mutex<(HistoryPoint, History)>,
     is_refusing: watch::Sender<bool>,
 }
 
@@ -47,7 +47,7 @@ impl HistoryCheck {
     ) -> Self {
         let read = disks.clone();
         let seen =
-            executor.run(move || read.iter().filter_map(|it| mirror_file::mark(&**it)).max());
+            executor.run(move || read.iter().filter_map(|it| mirror_file::point(&**it)).max());
         let known = Mutex::new((seen.await.unwrap_or_default(), History::default()));
         let (catalog, is_refusing) =
             (Catalog::new(Arc::clone(&metastore)), watch::Sender::new(false));
@@ -62,20 +62,21 @@ impl HistoryCheck {
 
     /// Returns the metastore's history. Fails if it was rolled back, or cannot be read.
     pub(crate) async fn verify(&self) -> Result<History, Error> {
-        // A state that is seen during the read may be newer than the response.
+        // We take `seen` before the read. The mirror may advance during the read, and the response would then look like
+        // a rollback.
         let seen = self.0.known.lock().0;
         let history = self.0.catalog.history().await?;
         let is_lacking = !history.includes(seen);
         if !is_lacking && !history.is_rolled_back {
             let mut known = self.0.known.lock();
-            if history.mark() >= known.1.mark() {
-                *known = (known.0.max(history.mark()), history.clone());
+            if history.point() >= known.1.point() {
+                *known = (known.0.max(history.point()), history.clone());
             }
             self.0.is_refusing.send_if_modified(std::mem::take);
             return Ok(history);
         }
         if self.0.is_refusing.send_if_modified(|it| !std::mem::replace(it, true)) {
-            tracing::error!(?seen, found = ?history.mark(), "{ROLLED_BACK}");
+            tracing::error!(?seen, found = ?history.point(), "{ROLLED_BACK}");
         }
         self.remember(seen, is_lacking).await;
         if is_lacking {
@@ -104,9 +105,9 @@ impl HistoryCheck {
     }
 
     /// Notes a state that the mirror has reached.
-    pub(crate) fn on_mirrored(&self, mark: Mark) {
+    pub(crate) fn on_mirrored(&self, point: HistoryPoint) {
         let seen = &mut self.0.known.lock().0;
-        *seen = mark.max(*seen);
+        *seen = point.max(*seen);
     }
 
     /// Watches whether the bookie refuses the metastore.
@@ -123,8 +124,9 @@ impl HistoryCheck {
     }
 
     /// Records on disk whether this bookie's mirror has the original history, which a restore then prefers. Only the
-    /// first verdict since a restore counts: the original members may return, and lack what followers have seen.
-    async fn remember(&self, seen: Mark, is_original: bool) {
+    /// first verdict since a restore counts. A bookie that has followed a rolled-back metastore would otherwise take
+    /// the original members for a rollback when they return, because they lack what it has seen.
+    async fn remember(&self, seen: HistoryPoint, is_original: bool) {
         let mut files = [FOLLOWED_ROLLBACK, REFUSED_ROLLBACK];
         files.rotate_left(usize::from(is_original));
         let disks = self.0.disks.lock().clone();

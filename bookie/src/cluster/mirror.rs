@@ -41,7 +41,8 @@ async fn write_one(
     directories: &LedgerDirectories,
 ) -> Result<(), String> {
     let began_in = verify(check, |_| true).await?;
-    // Also while space is low: that is when operators add bookies, which a restore must know.
+    // We prefer a writable directory, but write the mirror even if all are low on space. That is when operators add
+    // bookies, and a restore must know those bookies.
     let directory = directories.open_directories().min_by_key(|it| it.is_read_only());
     let directory = directory.ok_or("no data directory is usable")?;
     let failed = |error| format!("cannot write to {}: {error}", directory.path().display());
@@ -51,9 +52,10 @@ async fn write_one(
     while !writer.is_bloated()
         && let Some(batch) = feed.next().await.map_err(|error| error.to_string())?
     {
-        // A watch resumes at any leader, whatever its history is.
+        // We verify the history for every batch, because the watch may have reconnected to a rolled-back or restored
+        // metastore.
         let history = verify(check, Error::is_metastore_unavailable).await?;
-        if history.mark().first_ledger != began_in.mark().first_ledger {
+        if history.point().first_ledger != began_in.point().first_ledger {
             break;
         }
         batch.advance(&mut mirrored);
@@ -63,7 +65,7 @@ async fn write_one(
             .await
             .map_err(failed)?;
         if revision > 0 {
-            check.on_mirrored(mirrored.mark());
+            check.on_mirrored(mirrored.point());
             directories.set_mirrored(Some(revision));
         }
         if revision > 0 && is_small {

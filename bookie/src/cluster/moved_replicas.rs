@@ -24,7 +24,7 @@ use crate::directories::LedgerDirectories;
 use crate::service::writers::Writers;
 use crate::store::Store;
 
-/// How long departures are collected. Meanwhile, garbage collection takes those of deleted ledgers.
+/// How long ledgers that have left this bookie are batched. Meanwhile, garbage collection handles the deleted ones.
 const DELAY: Duration = Duration::from_secs(2);
 /// The backoff after an error, or while entries may still be needed.
 const BACKOFF: Backoff = Backoff::from_millis(2000, 30_000);
@@ -154,7 +154,7 @@ impl Removal {
     /// Returns the ledgers that a store has entries of, although they do not name this bookie.
     async fn scan(&self, store: &Store) -> Result<Vec<LedgerId>, Failure> {
         let needed = self.catalog.all_ledgers_of(self.bookie).await?;
-        // The index may lack what was written last.
+        // The scan reads the index, so we first write the latest entries to it with a checkpoint.
         store.checkpoint().await?;
         let (mut unneeded, mut after) = (Vec::new(), None);
         loop {
@@ -191,7 +191,7 @@ impl Removal {
         });
         let outcomes: Vec<_> = judged.buffer_unordered(REQUESTS_MAX).try_collect().await?;
         // The metastore may have been restored or rolled back meanwhile.
-        let first = LedgerId::new(self.history.verify().await?.mark().first_ledger);
+        let first = LedgerId::new(self.history.verify().await?.point().first_ledger);
         let (mut ledgers, mut guards, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (id, confirmed) in outcomes.into_iter().flatten().filter(|(id, _)| Some(*id) >= first) {
             let Some((ledger, guard)) = confirmed else {
@@ -207,7 +207,8 @@ impl Removal {
         }
         let count = ledgers.len();
         if let Err(refusal) = store.remove_entries(ledgers).await {
-            // The entries may still disappear, so no move may count on them until the bookie restarts.
+            // The removal may still take effect despite the error. We leak the guards, so that no move relies on these
+            // entries before the bookie restarts.
             mem::forget(guards);
             return Err(refusal.into());
         }

@@ -72,7 +72,8 @@ impl OwnReplicas {
             return Ok(Completion::Final);
         };
         let store = match self.directories.find(&known.value).await {
-            // The mark lets a repair move the replica to another bookie.
+            // This bookie has another ledger with the same id. We mark the replica as incomplete, so that a repair can
+            // move it to another bookie.
             Err(refusal @ Refusal::OtherWriter) => {
                 catalog.mark_replica(self.bookie, ledger).await?;
                 return Err(not_examined(ledger, &refusal));
@@ -84,7 +85,8 @@ impl OwnReplicas {
         let awaits_end = refill_end.is_none() && store.limbo().contains(ledger);
         let fetched = self.fetch_missing(&store, known, end, &mut record).await;
         if awaits_end {
-            // Also after an error: a recovery may be needed to tell which entries exist.
+            // We return this even if the fetch has failed, because only a recovery may be able to tell which entries
+            // exist.
             return Ok(Completion::AwaitsEnd);
         }
         if let Err(error) = fetched {
@@ -142,7 +144,8 @@ impl OwnReplicas {
                     && end.get() - range.start().get() > UNMARKED_ENTRIES_MAX
                 {
                     catalog.mark_replica(self.bookie, ledger).await?;
-                    // A writer's mark comes with new metadata, so it is not cleared by mistake.
+                    // We read the record again to get the version of our mark. If a writer has marked the replica too,
+                    // it has also changed the ledger's metadata, so we cannot clear its mark by mistake.
                     *record = catalog.replica_record(self.bookie, ledger).await?.unwrap_or(*record);
                 }
                 let bytes = range_bytes(&known.value, &range);
@@ -165,7 +168,7 @@ impl OwnReplicas {
         };
         let missing = MissingEntries { bytes_max: missing.bytes_max.saturating_sub(bytes) };
         let catalog = self.client.catalog();
-        // If another mark is there, it stays, and the replica is compared once more.
+        // If someone else has marked the replica meanwhile, their mark stays, and the replica is compared once more.
         if let Some(version) =
             catalog.replace_mark(self.bookie, ledger, record.version, missing).await?
         {
@@ -214,7 +217,7 @@ impl OwnReplicas {
         ))
     }
 
-    /// Fetches those of some entries whose local copy is still corrupt.
+    /// Fetches those of `entries` whose local replica is still corrupt.
     async fn replace(&self, ledger: LedgerId, entries: &[EntryId]) -> Result<(), Error> {
         let Some(known) = self.client.catalog().existing_ledger(ledger).await? else {
             return Ok(());
@@ -223,12 +226,13 @@ impl OwnReplicas {
         let confirmed = status.ok().and_then(|status| status.last_add_confirmed);
         let lost = known.value.lost_entries();
         for span in known.value.replica(self.bookie).spans {
-            // An unconfirmed entry of a fragment that may grow may have no other copy.
+            // In a fragment that may still grow, we replace only confirmed entries: the others may have no second
+            // replica.
             let end = if span.end == EntryId::MAX { EntryId::after(confirmed) } else { span.end };
             let mut entries = entries.to_vec();
             entries.retain(|entry| (span.first..end).contains(entry) && !lost.contains(*entry));
             for entries in entries.chunks(READ_ENTRIES_MAX) {
-                // A corrupt run has hundreds of consecutive entries.
+                // We fetch consecutive entries as one range, because a single corrupt run can have hundreds of them.
                 for range in
                     self.corrupt(ledger, entries).await.chunk_by(|one, next| one.next() == *next)
                 {
@@ -239,7 +243,7 @@ impl OwnReplicas {
         Ok(())
     }
 
-    /// Returns those of some entries that are corrupt here.
+    /// Returns those of `entries` that are corrupt on this bookie.
     async fn corrupt(&self, ledger: LedgerId, entries: &[EntryId]) -> Vec<EntryId> {
         let Ok(store) = self.directories.find(ledger).await else { return Vec::new() };
         let located = store.locate(ledger, entries.to_vec()).await.unwrap_or_default();

@@ -1,4 +1,6 @@
 //! Carries out the [moves](inkfast_catalog::moves) that have this bookie as their target.
+//!
+//! A move never takes the bookie below 1.4 times its minimum of free space, summed over its data directories.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +24,8 @@ use crate::directories::BY_OPERATOR;
 
 /// How many ledgers are pulled at once.
 const LEDGERS_MAX: usize = 64;
-/// A pull begins only while those in progress that are as urgent have fewer bytes. So large ledgers finish in turn.
+/// A pull begins only while the running pulls of at least its urgency have fewer bytes than this. So large ledgers are
+/// pulled one after the other.
 const BYTES_MAX: u64 = 16 << 20;
 /// What each intent adds to the time between two looks at all of them.
 const PAUSE_PER_INTENT: Duration = Duration::from_micros(20);
@@ -58,8 +61,12 @@ pub(crate) async fn run(
     abandoned: mpsc::Sender<LedgerId>,
 ) {
     let Planner { mut roster, mut intents, .. } = planner;
-    let (queue, running, done) = Default::default();
-    let mut pulls = Pulls { bookie: replicas.bookie, queue, running, done };
+    let mut pulls = Pulls {
+        bookie: replicas.bookie,
+        queue: Default::default(),
+        running: Default::default(),
+        done: Default::default(),
+    };
     let (replicas, claims, abandoned) = (&replicas, &claims, &abandoned);
     let mut tasks = FuturesUnordered::new();
     let (mut latest, mut look_at) = (None::<Arc<Roster>>, None);
@@ -79,7 +86,7 @@ pub(crate) async fn run(
                     }
                     _ => sleep(CONFLICT_PAUSE).await,
                 }
-                // The receiver lives as long as the bookie.
+                // The send cannot fail, because the receiver lives as long as the bookie.
                 let _ = abandoned.send(ledger).await;
                 (ledger, None)
             });
@@ -110,8 +117,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Returns how many times the repair rate a bookie may use. Each running bookie contributes the rate to the repairs, for
-/// one ledger at a time, and their targets share the sum.
+/// Returns the multiple of the repair rate that a bookie may use. The cluster's budget is one rate for each running
+/// bookie, but at most one for each ledger in repair. The targets of the repairs share that budget equally.
 fn share(intents: &Intents, bookie: BookieId, running: usize) -> u64 {
     let repairs = || intents.all.values().map(|it| &it.value).filter(|it| it.urgency > 0);
     let targets: BTreeSet<_> = repairs().flat_map(|it| &it.moves).map(|it| it.target).collect();
@@ -153,8 +160,8 @@ impl Pulls {
 }
 
 impl OwnReplicas {
-    /// Pulls the bookie's replica of a ledger, and publishes it or says why not. Returns whether it was published. The
-    /// claim lasts from before the entries are verified until then.
+    /// Pulls the bookie's replica of a ledger, and publishes it or records why it has failed. Returns whether it was
+    /// published. The ledger is claimed throughout, so that its entries cannot be erased before the publication.
     async fn pull(
         &self,
         ledger: LedgerId,
@@ -192,7 +199,8 @@ impl OwnReplicas {
             let store = self.store(known).await?;
             let mut has_room = planned.bytes <= self.directories.room_bytes();
             while let Some(range) = next_missing(&store, &known.value, &mut span).await? {
-                // A pull that resumes has taken some of its room already.
+                // If the first missing entry is well inside the fragment, we are resuming a pull. Its earlier entries
+                // already take up space, so we skip the check for room.
                 has_room |= range.start().get()
                     > planned.fragment.get() + known.value.replication.ensemble() as u64;
                 if !has_room {

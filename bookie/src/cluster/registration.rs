@@ -64,8 +64,8 @@ impl Registrar {
     /// Registers the bookie, and reports that once. Then keeps the registration up to date, and
     /// makes a new one if it is lost, until it is stopped. Ends the lease when it stops.
     ///
-    /// Ends early, with an error, if a newer process has started with a copy of the directories. The
-    /// registration is that one's then.
+    /// Ends early, with an error, if a newer process has started with a copy of the directories. The registration then
+    /// belongs to that process.
     pub(crate) async fn run(
         mut self,
         is_registered: oneshot::Sender<()>,
@@ -82,7 +82,7 @@ impl Registrar {
                     }
                     keep_alive
                 }
-                // It was lost: make a new one at once.
+                // The registration was lost, so we make a new one at once.
                 Ok(()) => Duration::ZERO,
                 Err(error @ Error::Directory { .. }) => return Err(error),
                 Err(error) => {
@@ -115,7 +115,7 @@ impl Registrar {
             None => self.metastore.grant_lease(self.lease).await,
         };
         let updated = match renewed {
-            // The update may wait in a queue, and the next renewal must not wait for it.
+            // The update may be slow, so we keep renewing the lease while it runs.
             Ok(lease) => {
                 let renewals = renew(Arc::clone(&self.metastore), lease, keep_alive(self.lease));
                 tokio::select! {
@@ -144,7 +144,8 @@ impl Registrar {
         lease: LeaseId,
     ) -> Result<(), Error> {
         let Space { capacity_bytes, free_bytes, .. } = *self.space.borrow();
-        // The monitor publishes an operator's setting a moment later.
+        // We also read the operator's setting directly, because the monitor copies it to `read_only` only a moment
+        // later.
         let is_read_only = *self.read_only.borrow_and_update()
             || *self.directories.read_only_by_operator().borrow();
         let refusal = self.is_refusing.borrow_and_update().then(|| ROLLED_BACK.to_owned());
@@ -158,7 +159,8 @@ impl Registrar {
             room_bytes: Some(self.directories.room_bytes()),
             knows_archivers: true,
             read_only: refusal.or_else(|| {
-                // It may have ended just now. Then the next registration follows at once.
+                // There is no reason if the bookie has just become writable again. The next update then follows at
+                // once.
                 let why = self.directories.why_read_only().unwrap_or("temporarily");
                 is_read_only.then(|| why.to_owned())
             }),
@@ -179,10 +181,15 @@ impl Registrar {
             return Ok(());
         }
         if registered.is_none() {
-            // After the lease was granted: if the metastore is restored from a backup after this,
-            // it does not know the lease, and refuses the registration.
+            // We check for a restore only after the lease was granted, so that we cannot miss one: a metastore that is
+            // restored after the check does not know the lease, and refuses the registration.
             let was_restored = fence_writers(&catalog, &self.directories).await?;
-            // The backup may be older than the bookie.
+            let last = catalog.last_registration(self.bookie).await?;
+            if let Some(rack) = last.and_then(|it| it.rack).filter(|_| registration.rack.is_none())
+            {
+                tracing::warn!("the bookie was in rack {rack}, and has started without --rack");
+            }
+            // The backup may be older than this bookie, and then lacks its cookie.
             if let Some(name) = registration.certificate.as_ref().filter(|_| was_restored) {
                 add_cookie(&catalog, self.bookie, name).await?;
             }
@@ -246,8 +253,8 @@ pub(crate) async fn fence_writers(
         directory.remember_generation(catalog.newest_generation()).await;
     }
     if let Some(first) = first {
-        // A hanging disk must not keep the others from being used. What it still acknowledges is from before a restore
-        // without this bookie, which has counted it as missing.
+        // We only warn, because a hanging disk must not keep the other disks from being used. It may still acknowledge
+        // old adds, but a restore that could not fence this bookie has counted it as missing, and so allows for them.
         if let Err(refusal) = directories.fence_writers_below(first).await {
             tracing::warn!(%refusal, "writers from before a restore may get late acknowledgements");
         }
@@ -255,7 +262,7 @@ pub(crate) async fn fence_writers(
     Ok(first.is_some())
 }
 
-/// Writes the cookie of a bookie that has none in the metastore. The metastore refuses that of a decommissioned one.
+/// Writes the cookie of a bookie that has none in the metastore. This fails if the bookie was decommissioned.
 pub(crate) async fn add_cookie(
     catalog: &Catalog,
     id: BookieId,

@@ -4,7 +4,7 @@
 //! The metastore stores two numbers for each directory:
 //! * The *incarnation*, which each start increments in the directory and in the metastore. A
 //!   directory with a lower one was rolled back to an earlier start.
-//! * The *durable mark*, the last journal batch that is known to be durable. A directory whose
+//! * The *durable batch*, the last journal batch that is known to be durable. A directory whose
 //!   journal ends earlier has lost the rest.
 //!
 //! A stale directory is in *limbo*: records of any existing ledger may be missing. The entries that
@@ -30,11 +30,11 @@ use uuid::Uuid;
 use crate::directories::LedgerDirectories;
 use crate::directories::open_directory::OpenDirectory;
 
-/// How often the durable marks are published, if they have changed and the metastore is available. What was
-/// acknowledged after the last time may be lost unnoticed if the directory is then rolled back to that time.
+/// How often the durable batches are published, if they have changed and the metastore is available. If a directory is
+/// rolled back, but not past its last published batch, the loss of later entries goes unnoticed.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// A start warns of an older mark, unless the bookie has stopped gracefully.
-const MARK_AGE_MAX: Duration = Duration::from_secs(10);
+/// A start warns if the published durable batch is older than this, unless the bookie has stopped gracefully.
+const BATCH_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The start of a process with the data directories of a bookie.
 #[derive(Clone, Copy)]
@@ -87,18 +87,20 @@ async fn check_one(
     };
     let record = async |state: &DirectoryState| {
         match catalog.start_directory(bookie, journal, version, state, registration).await {
-            // A process that shuts down publishes its last marks after it has deregistered.
+            // The previous process may cause this conflict: it publishes its last durable batches after it has
+            // deregistered. The caller retries.
             Err(CatalogError::Conflict { .. }) => Ok(false),
             recorded => recorded,
         }
     };
     if is_behind {
-        // This directory may have been replaced, and takes over again. Its replacement is stale from now on.
+        // This directory may have been replaced earlier, and has come back. We record that it is in use again, so that
+        // its replacement counts as stale if that ever returns.
         let open = all.open_directories().map(OpenDirectory::journal).collect();
         catalog.replace_lost_directories(bookie, &open, &[]).await?;
     }
     if is_behind || is_copy || directory.has_lost_limbo_end().await {
-        // The ledgers that exist have lower ids.
+        // Any existing ledger may have lost entries here, and all of them have ids below this new one.
         let complete_from = catalog.next_ledger_id().await?;
         let dir = directory.path().display();
         if incarnation == 0 && durable_batch == 0 {
@@ -110,49 +112,52 @@ async fn check_one(
             );
         }
         state.incomplete_below = Some(complete_from.get());
-        // Before the directory gets an incarnation with which it would look like the newest.
+        // We record the limbo in the metastore first. With its new incarnation the directory looks up to date, so in
+        // the other order a crash would hide that it is stale.
         if !record(&state).await? {
             return Ok(None);
         }
         directory.set_incarnation(state.incarnation, process).await;
     } else {
-        warn_of_old_mark(directory, &known);
-        // In the other order a crash in between would make the directory look stale.
+        warn_of_old_batch(directory, &known);
+        // We write the incarnation to the directory first. If the metastore got it first, a crash in between would make
+        // the directory look stale.
         if !directory.set_incarnation(state.incarnation, process).await {
             state.incarnation = known.incarnation;
         }
         if !record(&state).await? {
-            // So that it does not look newer than it is when the other process has ended.
+            // Another process got in first. We put the old incarnation back, so that this directory does not look newer
+            // than it is at the next start.
             directory.set_incarnation(incarnation, process).await;
             return Ok(None);
         }
     }
     if let Some(complete_from) = state.complete_from() {
         directory.enter_limbo(complete_from).await;
-        // Before the bookie is registered, so that its copies never count as whole.
+        // We mark the replicas before the bookie registers, so that they never count as complete.
         catalog.mark_replicas_below(bookie, complete_from).await?;
     }
     Ok(Some(state))
 }
 
 /// Warns of the time within which a rollback of the directory would not have been detected.
-fn warn_of_old_mark(directory: &OpenDirectory, known: &DirectoryState) {
+fn warn_of_old_batch(directory: &OpenDirectory, known: &DirectoryState) {
     let age = known.marked_at_ms.map(|at| Duration::from_millis(unix_time_ms().saturating_sub(at)));
-    if let Some(age) = age.filter(|age| *age > MARK_AGE_MAX) {
+    if let Some(age) = age.filter(|age| *age > BATCH_AGE_MAX) {
         tracing::warn!(
             dir = %directory.path().display(),
-            "the last durable mark is {} s old, and a rollback within that time cannot be detected: if the directory \
+            "the last durable batch is {} s old, and a rollback within that time cannot be detected: if the directory \
              is from a snapshot, restart the bookie with --rolled-back",
             age.as_secs()
         );
     }
 }
 
-/// Publishes the durable marks until the bookie stops, and a last time then. `states` are those that
+/// Publishes the durable batches until the bookie stops, and a last time then. `states` are those that
 /// [`check`] has returned.
 ///
 /// Ends early, with an error, if a newer process has started with a copy of the directories.
-pub(crate) async fn publish_marks(
+pub(crate) async fn publish_batches(
     catalog: Catalog,
     bookie: BookieId,
     directories: LedgerDirectories,
@@ -166,10 +171,10 @@ pub(crate) async fn publish_marks(
             _ = &mut stop => stops = true,
         }
         for (directory, state) in directories.open_directories().zip(&mut states) {
-            match publish_mark(&catalog, bookie, directory, state, stops).await {
+            match publish_batch(&catalog, bookie, directory, state, stops).await {
                 Ok(Published::Replaced) => return Err(replaced(directory.path())),
                 Ok(Published::Yes) => {}
-                Err(error) => tracing::debug!(%error, "cannot publish the durable mark, retrying"),
+                Err(error) => tracing::debug!(%error, "cannot publish the durable batch, retrying"),
             }
         }
     }
@@ -190,7 +195,7 @@ enum Published {
     Replaced,
 }
 
-async fn publish_mark(
+async fn publish_batch(
     catalog: &Catalog,
     bookie: BookieId,
     directory: &OpenDirectory,
@@ -207,11 +212,11 @@ async fn publish_mark(
     }
     // A metastore that was restored from a backup may know an older state, or none.
     let known = known.filter(|known| known.incarnation == state.incarnation).unwrap_or(*state);
-    // The directory may have left limbo meanwhile.
+    // We take `incomplete_below` from the metastore, because the directory may have left limbo meanwhile.
     let (incomplete_below, marked_at_ms) = (known.incomplete_below, (!is_final).then(unix_time_ms));
     let next = DirectoryState { durable_batch, incomplete_below, marked_at_ms, ..*state };
     match catalog.replace_directory(bookie, directory.journal(), version, &next).await {
-        // Read again next time.
+        // The state has changed since we read it. The next round reads it again.
         Err(CatalogError::Conflict { .. }) => {}
         replaced => {
             replaced?;
@@ -294,7 +299,7 @@ mod tests {
             let (directories, mut states) = world.start(7).await;
             let next = states[0].incomplete_below.unwrap();
             let directory = directories.open_directories().next().unwrap();
-            publish_mark(&world.catalog, BOOKIE, directory, &mut states[0], false).await.unwrap();
+            publish_batch(&world.catalog, BOOKIE, directory, &mut states[0], false).await.unwrap();
             let (_, known) = world.catalog.directory(BOOKIE, world.journal).await.unwrap().unwrap();
             assert_eq!(known.incomplete_below, Some(next));
             assert!(matches!(missing(&directories, next - 1).await, Refusal::Unknown(_)));
@@ -326,7 +331,7 @@ mod tests {
         let earlier = world.disk.copy();
         directories.store(0).fence(LedgerId::new(6).unwrap()).await.unwrap();
         let directory = directories.open_directories().next().unwrap();
-        publish_mark(&world.catalog, BOOKIE, directory, &mut states[0], false).await.unwrap();
+        publish_batch(&world.catalog, BOOKIE, directory, &mut states[0], false).await.unwrap();
         drop(directories);
 
         world.roll_back(earlier);
@@ -376,7 +381,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_copy_of_a_directory_in_use_is_in_limbo_though_it_has_the_same_marks() {
+    async fn a_copy_of_a_directory_in_use_is_in_limbo_though_it_has_the_same_batches() {
         let world = World::new().await;
         let (directories, _) = world.start(5).await;
         let start = Start { is_copy: true, ..START };
@@ -400,7 +405,7 @@ mod tests {
         let (checked, published) = tokio::join!(
             biased;
             check(&world.catalog, start, &copy),
-            publish_mark(&world.catalog, BOOKIE, original, &mut states[0], false),
+            publish_batch(&world.catalog, BOOKIE, original, &mut states[0], false),
         );
         assert!(matches!(published, Ok(Published::Yes)));
         assert!(checked.unwrap().is_none());
@@ -419,7 +424,7 @@ mod tests {
         let (stop, stopped) = oneshot::channel();
         stop.send(()).unwrap();
         let catalog = world.catalog.clone();
-        publish_marks(catalog, BOOKIE, directories, states, stopped).await.unwrap();
+        publish_batches(catalog, BOOKIE, directories, states, stopped).await.unwrap();
         assert!(published().await > before);
     }
 }

@@ -44,7 +44,7 @@ pub(super) async fn claim_directories(
     let dirs = config.dirs.clone();
     let disks = config.disks.clone();
     let executor = disks.executor();
-    // Before the metastore is available, so that errors in the configuration are reported at once.
+    // We check the directories before we wait for the metastore, so that configuration errors are reported at once.
     let rejoined = config.rejoin_empty;
     let check = move || {
         let given = ownership::open(&disks, &dirs)?;
@@ -86,7 +86,8 @@ pub(super) async fn claim_directories(
         };
         match waited.await {
             Ok(_) => return Ok((claimed, predecessor, history)),
-            // A copy must not respond to a restore in the place of the original.
+            // While the metastore is down, we serve a restore, but not if another process of this bookie was running.
+            // Our directories may then be a copy, which must not respond in place of the original.
             Err(error) if error.is_metastore_unavailable() && !predecessor.was_running => {
                 let opened = claimed.usable.iter().map(|(it, _)| it.clone()).collect();
                 let given = GivenDirectories { opened, unavailable: Vec::new() };

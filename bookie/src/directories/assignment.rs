@@ -7,7 +7,7 @@
 //! No ledger may have records in two directories, because one could miss a fence in the other. So a
 //! directory is chosen only if no other can have the ledger. This is uncertain in two cases:
 //! * A directory is unavailable or unresponsive. New ledgers are then refused.
-//! * The index of a store has a gap. An old ledger then goes to that store, which applies its own
+//! * The index of a store has an omission. An old ledger then goes to that store, which applies its own
 //!   rules, and is refused if there are two such stores.
 //!
 //! Rolled-back directories have lost records permanently. A ledger that is found nowhere else goes
@@ -37,7 +37,7 @@ pub(super) type Assignment = OnceCell<usize>;
 #[derive(Default)]
 pub(super) struct Assignments {
     held: BTreeMap<LedgerId, Weak<Assignment>>,
-    /// With this many assignments, the next one to be added first removes unused ones.
+    /// Once `held` has this many assignments, the next insertion first removes the unused ones.
     prune_at: usize,
 }
 
@@ -98,7 +98,7 @@ pub(super) async fn find_ledger(
     }
     match (failed, unsure.as_slice()) {
         (Some(refusal), _) => Err(refusal),
-        // Each time the same one.
+        // If several directories may have lost the ledger, we take the lowest, so that every lookup gets the same one.
         (None, []) => Ok(lost.into_iter().min().filter(|_| !has_unavailable)),
         (None, [only]) if !has_unavailable => Ok(Some(*only)),
         (None, _) => {

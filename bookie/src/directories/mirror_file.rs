@@ -16,7 +16,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use inkfast_catalog::history::{History, Mark};
+use inkfast_catalog::history::{History, HistoryPoint};
 use inkfast_catalog::mirror::MirrorBatch;
 use inkfast_disk::{Disk, DiskFile};
 use prost::Message;
@@ -26,7 +26,7 @@ const FILE: &str = ".mirror";
 const NEW_FILE: &str = ".mirror.new";
 const SET_ASIDE: &str = ".mirror.at-";
 const HEADER_BYTES: usize = 16;
-/// No file of 0.1.3 begins like this, because its first batch would have 1.7 GB.
+/// Marks a file with a preamble. A file of 0.1.3 begins with a batch length instead, and these bytes would mean 1.7 GB.
 const MAGIC: &[u8; 8] = b"inkf-mir";
 const VERSION: u32 = 1;
 const PREAMBLE_BYTES: usize = MAGIC.len() + size_of::<u32>();
@@ -130,13 +130,13 @@ impl MirrorReader {
 }
 
 /// Returns the state that the mirror of a directory has; none if there is no consistent one.
-pub(crate) fn mark(disk: &dyn Disk) -> Option<Mark> {
+pub(crate) fn point(disk: &dyn Disk) -> Option<HistoryPoint> {
     let mut reader = MirrorReader::at_start(disk, FILE)?;
     let mut history = History::default();
     while let Some((_, batch)) = reader.next() {
         MirrorBatch::decode(batch).ok()?.advance(&mut history);
     }
-    Some(history.mark()).filter(|mark| mark.revision > 0)
+    Some(history.point()).filter(|point| point.revision > 0)
 }
 
 /// Returns the revisions of the mirrors that were set aside.
@@ -151,10 +151,10 @@ pub(crate) fn follow_restore(disk: &dyn Disk, history: &History) -> io::Result<(
         let remove = |revision| disk.remove(&format!("{SET_ASIDE}{revision}"));
         return list_set_aside(disk)?.into_iter().try_for_each(remove);
     };
-    let is_lost = |mark: &Mark| {
-        mark.first_ledger < history.mark().first_ledger && mark.revision > backup_revision
+    let is_lost = |point: &HistoryPoint| {
+        point.first_ledger < history.point().first_ledger && point.revision > backup_revision
     };
-    let Some(Mark { revision, .. }) = mark(disk).filter(is_lost) else { return Ok(()) };
+    let Some(HistoryPoint { revision, .. }) = point(disk).filter(is_lost) else { return Ok(()) };
     tracing::warn!(
         revision,
         backup_revision,

@@ -49,7 +49,8 @@ impl OpenDirectory {
         new_ledger_id: NewLedgerId,
     ) -> Result<(Self, JoinHandle<()>), Error> {
         let gauge = SpaceGauge::new(directory.clone(), min_free);
-        // This frees spare files on a full disk: opening the store takes space too.
+        // We measure first, because that deletes the spare files if the disk is full, and opening the store needs
+        // space.
         measure(&[&gauge], executor).await;
         let probe = DiskProbe::new(directory.disk.clone(), executor).await;
         let disk = directory.disk.clone();
@@ -90,10 +91,11 @@ impl OpenDirectory {
         self.executor.run(move || work(disk)).await
     }
 
-    /// Returns false if the directory knows that it may have lost entries. One that has never served may replace
-    /// a lost one.
+    /// Returns false if the directory knows that it may have lost entries. That includes a directory that has never
+    /// been started, because it may be the replacement of a lost one.
     pub(super) async fn has_all_entries(&self) -> bool {
-        let is_intact = self.store.gap().borrow().is_none() && self.store.limbo().end().is_none();
+        let is_intact =
+            self.store.omission().borrow().is_none() && self.store.limbo().end().is_none();
         is_intact
             && self.stored_limbo_end().await.is_none()
             && !self.has_lost_limbo_end().await
@@ -153,7 +155,7 @@ impl OpenDirectory {
         }
     }
 
-    /// Ends the limbo. After an error it continues.
+    /// Ends the limbo. After an error, the directory stays in limbo.
     pub(crate) async fn leave_limbo(&self) -> io::Result<()> {
         if self.store.limbo().end().is_some() {
             let disk = self.directory.disk.clone();
@@ -182,8 +184,9 @@ impl OpenDirectory {
     /// Returns whether the directory may have records of any ledger, even of one that is created
     /// now, and cannot tell.
     pub(super) fn may_have_any_ledger(&self) -> bool {
-        let has_gap = self.store.gap().borrow().is_some_and(|gap| gap.concerns_all());
-        has_gap || self.outstanding().is_some()
+        let has_omission =
+            self.store.omission().borrow().is_some_and(|omission| omission.concerns_all());
+        has_omission || self.outstanding().is_some()
     }
 
     /// Returns whether writers are refused here.
@@ -204,16 +207,16 @@ impl OpenDirectory {
 
     /// Returns why replicas in the directory may be unavailable, or `None` if no fault is known.
     pub(super) fn fault(&self) -> Option<String> {
-        let gap = *self.store.gap().borrow();
-        let has_failed =
-            *self.store.read_only().borrow() && !gap.is_some_and(|gap| gap.concerns_all());
+        let omission = *self.store.omission().borrow();
+        let has_failed = *self.store.read_only().borrow()
+            && !omission.is_some_and(|omission| omission.concerns_all());
         let dir = self.path().display();
         if has_failed {
             Some(format!(
                 "the data directory {dir} is not writable: its disk has failed, or it was removed \
                  or replaced; see the bookie's log"
             ))
-        } else if gap.is_some_and(|gap| gap.corrupt) {
+        } else if omission.is_some_and(|omission| omission.corrupt) {
             Some(format!(
                 "the journal in {dir} is corrupt: replace the disk as if it were lost, and start \
                  the bookie with --rejoin-empty"
@@ -283,15 +286,16 @@ async fn settle(store: &Store, report: &ReplayReport, directory: &Directory) {
     for corruption in &report.corruptions {
         tracing::error!(%dir, %corruption, "journal corrupt");
     }
-    // The gap is bounded by a new ledger id. The metastore has just answered, so it will be there
-    // soon, and the bookie does not begin as read-only.
-    let mut gap = store.gap();
-    let bounded = gap.wait_for(|gap| gap.is_none_or(|gap| !gap.concerns_all()));
+    // An omission in the index affects all ledgers until the store gets a new ledger id as its upper bound. The
+    // metastore has just responded, so we wait briefly for that id, to avoid starting as read-only.
+    let mut omission = store.omission();
+    let bounded =
+        omission.wait_for(|omission| omission.is_none_or(|omission| !omission.concerns_all()));
     let _ = timeout(RESPONSE_TIMEOUT, bounded).await;
     if !report.corruptions.is_empty() {
         let _ = timeout(RESPONSE_TIMEOUT, store.leave_segment()).await;
     }
-    if let Some(gap) = *store.gap().borrow() {
-        tracing::warn!(%dir, %gap, "index incomplete: refusing the writers of older ledgers");
+    if let Some(omission) = *store.omission().borrow() {
+        tracing::warn!(%dir, %omission, "index incomplete: refusing the writers of older ledgers");
     }
 }

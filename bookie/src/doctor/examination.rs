@@ -83,13 +83,14 @@ impl Examination {
             let description = "the index is missing; it can be rebuilt from the journal";
             return self.add_problem(Problem::new(description));
         };
-        let read = opened
-            .and_then(|index| Ok((index.replay_start()?, index.segments()?, index.gap()?, index)));
-        let (start, segments, gap, index) = match read {
+        let read = opened.and_then(|index| {
+            Ok((index.replay_start()?, index.segments()?, index.omission()?, index))
+        });
+        let (start, segments, omission, index) = match read {
             Ok(read) => read,
             Err(error) => return self.on_index_failed(&error),
         };
-        if gap.is_some_and(|gap| gap.unread_before.is_some()) {
+        if omission.is_some_and(|omission| omission.unread_before.is_some()) {
             let why = "a rebuild was interrupted, and resumes when the bookie starts";
             return self.on_index_failed(&IndexError::Corrupt(why.to_owned()));
         }
@@ -97,7 +98,7 @@ impl Examination {
         if let Some(start) = start {
             self.indexed = start.position;
         }
-        if gap.is_some() {
+        if omission.is_some() {
             let description = "the index records an earlier loss of journal records";
             self.add_problem(Problem::of_journal(description));
         }
@@ -330,7 +331,7 @@ fn find_lost_entries(
         };
         let mut from = Some(0).filter(|_| end > 0);
         while let Some(offset) = from {
-            // The entries of an unreadable segment are lost.
+            // A read error ends the scan, so the remaining entries of the segment are reported as lost.
             from = reader.scan(*number, offset..end, SCAN_BYTES, &mut visit).unwrap_or(None);
         }
     }

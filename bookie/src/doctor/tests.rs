@@ -216,7 +216,7 @@ async fn examine_emptied(moved: bool) -> Report {
         position: known.position,
         segments: known.segments,
         verified: BTreeMap::new(),
-        gap: None,
+        omission: None,
         corrupt: BTreeSet::new(),
         ledgers: BTreeMap::from([(ledger(1), stored)]),
         entries: BTreeMap::new(),

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use inkfast_protocol::{EntryId, LedgerId, Refusal, WriterId};
 
-use super::gap::IndexGap;
 use super::location::EntryLocation;
+use super::omission::IndexOmission;
 use crate::journal::{JournalPosition, SegmentNumber};
 
 /// The changes that bring the index forward to a position in the journal.
@@ -19,7 +19,7 @@ pub(crate) struct Checkpoint {
     /// Segments that were read and found sound, with the time in Unix milliseconds.
     pub(crate) verified: BTreeMap<SegmentNumber, u64>,
     /// The records before the position that the index will lack.
-    pub(crate) gap: Option<IndexGap>,
+    pub(crate) omission: Option<IndexOmission>,
     /// The segments in which damage was found since the last checkpoint that the index lacks.
     pub(crate) corrupt: BTreeSet<SegmentNumber>,
     /// The new state of all ledgers whose state has changed.

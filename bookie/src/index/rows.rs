@@ -16,7 +16,7 @@ use super::live_bytes::LiveBytesDelta;
 use crate::journal::{JournalPosition, SegmentNumber};
 use crate::proto::{LedgerRow, PositionRow, SegmentRow};
 
-/// The table of single values: the position, and the gap if there is one.
+/// The table of single values: the position, and the omission if there is one.
 pub(super) const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 const META_POSITION: &str = "mark";
 pub(super) const SEGMENTS: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("segments");

@@ -65,7 +65,7 @@ fn checkpoint(batches: u32) -> Checkpoint {
         position: position(batches),
         segments: segments(batches),
         verified: BTreeMap::new(),
-        gap: None,
+        omission: None,
         corrupt: BTreeSet::new(),
         ledgers: BTreeMap::new(),
         entries: BTreeMap::new(),
@@ -91,7 +91,7 @@ fn stored_ledger(seed: u32) -> StoredLedger {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Model {
     position: Option<JournalPosition>,
-    gap: Option<IndexGap>,
+    omission: Option<IndexOmission>,
     /// How often damage was found in a segment.
     corrupt: BTreeMap<SegmentNumber, u32>,
     segments: BTreeMap<SegmentNumber, u32>,
@@ -103,7 +103,7 @@ struct Model {
 impl Model {
     fn commit(&mut self, checkpoint: &Checkpoint) {
         self.position = Some(checkpoint.position);
-        self.gap = checkpoint.gap;
+        self.omission = checkpoint.omission;
         checkpoint.corrupt.iter().for_each(|number| *self.corrupt.entry(*number).or_default() += 1);
         self.segments.clone_from(&checkpoint.segments);
         self.verified.extend(&checkpoint.verified);
@@ -142,7 +142,7 @@ impl Model {
             self.position.map(|position| ReplayStart { position, segments })
         );
         assert_eq!(index.segments()?, self.infos());
-        assert_eq!(index.gap()?, self.gap);
+        assert_eq!(index.omission()?, self.omission);
         let all: Vec<_> = self.ledgers.clone().into_iter().collect();
         let mut found = Vec::new();
         loop {
@@ -185,7 +185,7 @@ impl Model {
     }
 }
 
-/// Generates entries of one ledger: some ranges of ids, with gaps and overlaps.
+/// Generates entries of one ledger: some ranges of ids, with omissions and overlaps.
 fn any_entries() -> impl Strategy<Value = Vec<(EntryId, EntryLocation)>> {
     let range = (0..6000_u64, 1..1500_u64, 1..4_usize);
     (prop::collection::vec(range, 1..4), 0..1000_u32, any::<bool>()).prop_map(
@@ -200,9 +200,9 @@ fn any_entries() -> impl Strategy<Value = Vec<(EntryId, EntryLocation)>> {
     )
 }
 
-fn any_gap() -> impl Strategy<Value = IndexGap> {
+fn any_omission() -> impl Strategy<Value = IndexOmission> {
     (any::<Option<u32>>(), any::<Option<u32>>(), any::<bool>()).prop_map(
-        |(ledger, segment, corrupt)| IndexGap {
+        |(ledger, segment, corrupt)| IndexOmission {
             complete_from: ledger.map(|id| self::ledger(id.into())),
             unread_before: segment.map(SegmentNumber),
             corrupt,
@@ -217,11 +217,11 @@ fn any_checkpoint() -> impl Strategy<Value = Checkpoint> {
     let verified = prop::collection::btree_map((1..20_u32).prop_map(SegmentNumber), 0..9_u64, 0..4);
     let emptied = prop::collection::btree_set(id(), 0..2);
     let corrupt = prop::collection::btree_set((1..20_u32).prop_map(SegmentNumber), 0..2);
-    let gap = (prop::option::of(any_gap()), corrupt);
-    (0..1000_u32, verified, gap, ledgers, entries, emptied).prop_map(
-        |(batch, verified, (gap, corrupt), ledgers, entries, emptied)| Checkpoint {
+    let omission = (prop::option::of(any_omission()), corrupt);
+    (0..1000_u32, verified, omission, ledgers, entries, emptied).prop_map(
+        |(batch, verified, (omission, corrupt), ledgers, entries, emptied)| Checkpoint {
             verified,
-            gap,
+            omission,
             corrupt,
             ledgers,
             entries,

@@ -37,7 +37,7 @@ const BUFFER_BYTES: usize = ACCESS_BYTES_MAX as usize + 2 * BLOCK_BYTES;
 const DIRECT_BYTES_MIN: u32 = 64 << 10;
 /// Records with at most this much between them are read with one access: it is cheaper to read the
 /// gap than to access the disk again.
-const GAP_BYTES_MAX: u32 = 4 << 10;
+const SKIPPED_BYTES_MAX: u32 = 4 << 10;
 
 /// Reads records at their locations. Clones share the open files and the cache.
 #[derive(Clone)]
@@ -108,12 +108,13 @@ impl Reader {
         headroom: usize,
     ) -> Vec<Result<BytesMut, ReadError>> {
         let read = move |on_disk: Vec<RecordLocation>| async move {
-            let has_long = accesses(&on_disk, GAP_BYTES_MAX).any(is_long);
+            let has_long = accesses(&on_disk, SKIPPED_BYTES_MAX).any(is_long);
             let count =
-                u32::try_from(accesses(&on_disk, GAP_BYTES_MAX).count()).unwrap_or(u32::MAX);
+                u32::try_from(accesses(&on_disk, SKIPPED_BYTES_MAX).count()).unwrap_or(u32::MAX);
             let admission = self.throttle.admit(has_long).await;
             let segments = Arc::clone(&self.segments);
-            let read = move || (segments.read_many(&on_disk, headroom, GAP_BYTES_MAX), admission);
+            let read =
+                move || (segments.read_many(&on_disk, headroom, SKIPPED_BYTES_MAX), admission);
             let ((read, _admission), took) = self.executor.run_timed(read).await;
             if !has_long {
                 self.throttle.on_accesses(took / count);
@@ -125,7 +126,7 @@ impl Reader {
 
     /// Returns how many locations, from the first on, one call of [`read_many`](Self::read_many) should get.
     pub(crate) fn job_len(&self, locations: &[RecordLocation]) -> usize {
-        let job = |count| accesses(locations, GAP_BYTES_MAX).take(count);
+        let job = |count| accesses(locations, SKIPPED_BYTES_MAX).take(count);
         let has_long = job(self.throttle.accesses_per_read(false)).any(is_long);
         job(self.throttle.accesses_per_read(has_long)).map(<[_]>::len).sum()
     }
@@ -204,8 +205,8 @@ struct OpenSegments {
     disk: Arc<dyn Disk>,
     journal: Uuid,
     open: Mutex<BTreeMap<SegmentNumber, Arc<Segment>>>,
-    /// Buffers of [`BUFFER_BYTES`] to be used again, because a new one has to be filled with zeros.
-    /// At most [`LONG_READS_MAX`].
+    /// Buffers of [`BUFFER_BYTES`] that are kept for reuse, because a new buffer has to be filled with zeros. There are
+    /// at most [`LONG_READS_MAX`].
     free_buffers: Mutex<Vec<HugeBuffer>>,
 }
 
@@ -216,7 +217,7 @@ struct StoredBytes {
 }
 
 enum ReadBuffer {
-    /// Of [`BUFFER_BYTES`], to be used again.
+    /// A buffer of [`BUFFER_BYTES`], which is reused afterwards.
     Reused(HugeBuffer),
     Own(AlignedBuffer),
 }
@@ -242,12 +243,12 @@ impl OpenSegments {
         &self,
         locations: &[RecordLocation],
         headroom: usize,
-        gap_bytes_max: u32,
+        skipped_bytes_max: u32,
     ) -> Vec<Result<BytesMut, ReadError>> {
         let payloads = locations.iter().map(|location| location.payload_bytes as usize);
         let mut buffer = PayloadBuffer::new(payloads, headroom);
         let mut results = Vec::with_capacity(locations.len());
-        for adjacent in accesses(locations, gap_bytes_max) {
+        for adjacent in accesses(locations, skipped_bytes_max) {
             self.read_adjacent(adjacent, &mut buffer, &mut results);
         }
         results
@@ -308,7 +309,7 @@ impl OpenSegments {
             {
                 Err(ReadError::Missing { file })
             }
-            // The segment was dropped while it was opened, and its file became another segment.
+            // The segment was dropped while we were opening it, and its file was reused for another segment.
             Err(JournalError::Refused { file, .. }) if self.is_missing(number) => {
                 Err(ReadError::Missing { file })
             }
@@ -385,11 +386,11 @@ impl StoredBytes {
 /// Divides locations into groups that can be read with one access each.
 fn accesses(
     mut locations: &[RecordLocation],
-    gap_bytes_max: u32,
+    skipped_bytes_max: u32,
 ) -> impl Iterator<Item = &[RecordLocation]> {
     iter::from_fn(move || {
         locations.first()?;
-        locations.split_off(..count_adjacent(locations, gap_bytes_max))
+        locations.split_off(..count_adjacent(locations, skipped_bytes_max))
     })
 }
 
@@ -398,12 +399,15 @@ fn is_long(access: &[RecordLocation]) -> bool {
 }
 
 /// Returns how many locations, from the first on, can be read with one access.
-fn count_adjacent(locations: &[RecordLocation], gap_bytes_max: u32) -> usize {
+fn count_adjacent(locations: &[RecordLocation], skipped_bytes_max: u32) -> usize {
     let start = locations[0].offset;
     let is_near = |pair: &&[RecordLocation]| {
         let [one, next] = pair else { return false };
         next.segment == one.segment
-            && next.offset.checked_sub(one.end()).is_some_and(|gap| gap <= gap_bytes_max)
+            && next
+                .offset
+                .checked_sub(one.end())
+                .is_some_and(|skipped| skipped <= skipped_bytes_max)
             && next.end() - start <= ACCESS_BYTES_MAX
     };
     1 + locations.windows(2).take_while(is_near).count()

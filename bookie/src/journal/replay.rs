@@ -89,7 +89,7 @@ pub fn open(
     let mut growing = None;
     for &number in present.range(first..) {
         if !replay.segments.contains_key(&number) {
-            // Dropped, and its file is still there.
+            // The segment was dropped, but its file has not been removed yet.
             continue;
         }
         let is_earlier = |newest: &&Segment| number < newest.number;
@@ -146,7 +146,7 @@ fn remove_dropped(
     for number in present.iter().filter(|number| !segments.contains_key(number)) {
         spares::put(disk, &number.to_string()).map_err(JournalError::io("remove", number))?;
     }
-    // Otherwise a spare could get its former name back after it has become another segment.
+    // Without this sync, a crash could give a spare file its old name back after it was reused for another segment.
     disk.sync_names().map_err(JournalError::io("sync", "the directory"))
 }
 
@@ -245,7 +245,7 @@ impl Replay<'_, '_> {
     ) -> Result<(), JournalError> {
         let file = disk.open(&number.to_string()).map_err(JournalError::io("open", number))?;
         let end = known_end.map_or_else(|| segment::file_bytes(&*file, number), Ok)?;
-        // Also if it is empty.
+        // We report the segment even if it is empty, which `note_corruption` would skip.
         self.report.corruptions.push(JournalCorruption::Range {
             segment: number,
             offset: 0,
@@ -278,7 +278,7 @@ impl Replay<'_, '_> {
         shown.map_err(|why| {
             JournalError::refused(segment, format!("the record at offset {offset}: {why}"))
         })?;
-        // The rest of a batch may be corrupt, and then the durable mark must not count it as present.
+        // A batch counts as present only once we have seen its last record, because the rest of it may be corrupt.
         let complete = batch.sequence - u64::from(flags & FLAG_LAST == 0);
         self.position.sequence = self.position.sequence.max(complete);
         Ok(())
@@ -322,7 +322,7 @@ impl ReplayedEnd {
             // The last batch is written again. If its sync failed in an earlier process, its pages
             // can look clean without being on disk, and a sync alone would skip them.
             if let Some(start) = self.batch_start {
-                // The file may lack zeros that fill the batch's last block.
+                // The file may end before the zero padding of the batch's last block, so we read only what it has.
                 let len = segment.file.len_bytes()?.min(u64::from(self.offset));
                 let bytes = len.saturating_sub(u64::from(start));
                 let bytes = segment.read(start, usize::try_from(bytes).unwrap_or(usize::MAX))?;

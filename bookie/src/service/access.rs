@@ -1,4 +1,8 @@
 //! Authorization: enforces the ACLs on ledgers.
+//!
+//! A bookie asks the metastore which log a ledger belongs to, and remembers the result. So while the metastore is
+//! unavailable and access is denied by default, it refuses clients the ledgers that it has not looked up since its
+//! start.
 
 use std::future::pending;
 use std::sync::Arc;

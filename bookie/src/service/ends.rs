@@ -20,14 +20,14 @@ impl BookieService {
         if ledgers.len() > ENDS_MAX {
             return Err(bad_request(format!("expected at most {ENDS_MAX} ledgers")));
         }
-        // The store compares the creations of all its ledgers in one query.
+        // We look the store up by id alone. `Store::ends` checks the creations later, for all ledgers in one query.
         let find = |ledger: LedgerIdentity| async move {
             Some((self.store_for(ledger.id.into(), &[Right::Read]).await.ok()?.number(), ledger))
         };
         let ledgers = ledgers.into_iter().zip(creations.into_iter().chain(repeat(Vec::new())));
         let ledgers =
             ledgers.filter_map(|(id, creation)| LedgerIdentity::parse(id, &creation).ok());
-        // The end of an incomplete replica would be too low.
+        // We leave out replicas that may be missing entries, because we would report too low an end for them.
         let finding: Vec<_> =
             ledgers.filter(|it| !self.directories.may_miss_entries(it.id)).map(find).collect();
         let mut found: Vec<_> =
@@ -36,7 +36,7 @@ impl BookieService {
         let mut ends = Ends::default();
         for ledgers in found.chunk_by(|one, next| one.0 == next.0) {
             let store = self.directories.store(ledgers[0].0);
-            // The client asks for each ledger that is missing here.
+            // If a store fails, we leave its ledgers out. The client then asks their other bookies.
             ends.ends.extend(
                 store.ends(ledgers.iter().map(|(_, id)| *id).collect()).await.unwrap_or_default(),
             );

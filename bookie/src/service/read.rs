@@ -35,8 +35,8 @@ impl BookieService {
         outbox: Outbox<'_>,
     ) -> Ended {
         let mut request = Some(first);
-        // Held between requests: the next one is most likely for the same ledger, whose store is
-        // then known without a lookup.
+        // We hold the store between requests. The next request is most likely for the same ledger, and then needs no
+        // lookup.
         let mut last_store = None;
         while let Some(frame) = request.take() {
             let (ledger, mut read) = match parse(&frame) {
@@ -66,7 +66,7 @@ impl BookieService {
         let store = self.store_to_read(ledger, request.fence).await?;
         let entries = request.entries.into_iter().map(EntryId::new).collect();
         let runs = into_runs(store.locate(ledger.id, entries).await?);
-        // Only a recovery fences a ledger with its reads.
+        // A read that fences comes from a recovery. A takeover may be waiting for it, so it is urgent.
         let options = ReadOptions { is_urgent: request.fence, keeps_runs: request.accepts_runs };
         Ok(LocatedRead { store, runs, options })
     }
@@ -80,8 +80,8 @@ fn parse(request: &Frame) -> Result<(LedgerIdentity, Read), Refusal> {
     Ok((request.parse()?, request))
 }
 
-/// Adds the entries of the like requests that have arrived behind one, so that a run which spans two of them is sent
-/// once. Returns the frame after them, if it was taken.
+/// Merges the requests that have already arrived for the same ledger and options into `read`, so that a run which spans
+/// two requests is sent only once. Returns the first frame that was received but not merged.
 fn extend(
     read: &mut Read,
     receiver: &mut FrameReceiver,

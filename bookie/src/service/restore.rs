@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use inkfast_catalog::history::Mark;
+use inkfast_catalog::history::HistoryPoint;
 use inkfast_disk::Disk;
 use inkfast_protocol::messages::{Inspect, Inspection, ReadMirror, Survey, SurveyResult, kind};
 use inkfast_protocol::{Entry, EntryId, LedgerId, Refusal};
@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::{BookieService, Served, bad_request, decode, send};
 use crate::directories::LedgerStore;
-use crate::directories::mirror_file::{MirrorReader, list_set_aside, mark};
+use crate::directories::mirror_file::{MirrorReader, list_set_aside, point};
 use crate::directories::numbers::REFUSED_ROLLBACK;
 use crate::directories::open_directory::OpenDirectory;
 
@@ -29,7 +29,8 @@ impl BookieService {
         let mut has_metastore = false;
         if let Some(first) = fence_below.and_then(LedgerId::new) {
             tracing::warn!(%first, "fencing all writers for a restore of the metastore");
-            // The restored metastore has this generation. No older one may confirm what the restore lacks.
+            // `first` is the generation of the restored metastore. We refuse members of older generations from here on,
+            // because they could accept changes that the restored metastore lacks.
             self.metastore.iter().for_each(|endpoint| endpoint.learn_generation(first.get()));
             for directory in self.directories.open_directories() {
                 directory.remember_generation(first.get()).await;
@@ -45,10 +46,10 @@ impl BookieService {
             generation: self.metastore.as_ref().map_or(0, Endpoint::newest_generation),
             ..SurveyResult::default()
         };
-        let (mut newest, mut refused_at) = (Mark::default(), 0);
+        let (mut newest, mut refused_at) = (HistoryPoint::default(), 0);
         for directory in self.directories.open_directories() {
             let read = |disk: Arc<dyn Disk>| {
-                (mark(&*disk), REFUSED_ROLLBACK.read(&*disk), list_set_aside(&*disk))
+                (point(&*disk), REFUSED_ROLLBACK.read(&*disk), list_set_aside(&*disk))
             };
             let (mirrored, seen, set_aside) = directory.on_disk(read).await;
             newest = max_by_key(newest, mirrored.unwrap_or_default(), |it| it.revision);

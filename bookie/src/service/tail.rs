@@ -74,7 +74,8 @@ impl BookieService {
             if pushed.is_err() || tail.has_ended() {
                 return Ok(pushed);
             }
-            // One batch of the journal wakes the tails of many ledgers. This task sends the frames before it yields.
+            // One batch of the journal wakes the tails of many ledgers, so more frames are likely to follow ours. We
+            // announce the burst here, because this task sends its frames before it yields.
             if progress.is_some() && (tail.next, tail.reported) != sent_before {
                 expect_burst();
             }
@@ -165,7 +166,8 @@ impl Tail {
         progress: Progress,
         outbox: &Outbox<'_>,
     ) -> Result<(), Refusal> {
-        // The first entry may arrive after the request.
+        // We check the writer on every push, because the bookie may learn it only after the tail was opened, with the
+        // first entry.
         self.ledger.check(progress.writer)?;
         let mut frames = FrameBatch::default();
         self.report_confirmed(progress, &mut frames);

@@ -13,12 +13,12 @@ use super::limbo::Limbo;
 use super::located::RangeSearch;
 use super::maintenance::commands::MaintenanceCommand;
 use super::progress::Progress;
-use crate::index::{EntryLocation, Index, IndexGap};
+use crate::index::{EntryLocation, Index, IndexOmission};
 use crate::metrics::DirectoryMetrics;
 
 /// Why requests are refused while a store is being reopened.
 pub(super) const REOPENING: &str = "the index is corrupt: reopening the store with a new index";
-/// The least that a run takes of the memory budget, so that their number is bounded too.
+/// The minimum that a run takes of the memory budget, so that the budget also bounds the number of runs.
 const RUN_BUDGET_BYTES_MIN: usize = 1 << 10;
 
 pub(super) enum Command {
@@ -46,8 +46,8 @@ pub(super) enum Command {
     },
     Presence {
         ledger: LedgerId,
-        /// Gets nothing if the ledger is here; otherwise the index, which may have it, and the answer
-        /// if it does not.
+        /// Gets `None` if the ledger is present in memory. If not, gets the index to search, and the result to use if
+        /// the index lacks the ledger too.
         reply: oneshot::Sender<Option<(Index, Presence)>>,
     },
     Locate {
@@ -187,7 +187,7 @@ pub(super) struct StatusSender {
     /// Whether the writers of all ledgers are refused.
     pub(super) read_only: watch::Sender<bool>,
     /// The part of the journal that the index lacks.
-    pub(super) gap: watch::Sender<Option<IndexGap>>,
+    pub(super) omission: watch::Sender<Option<IndexOmission>>,
     /// Writers of all ledgers below this id are refused as fenced. The handles set it.
     pub(super) writers_fenced_below: Arc<AtomicU64>,
     /// The ledgers whose records the store may lack. The handles set it.
@@ -198,10 +198,11 @@ pub(super) struct StatusSender {
 }
 
 impl StatusSender {
-    pub(super) fn publish(&self, gap: Option<IndexGap>, has_failed: bool) {
-        self.gap.send_replace(gap);
-        // With such a gap the index may lack the fence of any ledger.
-        let refuses_all = gap.is_some_and(|gap| gap.concerns_all());
+    pub(super) fn publish(&self, omission: Option<IndexOmission>, has_failed: bool) {
+        self.omission.send_replace(omission);
+        // While the omission concerns all ledgers, the index may lack the fence of any of them, so we refuse all
+        // writers.
+        let refuses_all = omission.is_some_and(|omission| omission.concerns_all());
         self.read_only.send_replace(has_failed || refuses_all);
     }
 }

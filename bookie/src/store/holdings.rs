@@ -13,13 +13,13 @@ pub(crate) const HOLDINGS_MAX: usize = 256;
 impl Store {
     /// Returns what the store has of the ledgers that follow `after`, at most [`HOLDINGS_MAX`].
     pub(crate) async fn holdings(&self, after: Option<LedgerId>) -> Result<Vec<Holding>, Refusal> {
-        if let Some(gap) = *self.gap().borrow()
-            && gap.unread_before.is_some()
+        if let Some(omission) = *self.omission().borrow()
+            && omission.unread_before.is_some()
         {
-            return Err(Refusal::Unknown(format!("{gap}; try again later")));
+            return Err(Refusal::Unknown(format!("{omission}; try again later")));
         }
-        // The index may lack what was written last. A store that has failed makes no checkpoint, and would
-        // leave out ledgers.
+        // We list from the index, so a checkpoint must first add the latest records to it. If the store has failed, so
+        // does the checkpoint, and we return the error instead of an incomplete list.
         self.checkpoint().await?;
         let find = move |index: &Index| {
             let mut holdings = Vec::new();
@@ -41,7 +41,8 @@ impl Store {
         self.query(self.index()?, find).await
     }
 
-    /// Returns up to `max` entries of a ledger from one on. It has those that [`holdings`](Self::holdings) has seen.
+    /// Returns up to `max` entries of a ledger from the index, starting at `from`. The index has all entries that an
+    /// earlier call of [`holdings`](Self::holdings) has seen.
     pub(crate) async fn indexed_entries(
         &self,
         ledger: LedgerId,

@@ -82,7 +82,8 @@ impl Store {
         let find = move |index: &Index| {
             let mut indexed = index.find(ledger, &entries)?.into_iter();
             entries.retain(|_| indexed.next() == Some(None));
-            // After the entries: the ledger may be deleted between the two queries.
+            // We check for a deletion after the lookup of the entries. In the other order, a deletion in between would
+            // make the entries look missing.
             if !entries.is_empty() && index.ledger(ledger)?.is_some_and(|it| it.deleted) {
                 entries.clear();
             }
@@ -99,11 +100,11 @@ impl Store {
 
     /// Fails while the index is being rebuilt: it may still find entries that seem to be missing.
     fn check_index(&self) -> Result<(), Refusal> {
-        match *self.gap.borrow() {
-            Some(gap) if gap.unread_before.is_some() => {
-                // The new index may have fewer entries than the one that was compared.
+        match *self.omission.borrow() {
+            Some(omission) if omission.unread_before.is_some() => {
+                // We forget the earlier comparisons, because the rebuilt index may have fewer entries than the old one.
                 self.prefixes.lock().clear();
-                Err(Refusal::Unknown(gap.to_string()))
+                Err(Refusal::Unknown(omission.to_string()))
             }
             _ => Ok(()),
         }

@@ -233,7 +233,8 @@ impl Ledgers {
     }
 
     pub(super) fn prefetch(&self, id: LedgerId) {
-        // By the hash alone, which is right most of the time. Comparing the id would wait for the memory.
+        // We match by the hash alone, which is usually right. Comparing the id would cause the cache miss that this
+        // prefetch is meant to hide.
         let found = self.all.raw_entry_v1().from_hash(self.all.hasher().hash_one(id), |_| true);
         if let Some((id, ledger)) = found {
             Footprint::of(id).prefetch();
@@ -371,8 +372,8 @@ impl Ledgers {
         self.recent = 0;
         let mut updates = BTreeMap::new();
         for (id, ledger) in &mut self.all {
-            // The writer may have reported a higher one apart from its entries, which is in no
-            // record.
+            // The writer can send a last add confirmed without an entry. No journal record has that value, so we take
+            // it from the gate.
             let confirmed = ledger.gate.last_add_confirmed();
             let DurableLedger { stored, changed, .. } = &mut ledger.durable;
             if stored.last_add_confirmed < confirmed && !stored.deleted {

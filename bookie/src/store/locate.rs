@@ -29,7 +29,7 @@ impl Store {
         if !indexed.is_empty() && missing != Refusal::Deleted {
             let find = move |index: &Index| {
                 let found = index.find(ledger, &indexed)?;
-                // After the entries: the ledger may be deleted between the two queries.
+                // We read the ledger's state last, so that a deletion in between cannot make entries look absent.
                 let stored = if found.contains(&None) { index.ledger(ledger)? } else { None };
                 let missing = stored.and_then(|stored| stored.missing_entry());
                 Ok((indexed.into_iter().zip(found).collect(), missing))
@@ -46,7 +46,7 @@ impl Store {
         Ok(wanted.into_iter().zip(locations).map(location).collect())
     }
 
-    /// Returns the first entries of a search, at least one and without a gap. Their refusals mean the same as those of
+    /// Returns the first entries of a search, at least one and all consecutive. Their refusals mean the same as those of
     /// [`locate`](Self::locate).
     pub(crate) async fn locate_range(
         &self,
@@ -65,7 +65,7 @@ impl Store {
         let find = move |index: &Index| {
             index.scan(ledger, search.next(), |entry, at| search.in_index(entry, at))?;
             search.after_index();
-            // After the entries: the ledger may be deleted between the two queries.
+            // We read the ledger's state last, so that a deletion in between cannot make entries look absent.
             let stored = if search.has_missing() { index.ledger(ledger)? } else { None };
             Ok(search.finish(&stored.and_then(|it| it.missing_entry()).unwrap_or(missing)))
         };

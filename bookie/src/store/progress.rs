@@ -23,15 +23,15 @@ pub(crate) struct Progress {
 #[derive(Default)]
 pub(super) struct Followers {
     channels: BTreeMap<LedgerId, watch::Sender<Progress>>,
-    /// With this many channels, the next one to be added first removes unused ones.
+    /// Once there are this many channels, the next insertion first removes the unused ones.
     prune_at: usize,
 }
 
 impl Followers {
     /// Adds a follower of a ledger, which need not exist yet.
     pub(super) fn follow(&mut self, id: LedgerId, ledgers: &Ledgers) -> watch::Receiver<Progress> {
-        // Followers leave without notice, and a ledger that makes no progress removes none. The
-        // limit doubles, so that pruning costs little per follower.
+        // Followers leave without notice, and `notify` removes a channel only when its ledger makes progress. So we
+        // also prune here. The limit doubles, so that pruning costs little per follower.
         if self.channels.len() >= self.prune_at {
             self.channels.retain(|_, channel| channel.receiver_count() > 0);
             self.prune_at = self.channels.len() * 2 + 1;
@@ -90,7 +90,7 @@ mod tests {
         followers.notify(id(1), &ledgers);
         assert!(followers.is_empty());
 
-        // Ledgers that make no progress.
+        // The channels of ledgers that make no progress are pruned too.
         let kept: Vec<_> = (0..10).map(|number| followers.follow(id(number), &ledgers)).collect();
         (10..10_000).for_each(|number| drop(followers.follow(id(number), &ledgers)));
         let channels = &followers.channels;

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::StoreError;
 use super::ledgers::{DurableLedger, Ledgers};
 use super::maintenance::checkpoint::DurableJournal;
-use crate::index::{Index, IndexError, IndexGap};
+use crate::index::{Index, IndexError, IndexOmission};
 use crate::journal::{
     self, JournalCorruption, JournalPosition, JournalSettings, RecordLocation, ReplayReport,
     ReplayStart, SEGMENT_BYTES_MAX, SegmentWriter,
@@ -32,8 +32,8 @@ pub(super) struct OpenedStore {
 
 impl OpenedStore {
     /// Returns the part of the journal that the index lacks.
-    pub(super) const fn gap(&self) -> Option<IndexGap> {
-        self.durable.gap
+    pub(super) const fn omission(&self) -> Option<IndexOmission> {
+        self.durable.omission
     }
 }
 
@@ -63,12 +63,12 @@ fn open_with_index(
     index_bytes: usize,
 ) -> Result<OpenedStore, StoreError> {
     let index = Index::open(&*disk, journal, index_bytes)?;
-    let (start, gap) = match index.replay_start()? {
-        Some(start) => (Some(start), index.gap()?),
+    let (start, omission) = match index.replay_start()? {
+        Some(start) => (Some(start), index.omission()?),
         None => {
             let start = journal::newest_readable_segment(&*disk, journal)?;
-            let gap = start.as_ref().and_then(gap_before);
-            (start, gap)
+            let omission = start.as_ref().and_then(omission_before);
+            (start, omission)
         }
     };
     let mut replay = Replay { index, ledgers: BTreeMap::new(), failed: None };
@@ -79,25 +79,27 @@ fn open_with_index(
         replay.on_record(location, kind, payload)
     };
     let opened = journal::open(disk, settings, start.as_ref(), &mut visit);
-    // The journal only reports that the visitor failed.
+    // If the index has failed during the replay, we return its error. The journal's error only says that the visitor
+    // failed.
     if let Some(error) = replay.failed {
         return Err(error.into());
     }
     let (writer, report) = opened?;
     let position = start.map_or(JournalPosition::BEGINNING, |start| start.position);
-    // Damage in earlier segments concerns records that the index has, or that its gap covers.
+    // Corruption in segments before the replay's start needs no new omission: the index has their records, or its
+    // omission already covers them.
     let corrupt = report.corruptions.iter().flat_map(JournalCorruption::segments);
     let corrupt: BTreeSet<_> = corrupt.filter(|number| *number >= position.segment).collect();
-    let gap = if corrupt.is_empty() {
-        gap
+    let omission = if corrupt.is_empty() {
+        omission
     } else {
         // The lost records may also be of ledgers that were created after the index was last
-        // complete, so the gap has to be bounded by a new ledger id.
-        let unread_before = gap.and_then(|gap| gap.unread_before);
-        Some(IndexGap { complete_from: None, unread_before, corrupt: true })
+        // complete, so the omission has to be bounded by a new ledger id.
+        let unread_before = omission.and_then(|omission| omission.unread_before);
+        Some(IndexOmission { complete_from: None, unread_before, corrupt: true })
     };
     let position = position.max(writer.position());
-    let durable = DurableJournal::new(writer.segments().clone(), position, gap, corrupt);
+    let durable = DurableJournal::new(writer.segments().clone(), position, omission, corrupt);
     let mut ledgers = Ledgers::default();
     for (id, ledger) in replay.ledgers {
         ledgers.insert(id, ledger);
@@ -105,10 +107,10 @@ fn open_with_index(
     Ok(OpenedStore { index: replay.index, ledgers, durable, writer, report })
 }
 
-/// Returns the gap of an empty index if the journal is replayed from this position.
-fn gap_before(start: &ReplayStart) -> Option<IndexGap> {
+/// Returns the omission of an empty index if the journal is replayed from this position.
+fn omission_before(start: &ReplayStart) -> Option<IndexOmission> {
     let unread_before = Some(start.position.segment).filter(|_| !start.segments.is_empty());
-    unread_before.map(|_| IndexGap { complete_from: None, unread_before, corrupt: false })
+    unread_before.map(|_| IndexOmission { complete_from: None, unread_before, corrupt: false })
 }
 
 struct Replay {

@@ -85,8 +85,8 @@ impl Supervisor {
         let index = opened.index.clone();
         let (task, completions) =
             StoreTask::new(opened, self.reader.clone(), self.executor, self.status.clone());
-        // After the task has published its status: a handle must not use an index whose gap it does
-        // not know yet.
+        // We publish the index only after `StoreTask::new` has published the status, so that no handle uses an index
+        // without knowing its omission.
         self.index.send_replace(Some(index));
         let exit = task.run(commands, completions, (self.new_ledger_id)()).await;
         self.index.send_replace(None);

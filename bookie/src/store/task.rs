@@ -21,7 +21,7 @@ use super::maintenance::rebuild::{Rebuild, SegmentPart};
 use super::pending_write::PendingWrite;
 use super::progress::Followers;
 use super::replay::OpenedStore;
-use crate::index::{IndexError, IndexGap};
+use crate::index::{IndexError, IndexOmission};
 use crate::journal::{Append, Appender, Completions, DurableAppend, DurableBatch, Reader};
 
 use comparisons::{Comparisons, Queued};
@@ -98,7 +98,7 @@ impl StoreTask {
 
     /// Takes commands until all handles are dropped, or until the index turns out to be damaged.
     /// Then lets the journal write all records that it was given. Polls `new_ledger_id` only if the
-    /// index has a gap.
+    /// index has an omission.
     pub(super) async fn run(
         mut self,
         commands: &mut mpsc::Receiver<Command>,
@@ -113,10 +113,11 @@ impl StoreTask {
         let index = self.index.handle();
         loop {
             let writable = self.failed.is_none();
-            // Entries stay in memory until a checkpoint takes them, so no more may come than
-            // checkpoints keep up with. A failed store makes none, and refuses new entries.
+            // Entries stay in memory until a checkpoint takes them, so we pause commands when checkpoints fall behind.
+            // A failed store makes no checkpoints, but keeps taking commands, because it refuses new entries anyway.
             let takes_commands = self.ledgers.recent() < RECENT_ENTRIES_MAX || !writable;
-            let needs_id = writable && self.index.gap().is_some_and(|gap| gap.concerns_all());
+            let needs_id =
+                writable && self.index.omission().is_some_and(|omission| omission.concerns_all());
             tokio::select! {
                 durable = completions.next(), if !journal_has_failed => match durable {
                     Ok(batch) => self.on_durable(batch),
@@ -127,8 +128,8 @@ impl StoreTask {
                 },
                 ended = self.index.checkpoint_ended() => self.on_checkpoint_ended(ended),
                 (ledger, queue) = self.comparisons.next() => self.on_queue(ledger, queue).await,
-                // Not during a checkpoint: the next one has to take these records first, or they
-                // would pile up in memory.
+                // The rebuild pauses during a checkpoint. Only the next checkpoint can take its records, so they would
+                // pile up in memory.
                 part = self.rebuild.next_part(), if writable && !self.index.is_checkpointing() => {
                     self.on_rebuilt(part).await;
                 }
@@ -197,8 +198,8 @@ impl StoreTask {
             }
             Command::Presence { ledger, reply } => {
                 let is_present = self.ledgers.get(ledger).is_some_and(Ledger::is_present);
-                let unindexed = match self.index.gap() {
-                    Some(gap) if gap.concerns(ledger) => Presence::Unknown,
+                let unindexed = match self.index.omission() {
+                    Some(omission) if omission.concerns(ledger) => Presence::Unknown,
                     _ if self.status.limbo.contains(ledger) => Presence::Lost,
                     _ => Presence::Absent,
                 };
@@ -220,7 +221,7 @@ impl StoreTask {
                 let loaded = self.load(ledger).await;
                 let _ = reply.send(loaded.map(|()| self.followers.follow(ledger, &self.ledgers)));
             }
-            // A failed store does none of these. The caller sees the end of its channel.
+            // A failed store ignores the commands below. That drops the reply channel, so the caller gets an error.
             _ if self.failed.is_some() => {}
             Command::Delete { ledger, reply } => match self.load(ledger).await {
                 Ok(()) => self.ask_gate(ledger, Reply::Delete(reply), Gate::on_delete),
@@ -257,7 +258,7 @@ impl StoreTask {
         }
         // A fence that is on disk already needs no write.
         let is_fenced = self.ledgers.get(ledger).is_some_and(|ledger| ledger.gate.is_fenced());
-        // The adds that arrived before it go first.
+        // If earlier adds are waiting for a comparison, the fence queues behind them, to keep the order of arrival.
         if !is_fenced && let Some(queue) = self.comparisons.queue(ledger) {
             return queue.push_back(Queued::Fence(reply));
         }
@@ -284,15 +285,15 @@ impl StoreTask {
 
     fn on_durable(&mut self, batch: Option<DurableBatch<PendingWrite>>) {
         let Some(DurableBatch { appends, position, bytes }) = batch else { return };
-        // Before followers are notified, so that they find new entries in memory. Batches that only
-        // have copies of old entries would push new ones out.
+        // We cache the batch before we notify the followers, so that they find the new entries in memory. A batch that
+        // has only copies of old entries is not cached, because it would evict new ones.
         if appends.iter().any(|append| matches!(append.token, PendingWrite::Record(..))) {
             self.reader.on_written(bytes.len());
             if bytes.len() <= ALWAYS_CACHED_BYTES || self.has_readers() {
                 self.reader.cache_batch(position, &bytes);
             }
         }
-        // The journal uses this memory again.
+        // We release the buffer early, so that the journal can reuse it.
         drop(bytes);
         let mut advanced = BTreeSet::new();
         let entries = appends.iter().map(|append| append.token.entries()).sum();
@@ -347,8 +348,8 @@ impl StoreTask {
             return;
         }
         let recent = self.ledgers.recent();
-        // A rebuild continues only between checkpoints, which under load would follow each other
-        // without a pause.
+        // A rebuild runs only between checkpoints. Under load they would follow each other without a pause, so we delay
+        // the next one to give the rebuild a turn.
         let leaves_time_to_rebuild = self.index.is_rebuilding()
             && recent < RECENT_ENTRIES_MAX / 2
             && self.checkpointed_at.elapsed() < REBUILD_TURN;
@@ -363,7 +364,7 @@ impl StoreTask {
     fn on_checkpoint_ended(&mut self, ended: Result<Checkpointed, IndexError>) {
         let checkpointed = match ended {
             Ok(checkpointed) => checkpointed,
-            // Without checkpoints the entries in memory would never become fewer.
+            // The store cannot continue without checkpoints, because the entries in memory would grow without limit.
             Err(error) => return self.fail(&error.to_string()),
         };
         self.checkpointed_at = Instant::now();
@@ -383,10 +384,12 @@ impl StoreTask {
         self.checkpoint_if_due();
     }
 
-    /// Bounds the gap of the index: all ledgers from this id on are created after it.
+    /// Bounds the omission of the index: all ledgers from this id on are created after it.
     fn on_new_ledger_id(&mut self, id: LedgerId) {
-        let gap = self.index.gap();
-        self.index.set_gap(gap.map(|gap| IndexGap { complete_from: Some(id), ..gap }));
+        let omission = self.index.omission();
+        self.index.set_omission(
+            omission.map(|omission| IndexOmission { complete_from: Some(id), ..omission }),
+        );
         self.index.request_checkpoint();
         self.publish_status();
         self.checkpoint_if_due();
@@ -413,7 +416,7 @@ impl StoreTask {
     }
 
     fn publish_status(&self) {
-        self.status.publish(self.index.gap(), self.failed.is_some());
+        self.status.publish(self.index.omission(), self.failed.is_some());
     }
 
     /// Returns the answer for an entry that is neither in memory nor in the index.
@@ -421,9 +424,11 @@ impl StoreTask {
         if let Some(refusal) = self.ledgers.get(ledger).and_then(|it| it.stored().missing_entry()) {
             return refusal;
         }
-        match (&self.failed, self.index.gap()) {
+        match (&self.failed, self.index.omission()) {
             (Some(why), _) => Refusal::Unknown(why.clone()),
-            (None, Some(gap)) if gap.concerns(ledger) => Refusal::Unknown(gap.to_string()),
+            (None, Some(omission)) if omission.concerns(ledger) => {
+                Refusal::Unknown(omission.to_string())
+            }
             (None, _) if self.status.limbo.contains(ledger) => Refusal::in_limbo(),
             (None, _) => Refusal::Absent,
         }

@@ -115,7 +115,7 @@ impl Archive {
                 format!("the archive {self} does not return the object {path} as it was written");
             return Err(Error::ArchiveUnavailable(why));
         }
-        // If a directory was unmounted meanwhile, the object is on the wrong disk.
+        // Check the archive's id again. If its directory was unmounted meanwhile, the object went to the wrong disk.
         if self.id().await? != id {
             return Err(Error::ArchiveUnavailable(format!(
                 "the archive {self} was replaced by another one"
@@ -156,7 +156,7 @@ impl Archive {
     }
 }
 
-/// Runs a function that takes time for each of these bytes.
+/// Runs CPU-bound work on this many bytes: inline if they are few, and on a blocking thread otherwise.
 pub(crate) async fn compute<T: Send + 'static>(
     bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,

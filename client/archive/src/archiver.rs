@@ -27,7 +27,7 @@ mod probes;
 
 /// How many logs are checked for new records at once.
 const CHECKS_MAX: usize = 32;
-/// How many of them are copied at once. Each takes up to four times the size of an object in memory.
+/// How many logs are copied at once. Each takes up to four times the size of an object in memory.
 const COPIES_MAX: usize = 4;
 /// How long a log may hold its slot while no record arrives.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,7 +42,7 @@ pub struct Archiver {
     patterns: Vec<Pattern>,
     /// The limit in bytes per second, or 0.
     rate: u64,
-    /// When the bytes that were read so far are within the limit.
+    /// The time at which the rate limit will have allowed all bytes that were read so far.
     paid_at: Mutex<Instant>,
     copies: Semaphore,
     /// What this process has last done to each log, by its name.
@@ -145,7 +145,7 @@ impl Archiver {
         let unmatched = unmatched.map(|pattern| pattern.0.clone()).collect();
         let mut pass = Pass { logs: names.len(), unmatched, ..Pass::default() };
         let unconfirmed = &Mutex::default();
-        // A log that was waited for is copied without a further timeout.
+        // If this log has stalled before and its probe has since succeeded, copy it without the stall timeout.
         let copy = |(name, has_waited): (String, Result<bool, Error>)| async move {
             let patience = has_waited.map(|has_waited| (!has_waited).then_some(STALL_TIMEOUT));
             let copy = |patience| LogCopy {

@@ -17,7 +17,7 @@ pub struct Index {
     /// The log.
     pub log: LogIdentity,
     starts: Vec<EpochStart>,
-    /// They are ordered by their first position.
+    /// The parts, ordered by their first position.
     parts: Vec<Part>,
     divergences: Vec<Divergence>,
 }
@@ -42,11 +42,12 @@ pub struct Divergence {
 
 /// How to read a range.
 pub(crate) struct Plan {
-    /// They are consecutive.
+    /// The parts to read, which have consecutive positions.
     pub(crate) parts: Vec<Part>,
-    /// The position after them.
+    /// The position after the last part.
     pub(crate) end: u64,
-    /// Why that is not the end of the range. Its position to resume at is the highest one if no object follows.
+    /// Why `end` is before the end of the range, if it is. If no object follows, the error's position to resume at is
+    /// the highest possible one.
     pub(crate) obstacle: Option<Error>,
 }
 
@@ -76,8 +77,8 @@ impl Index {
         Self { log, starts, parts, divergences }
     }
 
-    /// Returns the later epochs that do not continue a branch, or `None` unless that is a side of the first divergence.
-    /// An epoch that would continue both histories counts as a rival.
+    /// Returns the rivals of a branch: the later epochs that do not continue it, or that could continue both histories.
+    /// Returns `None` if the branch names an epoch that is not a side of the first divergence.
     fn rivals(&self, branch: Branch) -> Option<BTreeSet<u64>> {
         let Branch::Of(chosen) = branch else { return Some(BTreeSet::new()) };
         self.divergences.first().filter(|it| it.epochs.contains(&chosen))?;
@@ -95,7 +96,8 @@ impl Index {
         Some(rivals)
     }
 
-    /// Resolves all divergences, if a branch was chosen. Its rivals are left out, and each other epoch ends the lower ones.
+    /// Resolves all divergences, if a branch was chosen. The rivals of the branch are left out, and each remaining
+    /// epoch cuts off the lower epochs at its first position.
     pub(crate) fn resolve(mut self, branch: Option<Branch>) -> Self {
         let Some(rivals) = branch.and_then(|it| self.rivals(it)) else { return self };
         self.parts.retain(|part| !rivals.contains(&part.object.epoch));
@@ -150,7 +152,7 @@ impl Index {
         before.into_iter().chain(self.holes()).chain(after).filter(|it| !it.is_empty()).collect()
     }
 
-    /// Adds the records of an origin that are lacking, as far as they are before `end`.
+    /// Fills the positions that this index lacks with the records of an origin, up to `end`.
     pub(crate) fn inherit(&mut self, origin: &Self, end: u64) {
         for lacking in self.lacking() {
             let within = |it: &Range<u64>| {
@@ -289,7 +291,7 @@ pub(crate) mod tests {
 
     #[test]
     fn an_epoch_chooses_the_history_that_continues_it() {
-        // The epochs 8 and 11 are of one history, and 7 and 9 of the other. Both would be continued by 12.
+        // The epochs 8 and 11 form one history, and 7 and 9 the other. Epoch 12 could continue either.
         let both =
             index(&[(0, 10, 5), (10, 15, 7), (10, 20, 8), (15, 30, 9), (20, 30, 11), (30, 40, 12)]);
         let read = |epoch| plan(&taking(&both, Branch::Of(epoch)), 0..30);

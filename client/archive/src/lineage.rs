@@ -22,7 +22,7 @@ pub struct Source {
     pub(crate) log: LogIdentity,
     /// Which of two histories counts.
     pub(crate) branch: Option<Branch>,
-    /// The nearest is first.
+    /// The log's origins, the nearest first.
     pub(crate) origins: Vec<Origin>,
 }
 
@@ -40,7 +40,7 @@ struct Folder {
     origin: Option<Origin>,
     /// The Unix time of the last record in milliseconds, or 0 if that is unknown.
     time_ms: u64,
-    /// Why the bucket returns none of the last objects, so that the origin and the time are unknown.
+    /// The error with which the bucket has refused the log's last objects. The origin and the time are then unknown.
     refusal: Option<Error>,
 }
 
@@ -67,8 +67,8 @@ impl Lineage {
         lineage.check_links().map(|()| lineage.origins(log).collect())
     }
 
-    /// Reads a log unless it is known, and its origins. A backup has told `origin`, which counts unless the log's objects
-    /// name one.
+    /// Reads a log, unless it is known, and its origins. `origin` comes from a backup, and is used only if the log's
+    /// objects name no origin.
     pub(crate) async fn add(
         &mut self,
         archive: &Archive,
@@ -100,7 +100,8 @@ impl Lineage {
                 false => archive.outline(&log).await?,
             };
             let mut last = first_usable(archive, &log, outline.last.clone().into()).await?;
-            // The oldest objects are the first to be frozen.
+            // A skim lists only the oldest objects, which a lifecycle rule moves to cold storage first. If the bucket
+            // refuses them, list the whole folder and try the newest objects.
             if last.is_err() && self.is_skimmed {
                 outline = archive.outline(&log).await?;
                 last = first_usable(archive, &log, outline.last.clone().into()).await?;
@@ -172,7 +173,7 @@ impl Lineage {
         let further = move |near: &Origin| {
             link(&near.log).map(|far| Origin { end: far.end.min(near.end), ..far })
         };
-        // Only forged objects could form a cycle.
+        // The limit stops a cycle of origins, which only forged objects could form.
         successors(link(log), further).take(self.folders.len())
     }
 
@@ -209,8 +210,8 @@ impl Lineage {
     }
 }
 
-/// Fetches the first of some objects that is usable. A read of the others reports them. The inner error is the bucket's
-/// refusal, if no object is usable.
+/// Fetches the first usable object of a list. Unusable objects are skipped: a read of their records reports them. The
+/// inner error is the bucket's refusal, if no object is usable.
 async fn first_usable(
     archive: &Archive,
     log: &LogIdentity,
@@ -235,7 +236,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::index::tests::{index, plan};
 
-    /// The tens of the number are the cluster.
+    /// Returns a log whose cluster is `id / 10`: the logs 11 and 12 are in one cluster, and 21 is in another.
     pub(crate) fn log(id: u64) -> LogIdentity {
         LogIdentity { name: "log".to_owned(), cluster: Uuid::from_u128((id / 10).into()), id }
     }

@@ -32,7 +32,7 @@ pub(crate) struct Listing {
     starts: Vec<EpochStart>,
     first: Vec<ObjectName>,
     ignored: Option<(usize, String)>,
-    /// The later pages, unless these are all objects.
+    /// The pages that are not listed yet, or `None` if the listing is complete.
     rest: Option<Pages>,
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct Pages {
 
 impl Listing {
     pub(crate) async fn open(archive: &Archive, log: &LogIdentity) -> Result<Self, Error> {
-        // The marker has the shorter deadline, so it shows an archive that hangs.
+        // Read the marker first. Its timeout is shorter than that of a listing, so a hung archive is detected sooner.
         archive.id().await?;
         let (rest, (starts, first, ignored)) =
             (Some(Pages::of(archive, log, PAGE)), Default::default());
@@ -71,7 +71,8 @@ impl Listing {
         listing.extend(SMALL_FOLDER).await.map(|()| listing)
     }
 
-    /// Lists the rest of the folder too. A window misses the objects that only matter once others are left out.
+    /// Lists the rest of the folder too. A window may omit objects that others overlap, and these are needed once a
+    /// branch or an unusable object excludes the others.
     pub(crate) async fn complete(&mut self) -> Result<(), Error> {
         self.rest.iter_mut().for_each(|pages| pages.limit = LARGE_PAGE);
         self.extend(usize::MAX).await
@@ -98,7 +99,7 @@ impl Listing {
         Outline { ignored: self.ignored, ..outline }
     }
 
-    /// Returns an index that knows what the folder has at a position, and the later one before which that holds.
+    /// Returns an index of the objects around a position, and the later position up to which that index is complete.
     pub(crate) async fn window(&self, position: u64) -> Result<(Index, u64), Error> {
         let index = |objects| Index::new(self.log.clone(), objects, self.starts.clone());
         let listed_end =
@@ -108,7 +109,8 @@ impl Listing {
         }
         let (mut objects, end) = self.around(listed_end, position).await?;
         if !objects.iter().any(|it| (it.first..it.end).contains(&position)) {
-            // Objects may overlap, so a long one can have the position although many others begin after it.
+            // No nearby object contains the position. Objects may overlap, so a long object that begins much earlier
+            // still may. Search as far back as the longest possible object.
             let mut pages = self.pages_from(position.saturating_sub(OBJECT_RECORDS_MAX));
             let listed = objects.first().map_or(position, |it| it.first);
             while let Some(page) = pages.next_objects().await?.filter(|it| it[0].first <= listed) {
@@ -117,26 +119,29 @@ impl Listing {
                 );
             }
         }
-        // The first object tells a hole from the beginning of the archive.
+        // Add the folder's first object, so that a missing position counts as a hole, and not as being before the start
+        // of the archive.
         objects.push(self.first[0].clone());
         Ok((index(objects), end))
     }
 
-    /// Returns the last objects that begin at or before a position and the next ones, and the position before which no
-    /// later one begins. An object begins at `low`, which is at most `position`.
+    /// Returns the objects that begin just before, at and just after `position`, and the position up to which that list
+    /// is complete. The caller knows that an object begins at `low`, which is at most `position`.
     async fn around(&self, mut low: u64, position: u64) -> Result<(Vec<ObjectName>, u64), Error> {
-        // No object begins from `high` up to the position. The search goes back in growing steps, and then bisects.
+        // Invariant: no object begins in `high..=position`. The search goes back in growing steps, and then bisects.
         let (mut high, mut step) = (position.saturating_add(1), PAGE as u64 / 2);
         loop {
             let probe = high.saturating_sub(step).max(low + (high - low) / 2);
             let mut pages = self.pages_from(probe);
             let mut objects = pages.next_objects().await?.unwrap_or_default();
-            // If the object at `low` has expired, nothing is before the position any more.
+            // If no object begins in `probe..=position`, go further back. Stop at `low` in any case, because the object
+            // there may have expired.
             if objects.first().is_none_or(|it| position < it.first) && low < probe {
                 (high, step) = (probe, step.saturating_mul(16));
                 continue;
             }
-            // Objects with one beginning may fill pages.
+            // Keep listing until an object begins after `probe`: whole pages may have objects with the same first
+            // position.
             for page in 0.. {
                 match objects.last().map(|last| last.first) {
                     Some(last) if position < last => return Ok((objects, last)),
@@ -165,7 +170,7 @@ impl Archive {
         self.id().await?;
         let (mut pages, mut starts) = (Pages::of(self, log, LARGE_PAGE), Vec::new());
         let mut outline = Outline::of(Index::new(log.clone(), Vec::new(), Vec::new()));
-        // Adjacent objects of an epoch count as one. The map has the last of these for each epoch.
+        // Adjacent objects of an epoch are merged into one range. `open` holds the latest range of each epoch.
         let (mut ranges, mut open) = (Vec::new(), BTreeMap::<u64, ObjectName>::new());
         while let Some(page) = pages.next().await? {
             for entry in page {
@@ -248,7 +253,8 @@ impl Pages {
     }
 }
 
-/// Returns the object that an entry is. Otherwise it notes the start of an epoch, or counts the entry as ignored.
+/// Classifies an entry of a listing. An object is returned, the start of an epoch is added to `starts`, and any other
+/// entry that is not hidden is counted in `ignored`.
 fn sort(
     entry: Entry,
     starts: &mut Vec<EpochStart>,

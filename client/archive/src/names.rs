@@ -32,8 +32,8 @@ pub struct ObjectName {
     pub(crate) hash: String,
 }
 
-/// The position from which an epoch has records, although a lower one reaches beyond it. The name sorts before those of
-/// all objects, so a reader finds it without listing them.
+/// A marker for the first position of an epoch that overlaps the records of a lower epoch. Its name sorts before the
+/// names of all objects, so a reader finds it without listing the whole folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EpochStart {
     pub(crate) epoch: u64,
@@ -99,7 +99,7 @@ pub fn folder_id(log: &LogIdentity) -> String {
     format!("{}-{:020}", log.cluster, log.id)
 }
 
-/// Returns the ids of the cluster and of the log in such a part.
+/// Parses a result of `folder_id` into the ids of the cluster and of the log.
 pub(crate) fn parse_folder_id(text: &str) -> Option<(Uuid, u64)> {
     let (cluster, id) = text.rsplit_once('-')?;
     let log =
@@ -133,7 +133,7 @@ pub(crate) fn unescape(escaped: &str) -> Option<String> {
     String::from_utf8(name).ok().filter(|name| escape(name) == escaped)
 }
 
-/// Returns whether only the objects have the whole name.
+/// Returns whether an escaped name was truncated. Only the log's objects then have the whole name.
 pub(crate) fn is_cut(escaped: &str) -> bool {
     escaped.get(NAME_BYTES_MAX..).is_some_and(|rest| rest.starts_with(CUT))
 }

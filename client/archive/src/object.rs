@@ -41,7 +41,7 @@ pub struct ObjectRecords {
     time_ms: u64,
 }
 
-/// What is wrong with an object or the marker. The text follows its name.
+/// What is wrong with an object or the marker. In a message, the text follows the object's name.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Flaw {
     Corrupt(String),

@@ -22,7 +22,7 @@ const FETCHES_MAX: usize = 2;
 const BATCH_RECORDS_MAX: usize = 1024;
 
 type Records = Box<dyn Iterator<Item = Record> + Send>;
-/// The task that fetches one object. The inner error says why that is unusable.
+/// The task that fetches one object. The inner error says why the object is unusable.
 type Fetch = JoinSet<Result<Result<Records, Error>, Error>>;
 
 /// A read in progress.
@@ -30,14 +30,14 @@ struct Reader {
     archive: Archive,
     /// The log itself, as if it were its own origin, and then the origins that are known.
     folders: Vec<(Origin, Option<Listing>)>,
-    /// Finds the origins, unless it has done so.
+    /// The future that finds the log's origins, or `None` once it has run.
     origins: Option<BoxFuture<'static, Result<Vec<Origin>, Error>>>,
     /// The positions that follow the parts.
     rest: Range<u64>,
     /// What is left of the current object.
     records: Records,
     fetches: VecDeque<(Part, Fetch)>,
-    /// The parts after those.
+    /// The planned parts that are not being fetched yet.
     parts: vec::IntoIter<Part>,
     unusable: Vec<(ObjectName, Error)>,
 }
@@ -106,7 +106,7 @@ impl Reader {
                         Box::new(records.filter(move |it| positions.contains(&it.position)));
                     self.fetch_ahead();
                 }
-                // Another object may have the same records.
+                // Plan again without the unusable object, because another object may have the same records.
                 Err(error) => {
                     self.unusable.push((object, error));
                     (self.rest.start, self.parts) = (positions.start, Vec::new().into_iter());
@@ -121,7 +121,7 @@ impl Reader {
         let (from, (index, known_end)) = (self.rest.start, self.window().await?);
         let Plan { parts, end, obstacle } = index.plan(from..self.rest.end.min(known_end));
         if let Some(obstacle) = obstacle.filter(|_| parts.is_empty()) {
-            // The records of an unusable object are not known to be lost.
+            // If an unusable object covers the position, return its error. The records are not known to be lost.
             let mut unusable = mem::take(&mut self.unusable).into_iter();
             let cause = unusable.find(|(it, _)| (it.first..it.end).contains(&from));
             return Err(cause.map_or(obstacle, |(_, error)| error));
@@ -130,7 +130,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Lists the objects around the next position, in as many origins as it takes to find that.
+    /// Lists the objects around the next position: in the log's folder, and then in its origins until one has the
+    /// record.
     async fn window(&mut self) -> Result<(Index, u64), Error> {
         let (from, log) = (self.rest.start, self.folders[0].0.log.clone());
         let (mut all, mut known_end) = (Index::new(log, Vec::new(), Vec::new()), u64::MAX);
@@ -139,7 +140,8 @@ impl Reader {
             if let Some(origins) = self.origins.take_if(|_| depth > 0) {
                 self.folders.extend(origins.await?.into_iter().map(|origin| (origin, None)));
             }
-            // An origin that ends earlier still tells a hole from the beginning of the archive.
+            // An origin that ends at or before `from` cannot have the record. It is still listed if no earlier record
+            // is known yet, to find out whether `from` is in a hole or before the start of the archive.
             let is_hole = !all.is_empty() && all.positions().start < from;
             let is_needed = |end: u64| from < end || !is_hole && end > 0;
             let Some((origin, listing)) =

@@ -21,7 +21,7 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(300);
 const BRIEF_PATIENCE: Duration = Duration::from_secs(1);
 /// How long a command waits while no request of the failing kind succeeds.
 pub const PATIENCE: Duration = Duration::from_secs(600);
-/// How often it says that it waits.
+/// How often a command reports that it is waiting for the bucket.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 const BACKOFF: Backoff = Backoff::from_millis(100, 5000);
 
@@ -33,9 +33,10 @@ pub(crate) struct Requests {
     pub(crate) url: Arc<str>,
     /// None unless requests are repeated for [`PATIENCE`].
     on_wait: Option<OnWait>,
-    /// Whether the marker was found. Until then, a bucket that cannot be reached is taken for a mistake.
+    /// Whether the marker was found. Until then, an unreachable bucket is treated as a configuration error.
     has_begun: AtomicBool,
-    /// Since when the requests of each kind have failed. A full bucket still serves reads.
+    /// The current outage of each kind of request. They are tracked separately, because a full bucket still serves
+    /// reads.
     outages: Mutex<[Option<Outage>; 4]>,
 }
 
@@ -155,7 +156,7 @@ impl Requests {
         timeout(deadline, request).await.unwrap_or_else(timed_out)
     }
 
-    /// Notes a failure, and returns whether a command has patience left. Now and then, it says that it waits.
+    /// Records a failure, and returns whether the command should keep retrying. Reports the wait at intervals.
     fn keeps_waiting(&self, kind: Kind, error: &Error) -> bool {
         let Some(on_wait) = &self.on_wait else { return false };
         let (now, mut outages) = (Instant::now(), self.outages.lock());

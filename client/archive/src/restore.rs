@@ -3,9 +3,9 @@
 //! The restore is a [state of the log](inkfast_protocol::log::Restoring), and each step is decided from the log as it
 //! is. So the process can be killed at any point, and another one continues:
 //!
-//! 1. One transaction creates the log, with the mark, the lock and its origin.
+//! 1. One transaction creates the log, with the restore state, the lock and its origin.
 //! 2. For each range of the [`plan`], an empty segment is put at its start. The restore takes the log over, and appends.
-//! 3. One transaction removes the mark, fixes the end of the link to the origin, and extends the next writer's gap.
+//! 3. One transaction removes the restore state, fixes the end of the link to the origin, and extends the next writer's gap.
 //!
 //! Every change is conditional on the epoch that this process has last seen. Of two restores, one is therefore fenced.
 
@@ -41,7 +41,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Restore {
     /// What it copies.
     pub plan: RestorePlan,
-    /// It must be an admin.
+    /// A client with an admin certificate.
     client: Client,
     log: Log,
     id: LedgerId,
@@ -62,7 +62,7 @@ impl Restore {
         let (catalog, first, mut is_new) = (client.catalog(), plan.positions().start, false);
         for _ in 0..TRIES_MAX {
             let Some(known) = catalog.log(log.name()).await? else {
-                is_new = log.create_for_restore(first, plan.mark(), &plan.origin, saved).await?;
+                is_new = log.create_for_restore(first, plan.state(), &plan.origin, saved).await?;
                 continue;
             };
             if known.value.deleting {
@@ -98,7 +98,7 @@ impl Restore {
         let (mut stop, mut furthest, mut tries) = (pin!(stop), 0, 0);
         while tries < TRIES_MAX {
             let known = self.read_log().await?;
-            let Some(mark) = known.value.restoring else {
+            let Some(state) = known.value.restoring else {
                 return self.check_complete().await.map(|()| true);
             };
             let Some((last, count)) = self.close_last(&known).await? else {
@@ -119,11 +119,11 @@ impl Restore {
             };
             let is_ready = known.value.last().first + count == range.start
                 && last.value.forced_end.is_none()
-                && mark == self.plan.mark();
+                && state == self.plan.state();
             if !is_ready {
-                let marked =
-                    LogMetadata { restoring: Some(self.plan.mark()), ..known.value.clone() };
-                let change = self.continue_at(&known, marked, &last, range.start).await?;
+                let unfinished =
+                    LogMetadata { restoring: Some(self.plan.state()), ..known.value.clone() };
+                let change = self.continue_at(&known, unfinished, &last, range.start).await?;
                 self.commit(&change, ChangeDetails::based_on(&last)).await?;
                 continue;
             }
@@ -132,7 +132,8 @@ impl Restore {
             tokio::select! {
                 biased;
                 _ = &mut stop => return Ok(false),
-                // Anyone may recover the ledger. The next step finds out whether the log has another writer.
+                // A fence need not mean a takeover, because any client may recover the ledger. The next iteration
+                // rereads the log, and fails if it has another writer.
                 copied = copy(archive, &self.plan, writer, range, &mut report) => match copied {
                     Err(Error::Fenced(_) | Error::Unknown { .. }) => {}
                     copied => copied?,
@@ -146,21 +147,21 @@ impl Restore {
     pub async fn unlock(&mut self) -> Result<(), Error> {
         let mut confirmed = 0;
         if let Some(writer) = self.writer.take() {
-            // A recovery closes the ledger if this fails.
+            // If the close fails, `close_last` recovers the ledger below.
             let _ = timeout(CLOSE_TIMEOUT / 2, writer.close()).await;
             confirmed = writer.confirmed_end();
         }
         for _ in 0..TRIES_MAX {
             let known = self.read_log().await?;
-            let Some(mark) = known.value.restoring else { return Ok(()) };
-            let mark = Some(Restoring { is_locked: false, ..mark });
+            let Some(state) = known.value.restoring else { return Ok(()) };
+            let state = Some(Restoring { is_locked: false, ..state });
             let is_unlocked = match timeout(CLOSE_TIMEOUT, self.close_last(&known)).await {
                 Ok(Ok(Some((last, count)))) => {
                     let end = known.value.copied_end(count);
-                    self.plan.reaches(end) && self.end(&known, &last, end, mark).await?
+                    self.plan.reaches(end) && self.end(&known, &last, end, state).await?
                 }
                 Ok(Ok(None)) => false,
-                _ => self.unlock_without_bookies(known, confirmed, mark).await?,
+                _ => self.unlock_without_bookies(known, confirmed, state).await?,
             };
             if is_unlocked {
                 return Ok(());
@@ -174,8 +175,8 @@ impl Restore {
         self.log.name()
     }
 
-    /// Lifts the lock of a log whose last ledger is open, if the gap of a takeover is long enough. The link ends at the
-    /// last record that is known to be confirmed.
+    /// Unlocks a log whose last ledger cannot be closed. Fails unless the gap of the next takeover skips all archived
+    /// positions. The link to the origin ends after the last record that is known to be confirmed.
     async fn unlock_without_bookies(
         &self,
         VersionedLog { version, value: log }: VersionedLog,
@@ -193,8 +194,8 @@ impl Restore {
         self.commit(&change, ChangeDetails { origin, ..ChangeDetails::default() }).await
     }
 
-    /// Ends the restore after the records before `end`, or with a mark only interrupts it. Returns false if the log must
-    /// be read again.
+    /// Ends the restore after the records before `end`. If `restoring` is set, the restore is only interrupted, and can
+    /// be continued. Returns false if the log must be read again.
     async fn end(
         &self,
         known: &VersionedLog,
@@ -277,7 +278,8 @@ impl Restore {
         }
     }
 
-    /// Fails unless the log has all records. A trim also removes the mark, if the log is not locked.
+    /// Fails unless the log has all planned records. A missing restore state does not prove that, because a trim of an
+    /// unlocked log removes the state too.
     async fn check_complete(&self) -> Result<(), Error> {
         let is_complete =
             self.log.origin(self.id).await? == Some(self.plan.link(self.plan.positions().end));
@@ -290,14 +292,14 @@ impl Restore {
 }
 
 impl RestorePlan {
-    /// Fails unless this plan continues the restore of a marked log.
+    /// Fails unless this plan continues the restore of an unfinished log.
     pub(crate) async fn check_continues(
         &self,
         log: &Log,
         known: &LogMetadata,
     ) -> Result<(), Error> {
         let (origin, first) = (log.origin(known.id).await?, known.first());
-        let (origin, mark) =
+        let (origin, state) =
             origin.zip(known.restoring).ok_or_else(|| Error::LogDeleted(log.name().to_owned()))?;
         if first < self.index.positions().start {
             return Err(Error::Invalid(format!(
@@ -306,7 +308,7 @@ impl RestorePlan {
                 log.name()
             )));
         }
-        self.continues(first, mark, &origin).then_some(()).ok_or_else(|| {
+        self.continues(first, state, &origin).then_some(()).ok_or_else(|| {
             Error::Invalid(format!(
                 "log {} exists, as an unfinished restore of other records: continue that with `inkfast archive restore \
                  URL {} --as {0} --id {} --from {first}{}`, or delete the log",
@@ -331,13 +333,14 @@ async fn copy(
     range: Range<u64>,
     report: &mut impl FnMut(u64),
 ) -> Result<(), Error> {
-    // An admin may have forced the end of the previous segment meanwhile. The next step removes that gap.
+    // The writer starts at another position if an admin has forced the end of the previous segment, which leaves a gap.
+    // In that case, copy nothing: the next step of the restore removes the gap.
     if writer.flush().await? == range.start {
         let mut batches = plan.source.read(archive, range);
         while let Some(batch) = batches.try_next().await? {
             let end = batch.last().map(|last| last.position + 1);
             for Record { position, bytes, .. } in batch {
-                // A failure also fails the later appends, and the close.
+                // The confirmation need not be awaited: if this append fails, the later appends and the close fail too.
                 let appended = writer.append(bytes).await?.position();
                 assert_eq!(appended, position, "a restored record has got another position");
             }

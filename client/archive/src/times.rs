@@ -62,7 +62,8 @@ impl Lineage {
         Ok(low)
     }
 
-    /// Returns a log's origins and then the log. Each has which of its histories counts, and its end in the log.
+    /// Returns a log's origins, oldest first, and then the log. Each comes with its chosen branch, and the position up
+    /// to which the log shares its records.
     fn oldest_first(
         &self,
         log: &LogIdentity,

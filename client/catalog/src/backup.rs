@@ -191,7 +191,8 @@ impl Catalog {
             let merge = |access: &mut ClientAccess| {
                 access.is_blocked |= saved.is_blocked;
                 access.needs_grants |= saved.needs_grants;
-                // A grant of the new cluster for the same logs is the later decision.
+                // If the new cluster already has a grant for the same logs, keep that grant: it is newer than the
+                // backup.
                 let is_new = |grant: &&Grant| {
                     let subject = (&grant.pattern, grant.is_namespace);
                     access.grants.iter().all(|it| (&it.pattern, it.is_namespace) != subject)

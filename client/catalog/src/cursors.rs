@@ -92,7 +92,7 @@ impl Catalog {
         let key = Key::Cursor(log.value.id, name.to_owned());
         let mut transaction = provided([at(key.clone(), version)]);
         if version.is_none() {
-            // Otherwise the cursor could outlive a log that is being deleted.
+            // Create a cursor only if the log is unchanged, or the cursor could outlive a log that is being deleted.
             transaction.conditions.push(unchanged(log_name, log));
         }
         self.commit(match position {
@@ -133,7 +133,8 @@ impl Catalog {
     ) -> Result<Cursors, CatalogError> {
         let mut cursors = Cursors { positions: self.cursors(log).await?, ..Cursors::default() };
         if archiver.is_some() {
-            // If the archiver replaces another client's cursor in between, the policy gets a new version.
+            // The two reads need not be atomic. If the archiver takes over another client's cursor between them, the
+            // policy gets a new version, and a trim that is based on this result fails.
             cursors.owners = self.cursor_owners(log).await?;
         }
         Ok(cursors)
@@ -145,7 +146,7 @@ impl Catalog {
     ) -> Result<BTreeMap<LedgerId, Vec<(String, u64)>>, CatalogError> {
         let mut all = BTreeMap::<_, Vec<_>>::new();
         let mut visit = |found: &KeyValue| {
-            // A corrupt cursor must not hide the health of the cluster.
+            // Skip a corrupt cursor instead of failing, so that the cluster's health can still be reported.
             if let (Some(Key::Cursor(log, name)), Ok(position)) =
                 (Key::parse(&found.key), u64::of(found))
             {

@@ -6,6 +6,10 @@
 //!
 //! The guard sees only metadata. It cannot tell how many entries an open ledger has, so whoever may write a log is
 //! trusted with the end of its open segment.
+//!
+//! The guard also checks the structure of a transaction. It refuses unknown keys, values that cannot be decoded, and a
+//! log that adopts an existing ledger. Only an admin can delete a segment without its log, and a bookie can trim only a
+//! log that has a retention policy.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -156,7 +160,7 @@ struct Change<'a> {
     /// The keys of the conditions.
     conditions: BTreeSet<Key>,
     read: &'a ReadKey<'a>,
-    /// The logs that were read: their metadata can be large.
+    /// A cache of the logs that were read, because their metadata can be large.
     logs: RefCell<BTreeMap<String, Option<Rc<LogMetadata>>>>,
 }
 
@@ -198,7 +202,8 @@ impl<'a> Change<'a> {
         ledgers.check_complete(self)
     }
 
-    /// Returns whether the catalog writes a key like this. Fails if the caller lacks the permission.
+    /// Returns whether this is a write that the catalog's own operations make. Fails if the caller lacks the
+    /// permission.
     fn may_write(
         &self,
         key: &Key,
@@ -206,7 +211,7 @@ impl<'a> Change<'a> {
         ledgers: &LedgerChanges,
     ) -> Result<bool, Objection> {
         let is_deletion = value(write).is_none();
-        // The expiry of a lease deletes its keys, and the guard is not asked.
+        // Most keys must not have a lease, because its expiry would delete them without a check by the guard.
         let is_leased = matches!(write, Write::Put { lease: Some(_), .. });
         Ok(match (access(key, self.caller.role), key) {
             (Access::OwnLeased, _) => self.check_own(key, write)?,
@@ -255,7 +260,7 @@ impl<'a> Change<'a> {
                  accept it with `inkfast bookie accept {id} {own}`"
             )));
         }
-        // A new cookie, or a registration, says whose it is.
+        // A new cookie or a registration contains a certificate name, which must be the caller's.
         let name = match key {
             Key::Cookie(_) => written::<Cookie>(write).map(|cookie| cookie.name),
             Key::Registration(_) | Key::LastRegistration(_) => {
@@ -294,8 +299,8 @@ impl<'a> Change<'a> {
         self.writes.get(key).map_or_else(|| self.stored(key), |write| Ok(written(write)))
     }
 
-    /// Returns the entry that a write replaces. Fails if the transaction has no condition on the key, so that the
-    /// entry may be another one when it is applied.
+    /// Returns the entry that a write replaces. Fails if the transaction has no condition on the key, because the entry
+    /// could then change before the transaction is applied.
     fn replaced(&self, key: &Key) -> Result<Option<KeyValue>, Objection> {
         if !self.conditions.contains(key) {
             let why = format!("'{key}' can be written only with a condition on its version");
@@ -314,8 +319,8 @@ impl<'a> Change<'a> {
         Ok(log)
     }
 
-    /// Returns whether the log with this name has this id, and is not being deleted. A log whose metadata
-    /// cannot be decoded may be that one.
+    /// Returns whether the log with this name has this id, and is not being deleted. A log whose metadata cannot be
+    /// decoded counts as live, because its id is unknown.
     fn is_live(&self, name: &str, id: LedgerId) -> Result<bool, StateError> {
         Ok(match self.log(name)? {
             Some(log) => log.id == id && !log.deleting,

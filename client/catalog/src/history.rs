@@ -28,7 +28,7 @@ const ERAS_MAX: usize = 256;
 
 /// Names one state of the catalog. Later states of one history are greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Mark {
+pub struct HistoryPoint {
     /// The first ledger id since the last restore, or 0 if there was none.
     pub first_ledger: u64,
     /// The revision.
@@ -65,14 +65,14 @@ impl History {
         }
     }
 
-    /// Returns the mark of the state.
-    pub fn mark(&self) -> Mark {
+    /// Returns the point of the state.
+    pub fn point(&self) -> HistoryPoint {
         let Self { first_ledger, revision, .. } = *self;
-        Mark { first_ledger, revision, era: self.eras.last().map(|era| era.id) }
+        HistoryPoint { first_ledger, revision, era: self.eras.last().map(|era| era.id) }
     }
 
     /// Returns whether a state is part of this history, or an admin has restored the metastore since.
-    pub fn includes(&self, seen: Mark) -> bool {
+    pub fn includes(&self, seen: HistoryPoint) -> bool {
         if self.first_ledger != seen.first_ledger {
             return self.first_ledger > seen.first_ledger;
         }
@@ -88,7 +88,7 @@ impl History {
 
     /// Returns whether a state has got further in one of this history's eras. A metastore that was rolled back
     /// continues no era, so that state is of the original history.
-    pub fn was_rolled_back_from(&self, seen: Mark) -> bool {
+    pub fn was_rolled_back_from(&self, seen: HistoryPoint) -> bool {
         !self.includes(seen) && seen.era.is_some_and(|era| self.has_era(era))
     }
 
@@ -130,8 +130,9 @@ impl Catalog {
 
     /// Records that the metastore was rolled back, if its history lacks a state. Then no bookie follows it, not even
     /// one that has seen less.
-    pub async fn report_rollback(&self, seen: Mark) -> Result<(), CatalogError> {
-        // The first try fails if it begins an era.
+    pub async fn report_rollback(&self, seen: HistoryPoint) -> Result<(), CatalogError> {
+        // Try twice. If this is the leader's first change, it records a new era first, which fails the condition on the
+        // eras.
         for _ in 0..2 {
             let (history, eras) = self.history_at().await?;
             if history.is_rolled_back || history.includes(seen) {
@@ -207,7 +208,7 @@ mod tests {
             (4, Some(3), 99, true),
             (6, Some(1), 10, false),
         ] {
-            let seen = Mark { first_ledger, revision, era };
+            let seen = HistoryPoint { first_ledger, revision, era };
             assert_eq!(history.includes(seen), is_included, "{seen:?}");
         }
     }
@@ -223,7 +224,7 @@ mod tests {
         }
         let found = with_start(stored.unwrap());
         history.set(&found.key, Some(&found.value));
-        let seen = |revision| Mark { first_ledger: 0, revision, era: Some(1) };
+        let seen = |revision| HistoryPoint { first_ledger: 0, revision, era: Some(1) };
         assert!(!history.has_era(1) && history.includes(seen(19)) && !history.includes(seen(20)));
     }
 }

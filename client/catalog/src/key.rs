@@ -338,7 +338,7 @@ fn write_parts(f: &mut Formatter<'_>, parts: &[&dyn Part]) -> fmt::Result {
 impl Part for LedgerId {
     /// Has 16 digits, so that keys sort as numbers do.
     fn write_part(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        // Faster than padding, which writes each zero by itself.
+        // Slicing a string of zeros is faster than `{:016}`, which writes each zero separately.
         let digits = self.get().checked_ilog10().unwrap_or(0) as usize + 1;
         write!(f, "{}{}", &"0000000000000000"[digits.min(16)..], self.get())
     }
@@ -384,7 +384,7 @@ mod tests {
 
     const UUID: &str = "00000000-0000-0000-0000-000000000005";
 
-    /// Releases have stored these texts.
+    /// Released versions have stored keys with these texts, so the texts must not change.
     #[test]
     fn keys_keep_their_text() {
         let (id, uuid) = (LedgerId::new(7).unwrap(), Uuid::from_u128(5));

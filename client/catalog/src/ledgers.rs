@@ -200,7 +200,8 @@ impl Catalog {
                 let key = Key::Ledger(ledger_in(&found.key)?).to_string();
                 match catalog.store.get(&key).await {
                     Err(error) if error.denial().is_some() => {
-                        // Fails if the caller is blocked.
+                        // Skip a ledger that the caller may not read. But a blocked caller should get an error instead
+                        // of an empty list, so read the namespace key, which every other client may read.
                         catalog.store.get(&found.key).await?;
                         Ok(None)
                     }

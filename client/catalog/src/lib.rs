@@ -89,7 +89,8 @@ pub const METASTORE_BACKOFF: Backoff = Backoff::from_millis(100, 200);
 pub struct Catalog {
     store: Arc<dyn Metastore>,
     group_commit: GroupCommit,
-    /// The evidence of complete replicas depends on ledgers, and so shares no transaction with their changes.
+    /// A separate group commit for marking replicas as complete. These transactions are conditional on ledgers, so they
+    /// must not be grouped with changes of those ledgers.
     replica_commits: GroupCommit,
     own_registrations: Arc<Mutex<BTreeMap<BookieId, RegistrationReads>>>,
     ledger_ids: Arc<Coalescer<LedgerId>>,

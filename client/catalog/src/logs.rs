@@ -154,7 +154,7 @@ impl Catalog {
             transaction = transaction.put(key, value);
         }
         let transaction = unwritable::require(transaction, &details.unwritable);
-        // A process may create or take over thousands of logs at once.
+        // Takeovers use the group commit, because a process may create or take over thousands of logs at once.
         let is_takeover = change.ledgers.iter().any(|ledger| match (ledger, &change.log) {
             (LedgerChange::Create(created), Some(log)) => created.ledger == log.epoch,
             _ => false,
@@ -180,7 +180,8 @@ impl Catalog {
         ];
         let singles = singles.map(|key| key(id).to_string());
         let prefixes = [Kind::Cursor.within(&id), Kind::CursorOwner.within(&id)];
-        // The others are last, because they lead to the cursors that an interruption leaves behind.
+        // Delete the cursors first. If this call is interrupted, the other keys are needed to find the remaining
+        // cursors.
         for prefix in prefixes.into_iter().chain(singles) {
             loop {
                 let found = self.page(&*prefix, None).await?.entries;

@@ -34,7 +34,7 @@ pub fn fence_writers(rows: &mut impl RowsMut) -> Result<(), StateError> {
         let recovering = LedgerMetadata { state: LedgerState::InRecovery, ..ledger };
         Ok(is_open.then(|| recovering.encode()).transpose()?.map(Into::into))
     })?;
-    // The last records of a log may be missing, so its next writer leaves a gap. A sealed log has got no more.
+    // The last records of a log may be missing, so its next writer leaves a gap. A sealed log cannot have had more.
     rewrite(rows, Kind::Log, |found| {
         let log = LogMetadata::of(found)?;
         Ok(Some(
@@ -136,12 +136,14 @@ impl Catalog {
         for (bookie, _) in self.registrations_at().await?.0 {
             missing.remove(&bookie);
         }
-        // The place of a bookie is written whenever it registers. The restore has given all keys a new version.
+        // A bookie writes its last registration whenever it registers. So a version above that of the restore shows
+        // that the bookie has registered since, even if it is down again.
         let (places, _) = self.all_under(Kind::LastRegistration.prefix()).await?;
         for found in places.iter().filter(|found| found.version > restored) {
             missing.remove(&bookie_in(&found.key)?);
         }
-        // A bookie that was given up keeps its cookie until its ledgers have moved.
+        // Do not wait for a decommissioned bookie. It is still listed, because it keeps its cookie until its ledgers
+        // have moved.
         for bookie in missing.clone() {
             if self.is_decommissioned(bookie).await? {
                 missing.remove(&bookie);
@@ -213,7 +215,7 @@ mod tests {
     #[test]
     fn restored_open_ledgers_are_in_recovery_and_new_ids_are_higher() {
         let mut rows = MemoryRows::default();
-        // More than one page of a scan.
+        // Create more ledgers than one page of a scan holds.
         let count = PAGE_ENTRIES_MAX as u64 + 3;
         let take_ids = Operation::NextSequence { name: LEDGER_IDS.to_owned(), count };
         apply(&mut rows, take_ids).unwrap();

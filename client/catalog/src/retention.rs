@@ -44,7 +44,7 @@ impl Catalog {
         log: LedgerId,
     ) -> Result<Option<StoredPolicy>, CatalogError> {
         let found = self.get_versioned::<LogRetention>(Key::Retention(log)).await?;
-        // Release 0.1.2 lets any client store a policy for any id.
+        // Ignore a policy that names another log, because release 0.1.2 lets any client store a policy for any id.
         let found = found.filter(|(_, policy)| policy.log == name);
         let unchanged = |version| at(Key::Retention(log), Some(version));
         Ok(found.map(|(version, policy)| StoredPolicy { policy, unchanged: unchanged(version) }))
@@ -100,7 +100,7 @@ impl Catalog {
 
     /// Removes the keys that clients of earlier releases leave behind when they delete a log.
     pub async fn remove_orphans(&self) -> Result<(), CatalogError> {
-        // Bookies write the close times, so only the names in those are certain to belong to the ids.
+        // Only the close times are written by bookies, so only there is the log's name certain to match the id.
         for (name, id) in self.logs_with(Kind::CloseTimes).await? {
             if !self.has_log(&name, id).await? {
                 self.delete_dependents(&name, id).await?;

@@ -102,7 +102,8 @@ impl RosterFeed {
             }
             Update::Changes(changes) => {
                 for Change { key, now, revision, .. } in changes {
-                    // The watches begin at the oldest scan, so they may repeat what a later one has seen.
+                    // Skip an outdated change. All watches begin at the revision of the oldest scan, so they may repeat
+                    // changes that a later scan has already seen.
                     if self.keys.get(&key).is_some_and(|known| known.version > revision) {
                         continue;
                     }

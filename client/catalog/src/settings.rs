@@ -22,11 +22,11 @@ impl Catalog {
         log: &LogMetadata,
     ) -> Result<Option<StoredOptions>, CatalogError> {
         let stored: Option<StoredOptions> = match log.is_locked() {
-            // The guard defers this read, to stop the takeovers of earlier releases.
+            // Bypass the guard, which defers this read for a locked log to stop the takeovers of earlier releases.
             true => self.get_unguarded(Key::Options(log.id)).await?,
             false => self.get(Key::Options(log.id)).await?,
         };
-        // The writer of another log can reuse the id once its ledger is forgotten.
+        // Check the name, because the writer of another log can reuse the id once the id's ledger is forgotten.
         Ok(stored.filter(|options| options.log == name))
     }
 
@@ -36,7 +36,7 @@ impl Catalog {
         name: &str,
         log: LedgerId,
     ) -> Result<Option<StoredOrigin>, CatalogError> {
-        // The guard of an earlier release refuses a key that it does not know.
+        // Bypass the guard: in a metastore of an earlier release, it does not know this key, and would refuse the read.
         let stored: Option<StoredOrigin> = self.get_unguarded(Key::Origin(log)).await?;
         Ok(stored.filter(|origin| origin.log == name))
     }

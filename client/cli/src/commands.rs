@@ -26,6 +26,7 @@ pub(crate) mod ledger;
 pub(crate) mod log;
 mod manual;
 pub(crate) mod metastore;
+pub(crate) mod records;
 mod start;
 pub(crate) mod status;
 
@@ -72,12 +73,20 @@ enum Command {
     ///
     /// Sends each daemon a request. Exits with 1 if the cluster is unhealthy, and prints one line per cause on
     /// standard error.
+    ///
+    /// The cluster is unhealthy if a ledger is under-replicated, violates its placement rule or may have lost entries;
+    /// if a log could not be created or taken over; if a daemon does not respond, or has a disk fault or an expired
+    /// certificate; or if the metastore has no leader, has a member that is not ready, or was rolled back.
     Status(status::StatusArgs),
     /// Checks whether bookies, metastore members or whole machines can be stopped now
     ///
     /// Exits with 0 if no confirmed record would be lost and all logs would stay available, even if their disks
     /// were lost too. Otherwise exits with 1, and prints one line per reason on standard error. Only warns of a log
     /// without a placement rule whose replication needs these bookies for any takeover.
+    ///
+    /// Without these daemons, a majority of the metastore's voters must be ready, each confirmed entry must keep an ack
+    /// quorum of complete replicas (one fewer if that equals the write quorum, but never none), and each open ledger
+    /// must stay writable and recoverable. The answer is not a lock, so act on it at once.
     CanStop(can_stop::CanStopArgs),
     /// Lists, drains and decommissions bookies, and configures re-replication
     #[command(subcommand)]
@@ -265,7 +274,7 @@ mod tests {
 
     use super::*;
 
-    /// clap would treat both as the same argument, and panic.
+    /// clap would treat an argument and a global option with one name as the same argument, and panic.
     #[test]
     fn no_argument_of_a_command_has_the_name_of_a_global_option() {
         let root = Arguments::command();

@@ -1,4 +1,7 @@
 //! Loads the client configuration, and connects to the cluster.
+//!
+//! An admin operation uses `admin-NAME.pem` if the configuration has the `identity` NAME and that file exists, and
+//! otherwise `admin.pem`. All other commands need the client's certificate, even if they then connect as the admin.
 
 use std::path::{Path, PathBuf};
 use std::sync::Once;

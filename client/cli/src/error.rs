@@ -81,7 +81,8 @@ fn next_step(error: &inkfast::Error) -> &'static str {
         Error::Unreadable { .. } => "; `inkfast status` says what to do",
         Error::Trimmed { .. } => ", with --archive",
         Error::LogNotFound(_) => "; `inkfast log list` shows the existing logs",
-        // A member has received the request. The cause may be a block, which the message then names.
+        // A member has received the request, so the addresses are right. The cause may be that the client is blocked,
+        // which the message then says.
         Error::Metastore(MetastoreError(StoreError::TimedOut { .. })) => {
             "; `inkfast status` checks the cluster"
         }

@@ -128,7 +128,7 @@ impl<R: AsyncRead + Unpin> InputEntries<R> {
         let Self { bytes_max, returned, .. } = *self;
         let size = match timeout(LINE_END_TIMEOUT, self.skip_line()).await {
             Ok(rest) => (bytes_max + rest?).to_string(),
-            // The input may be endless.
+            // Stop counting after the timeout, because the line may never end.
             Err(_) => format!("more than {bytes_max}"),
         };
         Err(io::Error::other(format!(

@@ -66,7 +66,7 @@ fn main() -> ExitCode {
     let is_unsafe = |it: &str| output::escaped(it) != it;
     let arguments = match Arguments::try_parse().map_err(synonyms::suggest) {
         Ok(arguments) => arguments,
-        // The parser quotes an argument as it is.
+        // clap quotes an invalid argument verbatim, so escape the characters that could alter the terminal.
         Err(error)
             if error.use_stderr()
                 && std::env::args_os().any(|it| is_unsafe(&it.to_string_lossy())) =>
@@ -113,7 +113,7 @@ fn main() -> ExitCode {
     runtime.shutdown_background();
     match result {
         Ok(result) => result.map_or_else(|error| fail(&error), |()| ExitCode::SUCCESS),
-        // As a shell reports it.
+        // Shells report a process that was killed by a signal as 128 plus the signal's number.
         Err(signal) => ExitCode::from(128 + signal),
     }
 }

@@ -159,7 +159,7 @@ pub(crate) async fn say_if_long<F: Future>(what: &str, work: F) -> F::Output {
 
 /// Prints a diagnostic line on standard error.
 pub(crate) fn note(line: impl fmt::Display) {
-    // The command does not depend on it.
+    // Ignore errors, because a diagnostic that cannot be printed must not fail the command.
     let _ = Stderr.write_all(escaped_lines(line).as_bytes());
 }
 

@@ -25,6 +25,8 @@ import java.util.stream.IntStream;
 public final class ReplicatedService implements AutoCloseable {
     /** How many keys a snapshot writes before it releases the lock. */
     private static final int SNAPSHOT_CHUNK = 100;
+    /** A snapshot ends by setting this key to the position at which it began. */
+    private static final String SNAPSHOT_KEY = "snapshot";
     /** How often a standby without new records looks at its campaign. */
     private static final Duration POLL = Duration.ofMillis(20);
 
@@ -52,6 +54,8 @@ public final class ReplicatedService implements AutoCloseable {
         private final long acceptedGap;
 
         private long position;
+        /** The position at which the replay began. */
+        private long start;
 
         Replica() {
             this(0);
@@ -115,6 +119,7 @@ public final class ReplicatedService implements AutoCloseable {
         private void restartAt(long first) {
             state.clear();
             position = first;
+            start = first;
         }
     }
 
@@ -141,6 +146,10 @@ public final class ReplicatedService implements AutoCloseable {
             replica.follow(log, writer::read, () -> false);
             ReplicatedService leader = new ReplicatedService(writer, replica.state);
             if (replica.acceptedGap > 0) {
+                if (replica.state.getOrDefault(SNAPSHOT_KEY, 0L) < replica.start) {
+                    throw new IllegalStateException(
+                            "the log has no complete snapshot: restore it from an earlier position");
+                }
                 // Its trim deletes the gap, unless a cursor has not passed that yet.
                 leader.snapshot();
             }
@@ -212,6 +221,10 @@ public final class ReplicatedService implements AutoCloseable {
                 // A key that was deleted in the meantime is written as a deletion.
                 writer.appendCommands(chunk.stream().map(key -> new Change(key, state.get(key)).encode()).toList());
             }
+        }
+        synchronized (state) {
+            state.put(SNAPSHOT_KEY, begin);
+            writer.appendCommands(List.of(new Change(SNAPSHOT_KEY, begin).encode()));
         }
         writer.ensureLinearizable();
         writer.log().trimConsumed(begin);

@@ -23,7 +23,8 @@ pub struct Gate {
     tombstone: DurableFlag,
     /// The first writer whose add was admitted.
     writer: Option<WriterId>,
-    /// Whether its record has no fragment, so that a later one may add that.
+    /// Whether the writer's journal record lacks a fragment descriptor. If so, a later add with a descriptor writes the
+    /// record again.
     lacks_fragment: bool,
     last_add_confirmed: Option<EntryId>,
     /// The admitted adds that are not on disk yet, in the order of the journal.
@@ -215,7 +216,7 @@ impl Gate {
         match stored {
             Stored::Nothing => self.admit(request, source, batch),
             Stored::Same => self.actions.push_back(GateAction::Response(request, Response::Added)),
-            // A recovery adds bytes that were verified, so they can only be the same.
+            // A recovery may overwrite a corrupt entry: its bytes were verified, so they are the original bytes.
             Stored::Unreadable(Refusal::Corrupt(_)) if !source.is_writer() => {
                 self.admit(request, source, batch);
             }
@@ -346,8 +347,8 @@ impl Gate {
         for flag in [&mut self.fence, &mut self.tombstone] {
             if let DurableFlag::Writing { waiting: requests } = flag {
                 waiting.append(requests);
-                // The next request must write a new record, and be refused, instead of waiting for
-                // this one.
+                // Reset the flag, so that the next request tries to write a new record and is refused. It would
+                // otherwise wait forever for the failed write.
                 *flag = DurableFlag::Unset;
             }
         }

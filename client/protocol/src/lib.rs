@@ -89,7 +89,7 @@
 //! # Recovery
 //! A [`recovery`] closes a ledger in four steps:
 //!
-//! 1. *Mark.* A CAS changes the ledger's state from open to "in recovery".
+//! 1. *Claim.* A CAS changes the ledger's state from open to "in recovery".
 //! 2. *Fence.* The recovery fences bookies of the last ensemble until every write set has fewer
 //!    than Qa unfenced bookies. From then on the writer cannot complete an append.
 //! 3. *Read forward.* The recovery reads from the highest LAC that the bookies report; each read also

@@ -26,7 +26,7 @@ pub struct LostRange {
     pub last: EntryId,
     /// The ensemble size.
     period: u64,
-    /// Has bit `n` set if the entries with the remainder `n` are lost.
+    /// Bit `n` is set if the entries whose id modulo `period` is `n` are lost.
     stripes: u64,
 }
 
@@ -227,10 +227,10 @@ mod tests {
             let end = verdicts.len() as u64;
             for entry in 0..=end {
                 assert_eq!(lost.contains(EntryId::new(entry)), is_lost(&entry));
-                let hole = (entry..end).find(is_lost).map(|first| {
+                let lost_range = (entry..end).find(is_lost).map(|first| {
                     EntryId::new(first)..EntryId::new((first..).find(|it| !is_lost(it)).unwrap())
                 });
-                assert_eq!(lost.hole_from(EntryId::new(entry)), hole);
+                assert_eq!(lost.hole_from(EntryId::new(entry)), lost_range);
             }
             let count = lost.ranges().iter().map(LostRange::count).sum::<u64>();
             assert_eq!(count, (0..end).filter(is_lost).count() as u64);

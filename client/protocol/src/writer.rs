@@ -39,9 +39,9 @@ pub struct Writer {
     metadata: LedgerMetadata,
     /// The bookies of the last ensemble, by place.
     places: ByPlace<PlaceState>,
-    /// The entries above the last add confirmed that were sent or are held back, without a gap.
+    /// The entries above the last add confirmed that were sent or are held back, all consecutive.
     pending: SmallQueue<PendingRun>,
-    /// The entries behind these. Its memory is released when the writer is idle.
+    /// The entries after `pending`, which wait for a flush. The buffer is released when the writer is idle.
     staged: RunBuilder,
     /// The id of the next entry, and the ledger's length before it.
     end: (EntryId, u64),
@@ -54,7 +54,7 @@ pub struct Writer {
     written_at_ms: u64,
     /// The ledger's length after which entries are [held back](Self::hold_after).
     hold_after: u64,
-    /// The first pending entry that was not sent, because the ledger has reached that length.
+    /// The first pending entry that was not sent, because the ledger has reached the length `hold_after`.
     held_from: Option<EntryId>,
     phase: Phase,
     /// The ensemble change whose outcome is unknown.

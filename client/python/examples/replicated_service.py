@@ -11,6 +11,8 @@ from inkfast.testing import Cluster
 
 # How many keys a snapshot writes before it releases the lock.
 SNAPSHOT_CHUNK = 100
+# A snapshot ends by setting this key to the position at which it began.
+SNAPSHOT_KEY = "snapshot"
 RETRY_SECONDS = 0.1
 
 # The state has the counters, and the number and the response of each client's last request.
@@ -26,6 +28,8 @@ class Replica:
         """An operator has accepted the gaps that end at the position `accepted_gap` or before."""
         self.state: State = {}
         self.position = 0
+        # The position at which the replay began.
+        self.start = 0
         self.accepted_gap = accepted_gap
 
     async def tail(self, log: aio.Log) -> None:
@@ -64,8 +68,12 @@ class Replica:
         is_trimmed = self.position < first
         if is_trimmed:
             # The trimmed records may have deleted keys. The remaining ones hold the whole state.
-            self.state, self.position = {}, first
+            self.state, self.position, self.start = {}, first, first
         return is_trimmed
+
+    def check_snapshot(self) -> None:
+        if self.state.get(SNAPSHOT_KEY, 0) < self.start:
+            raise RuntimeError("the log has no complete snapshot: restore it from an earlier position")
 
 
 class Leader:
@@ -98,6 +106,7 @@ class Leader:
             await replica.follow(log, writer.read)
             leader = cls(log, writer, dict(replica.state))
             if replica.accepted_gap > 0:
+                replica.check_snapshot()
                 # Its trim deletes the gap, unless a cursor has not passed that yet.
                 await leader.snapshot()
             return leader
@@ -146,6 +155,8 @@ class Leader:
                 # A key that was deleted in the meantime is written as a deletion.
                 chunk = [(key, self.state.get(key)) for key in keys[index : index + SNAPSHOT_CHUNK]]
                 await self.writer.submit_commands(map(encode, chunk))
+        self.state[SNAPSHOT_KEY] = begin
+        await self.writer.submit_commands([encode((SNAPSHOT_KEY, begin))])
         await self.writer.ensure_linearizable()
         await self.log.trim_consumed(begin)
 

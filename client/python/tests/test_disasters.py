@@ -16,12 +16,14 @@ from support import ROOT, TIMEOUT, TestCase
 sys.path.insert(0, str(ROOT / "examples"))
 from sqlite_database import Database
 
-PAGE = (ROOT / "../../bookie/docs/archive.md").read_text()
+MANUAL = ROOT / "../../bookie/docs"
 
 
-def block(heading):
-    """Returns the first commands under a heading of the page."""
-    return PAGE.split(f"\n## {heading}\n")[1].split("```sh\n")[1].split("```")[0]
+def block(page, heading):
+    """Returns the first commands under a heading of a page, without their output."""
+    section = (MANUAL / page).read_text().split(f"\n## {heading}\n")[1]
+    language, *lines = section.split("```")[1].splitlines(True)
+    return "".join(lines if language == "sh\n" else [line[2:] for line in lines if line.startswith("$ ")])
 
 
 class DisastersTest(TestCase):
@@ -53,7 +55,7 @@ class DisastersTest(TestCase):
         return contextlib.closing(Database(cluster.config, "orders", "test", lease=TIMEOUT, **options))
 
     def test_every_archived_commit_survives_the_loss_of_two_clusters(self):
-        setup = block("Getting started")
+        setup = block("deploy.md", "Set up the archive")
         # A new cluster has a new CA. The rest of the setup is in the archive and in the backup.
         certify = "".join(line for line in setup.splitlines(True) if "certs create" in line or "echo" in line)
         [archive] = [line for line in setup.splitlines() if "archive copy" in line]
@@ -66,7 +68,8 @@ class DisastersTest(TestCase):
                         database.query("create table state as select 0 as number, 0 as data")
                     self.shell(cluster, setup)
                 else:
-                    self.shell(cluster, certify + block("Restore a lost cluster"))
+                    restore = block("disaster-recovery.md", "The whole cluster")
+                    self.shell(cluster, f"{certify}{restore}{archive}\ninkfast metastore resume-retention")
                     self.assertEqual(log.cursors()["billing"], committed)
                     self.assertGreater(log.first(), 0)
                     with self.assertRaises(inkfast.Lost) as refusal:

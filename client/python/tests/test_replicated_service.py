@@ -64,6 +64,18 @@ class ReplicatedServiceTest(TestCase):
 
         self.play(scenario)
 
+    def test_a_restored_log_without_a_snapshot_is_refused(self):
+        async def scenario(_, elect):
+            first = await elect(Replica())
+            await first.add("a", 1, "left out", 1)
+            await first.add("a", 2, "visits", 1)
+            await first.writer.close()
+            self.restore_from_an_archive("--from", "1")
+            with self.assertRaisesRegex(RuntimeError, "no complete snapshot"):
+                await elect(Replica(accepted_gap=1 << 40))
+
+        self.play(scenario)
+
     def test_a_hole_in_the_archive_does_not_stop_a_replay(self):
         async def scenario(log, elect):
             first = await elect(Replica())
@@ -82,9 +94,9 @@ class ReplicatedServiceTest(TestCase):
             command("archive", "init", archive)
             self.play(scenario)
 
-    def restore_from_an_archive(self):
+    def restore_from_an_archive(self, *options):
         with tempfile.TemporaryDirectory() as archive:
             command("archive", "init", archive)
             command("archive", "copy", archive, self.log.name)
             command("log", "delete", self.log.name, "--yes")
-            command("archive", "restore", archive, self.log.name)
+            command("archive", "restore", archive, self.log.name, *options)

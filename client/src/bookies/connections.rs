@@ -239,7 +239,8 @@ impl Connections {
     ) -> Result<Frame, Refusal> {
         let response = self.within(deadline, async {
             let connection = self.connection(bookie, Traffic::Adds(Lane::default())).await?;
-            // `within` has the deadline: its clock does not run while the process is suspended.
+            // The request gets no timeout of its own. `within` enforces the deadline, with a clock that stops while the
+            // process is suspended.
             connection.request(request, Duration::MAX).await.map_err(unreachable)
         });
         response.await
@@ -255,9 +256,9 @@ impl Connections {
         self.0.clock.timeout(deadline, work).await.unwrap_or_else(late)
     }
 
-    /// Notes that a bookie stopped accepting adds to a ledger. If the cause may concern all ledgers, no
-    /// writer chooses the bookie until it responds to a probe, and for a while longer if it could be
-    /// reached all the time. `is_lost` means that the connection was lost.
+    /// Records that a bookie stopped accepting adds to a ledger. If the cause may concern all ledgers, no writer
+    /// chooses the bookie until it responds to a probe. A bookie that failed although it was reachable is avoided for a
+    /// while longer. `is_lost` means that the connection was lost.
     pub(super) fn on_failure(&self, bookie: BookieId, refusal: &Refusal, is_lost: bool) {
         if !refusal.is_temporary() {
             return;
@@ -265,7 +266,7 @@ impl Connections {
         let is_silent = self.remotes(bookie, Traffic::Adds).iter().all(Remote::is_silent);
         let is_unreachable = is_lost || is_silent;
         if self.registry().on_failure(bookie, is_unreachable) {
-            // A bookie that responds but refuses would be chosen and refuse again at once.
+            // Delay the probe of a reachable bookie. It would respond at once, be chosen again, and refuse again.
             let delay = if is_unreachable { Duration::ZERO } else { FIRST_PROBE_DELAY };
             let connections = Arc::downgrade(&self.0);
             tokio::spawn(async move {
@@ -290,8 +291,8 @@ impl Connections {
         self.0.remotes.lock().range(lanes).map(|(_, known)| known.remote.clone()).collect()
     }
 
-    /// Returns the connection to a bookie, and makes it if there is none. While its last address
-    /// does not answer, the bookie may register another one.
+    /// Returns the connection to a bookie, and connects if there is none. If the bookie registers a new address while
+    /// the old address does not respond, the new address is used.
     pub(super) async fn connection(
         &self,
         bookie: BookieId,
@@ -409,8 +410,8 @@ impl RegisteredBookie {
     }
 }
 
-/// Leaves processes that were replaced. If a bookie was started with copies of its directories, the original
-/// process may still answer, until it gets to know that. What it has then is lost with it.
+/// Closes the connections to bookie processes that were replaced. If a bookie was restarted from copies of its
+/// directories, the original process may still respond for a while, but whatever it stores then is lost.
 async fn leave_replaced(connections: Weak<Shared>, mut changes: watch::Receiver<()>) {
     while changes.changed().await.is_ok() {
         let Some(connections) = connections.upgrade() else { return };
@@ -418,8 +419,8 @@ async fn leave_replaced(connections: Weak<Shared>, mut changes: watch::Receiver<
     }
 }
 
-/// Probes a failed bookie with status requests until it responds. A bookie that is not registered is
-/// not asked: when it registers again, that is as good as a response.
+/// Probes a failed bookie with status requests until it responds. The probe also ends if the bookie is not registered,
+/// because its next registration shows that it is back.
 async fn probe(connections: Weak<Shared>, bookie: BookieId) {
     // Any ledger will do, whether it exists or not.
     let Some(ledger) = LedgerId::new(0) else { return };
@@ -431,7 +432,7 @@ async fn probe(connections: Weak<Shared>, bookie: BookieId) {
             let response = connections.end_on(bookie, ledger.into()).await;
             matches!(response, Ok(_) | Err(Refusal::Deleted))
         };
-        // Not held during the backoff, so that dropping the client stops the probe.
+        // Drop the strong reference before the backoff, so that dropping the client stops the probe.
         drop(connections);
         if is_over {
             sleep_until(registry.on_response(bookie)).await;

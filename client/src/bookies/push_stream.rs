@@ -43,13 +43,13 @@ pub(crate) enum PushEvent {
     Ended(Refusal),
 }
 
-/// Returns how often a busy bookie has to say so, if it is late after this silence.
+/// Returns how often a busy bookie must send a notice, so that it is never silent for as long as `silence`.
 pub(crate) fn notice_interval_ms(silence: Duration) -> u32 {
     u32::try_from(silence.as_millis() / 3).unwrap_or(u32::MAX).max(1)
 }
 
-/// Follows a stripe until the stream fails, or until the sender of `granted` is dropped: how many
-/// bytes of entries the bookie may push in all.
+/// Follows a stripe until the stream fails, or until the sender of `granted` is dropped. `granted` is the total number
+/// of bytes of entries that the bookie may push.
 pub(crate) async fn run(
     connections: Connections,
     stream: PushStream,
@@ -168,7 +168,7 @@ impl StripeDecoder {
         }
     }
 
-    /// Takes the next entries of the stripe from a run. If it lacks them, the first one counts as corrupt.
+    /// Takes the stripe's next entries from a run. If the run lacks them, the first entry is reported as corrupt.
     fn decode_entries(&mut self, count: u64, run: Bytes) -> PushEvent {
         let [first, end] = [self.next, self.next.saturating_add(count)].map(EntryId::new);
         self.next = self.next.saturating_add(count * self.stripes);

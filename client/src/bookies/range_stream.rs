@@ -44,7 +44,7 @@ pub(crate) struct RangeStream {
     began: Instant,
     /// When the request got its slot, or last received entries. It is none while the request is queued.
     progressed_at: watch::Sender<Option<Instant>>,
-    /// When it last received a part of an entry.
+    /// When the request last received a part of an entry.
     trickled_at: Mutex<Option<Instant>>,
 }
 
@@ -53,7 +53,8 @@ pub(crate) struct RangeStream {
 struct Patience {
     /// The limit while the bookie sends nothing at all.
     silent: Duration,
-    /// The limit without an entry for this request, once it has its slot. One disk of a busy bookie may hang.
+    /// The limit while the request has its slot but gets no entry. A bookie may serve other requests while one disk
+    /// hangs.
     busy: Duration,
     /// Whether a part of an entry restarts that limit. On a slow link, a large entry takes longer than any deadline.
     counts_parts: bool,
@@ -80,7 +81,8 @@ impl RangeStream {
         }
     }
 
-    /// Runs the request to its end. It needs a task of its own, because others wait for its slot.
+    /// Runs the request to its end. It needs its own task: if it were not polled, it would block the requests that wait
+    /// for its slot.
     pub(crate) async fn run(self) {
         let deadlines = self.connections.deadlines();
         let patience = Patience {
@@ -120,7 +122,7 @@ impl RangeStream {
         let Stream { mut sender, receiver } =
             self.connections.open_reads(bookie, open.ledger).await?;
         sender.send(&Frame::message(kind::OPEN_TAIL, &open)).await.map_err(unreachable)?;
-        // No more credit can follow, so the bookie ends the stream when it has used this one.
+        // Finishing the sender says that no more credit follows, so the bookie ends the stream once the credit is used.
         sender.finish();
         self.receive(receiver, StripeDecoder::new(&open)?).await
     }
@@ -174,7 +176,7 @@ impl RangeStream {
         let mut progress = self.progressed_at.subscribe();
         loop {
             self.exhausted(patience).await;
-            // A queued request has not been sent, so sending it elsewhere adds no load.
+            // Only a request that was sent is charged to the hedge budget. Moving a queued request adds no load.
             let is_sent = progress.borrow().is_some();
             let price = match is_sent {
                 true => Some(self.connections.read_load().reserve_hedge().await),
@@ -187,9 +189,10 @@ impl RangeStream {
             progress.mark_unchanged();
             self.connections.on_late_read(self.request.bookie, &no_response(limit));
             self.report(RangeEvent::Late).await;
-            // It cannot fail while the sender exists.
+            // `changed` cannot fail, because `self` owns the sender.
             let _ = progress.changed().await;
-            // The bookie was only slow. If it never responds, the hedge has replaced its work, and is refunded.
+            // The bookie has responded after all, so the hedge was extra load, and its price is spent. If the bookie
+            // never responds, this line is not reached, and dropping `price` refunds it.
             price.into_iter().for_each(|price| price.forget());
         }
     }

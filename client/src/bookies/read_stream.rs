@@ -31,7 +31,7 @@ pub(crate) struct ReadResponse {
     /// The first of them.
     pub(crate) entry: EntryId,
     pub(crate) copy: Result<RunSlice, Refusal>,
-    /// Whether the bookie did not respond. The refusal is then the client's.
+    /// Whether the bookie did not respond. The refusal then comes from the client itself.
     pub(crate) is_unresponsive: bool,
 }
 
@@ -93,7 +93,7 @@ async fn serve(
             outcome = receive(&mut opened.receiver, stream, outstanding, &mut received),
                 if !outstanding.is_empty() =>
             {
-                // Answers that came before a failure count.
+                // Deliver the responses that arrived before a failure, and only then return the error.
                 if !received.is_empty() && responses.send(mem::take(&mut received)).await.is_err() {
                     return Ok(());
                 }
@@ -181,7 +181,7 @@ fn split_run(
     Ok(())
 }
 
-/// Returns the expected entries of a run that was received, or why that is corrupt.
+/// Returns the expected entries of a received run, or a refusal that says why the run is corrupt.
 pub(super) fn slice_of(
     run: &Result<Run, EntryError>,
     ledger: LedgerId,

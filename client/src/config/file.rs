@@ -125,7 +125,7 @@ fn loss_limit<'de, D: Deserializer<'de>>(from: D) -> Result<LossLimit, D::Error>
 
 /// Reads the table `[deadlines]`.
 fn deadlines<'de, D: Deserializer<'de>>(from: D) -> Result<Deadlines, D::Error> {
-    /// As a type, a wrong key is reported with its own line.
+    /// The keys are an enum rather than strings, so that the error for an unknown key has that key's line number.
     #[derive(Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
     #[serde(field_identifier, rename_all = "lowercase")]
     enum Key {
@@ -164,7 +164,7 @@ fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
         if error.span().and_then(|span| text.get(span.start..)).is_some_and(|it| it.starts_with('\u{feff}')) {
             return format!("line {line}: the line has a byte order mark, probably from a file that was appended: remove it");
         }
-        // The message quotes a value of the wrong type.
+        // The parser's message quotes a value of the wrong type, so check that the value is not a private key.
         match check_no_key("the setting", error.message()) {
             Ok(()) => format!("line {line}: {}", error.message()),
             Err(error) => format!("line {line}: {error}"),

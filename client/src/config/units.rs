@@ -16,8 +16,8 @@ const UNITS_MS: [(&str, u64); 7] = [
 ];
 const DAY_MS: u64 = 86_400_000;
 
-/// Parses a duration: a whole number with the unit `ms`, `s`, `m`, `h` or `d`. A number without a unit
-/// means seconds.
+/// Parses a duration: a whole number with the unit `ms`, `s`, `m`, `h`, `d`, `w` or `y` (365 days). A number
+/// without a unit means seconds.
 ///
 /// ```
 /// use std::time::Duration;

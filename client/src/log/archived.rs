@@ -64,18 +64,19 @@ pub enum Branch {
 /// A read from an archive in progress.
 pub(super) struct ArchivedRecords {
     batches: Batches,
-    /// The first position that the bookies have.
+    /// The position from which the bookies have records again, and the archive is no longer needed.
     first: u64,
-    /// None if the records were trimmed.
+    /// The lost records that this read replaces, or `None` if it reads trimmed records.
     given_up: Option<GivenUp>,
 }
 
 /// Records within a segment that no bookie has any more.
 pub(super) struct GivenUp {
     pub(super) log: String,
-    /// The position of the next one.
+    /// The position of the next record to read.
     pub(super) next: u64,
-    /// The epoch of the segment. After a restore of the metastore, an archive may have others at these positions.
+    /// The epoch of the segment. After a restore of the metastore, the archive may have records of another epoch at the
+    /// same positions.
     pub(super) epoch: u64,
     /// The records before this position were copied from the log's origin, which has them with other epochs.
     pub(super) copied_end: u64,
@@ -150,7 +151,8 @@ impl ArchivedRecords {
         }
     }
 
-    /// Lets a reader resume on the bookies if the archive continues only later, or not at all.
+    /// Caps the position at which an error tells the reader to resume. The archive may continue only after `first`, or
+    /// not at all, but the bookies have the records from `first` on.
     fn limited(&self, mut error: Error) -> Error {
         if let Error::Trimmed { first: to, .. }
         | Error::Lost { to, .. }
@@ -163,7 +165,8 @@ impl ArchivedRecords {
 }
 
 impl GivenUp {
-    /// Passes the segment's own records on. What the archive lacks of them, up to `end`, is lost.
+    /// Returns a batch from the archive if its records belong to the segment. If the archive has no records, or those
+    /// of another epoch, fails with [`Error::Lost`] for a range that ends at `end` at the latest.
     fn check(
         &mut self,
         batch: Result<Option<Vec<Record>>, Error>,

@@ -13,8 +13,8 @@ use crate::{Error, LedgerReader};
 /// How many ledgers are remembered. The oldest are forgotten first.
 const LEDGERS_MAX: usize = 1024;
 
-/// The cached metadata of a log and its ledgers. It may be stale, but what it knows to be confirmed is. Clones
-/// share the cache.
+/// The cached metadata of a log and its ledgers. The cache may be stale, but an entry that it lists as confirmed stays
+/// confirmed. Clones share the cache.
 #[derive(Clone)]
 pub(super) struct Chain {
     pub(super) log: Log,
@@ -23,7 +23,8 @@ pub(super) struct Chain {
 
 #[derive(Default)]
 struct Cache {
-    /// The newest version of the log that was found first. A later log with its name is another one.
+    /// The newest known version of the log. The cache stays with the first log that it has seen: if that log is deleted
+    /// and created again, the new log is not cached.
     log: Option<Arc<VersionedLog>>,
     ledgers: BTreeMap<LedgerId, LedgerReader>,
 }
@@ -37,7 +38,8 @@ impl Chain {
         self.cache.lock().log.clone()
     }
 
-    /// Notes the log as it was read. Fails if it does not exist, or is not the one that was read before.
+    /// Caches the log's metadata, unless a newer version is cached. Fails if the log does not exist, or if it was
+    /// deleted and created again since the first read.
     pub(super) fn note_log(&self, found: Option<VersionedLog>) -> Result<Arc<VersionedLog>, Error> {
         let (name, mut cache) = (&self.log.name, self.cache.lock());
         match (found.filter(|log| !log.value.deleting), &cache.log) {

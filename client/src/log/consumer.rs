@@ -67,14 +67,16 @@ impl Consumer {
                 ((_, CursorVersion::UNSET), Start::End) => log.end().await?,
                 (committed, _) => break committed,
             };
-            // From now on retention waits for the consumer, and a restart does not move its start.
+            // Create the cursor at once, so that retention keeps the consumer's records, and so that a consumer that
+            // restarts before its first commit begins at the same position.
             match cursor.set(position, CursorVersion::UNSET).await {
                 Err(Error::CursorMoved(_)) => {}
                 version => break (position, version?),
             }
         };
         let (id, position, unsettled) = (known.value.id, committed.0, BTreeSet::new());
-        // The version now ties the commits to this log.
+        // The handle no longer needs the log's id. Each commit is conditional on the cursor's version, so it cannot
+        // change a cursor of a later log with the same name.
         let cursor = log.cursor(name);
         Ok(Self { log, id, cursor, reader, records: None, position, committed, unsettled })
     }
@@ -159,9 +161,9 @@ impl Consumer {
     ) -> impl Future<Output = Result<u64, Error>> + Send + use<> {
         let (log, id) = (self.log.clone(), self.id);
         async move {
-            let info = log.info().await?;
+            let positions = log.positions().await?;
             log.client.runtime().run(log.metadata_of(id)).await?;
-            Ok(info.positions.records_from(position))
+            Ok(positions.records_from(position))
         }
     }
 

@@ -13,7 +13,7 @@ use inkfast_protocol::log::{
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
 
 use super::operations::existing;
-use super::{Log, records};
+use super::{Log, records, repeat_if_trimmed};
 use crate::Error;
 use crate::clock::system_time;
 
@@ -49,7 +49,7 @@ pub struct LogInfo {
     pub bytes: u64,
     /// Whether the log is [sealed](Log::seal).
     pub is_sealed: bool,
-    /// The mark of an unfinished restore from an archive, and the number of records that it has copied.
+    /// The state of an unfinished restore from an archive, and the number of records that it has copied.
     #[doc(hidden)]
     pub restoring: Option<(Restoring, u64)>,
     /// Whether the log or the metastore was restored, and the next takeover leaves a gap.
@@ -138,7 +138,7 @@ impl LogInfo {
             deleted_segments: ledgers.iter().filter(|ledger| ledger.is_none()).count(),
             bytes: ledgers.iter().flatten().map(|ledger| ledger.bytes).sum(),
             is_sealed: log.sealed,
-            restoring: log.restoring.map(|mark| (mark, log.copied(end))),
+            restoring: log.restoring.map(|state| (state, log.copied(end))),
             is_restored: log.restored.is_some() && !log.sealed,
             positions: log.positions(end, |index| ledgers[index].map(|ledger| ledger.count)),
         }
@@ -159,11 +159,22 @@ pub(super) async fn read(log: &Log) -> Result<LogInfo, Error> {
 }
 
 impl Log {
+    /// Returns the positions of [`info`](Self::info). It reads no record, so it needs only the permissions of `end`.
+    #[doc(hidden)]
+    pub async fn positions(&self) -> Result<Positions, Error> {
+        let (end, _) = self.end_and_unconfirmed().await?;
+        let known = self.info_of_metadata().await?.positions;
+        Ok(Positions { end: end.max(known.end), ..known })
+    }
+
     /// Like [`info`](Self::info), but asks no bookie. A segment that is not closed counts as empty.
     #[doc(hidden)]
     pub async fn info_of_metadata(&self) -> Result<LogInfo, Error> {
-        let (known, ledgers) = with_ledgers(self).await?;
-        summarize(self, &known, &ledgers, known.value.last().first, (0, 0)).await
+        let read = async || {
+            let (known, ledgers) = with_ledgers(self).await?;
+            summarize(self, &known, &ledgers, known.value.last().first, (0, 0)).await
+        };
+        self.client.runtime().run(repeat_if_trimmed(read)).await
     }
 }
 
@@ -207,19 +218,20 @@ async fn with_ledgers(log: &Log) -> Result<(VersionedLog, Vec<Option<VersionedLe
     let reads: Vec<_> = known.value.segments.iter().map(read).collect();
     let ledgers: Vec<_> = stream::iter(reads).buffered(READS_MAX).try_collect().await?;
     if ledgers.contains(&None) && log.metadata().await?.version != known.version {
-        // They may have been trimmed, and the caller looks again.
+        // A ledger is missing and the log has changed, probably by a trim. This error makes the caller retry.
         return Err(Error::LedgerDeleted(known.value.segments[0].ledger));
     }
     Ok((known, ledgers))
 }
 
-/// Returns how many bytes the records of a segment have that is not closed. Its last record tells.
+/// Returns the payload bytes of a segment that is not closed. The header of its last record has that total.
 async fn open_bytes(log: &Log, segment: &Segment, end: u64) -> Result<u64, Error> {
     let Some(last) = EntryId::new(end.saturating_sub(segment.first)).previous() else {
         return Ok(0);
     };
     let reader = log.client.open_ledger(segment.ledger).await?;
-    // Another quorum of bookies may not know that the entry is confirmed.
+    // The caller knows that the entry is confirmed. Tell the reader, which might ask other bookies that do not know it
+    // yet.
     reader.note_confirmed(Some(last));
     let last = reader.read(last..=last).next().await.transpose()?;
     Ok(last.map_or(0, |last| last.header().length))

@@ -196,7 +196,7 @@ impl Log {
     }
 }
 
-/// What a takeover without options finds.
+/// The options that a takeover inherits from the log if the caller has given none.
 #[derive(Default)]
 pub(super) struct Inherited {
     pub(super) options: LogOptions,

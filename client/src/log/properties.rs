@@ -40,6 +40,18 @@ pub struct Properties {
 }
 
 impl Properties {
+    /// Fails if the properties are too large to be stored.
+    #[doc(hidden)]
+    pub fn check_size(&self) -> Result<(), Error> {
+        let bytes: usize = self.values.iter().map(|(name, value)| name.len() + value.len()).sum();
+        if bytes > BYTES_MAX {
+            return Err(Error::Invalid(format!(
+                "properties of {bytes} bytes exceed the limit of {BYTES_MAX}"
+            )));
+        }
+        Ok(())
+    }
+
     /// Returns the id of the log and the version, which is 0 if the properties were never set.
     #[doc(hidden)]
     pub fn revision(&self) -> (u64, u64) {
@@ -71,13 +83,8 @@ impl Log {
     /// Fails with [`Error::PropertiesChanged`] if they have changed since they were read. That includes a change
     /// by an earlier call that has timed out.
     pub async fn set_properties(&self, properties: &mut Properties) -> Result<(), Error> {
+        properties.check_size()?;
         let Properties { values, log: id, version } = properties;
-        let bytes: usize = values.iter().map(|(name, value)| name.len() + value.len()).sum();
-        if bytes > BYTES_MAX {
-            return Err(Error::Invalid(format!(
-                "properties of {bytes} bytes exceed the limit of {BYTES_MAX}"
-            )));
-        }
         let catalog = self.client.catalog();
         let store = async {
             loop {

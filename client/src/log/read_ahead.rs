@@ -15,22 +15,23 @@ use crate::{Items, LedgerReader};
 
 /// The most segments whose metadata is requested ahead.
 const SEGMENTS_MAX: usize = 64;
-/// The most bytes of segments that are read ahead. Beside a larger segment, a round trip does not matter.
+/// The most bytes of segments that are read ahead. A larger segment takes so long to read that one more round trip does
+/// not matter.
 const BYTES_MAX: u64 = 4 << 20;
 
 /// The segments that follow the one being read.
 #[derive(Default)]
 pub(super) struct ReadAhead {
     segments: VecDeque<SegmentAhead>,
-    /// How many of them are wanted. The number doubles with each segment, so a read that stops early wastes little.
+    /// How many segments to open ahead. The number doubles with each segment, so a read that stops early wastes little.
     count: usize,
 }
 
 struct SegmentAhead {
     segment: Segment,
-    /// It is set once the ledger is known to be closed, with entries that all belong to the read.
+    /// The segment's ledger. It is set once the ledger is known to be closed and wholly within the range of the read.
     ledger: Arc<OnceLock<ClosedLedger>>,
-    /// These entries, once their read has begun.
+    /// The entries of the ledger, once their read has begun.
     entries: Option<Items<Vec<RunSlice>>>,
 }
 
@@ -41,8 +42,8 @@ struct ClosedLedger {
 }
 
 impl ReadAhead {
-    /// Moves on to the first of some segments, in a read that ends at the position `end`. Returns all entries of that
-    /// segment if it is ready.
+    /// Advances to `segments[0]`, in a read that ends at the position `end`. Returns all entries of that segment if it
+    /// was opened ahead.
     pub(super) fn advance(
         &mut self,
         chain: &Chain,
@@ -55,7 +56,7 @@ impl ReadAhead {
             ahead.begin();
             ahead.entries
         });
-        // The metastore gets the requests in batches.
+        // Refill the queue only when it is half empty, so that the lookups reach the metastore in batches.
         if self.segments.len() <= self.count / 2 {
             let wanted = later.iter().take(self.count).skip(self.segments.len());
             self.look_up(chain, wanted.take_while(|segment| segment.first < end), end);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::{FutureExt, TryFutureExt, ok};
 use inkfast_catalog::METASTORE_BACKOFF;
-use inkfast_protocol::log::{GAP, LogMetadata, Segment, VersionedLog, check_name};
+use inkfast_protocol::log::{LogMetadata, Segment, VersionedLog, check_name};
 use inkfast_protocol::{EntryId, LedgerId, MetadataVersion, RunSlice};
 use tokio::time::sleep;
 
@@ -14,6 +14,7 @@ use super::archived::{ArchivedRecords, GivenUp};
 use super::chain::{Chain, read_segment};
 use super::read_ahead::ReadAhead;
 use super::record::Record;
+use super::segment_end::{Continuation, Reached, decide};
 use crate::items::{RESUME_DELAY, bounds};
 use crate::{Error, Items, LedgerReader};
 
@@ -23,9 +24,9 @@ pub type Records = Items<Record>;
 /// The next record of a read.
 #[derive(Clone, Copy)]
 pub(super) enum Next {
-    /// The first one that is left.
+    /// The first record that has not been trimmed.
     First,
-    /// The next one that is written.
+    /// The next record that is written.
     End,
     At(u64),
 }
@@ -57,12 +58,12 @@ struct Scan {
     next: Next,
     /// The end of the range; none to wait for further records.
     end: Option<u64>,
-    /// A position at which to stop even before that.
+    /// A position at which the read stops even if its range ends later.
     limit: u64,
     /// The log as it was last read; none if it has to be read again.
     log: Option<Arc<VersionedLog>>,
-    /// The ledger that was found deleted before the log was last read. If the log still has it, it was
-    /// deleted without its segment.
+    /// The ledger that was found deleted before the log was last read. If the log still lists its segment, the ledger
+    /// was deleted directly, and not by a trim.
     deleted: Option<LedgerId>,
     segment: Option<OpenedSegment>,
     ahead: ReadAhead,
@@ -111,7 +112,8 @@ impl Scan {
         let batches = Items::resuming(scan, |mut scan, has_failed| async move {
             let batch = scan.next(has_failed).await;
             if batch.is_err() {
-                // Their reads may have failed too, and would report that after the cause is gone.
+                // Discard the segments that were read ahead. Their reads may have failed for the same cause, and would
+                // report a stale error after the scan has resumed.
                 scan.ahead = ReadAhead::default();
             }
             if let Ok(Some([.., last])) = batch.as_ref().map(Option::as_deref) {
@@ -124,7 +126,7 @@ impl Scan {
 
     async fn next(&mut self, has_failed: bool) -> Result<Option<Vec<Record>>, Error> {
         loop {
-            // After an error, the archive is listed again.
+            // If the archive fails, `archived` is not put back, so the next call lists the archive again.
             if let Some(mut archived) = self.archived.take()
                 && let Some(batch) = archived.next(self.chain.log.client.runtime()).await?
             {
@@ -144,7 +146,7 @@ impl Scan {
                     entries.iter().for_each(|run| Record::cut(segment, run, &mut records));
                     return Ok(Some(records));
                 }
-                // It was trimmed, or the log was deleted.
+                // The ledger is gone, because its segment was trimmed or the log was deleted.
                 Some(Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_))) => {
                     let ledger = segment.ledger;
                     self.forget(ledger);
@@ -152,12 +154,13 @@ impl Scan {
                 Some(Err(Error::EntriesLost { from, to, .. })) => {
                     let [from, to] = [from, to].map(|entry| segment.first + entry.get());
                     let segment = *segment;
-                    // The next call finds the loss again.
+                    // Drop the segment first. If the archive cannot be opened, the next call then reopens the segment,
+                    // runs into the same loss, and tries the archive again.
                     self.segment = None;
                     let runtime = self.chain.log.client.runtime().clone();
                     runtime.run(self.open_given_up(&segment, from..to)).await?;
                 }
-                // The entries resume after a retryable error.
+                // Keep the segment open, because its stream of entries resumes after a retryable error.
                 Some(Err(error)) => return Err(error),
                 None => {}
             }
@@ -190,7 +193,7 @@ impl Scan {
         if let Next::End = self.next {
             self.next = Next::At(end_or_create(&self.chain.log).await?);
         }
-        let (log, is_new) = match &self.log {
+        let (log, is_current) = match &self.log {
             Some(log) => (Arc::clone(log), false),
             None => (self.read_log().await?, true),
         };
@@ -199,7 +202,7 @@ impl Scan {
         let trimmed = || Error::Trimmed { log: name.to_string(), first: log.first() };
         let position = match self.next {
             Next::At(position) => position,
-            // Nothing is left of a range without a beginning.
+            // A range such as `..10` is an error, and not empty, if all its records were trimmed.
             _ if self.end.is_some_and(|end| 0 < end && end <= log.first()) => return Err(trimmed()),
             Next::First | Next::End => log.first(),
         };
@@ -211,60 +214,65 @@ impl Scan {
             return self.open_trimmed(log, position);
         };
         let segment = log.segments[index];
-        let readable = match log.end_of_deleted(index) {
-            _ if self.deleted != Some(segment.ledger) => {
-                self.entries(end, &log.segments[index..], position).await
+        let closed_at = if self.deleted == Some(segment.ledger) {
+            // The log still lists the segment, so its ledger was deleted directly, and all its positions are lost.
+            let to = log.end_of_deleted(index);
+            if position < to {
+                return self.open_deleted(log, index, position..to).await;
             }
-            // The positions of a gap have no records, so a ledger before one has no known end.
-            to if position < to && log.segments.get(index + 1).is_some_and(|next| !next.gap) => {
-                return self.open_given_up(&segment, position..to).await.map(|()| Opened::Segment);
+            Some(to)
+        } else {
+            match self.entries(end, &log.segments[index..], position).await {
+                Ok(Readable::Entries(entries)) => {
+                    self.segment = Some(OpenedSegment { segment, entries });
+                    return Ok(Opened::Segment);
+                }
+                Ok(Readable::Ended(end)) => Some(end),
+                Ok(Readable::Nothing) => None,
+                // Reread the log to find out whether the segment was trimmed, or its ledger was deleted directly.
+                Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_)) => {
+                    (self.deleted, self.log) = (Some(segment.ledger), None);
+                    return Ok(Opened::Nothing);
+                }
+                Err(error) => return Err(error),
             }
-            to if position < to => Err(Error::Lost { log: name.to_string(), from: position, to }),
-            to => Ok(Readable::Ended(to)),
         };
-        // A tail waits for the takeover, which leaves the gap.
-        let may_have_lost_end = log.restored.is_some()
-            && end.is_some()
-            && (log.is_locked() || position < segment.first + GAP);
-        match (readable, log.segments.get(index + 1)) {
-            (Ok(Readable::Entries(entries)), _) => {
-                self.segment = Some(OpenedSegment { segment, entries });
-                return Ok(Opened::Segment);
+        let is_tail = end.is_none();
+        match decide(Reached { log, is_current, index, closed_at, position, is_tail }) {
+            Continuation::End => return Ok(Opened::End),
+            Continuation::Gap(Range { start: from, end: to }) => {
+                return Err(Error::Lost { log: name.to_string(), from, to });
             }
-            // The log may have been taken over since it was read.
-            (Ok(_), None) if may_have_lost_end && !is_new => self.log = None,
-            (Ok(readable), None) if may_have_lost_end => {
-                return Err(uncertain_end(&name, log, &readable, position));
-            }
-            (Ok(Readable::Nothing), _) => return Ok(Opened::End),
-            // A metastore that was rolled back may have given the id to another ledger.
-            (Ok(Readable::Ended(_)), Some(_)) if !is_new => self.forget(segment.ledger),
-            (Ok(Readable::Ended(from)), Some(next)) => {
-                return Err(Error::Lost { log: name.to_string(), from, to: next.first });
-            }
-            (Ok(Readable::Ended(_)), None) if log.sealed || (is_new && end.is_some()) => {
-                return Ok(Opened::End);
-            }
-            // The next writer adds another segment.
-            (Ok(Readable::Ended(_)), None) if end.is_none() => {
-                self.wait_for_change(*version).await?
-            }
-            // There may be another segment by now.
-            (Ok(Readable::Ended(_)), None) => self.log = None,
-            // It was trimmed, or deleted alone. The log tells.
-            (Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_)), _) => {
-                (self.deleted, self.log) = (Some(segment.ledger), None);
-            }
-            (Err(error), _) => return Err(error),
+            Continuation::Restoring => return Err(Error::Restoring(name.to_string())),
+            Continuation::Wait => self.wait_for_change(*version).await?,
+            Continuation::Reread => self.log = None,
+            Continuation::RereadLedger => self.forget(segment.ledger),
         }
         Ok(Opened::Nothing)
+    }
+
+    /// Continues in the archive with the positions of a segment whose ledger was deleted.
+    async fn open_deleted(
+        &mut self,
+        log: &LogMetadata,
+        index: usize,
+        positions: Range<u64>,
+    ) -> Result<Opened, Error> {
+        // The ledger is gone, so only the start of the next segment tells how many records this segment had. That does
+        // not work if there is no next segment, or a gap precedes it.
+        if log.segments.get(index + 1).is_none_or(|next| next.gap) {
+            let Range { start: from, end: to } = positions;
+            return Err(Error::Lost { log: self.chain.log.name.to_string(), from, to });
+        }
+        self.open_given_up(&log.segments[index], positions).await.map(|()| Opened::Segment)
     }
 
     /// Continues in the archive with the records before a log's first one.
     fn open_trimmed(&mut self, known: &LogMetadata, position: u64) -> Result<Opened, Error> {
         let (log, first) = (&self.chain.log, known.first());
         let trimmed = || Error::Trimmed { log: log.name.to_string(), first };
-        // The archive is listed after the log was read, so it has all that retention has deleted.
+        // The archive is listed only after the log's metadata was read. The listing therefore includes every record
+        // that was archived and then trimmed before `first`.
         let archive = log.client.archive().ok_or_else(trimmed)?;
         let (origin, positions) = (log.origin(known.id).boxed(), position..self.end_before(first));
         let batches = archive.read(log.identity(known.id)?, origin, positions);
@@ -298,10 +306,11 @@ impl Scan {
     /// Makes the next attempt read the log and this ledger again.
     fn forget(&mut self, ledger: LedgerId) {
         self.chain.forget_ledger(ledger);
-        (self.log, self.ahead) = Default::default();
+        self.log = None;
+        self.ahead = ReadAhead::default();
     }
 
-    /// Returns the entries of the first of some segments from a position on.
+    /// Returns the entries of `segments[0]` from a position on. The later segments may be read ahead.
     async fn entries(
         &mut self,
         end: Option<u64>,
@@ -325,7 +334,8 @@ impl Scan {
         let (found, revision) = client.catalog().log_at(name).await?;
         let version =
             found.as_ref().map_or_else(|| MetadataVersion(revision.get()), |it| it.version);
-        // A rolled-back metastore lacks ledgers that its recovery brings back, so their records are not lost.
+        // The log's version has gone backwards, so the metastore was rolled back. Fail instead of reporting the missing
+        // ledgers as lost records: a recovery of the metastore brings them back.
         if Some(version) < known {
             let why = format!(
                 "it has an older state of log {name} than before: if it was rolled back, run `inkfast metastore recover`"
@@ -343,7 +353,8 @@ impl Scan {
         loop {
             let found = client.while_permitted(name, versions.next().err_into()).await?;
             if found.as_ref().is_none_or(|found| found.version != known) {
-                // Only a read tells a deletion from a rollback.
+                // A missing or older log means either a deletion or a rollback of the metastore. In that case, leave
+                // `self.log` empty, so that `read_log` finds out which.
                 let newer = found.filter(|found| found.version > known);
                 self.log = newer.map(|it| self.chain.note_log(Some(it))).transpose()?;
                 return Ok(());
@@ -352,16 +363,7 @@ impl Scan {
     }
 }
 
-/// Returns the error of a read at a position that has reached the end of a restored log.
-fn uncertain_end(name: &str, log: &LogMetadata, readable: &Readable, position: u64) -> Error {
-    match *readable {
-        _ if log.is_locked() => Error::Restoring(name.to_owned()),
-        Readable::Ended(from) => Error::Lost { log: name.to_owned(), from, to: from + GAP },
-        _ => Error::Lost { log: name.to_owned(), from: position, to: log.last().first + GAP },
-    }
-}
-
-/// Returns the position of the next record. If there is no log yet, waits for it, and returns its first.
+/// Returns the position of the next record. If the log does not exist yet, waits for its creation and returns 0.
 async fn end_or_create(log: &Log) -> Result<u64, Error> {
     match log.end().await {
         Err(Error::LogNotFound(_)) => created(log).await.map(|()| 0),
@@ -402,8 +404,8 @@ pub(super) async fn end(log: &Log, known: &VersionedLog) -> Result<(u64, bool), 
     Ok((last.first + EntryId::after(confirmed).get(), has_more))
 }
 
-/// Opens the ledger of a segment. Returns none if the ledger was deleted without the segment. Fails if both
-/// were trimmed.
+/// Opens the ledger of a segment. Returns `None` if the ledger was deleted directly. Fails if the ledger is missing and
+/// the log has changed too, as after a trim.
 pub(super) async fn open_segment(
     log: &Log,
     known: &VersionedLog,

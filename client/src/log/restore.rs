@@ -8,7 +8,7 @@ use inkfast_protocol::log::{
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{LedgerId, LedgerState};
 
-use super::operations::prepare_ledger;
+use super::next_ledger::prepare_ledger;
 use super::take_over::Request;
 use super::{Log, LogWriter, Origin};
 use crate::Error;
@@ -16,12 +16,12 @@ use crate::client::PreparedLedger;
 
 #[doc(hidden)]
 impl Log {
-    /// Tries once to create the log at a position, with a mark, an origin, the handle's options and saved settings.
+    /// Tries once to create the log at a position, with a restore state, an origin, the handle's options and saved settings.
     /// Returns whether that is known to have succeeded. Requires an admin.
     pub async fn create_for_restore(
         &self,
         first: u64,
-        mark: Restoring,
+        state: Restoring,
         origin: &Origin,
         saved: Option<&SavedLog>,
     ) -> Result<bool, Error> {
@@ -32,7 +32,7 @@ impl Log {
         let settings = saved.map(|saved| saved.first_keys(metadata.ledger)).unwrap_or_default();
         let is_replication_set =
             saved.and_then(|saved| saved.options.as_ref()).is_some_and(|it| it.is_replication_set);
-        let log = Some(LogMetadata::to_restore(&metadata, first, mark));
+        let log = Some(LogMetadata::to_restore(&metadata, first, state));
         let change =
             LogTransaction { version: None, log, ledgers: vec![LedgerChange::Create(metadata)] };
         let details = ChangeDetails {

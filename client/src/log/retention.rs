@@ -130,7 +130,42 @@ impl Log {
     /// Sets the log's retention policy. The default policy keeps records forever. Requires the permission to
     /// delete the log.
     ///
-    /// Once the call returns, the previous policy deletes nothing more.
+    /// Once the call returns, the previous policy deletes nothing more. A policy never applies to a later log with the
+    /// same name.
+    ///
+    /// # Bounds
+    /// Running and idle writers follow a new policy at once. They start a segment at a quarter of each limit if that is
+    /// lower than their [options](super::LogOptions), but not below 64 KiB and 1 s. A bookie *sweeps* over all policies
+    /// every 5 s, or up to every 60 s if there are many.
+    ///
+    /// | Limit | A log keeps at least | and at most |
+    /// |---|---|---|
+    /// | B bytes | the newest B bytes | B plus two segments (1.5 B), plus about 2 s of writes |
+    /// | age A, live writer | the records younger than A | A plus the age limit of a segment (1.25 A), plus one sweep |
+    /// | age A, writer gone | the same | that, plus the grace period and two more sweeps |
+    ///
+    /// If no bookie has seen the writer for a *grace period*, a bookie recovers the last segment, which fences that
+    /// writer. The period is a quarter of the age limit, between 10 s and 10 minutes, or 10 minutes without an age
+    /// limit.
+    ///
+    /// The upper bounds do not hold:
+    /// - while a cursor or the archiver holds the policy back;
+    /// - for a segment that was written before the policy, because it is not split;
+    /// - beyond 10,000 segments, where a writer stops rolling;
+    /// - while an operator has made all bookies of the current segment read-only, because the writer cannot roll;
+    /// - while the bookies' clocks disagree or cannot be read;
+    /// - after a recovery or restore of the metastore, until `inkfast metastore resume-retention`. A log with a
+    ///   possible gap must also be taken over.
+    ///
+    /// # Clocks and cursors
+    /// Nothing expires by age unless two bookies respond, on two hosts, as far as the cluster has two. `inkfast status`
+    /// warns if the clocks differ by more than 10 s. A close time that a fast clock has set stays after the clock is
+    /// corrected: the segment then expires with the next one, or you can trim it. The close time is stored some seconds
+    /// after the close, and a preview of a policy does not count the segment before that.
+    ///
+    /// A cursor protects the remaining records once its creation or move is confirmed. One that moves back into a
+    /// closed segment makes a concurrent trim start again, so consumers that do this without a backoff can hold
+    /// retention back.
     pub async fn set_retention(&self, retention: Retention) -> Result<(), Error> {
         let store = async {
             let mut log = self.metadata().await?;
@@ -170,8 +205,8 @@ impl Log {
         before: u64,
         premise: Condition,
     ) -> Result<Option<u64>, Error> {
-        let mut details = ChangeDetails { premise: Some(premise), ..Default::default() };
-        Ok(run_with(self, Trim::of(id, before), &mut details).await?.ok())
+        let details = ChangeDetails { premise: Some(premise), ..Default::default() };
+        Ok(run_with(self, Trim::of(id, before), &details).await?.ok())
     }
 
     /// Finishes the deletion of the log with this id, if one has begun.

@@ -48,7 +48,7 @@ impl Log {
         if log.value.segments.len() >= ROLLED_SEGMENTS_MAX {
             return Err(Error::LogFull(self.name.to_string()));
         }
-        // A takeover that replaces an empty segment has ended it too.
+        // Any new last ledger fulfills the request, even if a takeover has only replaced an empty segment.
         while log.value.last().ledger == last {
             match catalog.request_roll(&self.name, &log).await {
                 Err(CatalogError::Conflict { .. }) => log = self.metadata().await?,
@@ -79,7 +79,8 @@ impl Log {
         segment.on_closed(Some(last), std::time::Duration::ZERO);
         let (time_ms, next) = (segment.written_at_ms(self).await, catalog.next_ledger_id().await?);
         if let Some(change) = end_last_segment(log, &last.value, next, time_ms) {
-            // The new ledger takes its bookies from the last one, which a drain may move meanwhile.
+            // The new ledger copies the ensemble of the last ledger. A drain may change that ensemble meanwhile, so the
+            // commit is conditional on the last ledger's version.
             catalog.commit_log(&self.name, &change, &ChangeDetails::based_on(last)).await?;
         }
         Ok(())

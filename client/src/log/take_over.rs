@@ -8,13 +8,13 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
 use inkfast_catalog::access::Right;
-use inkfast_catalog::logs::ChangeDetails;
 use inkfast_protocol::log;
 use tokio::time::Duration;
 
 use super::announcer::Announcer;
-use super::operations::{NewWriter, run_for};
-use super::{Log, LogOptions, LogWriter, parse_epoch};
+use super::new_writer::NewWriter;
+use super::operations::carry_out;
+use super::{Log, LogWriter, parse_epoch};
 use crate::Error;
 use crate::turn::Turn;
 
@@ -51,7 +51,7 @@ const LEASE_MIN: Duration = Duration::from_millis(500);
 pub struct TakeOver {
     log: Log,
     request: Request,
-    /// From the first poll on.
+    /// The takeover in progress. The first poll starts it.
     running: Option<BoxFuture<'static, Result<LogWriter, Error>>>,
 }
 
@@ -140,7 +140,8 @@ impl Request {
         log: Log,
         operation: log::TakeOver,
     ) -> Result<LogWriter, Error> {
-        // A takeover that is not polled must not keep its turn from the others.
+        // Run the takeover in its own task. If the caller stopped polling it, it would otherwise keep its turn and
+        // block the client's other takeovers.
         let taking = log.client.runtime().run_in_task(self.take(log.clone(), operation).boxed());
         log.needing(&[Right::Write], taking).await
     }
@@ -160,17 +161,8 @@ impl Request {
         })?;
         let announcer =
             announcement.map(|bytes| Announcer::new(log.clone(), bytes, lease.unwrap_or(LEASE)));
-        let options = LogOptions::default();
-        let mut writer =
-            NewWriter { options, warning: None, announcer, turn, is_campaign, predecessor: None };
-        let mut details = ChangeDetails::default();
-        let taken = run_for(&log, operation, &mut details, &mut writer).await?;
-        let NewWriter { options, warning, announcer, turn, .. } = writer;
-        turn.finish();
-        let segment = taken.map_err(|error| log.error(error))?;
-        if let Some(warning) = warning {
-            tracing::warn!("{warning}");
-        }
-        Ok(LogWriter::start(log, segment, details.unwritable, (options, announcer)))
+        let mut writer = NewWriter::new(turn, announcer, is_campaign);
+        let taken = log.client.runtime().run(carry_out(&log, operation, &mut writer)).await?;
+        writer.finish(log, taken)
     }
 }

@@ -16,7 +16,8 @@ use tokio::sync::{Notify, RwLock};
 use tokio::time::{Duration, Instant, sleep_until};
 
 use super::chain::Chain;
-use super::operations::{prepare_in_place, prepare_ledger, run, run_with};
+use super::next_ledger::{prepare_in_place, prepare_ledger};
+use super::operations::{run, run_with};
 use super::{Log, LogOptions};
 use crate::Error;
 use crate::client::PreparedLedger;
@@ -39,7 +40,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct LogTask {
     log: Log,
     options: LogOptions,
-    /// What the writer's own reads know.
+    /// The metadata cache that the writer's own reads use.
     chain: Chain,
     /// The log as the writer knows it.
     known: VersionedLog,
@@ -114,7 +115,8 @@ impl LogTask {
             match duty {
                 Some(LogTaskRequest::Roll(why)) => tokio::select! {
                     biased;
-                    // The appends wait no longer. Whether the next ledger comes is settled with them.
+                    // If the writer fails, stop the roll: no append waits for it any more. The settlement then finds
+                    // out whether the roll has added its ledger.
                     () = failed(self.driver.clone()) => {}
                     () = Box::pin(self.roll(&driver, why)) => {}
                 },
@@ -125,7 +127,7 @@ impl LogTask {
     }
 
     fn set_known(&mut self, known: VersionedLog) {
-        // It fails if the log is being deleted, which a read then reports.
+        // Caching fails if the log is being deleted. The error can be ignored here, because a read reports it.
         let _ = self.chain.note_log(Some(known.clone()));
         self.known = known;
     }
@@ -154,8 +156,8 @@ impl LogTask {
         }
     }
 
-    /// Chooses the bookies of the next ledger. An idle writer ends a segment that is due also while all disks are
-    /// full, so that space can be freed.
+    /// Chooses the bookies of the next ledger. If all disks are full but the segment is due to end, an idle writer
+    /// reuses its current bookies, so that the old segment can be trimmed to free space.
     async fn prepare(&self, driver: &Mutex<WriterDriver>) -> Result<PreparedLedger, Error> {
         let shortage = match prepare_ledger(&self.log, &self.options).await {
             Err(shortage @ Error::NotEnoughBookies(_)) if self.is_due => shortage,
@@ -183,9 +185,9 @@ impl LogTask {
         self.chain.note_ledger(readable);
         next.created_at_ms = next.created_at_ms.max(driver.lock().written_at_ms());
         let incomplete = driver.lock().incomplete_bookies();
-        let mut details = ChangeDetails { unwritable, incomplete, ..ChangeDetails::default() };
+        let details = ChangeDetails { unwritable, incomplete, ..ChangeDetails::default() };
         let roll = Roll::new(self.known.clone(), closed, next);
-        let error = match Box::pin(run_with(&self.log, roll, &mut details)).await {
+        let error = match Box::pin(run_with(&self.log, roll, &details)).await {
             Ok(Ok(segment)) => {
                 tracing::info!(%log, %ledger, why, "log rolled");
                 self.backoff.reset();
@@ -212,11 +214,11 @@ impl LogTask {
         self.abandon(&mut driver.lock(), error);
     }
 
-    /// Reads the log again, which may have been trimmed. Otherwise the roll would have to try twice, and the
-    /// log would seem to be full.
+    /// Rereads the log, which may have been trimmed. With stale metadata, the first attempt of a roll would conflict,
+    /// and the trimmed segments would still count towards the limit.
     async fn refresh(&mut self, driver: &Arc<Mutex<WriterDriver>>) {
         let catalog = self.log.client.catalog();
-        // If there is another writer, the next roll fails.
+        // If another writer has taken over, keep the old metadata. The next roll then fails as fenced.
         if let Ok(Some(found)) = catalog.log_of_writer(&self.log.name, self.known.value.epoch).await
         {
             self.set_known(found);
@@ -237,7 +239,8 @@ impl LogTask {
     /// Fails the appends, because the log cannot continue in another ledger.
     fn abandon(&self, driver: &mut WriterDriver, error: Error) {
         driver.abandon(match error {
-            // A time-out would leave open whether a record is in the log.
+            // This error goes to the appends whose records turn out not to be in the log. A timeout would wrongly tell
+            // them that their outcome is unknown.
             Error::TimedOut { .. } | Error::Metastore(_) if error.is_retryable() => {
                 let log = &self.log.name;
                 Error::NotEnoughBookies(format!(
@@ -269,7 +272,8 @@ impl LogTask {
             (driver.failure(), driver.confirmed() < driver.next(), driver.time_to_settle())
         };
         let settlement = async {
-            // A close may still be on its way. Later calls need not wait: the writer has failed.
+            // Wait for a close that is still in progress. The lock need not be held after that, because the writer has
+            // failed, so a later close cannot interfere.
             drop(self.rolling.write().await);
             if !has_unconfirmed {
                 return Ok(Fates::UNKNOWN);
@@ -299,8 +303,8 @@ impl LogTask {
     }
 }
 
-/// Has the writer look at its ledger when another client changes the metadata. So it learns that it was
-/// fenced although it appends nothing. `created` is the version of a ledger that was just created.
+/// Watches the metadata of the writer's ledger, so that even an idle writer learns that it was fenced. `created` is the
+/// version of a ledger that was just created.
 pub(super) async fn watch_fence(
     catalog: Catalog,
     driver: Weak<Mutex<WriterDriver>>,
@@ -314,7 +318,7 @@ pub(super) async fn watch_fence(
             if versions.next().await.is_ok_and(|found| found.value.state == LedgerState::Open) {
                 continue;
             }
-            // The writer itself closes a ledger when it continues in the next one.
+            // A roll closes the ledger too, which is not a fence. Wait until a roll in progress has finished.
             let _turn = rolling.read().await;
             let Some(driver) = driver.upgrade() else { return };
             let mut driver = driver.lock();

@@ -47,7 +47,7 @@ pub struct LogWriter {
     task: AbortHandle,
     /// Watches the ledger's metadata, from the first call of [`closed`](Self::closed) on.
     fence_watch: OnceLock<AbortHandle>,
-    /// Ends the announcement when it is dropped, and is closed when the announcement has ended.
+    /// Dropping this sender withdraws the announcement. The channel closes once the announcement is withdrawn.
     announced: Option<watch::Sender<()>>,
     pub(super) before_close: OnceLock<Drain>,
 }
@@ -82,7 +82,8 @@ impl LogWriter {
         log: Log,
         segment: OpenSegment,
         unwritable: Vec<UnwritableBookie>,
-        (options, announcer): (super::LogOptions, Option<Announcer>),
+        options: super::LogOptions,
+        announcer: Option<Announcer>,
     ) -> Self {
         let OpenSegment { log: known, ledger: created } = segment;
         let (epoch, version) = (known.value.epoch, created.version);
@@ -110,7 +111,7 @@ impl LogWriter {
         };
         if let Some(announcer) = announcer {
             writer.announced = Some(writer.keep_announced(announcer));
-            // Or an idle writer that was fenced would seem to lead.
+            // An idle writer must notice a takeover too. Otherwise it would keep its announcement, and still look like the leader.
             writer.watch_fence(Some(version));
         }
         writer
@@ -126,7 +127,8 @@ impl LogWriter {
                 _ = dropped.changed() => {}
                 () = failed(driver) => {}
             }
-            // A standby must not fence a close or a seal that is in progress.
+            // Keep the announcement until a close or a seal in progress has finished. A standby would otherwise take
+            // over and fence it.
             drop(rolling.write().await);
         };
         let epoch = self.epoch;
@@ -282,16 +284,16 @@ impl LogWriter {
     }
 
     async fn check_current(&self) -> Result<u64, Error> {
-        // While the log is rolled, it has no open ledger.
+        // Wait for a roll in progress. It closes the writer's ledger, which would look like a takeover below.
         let turn = self.rolling.read().await;
         let found = self.log().client.catalog().existing_ledger(self.writer.id()).await?;
         if found.is_none_or(|found| found.value.state != LedgerState::Open) {
-            // It may take a roll to learn that the log was taken over.
+            // Release the lock, because the writer may have to attempt a roll to learn of the takeover.
             drop(turn);
             return Err(self.check_owner().await);
         }
         let driver = self.writer.driver().lock();
-        // It may have failed although its ledger is open.
+        // The writer may have failed for another reason, although its ledger is still open.
         driver.failure().map_or_else(|| Ok(driver.confirmed()), Err)
     }
 
@@ -352,7 +354,7 @@ impl LogWriter {
         self.log().client.runtime().run(seal).await
     }
 
-    /// Flushes the writer, and closes its ledger. The announcement stays as long as the result is held.
+    /// Flushes the writer, and closes its ledger. The announcement is not withdrawn while the returned guard is held.
     async fn close_ledger(&self) -> Result<RwLockReadGuard<'_, ()>, Error> {
         let close = async {
             match self.before_close.get() {
@@ -380,7 +382,7 @@ impl LogWriter {
         }
     }
 
-    /// Has the writer learn that it was fenced although it appends nothing.
+    /// Starts the task that lets an idle writer notice that it was fenced, unless that task is running.
     fn watch_fence(&self, created: Option<MetadataVersion>) {
         self.fence_watch.get_or_init(|| {
             let (client, driver) = (&self.log().client, Arc::downgrade(self.writer.driver()));
@@ -390,7 +392,7 @@ impl LogWriter {
         });
     }
 
-    /// Has the writer check whether its ledger is still its own.
+    /// Makes the writer check whether it still owns its ledger, and waits for the error with which it terminates.
     async fn check_owner(&self) -> Error {
         self.writer.driver().lock().on_event(Writer::check_owner);
         self.writer.closed().await

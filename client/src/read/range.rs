@@ -91,8 +91,11 @@ async fn try_read(
         let (ledger, next) = (metadata.ledger, delivery.next());
         let (place, asked_last) = reader.replica.unzip();
         let lost_entries = metadata.lost_entries();
-        let hole = lost_entries.hole_from(next).filter(|it| it.start <= last && place.is_none());
-        if let Some(Range { start: from, end: to }) = hole.clone().filter(|it| it.start == next) {
+        let lost_range =
+            lost_entries.hole_from(next).filter(|it| it.start <= last && place.is_none());
+        if let Some(Range { start: from, end: to }) =
+            lost_range.clone().filter(|it| it.start == next)
+        {
             // An admin may have revoked the loss since the metadata was read.
             let newest = reader.catalog.ledger(ledger).await?;
             if newest.version > version && newest.value.lost_entries() != lost_entries {
@@ -101,7 +104,8 @@ async fn try_read(
             }
             return Err(Error::EntriesLost { ledger, from, to });
         }
-        let until = hole.as_ref().and_then(|hole| hole.start.previous()).unwrap_or(last);
+        let until =
+            lost_range.as_ref().and_then(|lost_range| lost_range.start.previous()).unwrap_or(last);
         let mut avoided = Vec::from_iter(asked_last);
         avoided.extend(reader.connections.registry().down(&metadata.bookies()));
         let near = reader.connections.registry().near(&metadata);
@@ -109,7 +113,7 @@ async fn try_read(
         let preferences = Preferences { unresponsive: avoided, near, window_bytes, place };
         let state = Reader::new(metadata.clone(), next..=until, preferences);
         let ended = RangeDriver::new(reader, state).run(delivery).await;
-        if ended.is_ok() && hole.is_some() {
+        if ended.is_ok() && lost_range.is_some() {
             continue;
         }
         let Err(Error::Unreadable { lost, .. }) = &ended else { return ended };
@@ -152,7 +156,7 @@ struct RangeDriver<'a> {
     requests: BTreeMap<RequestId, (BookieId, EntryId, AbortHandle)>,
     /// Dropping the tasks ends the requests, also on the bookies.
     tasks: JoinSet<()>,
-    /// Requests get clones of this end.
+    /// The sender that each request clones to report its events.
     event: mpsc::Sender<(RequestId, RangeEvent)>,
     events: mpsc::Receiver<(RequestId, RangeEvent)>,
     /// Entries that the user has not taken yet.
@@ -172,7 +176,8 @@ impl<'a> RangeDriver<'a> {
                 if ended.is_err() {
                     self.tasks.abort_all();
                 }
-                // A request whose entries have all arrived must not keep its slot while it waits to report its end.
+                // Close the channel before waiting for the user. A request that has delivered all its entries could
+                // otherwise block on its last event, and keep its slot.
                 self.events.close();
                 delivery.send_all(self.ready).await;
                 return ended;
@@ -182,9 +187,9 @@ impl<'a> RangeDriver<'a> {
                 () = delivery.room(), if !self.ready.is_empty() => {
                     delivery.send(&mut self.ready, |entries| self.state.on_taken(entries));
                 }
-                // Each request ends by its deadline.
+                // No timeout is needed here, because each request has its own deadline.
                 Some((request, event)) = self.events.recv() => self.on_event(request, event),
-                // The reader would wait forever for a request that has panicked.
+                // Propagate the panic of a request, because the reader would otherwise wait for it forever.
                 Some(ended) = self.tasks.join_next() => {
                     if let Err(Ok(panic)) = ended.map_err(JoinError::try_into_panic) {
                         resume_unwind(panic);
@@ -253,7 +258,8 @@ impl<'a> RangeDriver<'a> {
         let Some((bookie, entry, _)) = self.requests.remove(&request) else { return };
         let log = self.reader.log_name();
         let address = self.reader.connections.registry().address(bookie);
-        // A trim may overtake a reader, and a bookie that fetches its replica is known to be missing entries.
+        // Two failures are expected, and need no warning: a trim has deleted the ledger during the read, or the bookie
+        // is the one that is fetching its missing replica.
         if *refusal == Refusal::Deleted || self.reader.replica.is_some_and(|(_, it)| it == bookie) {
             tracing::debug!(log, %bookie, address, %entry, %refusal, "replica unreadable, trying another bookie");
         } else {

@@ -110,7 +110,8 @@ impl LedgerReader {
         Ok(self.confirmed_and_stored().await?.0)
     }
 
-    /// Also returns whether a bookie has a later entry that stays unconfirmed for a second, as after a crash.
+    /// Returns the last add confirmed, and whether a bookie has a later entry that stays unconfirmed for a second, as
+    /// after a crash of the writer.
     pub(crate) async fn confirmed_and_stored(&self) -> Result<(Option<EntryId>, bool), Error> {
         self.connections.runtime().run(self.find_last_add_confirmed()).await
     }
@@ -121,7 +122,8 @@ impl LedgerReader {
         self.search_end(|_| false).await
     }
 
-    /// Searches for the last add confirmed with retries. If too few bookies respond, a lower entry may suffice.
+    /// Searches for the last add confirmed, with retries. If too few bookies respond but `suffices` accepts what is
+    /// known, returns the highest entry that is known to be confirmed.
     pub(crate) async fn search_end(
         &self,
         suffices: impl Fn(&Self) -> bool,
@@ -140,8 +142,8 @@ impl LedgerReader {
 
     async fn find_last_add_confirmed(&self) -> Result<(Option<EntryId>, bool), Error> {
         let mut end = self.find_end().await?;
-        // An entry that is on a bookie may be confirmed. The bookies learn that from the next one, or a
-        // moment later.
+        // A bookie's last entry may be confirmed without the bookie knowing it. The writer tells the bookies with its
+        // next entry, or a moment later if it is idle, so poll for a while.
         let written = self.known(|known| known.written);
         let mut interval = LAC_POLL_INTERVAL_MIN;
         while !end.is_closed && end.last < written && interval < LAC_POLL_INTERVAL_MAX {
@@ -238,7 +240,7 @@ impl LedgerReader {
         if !self.known_end().is_closed {
             match self.catalog.ledger(ledger).await {
                 Ok(metadata) => self.note_metadata(metadata)?,
-                // The last known metadata names the bookies.
+                // Continue without the metastore: the cached metadata is enough to ask the bookies.
                 Err(error) if error.is_metastore_unavailable() => {
                     tracing::warn!(log = self.log_name(), %ledger, %error, "failed to read metadata, using the cached version");
                 }

@@ -29,7 +29,7 @@ mod timers;
 
 /// The bytes that a tail holds for its user, over all stripes.
 const CREDIT_BYTES: i64 = 4 << 20;
-/// The least of them for one stripe.
+/// The minimum credit of one stripe, in bytes.
 const STRIPE_CREDIT_BYTES_MIN: i64 = 64 << 10;
 /// How many batches of events may wait for the driver. Then the streams stop reading from their
 /// bookies.
@@ -86,7 +86,8 @@ impl LedgerReader {
             if !has_losses() {
                 match TailDriver::new(reader.clone(), delivery.next()).run(&mut delivery).await {
                     Err(Error::Unreadable { .. }) if has_losses() => {}
-                    // One stripe may fail ahead of the others, whose entries come before the error.
+                    // One stripe may fail while the others are still behind. Deliver all entries before the unreadable
+                    // one first, and only then the error.
                     Err(Error::Unreadable { ledger, lost }) => {
                         let intact = lost.entry.previous().filter(|it| delivery.next() <= *it);
                         if let Some(last) = intact {
@@ -97,7 +98,7 @@ impl LedgerReader {
                     ended => return ended,
                 }
             }
-            // Only a closed ledger has lost entries, and a range read reports them.
+            // The ledger has lost entries, so it is closed. Continue with a range read, which reports the losses.
             match reader.known_end().last.filter(|last| delivery.next() <= *last) {
                 Some(last) => range::read(&reader, last, &mut delivery).await,
                 None => Ok(()),
@@ -114,7 +115,7 @@ struct TailDriver {
     version: MetadataVersion,
     metadata_watch: Subscription<VersionedLedger>,
     stripes: Vec<Stripe>,
-    /// Streams get clones of this end.
+    /// The sender that each stream clones to report its events.
     event: mpsc::Sender<PushEvents>,
     events: mpsc::Receiver<PushEvents>,
     requests: FuturesUnordered<BoxFuture<'static, Response>>,
@@ -143,14 +144,15 @@ enum Response {
 
 impl TailDriver {
     fn new(reader: LedgerReader, from: EntryId) -> Self {
-        // It may be old. The watch reports newer metadata.
+        // The cached metadata may be stale. That is fine, because the watch reports any newer version.
         let VersionedLedger { version, value: metadata } = reader.versioned_metadata();
         let ledger = metadata.ledger;
         let near = reader.connections.registry().near(&metadata);
         let (event, events) = mpsc::channel(EVENTS_MAX);
         let lateness = reader.connections.deadlines().read;
         let replication = metadata.replication;
-        // A single stripe has one witness, which is enough if the writer can leave only one bookie behind.
+        // Without striping, one bookie can push all entries, while a second one, the witness, reveals whether it lags.
+        // That is enough only if the writer can leave at most one bookie behind, so that they cannot both lag.
         let is_single =
             !replication.is_striped() && replication.write_quorum() <= replication.ack_quorum() + 1;
         let count = if is_single { 1 } else { replication.ensemble() };
@@ -202,7 +204,8 @@ impl TailDriver {
                     self.prefer_near();
                 }
                 () = delivery.room(), if !self.ready.is_empty() => self.deliver(delivery),
-                // The tail has asked for newer metadata than the watch may have read.
+                // Pause the watch while the tail waits for a metadata read, because the watch may return an older
+                // version than the tail has asked for.
                 changed = self.metadata_watch.next(), if !self.is_reading_metadata => {
                     self.on_metadata(changed.map_err(Error::from))?;
                 }
@@ -358,7 +361,7 @@ impl TailDriver {
             Response::Metadata(read) => {
                 self.is_reading_metadata = false;
                 match read.and_then(|found| self.own(found)) {
-                    // The tail has to know that nothing has changed.
+                    // The tail is waiting for this response, so pass it on even though the metadata is unchanged.
                     Ok(found) if found.version == self.version => {
                         self.tail.on_metadata(found.value);
                     }
@@ -381,7 +384,8 @@ impl TailDriver {
                 if let Err(error) = outcome {
                     tracing::debug!(%ledger, %error, "failed to read last add confirmed from a quorum");
                 }
-                // Each answer counts, also if there were too few.
+                // Even if too few bookies have responded, the reader has recorded the responses that it got, so use
+                // them.
                 if let Some(confirmed) = self.reader.known_end().last {
                     self.tail.on_confirmed(confirmed);
                 }

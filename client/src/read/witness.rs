@@ -18,7 +18,7 @@ pub(super) const STREAM: StreamId = 0;
 /// The backoff before the next bookie is asked, after a stream has failed.
 const BACKOFF: Backoff = Backoff::from_millis(100, 2000);
 
-/// Follows the last add confirmed of one of some bookies, until it is dropped.
+/// Follows the last add confirmed of one bookie out of a list, until it is dropped.
 #[derive(Default)]
 pub(super) struct Witness {
     bookies: Vec<BookieId>,
@@ -26,7 +26,7 @@ pub(super) struct Witness {
 }
 
 impl Witness {
-    /// Sets the bookies that may be asked. The first one is, as long as it responds.
+    /// Sets the bookies that may serve as the witness. The first bookie is used for as long as it responds.
     pub(super) fn choose_from(
         &mut self,
         bookies: Vec<BookieId>,

@@ -68,7 +68,8 @@ pub(crate) async fn examine(
     let mut gone = BTreeSet::new();
     for (bookie, found, refusal) in join_all(asked).await {
         if let Some(why) = refusal.as_ref().and_then(denial) {
-            // The bookie may have later entries, and is not lost.
+            // A bookie that denies the request is not lost, and may have later entries. So fail instead of giving it
+            // up.
             return Err(Error::PermissionDenied(why.to_owned()));
         }
         remains.missing.extend(refusal.map(|refusal| (bookie, refusal)));
@@ -128,8 +129,8 @@ impl Remains {
     }
 }
 
-/// Returns the last add confirmed that a bookie knows, and its last entry from `first` on with an
-/// intact replica. The inner error is that of a bookie that has responded, and then cannot tell.
+/// Returns the last add confirmed that a bookie knows, and its last intact entry from `first` on. The inner error means
+/// that the bookie has reported its status, but then failed to read its entries.
 async fn examine_bookie(
     connections: &Connections,
     bookie: BookieId,

@@ -52,7 +52,7 @@ pub(super) async fn find(
 }
 
 impl Search<'_> {
-    /// Returns those of some entries that no bookie has returned, each with the bookies that may still have it.
+    /// Reads entries, and returns those that no bookie has returned, each with the bookies that may still have it.
     async fn unread(
         &mut self,
         entries: Vec<EntryId>,
@@ -100,7 +100,7 @@ pub(super) async fn read(
     let stream =
         ReadStream { bookie, ledger, fence: false, deadline: connections.deadlines().read };
     let (requests, requested) = mpsc::channel(1);
-    // A new queue is not full.
+    // The send cannot fail, because the queue is new.
     let _ = requests.try_send(entries);
     drop(requests);
     let (sender, mut responses) = mpsc::channel::<Vec<_>>(1);

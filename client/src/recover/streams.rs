@@ -64,8 +64,8 @@ impl Streams {
         Self { bookies, ledger, events, reads, to_read, writes, retries: 0 }
     }
 
-    /// Returns the factor by which bookies get more time than at first. A bookie that is too slow
-    /// for one deadline would be too slow for it each time.
+    /// Returns the factor by which the deadlines have grown with the retries. With a fixed deadline, a slow bookie
+    /// would time out on every retry.
     fn patience(&self) -> u32 {
         1 << self.retries.min(4)
     }
@@ -82,7 +82,7 @@ impl Streams {
     }
 
     pub(super) fn fence(&mut self, round: Round, place: usize, bookie: BookieId) {
-        // Each round begins with this, and needs no stream of an earlier one.
+        // Every round begins with fence requests, so the streams of the previous round can be dropped here.
         self.reads.clear();
         self.to_read.clear();
         self.writes.clear();
@@ -111,7 +111,7 @@ impl Streams {
             }
         }
         let (requests, requested) = mpsc::channel(QUEUE_MAX);
-        // A new queue is not full.
+        // The send cannot fail, because the queue is new.
         let _ = requests.try_send(entries);
         self.reads.insert((round, place), requests);
         let connections = self.bookies.connections().clone();
@@ -136,7 +136,7 @@ impl Streams {
             let events = self.events.clone();
             let request = OpenSession::of_recovery(self.ledger);
             self.bookies.write_back(bookie, request, move |event| {
-                // The channel has room for as many events as there are entries under way.
+                // The channel cannot be full: it has room for one event per entry in flight.
                 let _ = events.try_send(match event {
                     AddEvent::Added { first, last, .. } => {
                         Event::Written { target, entries: first..=last }
@@ -145,7 +145,7 @@ impl Streams {
                 });
             })
         });
-        // If the session has ended, its event has been sent.
+        // No error handling is needed: a session that has ended has already sent `NotWritten`.
         queue.push_copy(entry.clone());
     }
 }

@@ -47,7 +47,7 @@ pub(crate) struct WriterDriver {
     metadata_requests: mpsc::Sender<MetadataRequest>,
     /// The position of the next append.
     next: u64,
-    /// Whether bookies are to be chosen for vacant places: there may be others than the last time.
+    /// Whether to choose bookies for the vacant places again, because the candidates may have changed.
     must_choose: bool,
     /// Why the writer can only close.
     failure: Option<Error>,
@@ -263,7 +263,7 @@ impl WriterDriver {
         }
         let overdue = (!self.in_flight.is_empty()).then(|| self.timers.check_overdue(now));
         match overdue.flatten() {
-            // The first time, the writer reads the metadata. The second time, it gives up the ledger.
+            // At the first timeout, the writer rereads the metadata. At the second, it gives up the ledger.
             Some(Overdue::Ledger) => self.writer.on_overdue(),
             Some(Overdue::Appends) => self.give_up(),
             None => {}
@@ -323,9 +323,9 @@ impl WriterDriver {
         if matches!(error, WriteError::Fenced) {
             self.metrics().fenced_writers.increment(1);
         }
-        // The task of a log knows better why it has no next ledger.
+        // Prefer a failure that the log's task has stored, because it says why there is no next ledger.
         let error = self.failure.take().unwrap_or_else(|| self.error(error));
-        // What may succeed later, this writer does not try again.
+        // A failed writer never recovers, so turn a retryable error into `WriterEnded`. The caller needs a new writer.
         let error = match error {
             Error::NotEnoughBookies(why) => Error::WriterEnded { writer: self.target(), why },
             error if error.is_retryable() => {
@@ -354,15 +354,15 @@ impl WriterDriver {
 
     fn request(&mut self, request: MetadataRequest) {
         let sent = self.metadata_requests.try_send(request);
-        // The task that takes the requests may have ended with its runtime.
+        // Only a full channel is a bug. A closed one means that the receiving task has ended with its runtime.
         assert!(
             !matches!(sent, Err(TrySendError::Full(_))),
             "the writer makes one metadata request at a time"
         );
     }
 
-    /// Has bookies chosen by the timers' task. When a bookie fails, thousands of ledgers need
-    /// another one at the same moment, and the stream's task has to notify all of them first.
+    /// Defers the choice of bookies to the timers' task. When a bookie fails, thousands of ledgers need a replacement
+    /// at the same moment, and the stream's task has to notify all of them first.
     fn choose_soon(&mut self) {
         self.must_choose = true;
         self.timers.wake();
@@ -375,7 +375,7 @@ impl WriterDriver {
         let metadata = self.writer.metadata();
         let ensemble = &metadata.last_fragment().ensemble;
         let mut candidates = registry.candidates(ensemble);
-        // A bookie that was too slow is left alone while the others are an ack quorum.
+        // Avoid a bookie that was recently too slow, as long as the other bookies still form an ack quorum.
         let may_rest = self.writer.is_writable();
         let excluded = self.writer.excluded_bookies();
         candidates.retain(|candidate| {
@@ -384,7 +384,7 @@ impl WriterDriver {
         });
         let mut places = self.writer.vacant_places();
         let mut chosen = BTreeMap::new();
-        // To take a place's own bookie back changes neither the metadata nor the racks.
+        // Prefer the place's own bookie if it is available again: that changes neither the metadata nor the racks.
         for place in self.writer.vacant_places().iter() {
             let bookie = ensemble[place];
             if candidates.iter().any(|candidate| candidate.bookie == bookie) {
@@ -442,7 +442,7 @@ impl Drop for WriterDriver {
         while let Some(WriterAction::Send { run, places }) = self.writer.next_action() {
             self.send_queue.push(&run, places);
         }
-        // Otherwise readers would not know of the last entry before a recovery.
+        // Send the final last add confirmed, or readers would not see the last entries until the ledger is recovered.
         let confirmed = self.last_add_confirmed().filter(|_| self.writer.has_unsent_confirmed());
         if let Some(confirmed) = confirmed {
             let is_open = |&place: &usize| {

@@ -368,7 +368,7 @@ fn with_only_member(
     Ok(SnapshotMeta { last_membership: StoredMembership::new(Some(last), membership), ..meta })
 }
 
-/// Names the state, and creates an empty log that begins where the state ends.
+/// Gives the state file its final name, and creates an empty log that begins where the state ends.
 ///
 /// The log's vote makes the member the last candidate of the last term, so that it can elect itself
 /// in the next one.
@@ -377,7 +377,7 @@ fn create_member(disk: &dyn Disk, identity: &MemberIdentity, last: LogId) -> Res
     let vote = Vote { leader_id, committed: false };
     let changes = [LogChange::Purge(last), LogChange::Vote(vote)];
     drop(LogFile::create(disk, NEW_LOG, &StoredIdentity::new(identity, false), &changes)?);
-    // The log last: the directory has a member from then on.
+    // We rename the log last, because the directory counts as a member's as soon as the log exists.
     for (from, to) in [(NEW_STATE, STATE), (NEW_LOG, LOG)] {
         rename_durably(disk, from, to).map_err(|error| Error::file(to, error))?;
     }

@@ -114,7 +114,7 @@ impl Consensus {
         let raft =
             network.clock.scope(raft).await.map_err(|error| StateError(error.to_string()))?;
         network.attach(&raft);
-        // The metrics list no members until the core has begun to work.
+        // This empty call waits until openraft's core is running. Before that, the metrics list no members.
         raft.with_raft_state(|_| ()).await.map_err(fatal)?;
         start_alone(&raft, storage, address).await?;
 
@@ -158,8 +158,8 @@ impl Consensus {
         let permit = self.0.proposals.clone().acquire_many_owned(bytes).await;
         let permit = permit.map_err(|_| stopping())?;
         let raft = self.0.raft.clone();
-        // In a task of its own: if the caller stops waiting, the proposal still uses its budget
-        // until its outcome is known.
+        // The proposal runs in its own task, so that it keeps its budget until the outcome is known, even if the caller
+        // stops waiting.
         let proposal = tokio::spawn(async move {
             let written = raft.client_write(Data(data)).await;
             drop(permit);
@@ -249,7 +249,7 @@ impl Consensus {
             biased;
             why = &mut core => return restart(why),
             why = self.0.rollback.failed() => return why,
-            // The channel only ever closes, with the state machine.
+            // Nothing is sent on this channel: it closes when the state machine exits.
             _ = state_machine.changed() => {}
             () = self.0.confirming.closed() => {}
         }
@@ -310,14 +310,13 @@ fn config(snapshot_entries: u64, timing: Timing) -> Result<openraft::Config, Sta
         quorum_loss_probe_interval: Some(ms(2 * election_timeout_max)),
         max_payload_entries: PAYLOAD_ENTRIES,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_entries),
-        // `purge_log` purges, and openraft by itself never does. openraft's own policy could move the
-        // purge point back behind a requested purge that is delayed, and openraft asserts that this
-        // does not happen.
+        // This turns openraft's own purging off, and leaves it to `purge_log`. With both, openraft could move the purge
+        // point back behind a delayed purge of ours, which fails one of its assertions.
         max_in_snapshot_log_to_keep: u64::MAX,
         backoff: Some("20ms 50ms 100ms ..300ms".into()),
-        // A restarted leader must be elected again. Its state may be older than its answers, and
-        // followers may have entries that it sent but does not have on disk. In its old term, it
-        // would use the log ids of those entries for others (openraft#2167).
+        // A restarted leader must be elected again. Its state may be older than its earlier responses, and followers
+        // may have entries that it sent but did not write to its own disk. In its old term, it would reuse the log ids
+        // of those entries for different ones (openraft#2167).
         enable_leader_restore: Some(false),
         ..openraft::Config::default()
     };

@@ -56,6 +56,15 @@
 //! While a majority responds too slowly for Raft's timeouts, the members extend them all, up to 64
 //! times, and leases expire later. The timeouts return to normal when the responses do.
 //!
+//! # Failover
+//! With the default round trip, a failover takes about a second. A member names a leader only if it has heard from it
+//! within the last 2 s, and a majority has acknowledged that leader within 2 s. So `inkfast metastore status` and
+//! `inkfast_metastore_leading` show no leader once the majority is lost. Overload extends these times too. A leader
+//! that reaches only a minority pauses its heartbeats, so that the connected members can elect another one.
+//!
+//! A member that is too far from any other cannot join. While the members' round-trip settings differ, the smaller one
+//! applies. Distance beyond the setting counts as overload, so elections need several attempts until it is raised.
+//!
 //! # Watches
 //! Every member keeps the latest changes in memory. The client repeatedly requests the next changes
 //! on the watch's stream. After a failover, it resumes at the new leader from the last revision
@@ -77,6 +86,7 @@
 //! A full disk also stops the member. Before that happens, the leader refuses writes that need more
 //! space, starting with new ledgers and logs. It considers its own disk, and those of the members
 //! that a majority needs.
+//! The reserve does not protect a single follower. A member also stops if its disk stalls a write for 10 s.
 //!
 //! # Non-goals
 //! No encryption at rest, no quotas by client or role, and no history: only the last value of a key is
@@ -187,7 +197,7 @@ impl MetastoreServer {
 
     /// Like [`start`](Self::start), with additional options.
     pub fn start_with(config: Config, options: Options) -> BoxFuture<'static, Result<Self, Error>> {
-        // Boxed, so that the crates that await it do not compile the whole server again.
+        // The future is boxed, so that the crates that await it do not compile the whole server again.
         Self::start_member(config, options).boxed()
     }
 

@@ -262,7 +262,8 @@ impl MetastoreService {
         check_address(address)?;
         self.check_leading()?;
         let found = self.member_at(address, expected).await.map_err(|error| match error {
-            // The member has just started and retries: its address may become reachable soon.
+            // A member that adds itself has just started, and its address may become reachable soon. `Unavailable`
+            // makes it retry.
             LookupError::Unreachable(why) if expected.is_some() => Error::unavailable(why),
             LookupError::Unreachable(why) | LookupError::WrongMember(why) => {
                 Error::bad_request(why)

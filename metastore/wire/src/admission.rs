@@ -1,4 +1,8 @@
 //! Connection limits of a server, so that no client can use up the slots of others.
+//!
+//! The limit per certificate name is off by default, because many processes may share a name. Refusals are only logged,
+//! and `inkfast status` does not show them. A client that the bookies refuse cannot append, and its takeover may fence
+//! a writer without replacing it.
 
 use std::{
     collections::BTreeMap,

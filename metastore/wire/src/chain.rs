@@ -68,7 +68,8 @@ impl Chain<'_> {
 
     /// Finds the path to a CA, also of a chain that has expired, is not valid yet, or lacks a usage.
     pub(crate) fn path_at_any_time(self) -> Option<CertificationPath> {
-        // If there is a time at which all certificates of a path are valid, one of them begins at it.
+        // If the certificates of a path are ever valid together, they are valid at the latest of their start times. So
+        // it is enough to try the start time of each certificate.
         let starts = self.certificates.iter().filter_map(|certificate| {
             let start = unix_seconds(parse(certificate).ok()?.validity().not_before);
             Some(UnixTime::since_unix_epoch(Duration::from_secs(start)))
@@ -128,7 +129,8 @@ impl Chain<'_> {
             }
             _ => explain_unsupported_chain(self.certificates, self.authorities).unwrap_or_else(|| {
                 match error {
-                    // Two CAs may have the same name. Then only the signature is wrong.
+                    // If another CA with the same name has issued the certificate, the error is a bad signature, not an
+                    // unknown issuer.
                     Error::UnknownIssuer
                     | Error::InvalidSignatureForPublicKey
                     | Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => format!(

@@ -152,7 +152,7 @@ impl Part<'_> {
         }
         let pem = self.pem();
         PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| {
-            // The word is in the label of PKCS #8, and in a header of the older formats.
+            // An encrypted key has "ENCRYPTED" in its PEM label (PKCS #8), or in a header (the older formats).
             let why = match pem.contains("ENCRYPTED") {
                 true => "the key is encrypted: decrypt it with `openssl pkey`".to_owned(),
                 false => format!("no valid PEM private key: {PEM_ADVICE}"),

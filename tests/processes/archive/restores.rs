@@ -185,6 +185,25 @@ fn cluster_to_lose() -> Cluster {
 }
 
 #[test]
+fn a_restore_warns_if_the_snapshot_behind_a_trim_is_not_archived() {
+    let cluster = Cluster::start(3);
+    append(&cluster, "orders", 10);
+    for line in ["archive init ./bucket", "archive copy ./bucket orders"] {
+        run(&cluster, line).expect_success();
+    }
+    append(&cluster, "orders", 2);
+    for line in [
+        "log trim orders --before 10 --consumed",
+        "metastore backup saved.backup",
+        "log delete orders --yes",
+    ] {
+        run(&cluster, line).expect_success();
+    }
+    let restore = "archive restore ./bucket --all --settings saved.backup --dry-run";
+    assert_notes(&cluster, restore, "may begin after its last complete snapshot");
+}
+
+#[test]
 fn one_command_restores_a_lost_cluster_with_its_settings() {
     let (lost, cluster) = (cluster_to_lose(), Cluster::start(3));
     for file in ["bucket", "saved.backup"] {
@@ -201,6 +220,11 @@ fn one_command_restores_a_lost_cluster_with_its_settings() {
     assert_eq!(
         rows(&format!("{restore} --dry-run ord*")),
         json!([["orders", "planned", 100, 310, true]])
+    );
+    assert_notes(
+        &cluster,
+        &format!("{restore} --dry-run"),
+        "holed begins at position 10, after a hole",
     );
     assert_notes(&cluster, "archive restore ./bucket --all --dry-run", "no ACLs, options");
     assert_eq!(json(&cluster, "log list"), json!([]));

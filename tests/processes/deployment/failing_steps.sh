@@ -12,7 +12,7 @@ steps_run() {
         [[ $- != *e* ]] && cat steps' "$1") || fail "this block closes the shell, or leaves -e set: $1"
 }
 
-for page in {first-week,maintenance,certificates,kubernetes}.md; do
+for page in {deploy,operate,security,disaster-recovery}.md; do
     step "$page"
     mapfile -d '' blocks < <(sed -n '/```sh$/,/```$/{/```sh$/d; s/ *```$/\x00/; p}' "$repository/bookie/docs/$page")
     ((${#blocks[@]} > 1)) || fail "$page has no blocks"

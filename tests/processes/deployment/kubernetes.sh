@@ -1,5 +1,5 @@
-# Follows bookie/docs/kubernetes.md under load, and then loses every volume. The writers run on the workstation, which
-# resolves names as a pod in another namespace does.
+# Follows "Kubernetes" of bookie/docs/deploy.md under load, and then loses every volume. The writers run on the
+# workstation, which resolves names as a pod in another namespace does.
 source "$lib/steps.bash"
 source "$lib/manual.bash"
 source "$lib/network.bash"
@@ -8,19 +8,19 @@ source "$lib/pods.bash"
 source "$lib/kubectl.bash"
 
 cp "$repository/scripts/kubernetes.yaml" .
-follow kubernetes.md Install 1
+follow deploy.md Kubernetes 1
 for role in metastore bookie; do
     keys=$(exec_in inkfast-$role-0 find /etc/inkfast -name '*.key' -printf '%f %m\n')
     [ "$keys" = "$role.key 440" ] || fail "a $role pod has these keys and modes: $keys"
 done
-follow kubernetes.md Install 2
+follow deploy.md Kubernetes 2
 export INKFAST_CONFIG=$secrets/inkfast-client/client.toml
 seq 1000 | inkfast log write orders
 start_writers
 
-follow kubernetes.md "Rolling update"
+follow deploy.md "Update the pods"
 expect_progress
-follow kubernetes.md "Replace a volume"
+follow deploy.md "Replace a volume"
 
 step "kill a bookie, and keep its volume"
 destroy_host inkfast-bookie-3

@@ -3,7 +3,7 @@ source "$lib/machines.bash"
 source "$lib/console.bash"
 source "$lib/prometheus.bash"
 
-deploy
+deploy_with_archive
 start_writers
 echo "$secret" | inkfast log write payroll
 start_prometheus

@@ -10,6 +10,7 @@ may_wipe() {
 }
 
 deploy
+follow deploy.md "Write a log"
 start_writers
 for _ in 1 ${INKFAST_LONG:+2 3 4 5}; do
     for machine in n1 n2 n3; do

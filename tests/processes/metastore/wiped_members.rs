@@ -96,7 +96,7 @@ fn a_member_stops_if_the_leader_lacks_what_it_has_applied() {
     let mut cluster = MetastoreCluster::start(3, 0);
     let library = cluster.library();
     let write = |key| library.run(library.store().commit(Transaction::new().put(key, ""))).unwrap();
-    let (witness, followers) = (cluster.leader(), cluster.followers());
+    let (survivor, followers) = (cluster.leader(), cluster.followers());
     let (restored, behind) = (followers[0], followers[1]);
     cluster.members[behind].kill();
     cluster.members[restored].kill();
@@ -108,7 +108,7 @@ fn a_member_stops_if_the_leader_lacks_what_it_has_applied() {
     while since.elapsed() < Duration::from_secs(1) {
         write("confirmed");
     }
-    cluster.members[witness].kill();
+    cluster.members[survivor].kill();
     cluster.members[restored].kill();
 
     cluster.members[restored].use_dir("snapshot");
@@ -116,14 +116,14 @@ fn a_member_stops_if_the_leader_lacks_what_it_has_applied() {
     cluster.members[behind].restart();
     write("after the rollback");
     for _ in 0..2 {
-        cluster.members[witness].respawn();
-        let error = cluster.members[witness].wait().expect_failure(1);
+        cluster.members[survivor].respawn();
+        let error = cluster.members[survivor].wait().expect_failure(1);
         assert!(error.contains("has diverged") && error.contains("metastore recover"), "{error}");
     }
-    let dir = format!("metastore-{witness}");
+    let dir = format!("metastore-{survivor}");
     let backup = ["metastore", "backup", "saved", "--dir", &dir];
     Process::start(cluster.home(), None, &backup).wait().expect_success();
-    fs::remove_dir_all(cluster.members[witness].dir()).unwrap();
-    cluster.join(witness);
+    fs::remove_dir_all(cluster.members[survivor].dir()).unwrap();
+    cluster.join(survivor);
     cluster.wait_all_healthy();
 }

@@ -153,9 +153,14 @@ fn closed_segments_follow_the_options_of_their_log_out_of_a_drained_group() {
                 writer.append("a record").await.unwrap().await.unwrap();
                 writer.close().await.unwrap();
                 log.set_options(options("new")).await.unwrap();
-                let found = Withdrawal::assess(catalog, &catalog.roster().await.unwrap(), ids[&1])
-                    .await
-                    .unwrap();
+                let found = Withdrawal::assess(
+                    catalog,
+                    &catalog.roster().await.unwrap(),
+                    ids[&1],
+                    &[ids[&1]],
+                )
+                .await
+                .unwrap();
                 assert!(!found.violates_strict_rule && !found.has_no_target, "{found:?}");
                 for machine in 1..=3 {
                     catalog.set_drained(ids[&machine], true).await.unwrap();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use inkfast::{Error, LedgerMetadata, Log};
 use inkfast_catalog::CatalogError;
-use inkfast_control::restore::{Plan, Prepared, Request, prepare};
+use inkfast_control::recovery::{Plan, Prepared, Request, prepare};
 use inkfast_metastore_server::first_number;
 use inkfast_wire::Endpoint;
 use uuid::Uuid;

@@ -2,7 +2,7 @@
 
 use inkfast::{EntryId, Error, LedgerId, Replication};
 use inkfast_control::health::Health;
-use inkfast_control::restore::Request;
+use inkfast_control::recovery::Request;
 use inkfast_disk::MemoryDisk;
 
 use super::restores::{STEP_SECONDS, bookies, call, read, restore, survey, survey_with, write};

@@ -5,7 +5,7 @@ use inkfast::{BookieId, LedgerMetadata, LogOptions, Replication};
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::planner::Planner;
-use inkfast_control::restore::Request;
+use inkfast_control::recovery::Request;
 use inkfast_disk::Disk;
 use uuid::Uuid;
 

@@ -23,7 +23,7 @@ const PART_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long bookies may take to complete their copies, and those of a lost bookie.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long bookies take to publish what they have on disk.
-const MARK_INTERVAL: Duration = Duration::from_secs(3);
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(3);
 /// How often, and after which pauses, a bookie is restarted while others are repaired.
 const RESTARTS: usize = 5;
 const RESTART_INTERVAL: Duration = Duration::from_secs(4);
@@ -100,7 +100,7 @@ impl Run {
             repair_delay::run(session.clone()).await;
             let writers = old_writers::create(session).await;
             // Until the slowest bookie has the entries.
-            sleep(MARK_INTERVAL).await;
+            sleep(PUBLISH_INTERVAL).await;
             drop(writers);
         })?;
         // The last leader has the leases of the bookies from a snapshot.
@@ -153,7 +153,7 @@ impl Run {
             Some(Loss::All) | None => {}
         }
         let writers = self.client("writing", old_writers::create)?;
-        self.cluster.run_for(MARK_INTERVAL);
+        self.cluster.run_for(PUBLISH_INTERVAL);
         self.lose_power();
         match loss {
             Some(Loss::All) => lost_disk::replace_all(&mut self.cluster),
@@ -163,7 +163,7 @@ impl Run {
         self.cluster.disks().for_each(|disk| disk.set_capacity_bytes(None));
         if loss == Some(Loss::SinceItsStart) {
             // The next start has to remember the loss.
-            self.cluster.run_for(MARK_INTERVAL);
+            self.cluster.run_for(PUBLISH_INTERVAL);
             self.lose_power();
         }
         self.set_metastore_distance(unlucky_bookie, 200);

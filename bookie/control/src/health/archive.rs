@@ -36,7 +36,7 @@ impl ArchiveLag {
         let mut behind = Vec::from_iter(
             behind.filter_map(|it| Some((logs.segment_at(&it.log, it.archived_before)?, it))),
         );
-        // A denied read would be logged as a refusal.
+        // A client does not try the reads if the cluster denies by default, because the bookies would log each denial.
         let is_client = client.certificate_name().role == Role::Client;
         if behind.is_empty()
             || is_client && client.catalog().denies_by_default().await.unwrap_or(true)

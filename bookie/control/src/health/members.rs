@@ -137,7 +137,7 @@ impl Members {
         for member in self.all.iter().filter(|it| omitted.iter().all(|other| other.id != it.id)) {
             let name = format!("metastore member {}", member.address);
             let fault = match &member.report {
-                // Removing a member needs a majority.
+                // Without a leader we do not suggest `remove-member`, because that command needs a majority.
                 Err(why) if self.leader.is_none() => Some(format!(
                     "{name} is unreachable: {why}; start it, or see \"Disaster recovery\" in the manual if a \
                      majority will not return"

@@ -1,5 +1,8 @@
 //! Whether one daemon can serve. A rolling update that waits for this after each restart keeps all records
 //! available.
+//!
+//! The check decides `/readyz` and the gauge `inkfast_ready`. A daemon probes itself at its advertised address, so that
+//! address must work from its own host, also while the daemon is not ready.
 
 use inkfast::Client;
 use inkfast_metastore::RemoteMetastore;
@@ -20,12 +23,14 @@ enum Daemon {
 
 impl Readiness {
     /// A member is ready while it is a voter, is in contact with a leader that has a majority, and has caught up.
+    /// It is not ready while the test write to its disk has failed or is overdue.
     pub const fn of_member(address: String) -> Self {
         Self(Daemon::Member { address })
     }
 
     /// A bookie is ready once it has the entries that it missed before its start, and while it passes the probe at
     /// its advertised address. After that it needs no metastore.
+    /// It stays ready while it is read-only. At its first start, it also waits until no ledger is under-replicated.
     pub const fn of_bookie(id: BookieId) -> Self {
         Self(Daemon::Bookie { id, has_caught_up: false })
     }

@@ -10,7 +10,7 @@ use inkfast_protocol::log::RestoreCause;
 use super::finding::Finding;
 use crate::bookies::{Bookie, Bookies};
 use crate::logs::Logs;
-use crate::restore::doubt::{Doubt, Unsure};
+use crate::recovery::doubt::{Doubt, Unsure};
 use crate::text::{Sample, subject};
 
 /// The advice has no addresses, because an outdated metastore lacks the bookies that may have the newest records.

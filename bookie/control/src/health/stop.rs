@@ -2,6 +2,15 @@
 //!
 //! Only evidence counts: a member that has reported that it is ready, and a replica that is complete on a bookie
 //! that has passed its probe.
+//!
+//! The answer is yes if all of this holds without the named daemons:
+//! * A majority of the metastore's voters is ready.
+//! * Each confirmed entry has as many complete replicas as its ack quorum. If the ack quorum equals the write quorum,
+//!   one fewer is enough, but never none.
+//! * Each open ledger can be recovered, and its writer keeps an ack quorum, with spare bookies if necessary.
+//! * Each log that can be taken over now can still be, and new logs with the default options can still be created.
+//!
+//! Warnings and the state of the named daemons do not matter, so a dead bookie may stop if the others are healthy.
 
 use std::collections::{BTreeMap, BTreeSet};
 

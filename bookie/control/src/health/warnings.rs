@@ -30,11 +30,11 @@ pub(super) fn of_logs(logs: &Logs) -> impl Iterator<Item = Finding> {
 pub(super) fn of_restores(logs: &Logs, open_ends: &BTreeMap<LedgerId, EntryId>) -> Vec<Finding> {
     let warning = |(is_locked, advice): (bool, &str)| {
         let (mut sample, mut copied, mut records) = (Sample::default(), 0, 0);
-        for (name, mark, count) in
+        for (name, state, count) in
             logs.restoring(open_ends).filter(|it| it.1.is_locked == is_locked)
         {
             sample.add_log(name);
-            (copied, records) = (copied + count, records + mark.records);
+            (copied, records) = (copied + count, records + state.records);
         }
         let logs = sample.describe("log")?;
         let text =

@@ -3,6 +3,8 @@
 //! Usage is computed from the metadata, relative to each bookie's capacity. Unlike free space, it does not depend on
 //! other files, or on compaction that has yet to run. The measured free space only limits what a target receives. Every
 //! replica is considered once, so planning ends.
+//!
+//! Sizes are estimated as if small records were stored in runs, so records that were appended one by one take more.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +67,7 @@ pub(crate) fn plan(
             }
         }
     }
-    // The largest ones move first, and small ones even out the rest.
+    // Replicas are popped from the end, so the largest move first, and the small ones even out the rest.
     replicas.values_mut().for_each(|replicas| replicas.sort_by_key(|(bytes, _)| *bytes));
     let mut plan = Plan { after: before.clone(), before, ..Plan::default() };
     let tolerances = plan.tolerances(disks);
@@ -112,7 +114,8 @@ impl Plan {
             .collect()
     }
 
-    /// Returns the emptiest bookie that may take a replica, if the move narrows their difference.
+    /// Returns the emptiest bookie that may take a replica, if the move narrows the difference between it and the
+    /// source.
     fn target(
         &self,
         disks: &BTreeMap<BookieId, Disk>,
@@ -133,11 +136,17 @@ impl Plan {
         for ((bookie, disk), used) in
             disks.iter().zip(self.after.values()).filter(|((id, it), _)| has_room(*id, it))
         {
-            let gap = full - *used as f64 / disk.capacity_bytes as f64;
-            // A replica that would only reverse the difference stays.
-            let narrows = gap > tolerance && share(&disks[&source]) + share(disk) <= 1.5 * gap;
-            if narrows && best.is_none_or(|(widest, _)| gap > widest) && !taken.contains(bookie) {
-                // Each target publishes its own move, so that must also be harmless without the others.
+            let imbalance = full - *used as f64 / disk.capacity_bytes as f64;
+            // We skip a replica that is so large that the move would reverse the imbalance, and leave more than half of
+            // it.
+            let narrows =
+                imbalance > tolerance && share(&disks[&source]) + share(disk) <= 1.5 * imbalance;
+            if narrows
+                && best.is_none_or(|(widest, _)| imbalance > widest)
+                && !taken.contains(bookie)
+            {
+                // Each target publishes its own move, and the ledger's other moves may fail. So this move must be
+                // harmless both alone and together with them.
                 let alone = BTreeMap::from([(source, *bookie)]);
                 let all = planned.clone().into_iter().chain(alone.clone()).collect();
                 let site_of = |bookie: &BookieId| Some(&disks.get(bookie)?.site);
@@ -145,7 +154,7 @@ impl Plan {
                     [&alone, &all].iter().all(|targets| is_harmless(rule, it, targets, site_of))
                 };
                 if ledger.fragments.iter().all(keeps) {
-                    best = Some((gap, *bookie));
+                    best = Some((imbalance, *bookie));
                 }
             }
         }

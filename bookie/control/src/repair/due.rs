@@ -17,11 +17,11 @@ use crate::planner::plans::{self, Targets};
 #[derive(Default)]
 pub(crate) struct Outages(BTreeMap<BookieId, Instant>);
 
-/// The targets that have failed at each ledger. Its intent has only the last ones.
+/// The targets that have failed for each ledger. The ledger's intent records only the latest failures.
 #[derive(Default)]
 pub(crate) struct FailedTargets(BTreeMap<LedgerId, BTreeSet<BookieId>>);
 
-/// The bookies by what repairs do with them.
+/// The bookies, grouped by their role in repairs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Roles {
     /// The bookies that share the work.
@@ -63,7 +63,8 @@ impl FailedTargets {
         let failed = intent.moves.iter().filter(|it| it.failure().is_some());
         let mut failed: BTreeSet<_> = failed.map(|it| it.target).collect();
         let earlier = self.0.remove(&ledger).unwrap_or_default();
-        // A target is chosen again only when all have failed. Each then gets another turn.
+        // A target that has failed before is chosen again only when all targets have failed. So if one fails a second
+        // time, we forget the earlier failures, and the other targets get another turn.
         if failed.is_disjoint(&earlier) {
             failed.extend(earlier);
         }
@@ -115,8 +116,9 @@ impl Roles {
 
     /// Returns an intent without its obsolete moves, if it has any.
     ///
-    /// A repair gets another target as soon as its own is not writable, and ends if its source stays. If it has
-    /// failed, it remains until the next round. Other moves wait for a restart of their targets, and end together.
+    /// A repair's move is obsolete as soon as its target is not writable, or its source is no longer leaving. If it has
+    /// only failed, it remains until the next round. The moves of other intents wait for a target that is restarting,
+    /// and are all dropped if one is obsolete.
     pub(crate) fn without_obsolete(&self, intent: &Intent, roster: &Roster) -> Option<Intent> {
         let is_obsolete = |planned: &Move| {
             let Some(target) = roster.bookies.get(&planned.target) else { return true };
@@ -152,12 +154,12 @@ impl Due {
         before: &Intent,
         failed: &BTreeSet<BookieId>,
     ) -> (Intent, Result<(), Error>) {
-        // A ledger that has failed may fail again, and must not delay the others.
+        // A repair that has failed may fail again, so it gets the lowest urgency and does not delay other ledgers.
         let urgency = if before.failure().is_none() { self.urgency } else { 1 };
         let kept = before.moves.iter().filter(|it| before.urgency > 0 && it.failure().is_none());
         let mut intent = Intent { moves: kept.cloned().collect(), urgency, rebalance_bytes: None };
         intent.prune(ledger);
-        // A target that is leaving itself is replaced once it is in the ledger.
+        // A leaving bookie may itself be the target of a move. We replace it later, once that move has been published.
         let leaving = self.leaving.iter().copied().filter(|it| !intent.has_target(*it)).collect();
         let mut rest = intent.clone();
         let after = rest.apply(ledger, |_| true);

@@ -8,8 +8,8 @@ use inkfast_catalog::retention::expiry::ClosedSegments;
 use inkfast_protocol::LedgerMetadata;
 use inkfast_protocol::log::LogMetadata;
 
-/// The range of the time for which a writer must be gone before its segment is recovered. Within it, this is a
-/// quarter of the policy's age. A deletion is taken as interrupted after the minimum.
+/// The bounds of the grace period: how long a writer must be gone before its segment is recovered. The period is a
+/// quarter of the policy's age, within these bounds. A deletion counts as interrupted after `GRACE_MIN`.
 const GRACE_MIN: Duration = Duration::from_secs(10);
 const GRACE_MAX: Duration = Duration::from_secs(600);
 
@@ -50,12 +50,13 @@ pub(crate) fn decide(state: LogState<'_>) -> Vec<Action> {
         return vec![Action::FinishDeletion { grace: GRACE_MIN }];
     }
     if log.restored.is_some() {
-        // The policy and the cursors may be older than those that were in force.
+        // After a restore, the policy and the cursors may be out of date, so a trim could delete records that are
+        // needed.
         return Vec::new();
     }
     let last_count = last.and_then(LedgerMetadata::entry_count);
     let trims = delete_before > log.first() && !is_paused;
-    // A request for a later ledger was made after the log was read.
+    // We ignore a roll request for a ledger beyond the last segment: it was made after we read the log.
     let roll = roll.filter(|ledger| *ledger <= log.last().ledger.get());
     let must_end = roll.is_some() && roll == last.map(|last| last.ledger.get());
     let mut actions = Vec::new();

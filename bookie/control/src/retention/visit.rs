@@ -162,15 +162,16 @@ impl Visit {
             }
             Action::Recover { grace, even_if_empty } => {
                 let last = &last.as_ref().expect("only an open segment is recovered").value;
-                // A withdrawn bookie ends the sessions of live writers too.
-                let is_witness = |bookie| {
+                // A withdrawn bookie also closes the sessions of live writers, so it cannot tell whether the writer is
+                // gone.
+                let is_observer = |bookie| {
                     roster
                         .bookies
                         .get(&bookie)
                         .is_some_and(|it| it.is_running && !it.is_withdrawn())
                 };
                 if let Writer::Gone { may_have_entries } =
-                    writers::find(&self.client, last, is_witness).await
+                    writers::find(&self.client, last, is_observer).await
                     && (may_have_entries || even_if_empty)
                 {
                     return Ok(Some((Cleanup::Recover(last.ledger), grace)));
@@ -187,7 +188,8 @@ impl Visit {
     }
 }
 
-/// Says why expired records wait for an archive, if they do. `archiver` is the policy's, if that has not copied them.
+/// Says why expired records wait for an archive, if they do. `archiver` is the archiver that the policy names, if it
+/// has not copied these records yet.
 fn archive_obstacle(held_by: Option<&str>, archiver: Option<&str>) -> Option<String> {
     Some(match (held_by.filter(|cursor| is_archive_cursor(cursor)), archiver) {
         (Some(cursor), _) => format!(

@@ -103,7 +103,8 @@ fn positions(
 
 /// Returns the figures of all logs, sorted by name.
 pub(super) fn summarize(logs: &Logs, ledgers: &Ledgers, health: &Health) -> Vec<LogStats> {
-    // By the ledgers, which include a segment that began after its log was read.
+    // We sum the rates over the ledgers, not over each log's segments, to include a segment that began after its log
+    // was read.
     let mut rates = HashMap::new();
     for (log, rate) in ledgers.values().filter_map(|it| Some((it.log.as_deref()?, it.rate))) {
         let sum = rates.entry(log).or_insert_with(|| Some(Rate::default()));

@@ -5,17 +5,19 @@ use std::collections::BTreeSet;
 use inkfast_disk::BLOCK_BYTES;
 
 use super::*;
-use crate::index::{Index, IndexGap};
+use crate::index::{Index, IndexOmission};
 use crate::journal::SegmentNumber;
 
 impl World {
-    /// Waits until all indexes are rebuilt, and their gaps are bounded by a ledger id.
+    /// Waits until all indexes are rebuilt, and their omissions are bounded by a ledger id.
     async fn wait_until_rebuilt(&self) {
         for store in self.directories.stores() {
             store.rebuilt().await.unwrap();
-            let is_bounded = |gap: &Option<IndexGap>| gap.is_none_or(|gap| !gap.concerns_all());
-            let mut gap = store.gap();
-            let bounded = timeout(Duration::from_secs(60), gap.wait_for(is_bounded));
+            let is_bounded = |omission: &Option<IndexOmission>| {
+                omission.is_none_or(|omission| !omission.concerns_all())
+            };
+            let mut omission = store.omission();
+            let bounded = timeout(Duration::from_secs(60), omission.wait_for(is_bounded));
             bounded.await.expect("the store gets a ledger id").unwrap();
         }
     }
@@ -98,14 +100,14 @@ async fn damage_that_is_found_while_running_has_the_same_consequences() {
         world.disks[0].flip_bit("log-0000000000000001", BLOCK_BYTES + offset, 1);
     }
     let lost = on_first[0];
-    let mut gap = store.gap();
+    let mut omission = store.omission();
     for id in &on_first {
         // The first read that needs a page from the disk finds the damage.
         if world.read(*id, 0).await.is_err() {
             break;
         }
     }
-    gap.wait_for(Option::is_some).await.unwrap();
+    omission.wait_for(Option::is_some).await.unwrap();
     let reopened = async {
         while store.checkpoint().await.is_err() {
             tokio::task::yield_now().await;

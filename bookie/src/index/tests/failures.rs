@@ -199,7 +199,7 @@ fn a_truncated_or_foreign_file_is_damaged() {
 
 /// A bookie that the first release wrote may have lost entries, and must not call them absent.
 #[test]
-fn the_mark_of_the_first_release_for_a_damaged_journal_is_a_gap() {
+fn the_mark_of_the_first_release_for_a_damaged_journal_is_an_omission() {
     let disk = MemoryDisk::new();
     let index = open(&disk).unwrap();
     let mark = index.0.write(false, |tables| {
@@ -207,8 +207,11 @@ fn the_mark_of_the_first_release_for_a_damaged_journal_is_a_gap() {
         Ok(())
     });
     mark.unwrap();
-    let gap = index.gap().unwrap().unwrap();
-    assert!(gap.corrupt && gap.concerns_all() && gap.unread_before.is_none(), "{gap:?}");
+    let omission = index.omission().unwrap().unwrap();
+    assert!(
+        omission.corrupt && omission.concerns_all() && omission.unread_before.is_none(),
+        "{omission:?}"
+    );
 }
 
 #[test]

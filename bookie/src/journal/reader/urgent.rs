@@ -18,7 +18,7 @@ pub(super) const URGENT_READS_MAX: usize = 32;
 #[expect(clippy::cast_possible_truncation, reason = "the constant is small")]
 const LONG_READ_PERMITS: u32 = URGENT_READS_MAX as u32 / LONG_READS_MAX;
 /// Records with at most this much between them are read with one access.
-const URGENT_GAP_BYTES_MAX: u32 = 32 << 10;
+const URGENT_SKIPPED_BYTES_MAX: u32 = 32 << 10;
 
 impl Reader {
     /// Reads records as [`read_many`](Self::read_many) does, with the lowest latency. Returns what
@@ -36,7 +36,7 @@ impl Reader {
         let mut accesses = Vec::new();
         let mut first = 0;
         while first < locations.len() {
-            let count = count_adjacent(&locations[first..], URGENT_GAP_BYTES_MAX);
+            let count = count_adjacent(&locations[first..], URGENT_SKIPPED_BYTES_MAX);
             accesses.push(first..first + count);
             first += count;
         }
@@ -58,7 +58,8 @@ impl Reader {
         let _permit = self.urgent_reads.acquire_many(permits).await;
         let segments = Arc::clone(&self.segments);
         let read = move |on_disk: Vec<_>| {
-            self.executor.run(move || segments.read_many(&on_disk, headroom, URGENT_GAP_BYTES_MAX))
+            self.executor
+                .run(move || segments.read_many(&on_disk, headroom, URGENT_SKIPPED_BYTES_MAX))
         };
         self.read_cached_or(adjacent, headroom, read).await
     }

@@ -133,14 +133,15 @@ impl AddSession {
 
     /// Decodes and verifies an entry, or a run of them.
     pub(super) fn take_run(&mut self, bytes: Bytes) -> Result<Run, Refusal> {
-        // For the request that follows.
+        // The request that is built from this run clones `source`, so we prefetch it.
         Footprint::of_arc(&self.source).prefetch();
         let run = Run::decode(bytes)
             .map_err(|error| Refusal::Corrupt(format!("invalid entry received: {error}")))?;
         if run.ledger() != self.ledger {
             return Err(bad_request("the entry belongs to another ledger than its add session"));
         }
-        // Acknowledgements cover all entries of the session between two ids.
+        // One acknowledgement covers all of the session's entries between two ids, which works only if they arrive in
+        // order.
         if Some(run.first()) <= self.last {
             return Err(bad_request("entries must be sent in ascending order"));
         }

@@ -1,4 +1,4 @@
-//! The index in the store's task: its gap, and the checkpoints that bring it up to date while the
+//! The index in the store's task: its omission, and the checkpoints that bring it up to date while the
 //! store continues.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ use inkfast_protocol::{EntryId, LedgerId};
 use inkfast_wire::Backoff;
 use tokio::task::JoinSet;
 
-use crate::index::{Checkpoint, EntryLocation, Index, IndexError, IndexGap, SegmentInfo};
+use crate::index::{Checkpoint, EntryLocation, Index, IndexError, IndexOmission, SegmentInfo};
 use crate::journal::{JournalPosition, SegmentNumber};
 use crate::store::ledgers::{DurableLedger, LedgerUpdate, Ledgers};
 
@@ -37,7 +37,7 @@ pub(crate) struct DurableJournal {
     segments: BTreeMap<SegmentNumber, u32>,
     position: JournalPosition,
     /// The part that the index lacks, apart from the records in memory.
-    pub(crate) gap: Option<IndexGap>,
+    pub(crate) omission: Option<IndexOmission>,
     /// The segments with damage that was found since the last checkpoint.
     corrupt: BTreeSet<SegmentNumber>,
 }
@@ -46,10 +46,10 @@ impl DurableJournal {
     pub(crate) const fn new(
         segments: BTreeMap<SegmentNumber, u32>,
         position: JournalPosition,
-        gap: Option<IndexGap>,
+        omission: Option<IndexOmission>,
         corrupt: BTreeSet<SegmentNumber>,
     ) -> Self {
-        Self { segments, position, gap, corrupt }
+        Self { segments, position, omission, corrupt }
     }
 
     /// Returns the sequence number of the last batch.
@@ -149,18 +149,18 @@ impl StoreIndex {
     }
 
     /// Returns the part of the journal that the index lacks, apart from the records in memory.
-    pub(crate) const fn gap(&self) -> Option<IndexGap> {
-        self.journal.gap
+    pub(crate) const fn omission(&self) -> Option<IndexOmission> {
+        self.journal.omission
     }
 
     /// Returns whether the index is being rebuilt: there are segments that it lacks.
     pub(crate) fn is_rebuilding(&self) -> bool {
-        is_rebuilding(self.journal.gap)
+        is_rebuilding(self.journal.omission)
     }
 
-    /// Sets the gap. The next checkpoint writes it together with the changes up to then.
-    pub(crate) fn set_gap(&mut self, gap: Option<IndexGap>) {
-        self.journal.gap = gap;
+    /// Sets the omission. The next checkpoint writes it together with the changes up to then.
+    pub(crate) fn set_omission(&mut self, omission: Option<IndexOmission>) {
+        self.journal.omission = omission;
     }
 
     /// Notes that a segment has damaged records that the index lacks.
@@ -197,8 +197,8 @@ impl StoreIndex {
         self.journal_bytes = self.segment_bytes;
     }
 
-    /// Returns whether a checkpoint is due. `recent` entries were in none yet, and this many ledgers
-    /// are in memory.
+    /// Returns whether a checkpoint is due, given the number of entries that no checkpoint has taken yet, and the
+    /// number of ledgers in memory.
     pub(crate) fn is_checkpoint_due(&self, recent: usize, ledgers: usize) -> bool {
         let for_ledgers = ledgers as u64 * CHECKPOINT_BYTES_PER_LEDGER;
         let bytes_min = self.segment_bytes / CHECKPOINTS_PER_SEGMENT;
@@ -245,7 +245,7 @@ impl StoreIndex {
             position: self.journal.position,
             segments: self.journal.segments.clone(),
             verified: mem::take(&mut self.verified),
-            gap: self.journal.gap,
+            omission: self.journal.omission,
             corrupt: mem::take(&mut self.journal.corrupt),
             ledgers: BTreeMap::new(),
             entries: BTreeMap::new(),
@@ -264,7 +264,7 @@ impl StoreIndex {
     }
 }
 
-/// Returns whether an index with this gap lacks whole segments.
-pub(crate) fn is_rebuilding(gap: Option<IndexGap>) -> bool {
-    gap.is_some_and(|gap| gap.unread_before.is_some())
+/// Returns whether an index with this omission lacks whole segments.
+pub(crate) fn is_rebuilding(omission: Option<IndexOmission>) -> bool {
+    omission.is_some_and(|omission| omission.unread_before.is_some())
 }

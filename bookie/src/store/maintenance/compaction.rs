@@ -1,4 +1,10 @@
 //! Compaction: frees journal segments with few live records, by copying these to the end of the journal.
+//!
+//! It copies at most 32 MiB/s. While entries are being written, it scans for live entries 32 MiB/s faster than the
+//! writers write, so that it keeps up at any load. When free space is low, it scans at full speed.
+//!
+//! Once moved replicas are 2 % of the journal, and none has moved for a minute, every segment that is less than 95 %
+//! live is compacted. A restart cancels that.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;

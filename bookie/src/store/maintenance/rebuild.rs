@@ -19,14 +19,14 @@ use tokio::time::{Instant, sleep};
 
 use super::checkpoint::StoreIndex;
 use super::scrub;
-use crate::index::IndexGap;
+use crate::index::IndexOmission;
 use crate::journal::{JournalError, KIND_DROPPED, Reader, RecordLocation, ScanItem, SegmentNumber};
 use crate::record;
 use crate::store::ledgers::Ledgers;
 
 /// How much of a segment is read at once. Adds wait while the records of one part are applied.
 const PART_BYTES: u32 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
-/// For a segment that cannot be opened, or an index that cannot be read.
+/// The backoff after a segment could not be opened, or the index could not be read.
 const BACKOFF: Backoff = Backoff::from_millis(250, 1000);
 /// How long a segment is retried before it counts as lost. There is no limit while file descriptors
 /// or other resources are short.
@@ -67,13 +67,15 @@ impl Rebuild {
     /// Begins to read the next segment that the index lacks. After the last one the index is
     /// complete, unless the journal has lost records.
     pub(crate) fn begin_next_segment(&mut self, index: &mut StoreIndex) {
-        let Some(gap) = index.gap() else { return };
-        let Some(unread) = gap.unread_before else { return };
+        let Some(omission) = index.omission() else { return };
+        let Some(unread) = omission.unread_before else { return };
         if let Some((segment, segment_end)) = index.segment_before(unread) {
             return self.begin(PartRange { segment, from: 0, segment_end }, Duration::ZERO);
         }
-        tracing::info!(journal_is_corrupt = gap.corrupt, "index rebuilt");
-        index.set_gap(gap.corrupt.then_some(IndexGap { unread_before: None, ..gap }));
+        tracing::info!(journal_is_corrupt = omission.corrupt, "index rebuilt");
+        index.set_omission(
+            omission.corrupt.then_some(IndexOmission { unread_before: None, ..omission }),
+        );
         index.request_checkpoint();
     }
 
@@ -98,7 +100,7 @@ impl Rebuild {
         index: &mut StoreIndex,
     ) -> BTreeSet<LedgerId> {
         let SegmentPart { range, records, corrupt, next } = part;
-        let Some(gap) = index.gap() else { return BTreeSet::new() };
+        let Some(omission) = index.omission() else { return BTreeSet::new() };
         let changed: BTreeSet<LedgerId> = records.iter().map(|(ledger, ..)| *ledger).collect();
         if index.load(ledgers, changed.iter().copied()).await.is_err() {
             let delay = self.index_backoff.next_delay();
@@ -112,12 +114,15 @@ impl Rebuild {
         if corrupt {
             index.on_corrupt(range.segment);
         }
-        let gap = IndexGap { corrupt: gap.corrupt || corrupt, ..gap };
+        let omission = IndexOmission { corrupt: omission.corrupt || corrupt, ..omission };
         if let Some(from) = next {
-            index.set_gap(Some(gap));
+            index.set_omission(Some(omission));
             self.begin(PartRange { from, ..range }, Duration::ZERO);
         } else {
-            index.set_gap(Some(IndexGap { unread_before: Some(range.segment), ..gap }));
+            index.set_omission(Some(IndexOmission {
+                unread_before: Some(range.segment),
+                ..omission
+            }));
             self.begin_next_segment(index);
         }
         changed

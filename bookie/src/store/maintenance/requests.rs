@@ -21,10 +21,11 @@ impl Store {
     /// Refuses the writers of all ledgers below this id as fenced, until the store is closed. When
     /// it returns, all that they added before is answered.
     pub(crate) async fn fence_writers_below(&self, first: LedgerId) -> Result<(), Refusal> {
-        // The bound only grows: a metastore from an earlier restore must not confirm what a later one lacks.
+        // The bound only grows, so that a metastore from an earlier restore cannot unfence writers that a later restore
+        // has fenced.
         self.writers_fenced_below.fetch_max(first.get(), Ordering::Relaxed);
-        // The task takes this command after all adds that it admitted, and replies when everything
-        // that was appended before is durable.
+        // An empty copy serves as a barrier. The task takes it after all adds that it has admitted, and replies once
+        // they are durable.
         self.copy_entries(Vec::new()).await
     }
 
@@ -133,11 +134,11 @@ impl Store {
         &self,
     ) -> Result<Option<(BTreeMap<SegmentNumber, SegmentInfo>, SegmentNumber)>, Refusal> {
         let read = move |index: &Index| {
-            // The position first: if a checkpoint comes in between, the segment that grew at this
-            // position has ended at worst.
+            // We read the position before the segments. If a checkpoint comes in between, we only report a segment as
+            // still being written although it has ended, which is harmless.
             let start = index.replay_start()?;
-            let gap = index.gap()?;
-            let Some(start) = start.filter(|_| !is_rebuilding(gap)) else { return Ok(None) };
+            let omission = index.omission()?;
+            let Some(start) = start.filter(|_| !is_rebuilding(omission)) else { return Ok(None) };
             Ok(Some((index.segments()?, start.position.segment)))
         };
         self.query(self.index()?, read).await

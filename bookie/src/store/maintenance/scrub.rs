@@ -1,5 +1,8 @@
 //! Scrubbing: verifies the whole journal about once a week, so that corruption is found while other
 //! bookies still have intact replicas.
+//!
+//! It bypasses the page cache, and includes the segment that is being written. The error about a corrupt segment
+//! repeats after each start, until the segment is compacted or deleted.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

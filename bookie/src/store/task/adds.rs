@@ -22,7 +22,7 @@ impl StoreTask {
         outcomes: &Outcomes,
         budget: &BudgetPermit,
     ) {
-        // Also for requests without entries: the gates take their last add confirmed.
+        // We also load the ledgers of requests without entries, because their gates need the last add confirmed.
         let admitted = adds.iter().filter(|add| self.admit(add.ledger, &add.source).is_ok());
         let ledgers: Vec<_> = admitted.map(|add| add.ledger).collect();
         let is_all = ledgers.len() == adds.len();
@@ -33,7 +33,8 @@ impl StoreTask {
                 self.ledgers.prefetch(later.ledger);
             }
             let admitted = match self.admit(add.ledger, &add.source) {
-                // A ledger that cannot be read does not fail the others.
+                // If not all ledgers were loaded above, we load each one separately, so that one unreadable ledger does
+                // not fail the others.
                 Ok(()) if !are_loaded => self.load(add.ledger).await,
                 admitted => admitted,
             };
@@ -55,10 +56,11 @@ impl StoreTask {
         }
     }
 
-    /// Takes the requests of a ledger without a running comparison to its gate, in order. The first
-    /// add whose copies were not compared yet begins a comparison, for all that are left.
+    /// Passes a ledger's queued requests to its gate, in order. No comparison may be running for the ledger. At the
+    /// first add whose entries must be compared with stored copies, a comparison begins, and takes over the rest of the
+    /// queue.
     pub(super) async fn on_queue(&mut self, ledger: LedgerId, mut queue: Queue) {
-        // It stays true until this function returns: no completed write is applied meanwhile.
+        // `found` stays valid until this function returns, because the task applies no completed write meanwhile.
         let found = self.find_stored(ledger, &queue).await;
         while let Some(queued) = queue.pop_front() {
             let add = match queued {
@@ -68,7 +70,8 @@ impl StoreTask {
                     continue;
                 }
             };
-            // Again: the store may have failed, or fenced the writer, during a comparison.
+            // We check the admission again, because the store may have failed, or fenced the writer, during a
+            // comparison.
             let admitted = self.admit(ledger, &add.request.source);
             let stored = match admitted.and_then(|()| found.as_ref().map_err(Refusal::clone)) {
                 Err(refusal) => Err(refusal),
@@ -151,11 +154,12 @@ impl StoreTask {
         if let Some(why) = &self.failed {
             return Err(Refusal::ReadOnly(why.clone()));
         }
-        match self.index.gap().filter(|gap| is_writer && gap.concerns(ledger)) {
-            // The index may lack a fence. A writer does not retry after "corrupt", and does after
-            // "read-only": the rebuild of the index may still find that there is no fence.
-            Some(gap) if gap.is_final() => Err(Refusal::Corrupt(gap.to_string())),
-            Some(gap) => Err(Refusal::ReadOnly(gap.to_string())),
+        match self.index.omission().filter(|omission| is_writer && omission.concerns(ledger)) {
+            // The index may lack a fence, so we must refuse the writer. If the omission is permanent, we respond
+            // "corrupt", which a writer does not retry. If not, "read-only" lets it retry: the rebuild may find that
+            // there is no fence.
+            Some(omission) if omission.is_final() => Err(Refusal::Corrupt(omission.to_string())),
+            Some(omission) => Err(Refusal::ReadOnly(omission.to_string())),
             None => Ok(()),
         }
     }

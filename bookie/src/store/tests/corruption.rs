@@ -1,7 +1,7 @@
 //! A store with a damaged journal, and one that rebuilds a damaged index.
 
 use super::*;
-use crate::index::IndexGap;
+use crate::index::IndexOmission;
 use crate::journal::SegmentNumber;
 
 /// The payload of ledger 7, so that it fills many segments.
@@ -36,10 +36,11 @@ impl World {
         location.segment
     }
 
-    /// Waits until the gap of the index is bounded by a ledger id.
-    async fn bounded_gap(&self) -> IndexGap {
-        let mut gap = self.store.gap();
-        let bounded = gap.wait_for(|gap| gap.is_some_and(|gap| !gap.concerns_all()));
+    /// Waits until the omission of the index is bounded by a ledger id.
+    async fn bounded_omission(&self) -> IndexOmission {
+        let mut omission = self.store.omission();
+        let bounded =
+            omission.wait_for(|omission| omission.is_some_and(|omission| !omission.concerns_all()));
         timeout(TIMEOUT, bounded).await.expect("the store gets a ledger id").unwrap().unwrap()
     }
 
@@ -55,7 +56,7 @@ impl World {
 
     /// Uses a store that rebuilds its index. Returns a ledger that was created meanwhile.
     async fn use_during_rebuild(&self, count: u64) -> u64 {
-        self.bounded_gap().await;
+        self.bounded_omission().await;
         assert!(!*self.store.read_only().borrow());
         let new = self.create_ledger();
         assert_eq!(self.read(new, 0).await, Err(Refusal::Absent));
@@ -71,7 +72,7 @@ impl World {
         }
         // The newest segments are read first.
         assert_eq!(self.read(7, count - 1).await, Ok(entry(7, count - 1, LONG)));
-        let unread = self.store.gap().borrow().and_then(|gap| gap.unread_before);
+        let unread = self.store.omission().borrow().and_then(|omission| omission.unread_before);
         assert!(unread > Some(SegmentNumber::FIRST), "the rebuild has ended already");
         new
     }
@@ -81,7 +82,7 @@ impl World {
         // This keeps the gate of ledger 8 in memory until its fence is found.
         for id in 100.. {
             self.add(&recovery(), &entry(8, id, "recovered")).await.unwrap();
-            if self.store.gap().borrow().is_none() {
+            if self.store.omission().borrow().is_none() {
                 break;
             }
         }
@@ -134,12 +135,13 @@ async fn interrupted_rebuild_continues_after_the_next_start() {
     disk.crash(Unsynced::Lost);
     Index::remove(&*disk).unwrap();
     let world = World::open(disk).await;
-    let unread = |world: &World| world.store.gap().borrow().unwrap().unread_before.unwrap();
+    let unread = |world: &World| world.store.omission().borrow().unwrap().unread_before.unwrap();
     let at_start = unread(&world);
-    let has_advanced =
-        |gap: &Option<IndexGap>| gap.is_none_or(|gap| gap.unread_before < Some(at_start));
-    let mut gap = world.store.gap();
-    timeout(TIMEOUT, gap.wait_for(has_advanced)).await.expect("the rebuild advances").unwrap();
+    let has_advanced = |omission: &Option<IndexOmission>| {
+        omission.is_none_or(|omission| omission.unread_before < Some(at_start))
+    };
+    let mut omission = world.store.omission();
+    timeout(TIMEOUT, omission.wait_for(has_advanced)).await.expect("the rebuild advances").unwrap();
     // This writes the progress of the rebuild to the index.
     world.store.checkpoint().await.unwrap();
     let at_checkpoint = unread(&world);
@@ -184,7 +186,7 @@ async fn damaged_records_that_the_index_lacks_concern_older_ledgers_until_they_a
     assert_eq!(world.report.corruptions.len(), 1);
     let mut created = Vec::new();
     for start in 0..3 {
-        world.bounded_gap().await;
+        world.bounded_omission().await;
         assert!(!*world.store.read_only().borrow());
         for (ledger, id) in [(7, 9), (8, 0)] {
             world.assert_unknown(ledger, id).await;
@@ -206,7 +208,7 @@ async fn damaged_records_that_the_index_lacks_concern_older_ledgers_until_they_a
     for new in created {
         assert_eq!(world.read(new, 0).await, Ok(entry(new, 0, "new")));
     }
-    world.bounded_gap().await;
+    world.bounded_omission().await;
     world.assert_unknown(7, 1).await;
     assert_eq!(world.add(&recovery(), &entry(7, 1, "payload")).await, Ok(()));
     assert_eq!(world.read(7, 1).await, Ok(entry(7, 1, "payload")));
@@ -221,7 +223,7 @@ async fn dead_segments_of_a_damaged_journal_are_dropped_except_for_damaged_ones(
     world.damage_index();
     let world = world.crash().await;
     world.store.rebuilt().await.unwrap();
-    assert!(world.bounded_gap().await.corrupt);
+    assert!(world.bounded_omission().await.corrupt);
     let before = world.segment_files();
     for id in [7, 8].into_iter().chain(1000..1100) {
         world.store.delete(ledger(id)).await.unwrap();
@@ -235,6 +237,6 @@ async fn dead_segments_of_a_damaged_journal_are_dropped_except_for_damaged_ones(
     world.damage_index();
     let world = world.crash().await;
     world.store.rebuilt().await.unwrap();
-    assert!(world.bounded_gap().await.corrupt, "the damage is forgotten");
+    assert!(world.bounded_omission().await.corrupt, "the damage is forgotten");
     world.assert_unknown(9, 0).await;
 }

@@ -46,8 +46,8 @@ struct Counts {
     compacted_segments: usize,
     waits_for_space: usize,
     rebuilt_indexes: usize,
-    /// Acknowledged adds of writers while the index had a gap.
-    adds_despite_gap: usize,
+    /// Acknowledged adds of writers while the index had an omission.
+    adds_despite_omission: usize,
 }
 
 impl Counts {
@@ -56,7 +56,7 @@ impl Counts {
         self.compacted_segments += other.compacted_segments;
         self.waits_for_space += other.waits_for_space;
         self.rebuilt_indexes += other.rebuilt_indexes;
-        self.adds_despite_gap += other.adds_despite_gap;
+        self.adds_despite_omission += other.adds_despite_omission;
     }
 }
 
@@ -113,14 +113,14 @@ impl Model {
         let entries: Vec<_> = ids.iter().map(|entry| sized_entry(id, *entry)).collect();
         let mut received = world.start_adds(&source, entries).await;
         while let Some(outcome) = received.recv().await {
-            let gap = *world.store.gap().borrow();
+            let omission = *world.store.omission().borrow();
             let Ok(Written { first, last, .. }) = outcome.result else {
-                return gap.is_some_and(|gap| gap.concerns(ledger(id)));
+                return omission.is_some_and(|omission| omission.concerns(ledger(id)));
             };
             let written = first.get()..=last.get();
             expected.kept.extend(ids.iter().filter(|id| written.contains(id)));
             expected.has_writer |= is_writer;
-            self.counts.adds_despite_gap += usize::from(is_writer && gap.is_some());
+            self.counts.adds_despite_omission += usize::from(is_writer && omission.is_some());
             self.counts.acknowledged += 1;
         }
         let Some(entry) = random.choice(&expected.kept) else { return true };
@@ -338,7 +338,7 @@ async fn fail_the_disk() {
             assert_eq!(world.report.corruptions, [], "{at}");
             model.check_uncertain(&world, &at).await;
             world.store.rebuilt().await.unwrap();
-            assert_eq!(*world.store.gap().borrow(), None, "{at}");
+            assert_eq!(*world.store.omission().borrow(), None, "{at}");
             model.check(&world, &at).await;
         }
         counts.add(&model.counts);
@@ -373,13 +373,13 @@ async fn decay_the_journal() {
             world = World::open_with(disk, model.next_ledger.clone()).await.unwrap();
             model.check_uncertain(&world, &at).await;
             world.store.rebuilt().await.unwrap();
-            corrupt += usize::from(world.store.gap().borrow().is_some());
+            corrupt += usize::from(world.store.omission().borrow().is_some());
             model.check_uncertain(&world, &at).await;
         }
         counts.add(&model.counts);
     }
     eprintln!("{counts:?}, {decayed} decays, {corrupt} damaged journals");
-    assert!(counts.acknowledged > 1000 && counts.adds_despite_gap > 100, "poor seeds");
+    assert!(counts.acknowledged > 1000 && counts.adds_despite_omission > 100, "poor seeds");
     assert!(decayed > 20 && corrupt > 10, "poor seeds");
 }
 

@@ -43,7 +43,7 @@ pub(super) struct LogCopy<'a> {
     /// How long the bookies may take to respond.
     pub(super) patience: Option<Duration>,
     pub(super) report: &'a (dyn Fn(Copied<'_>) + Sync),
-    /// Gets the name if the log has records beyond its known end.
+    /// The logs whose bookies have unconfirmed records beyond the known end. The copy adds its log if that applies.
     pub(super) unconfirmed: &'a Mutex<BTreeSet<String>>,
 }
 
@@ -64,7 +64,7 @@ struct Progress {
     position: u64,
     /// Whether the folder may have objects beyond the cursor.
     has_later: bool,
-    /// The epoch that was last compared with these.
+    /// The last epoch that was checked for a divergence from the objects beyond the cursor.
     compared: Option<u64>,
 }
 
@@ -116,7 +116,8 @@ impl LogCopy<'_> {
         if end <= progress.position {
             return Ok(Ending::Finished);
         }
-        // Unreadable logs would otherwise wait for their timeouts one after the other.
+        // If all copy slots are taken, check that the log is readable before queueing for one. Unreadable logs would
+        // otherwise each hold a slot until their timeout, and delay the others.
         if self.archiver.copies.available_permits() == 0
             && self.unless_stalled(probe(&log, progress.position)).await.is_none()
         {
@@ -145,7 +146,8 @@ impl LogCopy<'_> {
                     let inherited = header.origin.as_ref().map_or(0, |origin| origin.end);
                     let skipped = progress.position.max(inherited)..position;
                     self.move_cursor(&mut progress, position).await?;
-                    // The origin has the earlier records, and the restore has left the gap after them.
+                    // A restored log begins after its origin's records, and a gap follows the restore. Neither is a
+                    // loss, so neither is reported as skipped.
                     let is_of_restore = header.origin.is_some() && skipped.start == inherited;
                     if !(skipped.is_empty() || is_of_restore && is_gap(&skipped)) {
                         (self.report)(Copied::Skipped(self.name, skipped));
@@ -172,11 +174,13 @@ impl LogCopy<'_> {
         }
     }
 
-    /// Reads the cursor. A new one starts at 0, because the log may be trimmed at any moment.
+    /// Reads the cursor, or creates it at 0. The log's first position would not do, because a trim may change it at any
+    /// moment.
     async fn read_cursor(&self, reader: &LogReader) -> Result<Progress, Error> {
         let (client, cursor) = (&self.archiver.client, archive_cursor(self.archive));
         let log = VersionedLog::clone(&*reader.pin().await?);
-        // The link to the log's origin has no end yet, and objects never change.
+        // Do not archive a log during its restore. Each object stores the link to the log's origin and is immutable,
+        // but the end of that link is not final yet.
         if log.value.restoring.is_some() {
             return Err(Error::Restoring(self.name.to_owned()));
         }
@@ -204,8 +208,8 @@ impl LogCopy<'_> {
         }
     }
 
-    /// Moves the cursor back to the end of the log's objects. It is beyond that if the archive was rolled back, or is a
-    /// copy of another one. The folder is listed only if this process has not written the cursor.
+    /// Moves the cursor back if it is beyond the log's last object. That happens if the archive was rolled back, or is
+    /// a copy of another archive. The folder is listed only if this process has not written the cursor.
     async fn check_archive(&self, log: &LogIdentity, progress: &mut Progress) -> Result<(), Error> {
         if self.archiver.written.lock().get(self.name).map(|it| it.version) == progress.version {
             return Ok(());
@@ -213,11 +217,13 @@ impl LogCopy<'_> {
         let listing = Listing::open(&self.archiver.archive, log).await?;
         let (index, _) = listing.window(progress.position.saturating_sub(1)).await?;
         progress.has_later = progress.position < index.positions().end;
-        // A lifecycle rule may have deleted all objects of a quiet log, which is no hole.
-        match if index.is_empty() { progress.log.value.first() } else { index.positions().end } {
-            end if end < progress.position => self.move_cursor(progress, end).await,
-            _ => Ok(()),
+        // An empty folder need not mean a rollback: a lifecycle rule may have expired all objects of a quiet log. So go
+        // back no further than the log's first record, and do not report the trimmed records as skipped.
+        let end = if index.is_empty() { progress.log.value.first() } else { index.positions().end };
+        if end < progress.position {
+            self.move_cursor(progress, end).await?;
         }
+        Ok(())
     }
 
     /// Copies records until `end`, or until the deadline. It stores the records before an error too.
@@ -244,8 +250,8 @@ impl LogCopy<'_> {
         })
     }
 
-    /// Encodes the next object, unless there is no record. Also returns how the stream has ended, if it has: false
-    /// stands for a stall.
+    /// Encodes the next object, unless there is no record. The second value is `None` while the stream continues,
+    /// `Ok(true)` at its end, and `Ok(false)` if it has stalled.
     async fn fill(
         &self,
         header: &Header,
@@ -253,7 +259,7 @@ impl LogCopy<'_> {
     ) -> Result<(Option<Encoded>, Option<Result<bool, Error>>), Error> {
         let (mut records, mut object) = (Pin::new(records), ObjectBuilder::default());
         let ended = loop {
-            // Most records are there already, and need no timer.
+            // Most records are buffered already, so start the stall timer only if the next record is not.
             if records.as_mut().peek().now_or_never().is_none()
                 && self.unless_stalled(records.as_mut().peek()).await.is_none()
             {
@@ -297,8 +303,9 @@ impl LogCopy<'_> {
         Ok(())
     }
 
-    /// Marks the start of an epoch if the folder has later records of a lower one, which a rollback of the metastore has
-    /// abandoned. A reader of those would not list the new epoch's objects.
+    /// Writes a marker for the start of an epoch if the folder has later records of a lower epoch, which a rollback of
+    /// the metastore has abandoned. Without the marker, a reader of those records would not list the new epoch's
+    /// objects, and would miss the divergence.
     async fn mark_divergence(
         &self,
         log: &LogIdentity,

@@ -18,7 +18,7 @@ struct Probe {
 }
 
 impl Probes {
-    /// Begins to read the record of a log at a position. Returns the error with which the log fails meanwhile.
+    /// Starts a background read of the record at a position. Returns the error to report for the log until it succeeds.
     pub(super) fn start(&self, log: Log, position: u64) -> Error {
         let (name, mut task) = (log.name().to_owned(), JoinSet::new());
         task.spawn(async move { probe(&log, position).await });
@@ -26,7 +26,8 @@ impl Probes {
         stalled(position)
     }
 
-    /// Returns whether a log was waited for, and can be read now. Fails while it cannot.
+    /// Returns true if the log's probe has succeeded, and false if the log has no probe. Fails while the probe is
+    /// running, and restarts a probe that has failed.
     pub(super) fn check(&self, log: &Log) -> Result<bool, Error> {
         let mut probes = self.0.lock();
         let Some(Probe { position, task }) = probes.get_mut(log.name()) else { return Ok(false) };
@@ -59,7 +60,7 @@ pub(super) async fn probe(log: &Log, position: u64) -> Result<(), Error> {
         log.end_and_unconfirmed().await?;
         log.read(position..position.saturating_add(1)).next().await.transpose()
     };
-    // The copy deals with the other errors.
+    // A permanent error, such as `Trimmed`, counts as a success here. The copy gets the same error and handles it.
     read.await.map(drop).or_else(|error| if error.is_retryable() { Err(error) } else { Ok(()) })
 }
 

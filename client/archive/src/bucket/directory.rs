@@ -37,7 +37,7 @@ impl Bucket for Directory {
             let partial = folder.join(format!(".{}.part", Uuid::new_v4()));
             let written =
                 write(&partial, &bytes).and_then(|()| fs::rename(&partial, root.join(path)));
-            // A full disk must not keep a part of each try.
+            // Remove the partial file after a failure, so that retries on a full disk do not leave one file each.
             written.inspect_err(|_| drop(fs::remove_file(&partial)))?;
             File::open(folder)?.sync_all()
         })
@@ -73,7 +73,8 @@ fn page(folder: &Path, after: &str, limit: usize) -> io::Result<Vec<Entry>> {
         let entry = entry?;
         let name = entry.file_name();
         let mut key = name.to_string_lossy().into_owned();
-        // A partial file may be renamed at any moment. A link that leads nowhere is listed as a folder.
+        // Skip hidden files and files that have vanished: a partial file may be renamed at any moment. A dangling
+        // symbolic link is listed as a folder.
         let Some(kind) = unless_missing(entry.file_type())?.filter(|_| !key.starts_with('.'))
         else {
             continue;
@@ -91,7 +92,7 @@ fn page(folder: &Path, after: &str, limit: usize) -> io::Result<Vec<Entry>> {
     let entry = |(key, name): (String, OsString)| match key.strip_suffix('/') {
         Some(name) => Ok(Entry { name: name.to_owned(), bytes: None }),
         None => {
-            // A read of an object that has expired meanwhile reports that.
+            // An object that was deleted since the listing gets the size 0. A later read reports that it is missing.
             let size = unless_missing(fs::metadata(folder.join(name)))?.map_or(0, |it| it.len());
             Ok(Entry { name: key, bytes: Some(size) })
         }
@@ -131,7 +132,7 @@ impl Directory {
 fn create_folder(folder: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(FOLDER_MODE).create(folder) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
-        // Whoever has created it may have crashed before it was durable.
+        // Sync the parent even if the folder existed, because its creator may have crashed before the fsync.
         _ => File::open(folder.parent().unwrap_or(folder))?.sync_all(),
     }
 }

@@ -34,9 +34,10 @@ use super::rejection::Rejection;
 use crate::object::OBJECT_BYTES_MAX;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long no byte may move.
+/// How long a transfer may make no progress before it fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// Socket buffers hide the progress of up to this many bytes of an upload, which get extra time at this rate per second.
+/// Socket buffers hide the progress of up to this many bytes of an upload. The timeout is extended by the time that
+/// these bytes take at the following rate, in bytes per second.
 const BUFFERED_BYTES_MAX: usize = 4 << 20;
 const BUFFERED_RATE: usize = 32 << 10;
 const FRAME_BYTES: usize = 16 << 10;
@@ -123,7 +124,7 @@ impl HttpService for Service {
             }
         };
         let body = download(body).await?;
-        // `object_store` takes any XML or HTML for an empty listing.
+        // Check that a listing is one: `object_store` would parse any other XML or HTML page as an empty listing.
         let has = |text: &str| body.windows(text.len()).any(|it| it == text.as_bytes());
         if !head.status.is_success() || is_listing && !has("<ListBucketResult") {
             let token = token.as_ref().and_then(|token| token.to_str().ok());
@@ -135,13 +136,13 @@ impl HttpService for Service {
                 "the server has cut a listing short, and does not say how it continues",
             )));
         }
-        // A proxy may have sent the body in chunks.
+        // Set the length, because the header is missing if a proxy has sent the body in chunks.
         head.headers.insert("content-length", body.len().into());
         Ok(HttpResponse::from_parts(head, body.into()))
     }
 }
 
-/// Receives a body, or more of it than any object has.
+/// Receives a body. Stops early once it exceeds the maximum size of an object.
 async fn download<B>(mut body: B) -> Result<Vec<u8>, HttpError>
 where
     B: Body<Data = Bytes, Error: std::error::Error + Send + Sync + 'static> + Unpin,
@@ -162,7 +163,7 @@ fn stalled(limit: Duration) -> HttpError {
     failure(std::io::Error::new(std::io::ErrorKind::TimedOut, why))
 }
 
-/// Returns an error that `object_store` does not retry. The archive does that.
+/// Returns an error that `object_store` does not retry, because the archive has its own retries.
 fn failure(error: impl std::error::Error + Send + Sync + 'static) -> HttpError {
     HttpError::new(HttpErrorKind::Unknown, error)
 }

@@ -16,14 +16,15 @@ use super::{Bucket, BucketError, Entry};
 
 /// Allows requests to the machine's metadata address.
 const INSTANCE_VARIABLE: &str = "INKFAST_S3_INSTANCE_CREDENTIALS";
-/// Without all variables of one of these, `object_store` asks that address.
+/// The sets of variables that provide credentials. If no set is complete, `object_store` asks the metadata address.
 const CREDENTIALS: [&[&str]; 4] = [
     &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
     &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
     &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
     &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
 ];
-/// The most entries on a page, and the most empty pages in a row, which deleted versions cause.
+/// The most entries on a page, and the most empty pages in a row. S3 returns empty pages while it skips deleted
+/// versions.
 const PAGE_MAX: usize = 1000;
 const EMPTY_PAGES_MAX: usize = 100_000;
 
@@ -100,7 +101,7 @@ impl Bucket for S3 {
     ) -> Result<Vec<Entry>, BucketError> {
         let folder = self.path(folder)?;
         let mut options = PaginatedListOptions {
-            // This skips the contents of the folder that was listed last.
+            // If `after` is the folder `a/`, start after `a/~`, which skips the contents of that folder.
             offset: (!after.is_empty()).then(|| format!("{folder}/{}", after.replace('/', "/~"))),
             delimiter: Some("/".into()),
             max_keys: Some(limit.min(PAGE_MAX)),
@@ -132,7 +133,8 @@ impl Bucket for S3 {
     }
 }
 
-/// Rejects the values at which `object_store` would panic, or fail only after its retries. It quotes none.
+/// Rejects the values at which `object_store` would panic, or fail only after its retries. The error never quotes the
+/// value, which may be a secret.
 fn check_variable(name: &str, value: &str, allows_http: bool) -> Result<(), String> {
     let is_url = name.contains("_ENDPOINT") || name.ends_with("_FULL_URI");
     let url = Url::parse(value).ok().filter(|url| url.has_host() && url.password().is_none());

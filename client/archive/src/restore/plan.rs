@@ -9,7 +9,7 @@ use inkfast_protocol::log::{GAP, Restoring};
 use crate::index::{Index, Plan, is_gap};
 use crate::lineage::{Lineage, Source};
 
-/// Later writers add to the positions of a log.
+/// The highest position that a restore accepts. It leaves room for the records and gaps of later writers.
 const POSITION_MAX: u64 = 1 << 62;
 
 /// What a restore copies.
@@ -17,10 +17,10 @@ const POSITION_MAX: u64 = 1 << 62;
 pub struct RestorePlan {
     pub(super) index: Index,
     pub(crate) source: Source,
-    /// The link of the new log. Until the restore ends, it ends at the first position.
+    /// The link from the new log to its origin. Until the restore ends, the link ends at the log's first position.
     pub(crate) origin: Origin,
-    /// The positions that it copies, with a gap of the original log between each two ranges. There is at least one,
-    /// which is empty if there is nothing to copy.
+    /// The ranges of positions to copy, separated by the gaps of the original log. There is at least one range, which
+    /// is empty if there is nothing to copy.
     ranges: Vec<Range<u64>>,
     /// The position at which the archive continues, if the restore ends at a hole.
     pub hole_end: Option<u64>,
@@ -36,7 +36,7 @@ pub(crate) enum Ending {
     Gap,
     /// The next writer continues at the next position.
     NoGap,
-    /// The log is sealed. That follows a gap if the original log had more records.
+    /// The log is sealed. A gap precedes the seal if the original log had more records.
     Seal { has_gap: bool },
 }
 
@@ -83,7 +83,8 @@ impl RestorePlan {
         first: u64,
     ) -> Self {
         let origin = match lineage.origins(log).next() {
-            // A folder without objects does not say where its log came from.
+            // Link directly to the log's own origin. The log has no objects, so a reader could not follow the chain
+            // through its folder.
             Some(origin) if !lineage.has_objects(log) => {
                 Origin { end: origin.end.min(first), branch: origin.branch.or(branch), ..origin }
             }
@@ -133,15 +134,15 @@ impl RestorePlan {
         self.index.after_last_hole(before.unwrap_or(u64::MAX))
     }
 
-    pub(crate) fn mark(&self) -> Restoring {
+    pub(crate) fn state(&self) -> Restoring {
         Restoring { end: self.positions().end, records: self.records(), is_locked: true }
     }
 
-    /// Returns whether this plan can continue a restore with this first position, mark and origin.
-    pub(crate) fn continues(&self, first: u64, mark: Restoring, origin: &Origin) -> bool {
+    /// Returns whether this plan can continue a restore with this first position, state and origin.
+    pub(crate) fn continues(&self, first: u64, state: Restoring, origin: &Origin) -> bool {
         let Range { start, end } = self.positions();
         (first, &origin.log, origin.branch) == (start, &self.origin.log, self.origin.branch)
-            && mark.end <= end
+            && state.end <= end
     }
 
     /// Returns whether a restore can have left a log whose records end at a position.
@@ -158,15 +159,17 @@ impl RestorePlan {
     /// Returns the link of a log whose records end at a position.
     pub(crate) fn link(&self, end: u64) -> Origin {
         assert!(self.reaches(end), "a link would include records that were not copied");
-        // A link that ends earlier skips a log without objects, which had no later record of its origin.
+        // A link that ends before the first position bypasses a log without objects (see `empty`). It keeps its end,
+        // because that log never had the origin's later records.
         let end = if self.origin.end < self.positions().start { self.origin.end } else { end };
         Origin { end, ..self.origin.clone() }
     }
 
     /// Returns the position of the last segment of a log whose records end at a position.
     pub(crate) fn last_segment_at(&self, end: u64, ending: Ending) -> u64 {
-        // The original log may have continued after gaps of its own, where the next writer would begin. That writer
-        // skips one more gap, so half a gap or more is left for the records that are not archived.
+        // The next writer skips one gap, but the original log may have had gaps too, and used positions beyond that. So
+        // skip enough whole gaps that the writer starts at least half a gap after `used_end`, which leaves room for
+        // records that were never archived.
         let skipped = (self.used_end + GAP / 2).saturating_sub(end) / GAP * GAP;
         assert!(end + skipped + GAP > self.used_end, "the next writer would reuse a position");
         match ending {

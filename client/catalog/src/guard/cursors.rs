@@ -1,4 +1,7 @@
 //! Cursors: who may change them, and what the leader adds to the transactions that depend on them.
+//!
+//! A cursor that only an admin has written has no owner. Any client that may read the log can delete it, or move it and
+//! so become its owner.
 
 use std::collections::BTreeMap;
 

@@ -48,7 +48,7 @@ impl Change<'_> {
         if self.entry(key)?.is_none() {
             return Ok(true);
         }
-        // Only a cursor that no client owns does not name its log.
+        // Find the name of the key's log. Every value contains it, except for a cursor that no client owns.
         let name = match (self.named_by(key)?, key) {
             (Some(name), _) => Some(name),
             (None, Key::Cursor(..)) => match self.name_of(key)? {
@@ -64,7 +64,7 @@ impl Change<'_> {
     /// until bookies have recorded close times for its log.
     pub(super) fn name_of(&self, key: &Key) -> Result<Option<String>, StateError> {
         let Some(id) = key.log_id() else { return Ok(None) };
-        // What is stored comes before what the caller claims.
+        // Look for the name in stored values first, and only then in the caller's transaction, which is less trusted.
         for source in [key, &Key::Retention(id), &Key::CloseTimes(id)] {
             if let Some(name) = self.with_id(self.named_by(source)?.as_slice(), id)? {
                 return Ok(Some(name));
@@ -83,7 +83,7 @@ impl Change<'_> {
         self.with_id(&names, id)
     }
 
-    /// Returns the name whose log has this id.
+    /// Returns the one of `names` whose log has this id.
     fn with_id(&self, names: &[String], id: LedgerId) -> Result<Option<String>, StateError> {
         for name in names {
             if self.log(name)?.is_some_and(|log| log.id == id) {

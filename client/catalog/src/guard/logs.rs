@@ -27,7 +27,8 @@ pub(super) enum LogChange {
 }
 
 impl Change<'_> {
-    /// Returns whether the caller's role changes a log like this. Fails if the caller lacks the permission.
+    /// Returns whether the caller's role may make this kind of change to a log. Fails if the caller lacks the
+    /// permission.
     pub(super) fn check_log(&self, name: &str) -> Result<bool, Objection> {
         let is_corrupt =
             self.replaced(&Key::Log(name.to_owned()))?.is_some() && self.log(name)?.is_none();
@@ -63,7 +64,7 @@ impl Change<'_> {
         let (before, after) = (self.log(name)?, written::<LogMetadata>(write));
         Ok(match (before.as_deref(), &after) {
             (None, None) => None,
-            // No client or bookie of this release could change the log again.
+            // Reject a newer format version, because no client or bookie of this release could change the log again.
             (_, Some(after)) if after.modifiable_from > LOG_FORMAT_VERSION => None,
             (None, Some(after)) => self.is_new(name, after)?.then_some(LogChange::Write),
             (Some(before), None) if before.deleting => Some(LogChange::FinishDeletion),
@@ -74,7 +75,7 @@ impl Change<'_> {
             (Some(before), Some(after)) => {
                 let is_trimmed = before.segments.ends_with(&after.segments)
                     && (before.id, before.epoch) == (after.id, after.epoch)
-                    // Earlier releases drop the cause, and the mark of a restore.
+                    // A trim by an earlier release drops the restore's cause and state, so accept that too.
                     && [before.restored, before.restored.map(|_| RestoreCause::Unknown)].contains(&after.restored)
                     && [before.restoring, None].contains(&after.restoring);
                 match (before.deleting, after.deleting) {
@@ -104,8 +105,8 @@ impl Change<'_> {
         self.resulting(&Key::Log(name.to_owned()))
     }
 
-    /// Returns whether a log is empty, and has an id of its own. Policies and cursors belong to that id, which is
-    /// that of the first ledger, and another log keeps it when that ledger is trimmed.
+    /// Returns whether a log is empty, and its id is unused. A log's id is that of its first ledger, and stays in use
+    /// after that ledger is trimmed. A new log with the same id would share the other log's policy and cursors.
     fn is_new(&self, name: &str, log: &LogMetadata) -> Result<bool, StateError> {
         let mut is_taken = false;
         for key in [Key::Retention, Key::CloseTimes, Key::Options, Key::Properties, Key::Origin] {
@@ -145,7 +146,7 @@ impl Change<'_> {
             let is_replaced = before.restored.is_none() && self.replaces_empty(last, next)?;
             return Ok(is_replaced.then_some(LogChange::Write));
         }
-        // A ledger that an admin has deleted has no records to hide.
+        // If an admin has deleted the last ledger, it counts as empty: the new segment cannot hide any of its records.
         let closed = self.resulting::<LedgerMetadata>(&Key::Ledger(last.ledger))?;
         let count = closed.as_ref().map_or(Some(0), LedgerMetadata::entry_count);
         let has_gap =
@@ -161,7 +162,8 @@ impl Change<'_> {
         Ok(Some(if is_end { LogChange::EndSegment } else { LogChange::Write }))
     }
 
-    /// Returns whether a segment takes the place of an empty one. Only its writer knows whether an open one is.
+    /// Returns whether a segment replaces an empty one. If that is still open, only its writer knows whether it is
+    /// empty.
     fn replaces_empty(&self, last: &Segment, next: &Segment) -> Result<bool, StateError> {
         let ledger = self.stored::<LedgerMetadata>(&Key::Ledger(last.ledger))?;
         let may_be_empty = |it: LedgerMetadata| match it.state {
@@ -174,8 +176,8 @@ impl Change<'_> {
             && ledger.is_some_and(may_be_empty))
     }
 
-    /// Returns a ledger if the transaction creates it for this log. A log adopts no other ledger: its trims would
-    /// delete that.
+    /// Returns a ledger if the transaction creates it for this log. A log must not adopt an existing ledger, because a
+    /// trim of the log would then delete that ledger.
     fn created(&self, name: &str, ledger: LedgerId) -> Result<Option<LedgerMetadata>, StateError> {
         let key = Key::Ledger(ledger);
         let is_new = self.entry(&key)?.is_none();

@@ -22,7 +22,8 @@ pub(super) fn defer(
         let Some(Key::Log(name)) = Key::parse(write.key()) else { continue };
         let Some(before) = locked(&name, read)? else { continue };
         let Some(after) = written::<LogMetadata>(write).filter(|it| !it.deleting) else { continue };
-        // An earlier release drops the mark, and gives the log a new writer or trims it.
+        // A step of the restore keeps the restore state, or ends the restore with the same epoch and first segment. A
+        // takeover or a trim by an earlier release drops the state too, but changes one of the two.
         let is_restore = after.restoring.is_some()
             || (after.epoch, after.segments[0]) == (before.epoch, before.segments[0]);
         if caller.role != Role::Admin || !is_restore {

@@ -19,6 +19,10 @@ pub(crate) enum AccessCommand {
     /// Grants a client permission to read, write or delete logs
     ///
     /// Replaces the client's grant with the same pattern, and warns if that removes permissions.
+    ///
+    /// A permission covers every step of its operation: --delete alone deletes an open log, and fences its writer. With
+    /// --delete, a client may also show a closed log, a ledger, a policy and cursors, and watch leaders. With --write,
+    /// it may also seal a log, set its options and properties, announce a leader, and recover a ledger.
     Grant(GrantArgs),
     /// Revokes one of a client's grants, or all of them
     Revoke {
@@ -50,6 +54,7 @@ pub(crate) enum AccessCommand {
     /// Denies access by default: clients have only the permissions granted to them
     ///
     /// Fails if any connected client has no grants, and names those clients.
+    /// A client, including `inkfast status`, counts as connected for up to 10 s after its exit.
     Close {
         /// Proceeds even if connected clients would lose access
         #[arg(long)]

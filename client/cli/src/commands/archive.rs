@@ -31,6 +31,9 @@ const LISTING_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(clap::Subcommand)]
 pub(crate) enum ArchiveCommand {
     /// Creates an archive in a directory, or in an existing bucket. It is safe to repeat
+    ///
+    /// Creates the directory, but not its parent. No other command creates it, so a missing mount is an error. Prints
+    /// the archive's id: its cursor in each log is named archive-ID.
     Init {
         #[command(flatten)]
         archive: UrlArg,
@@ -41,6 +44,10 @@ pub(crate) enum ArchiveCommand {
     ///
     /// Needs the permission to read the logs, and deletes nothing. A log that fails does not stop the others, but a
     /// single pass then exits with 1.
+    ///
+    /// A policy with --archived-by waits for each archive to which that client has begun to copy the log. Positions
+    /// that a log no longer has are skipped with a warning, and are a hole in the archive. If all objects of a log were
+    /// deleted, the archiver may copy what the bookies still have again.
     Copy(copy::CopyArgs),
     /// Lists the logs in an archive. Needs no cluster
     List(list::ListArgs),
@@ -54,6 +61,11 @@ pub(crate) enum ArchiveCommand {
     ///
     /// The log gets a new id, new epochs and new timestamps, and accepts no writer until it is complete. If the command
     /// is killed or fails, repeat it: it continues. A single restore ends at the first hole, and then exits with 1.
+    ///
+    /// Without --from, a single restore begins with the log's own records, and leaves those of its origin in the
+    /// archive. If several logs have had the name, it takes the one that descends from all others, or else needs --id.
+    /// After Ctrl-C, a writer can take the log over as it is, with a gap; --all keeps its unfinished logs locked. Of
+    /// two restores of one log at once, one is fenced. `inkfast status` and `log show` print the progress.
     Restore(restore::RestoreArgs),
 }
 
@@ -180,8 +192,8 @@ impl HistoryArgs {
         Branch::new(self.newest, self.epoch)
     }
 
-    /// Returns the logs that have had a name, and the one with the id or else the one that descends from all others. Unless
-    /// `needs_all`, it lists only the beginning of each folder.
+    /// Returns the logs that have had a name, and the chosen log: the one with the given id, or else the one that
+    /// descends from all others. Unless `needs_all` is set, only the beginning of each folder is listed.
     async fn choose(
         &self,
         archive: &Archive,

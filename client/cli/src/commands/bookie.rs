@@ -65,8 +65,27 @@ pub(crate) enum BookieCommand {
     ///
     /// The bookie may be running or down. During the drain, it refuses writes but still serves
     /// reads. The drain continues if you interrupt this command; run it again to see the progress.
-    /// If takeovers need a bookie that is down, its ledgers move only when there is a spare bookie, and stay if it returns
-    /// before that. A host stands for all bookies on it.
+    /// A host stands for all bookies on it.
+    ///
+    /// If takeovers need a bookie that is down, the command waits for a spare bookie. If you interrupt that wait, the
+    /// ledgers still move once there is a spare, unless the bookie has returned by then.
+    ///
+    /// The command first checks the cluster as it would be without the bookie. It always fails if no other bookie is
+    /// writable, and --force overrides the refusals below. In a script, which means that standard input is not a
+    /// terminal, some of them are only warnings.
+    ///
+    /// If a log could not be taken over, or new logs could not be created, it refuses at a terminal. It only warns in a
+    /// script, or if the bookie is down. If --survive-rack-loss needs the bookie's rack for that, it refuses in all
+    /// cases.
+    ///
+    /// If ledgers would violate --survive-rack-loss or --group, it refuses, also in a script.
+    ///
+    /// If ledgers would violate --strict-racks, it refuses at a terminal, and warns in a script.
+    ///
+    /// If ledgers would only be spread over fewer racks, it warns.
+    ///
+    /// `decommission` makes the same checks. `read-only` checks only takeovers and new logs, and never refuses in a
+    /// script or for a bookie that is down.
     Drain(LeavingArgs),
     /// Cancels a drain, so that the bookie accepts writes again
     StopDrain(BookieArgs),
@@ -74,6 +93,8 @@ pub(crate) enum BookieCommand {
     ///
     /// If the bookie is running, stop it once it is drained, and repeat the command. It cannot start again with
     /// its data directories.
+    /// The command exits with 1 while the bookie is running. It makes the checks that `inkfast bookie drain --help`
+    /// lists.
     Decommission {
         #[command(flatten)]
         leaving: LeavingArgs,

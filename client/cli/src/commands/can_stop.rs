@@ -58,7 +58,8 @@ impl CanStopArgs {
             };
             if verdict.can_stop || !wait.pause(&verdict.reasons).await {
                 verdict.warnings.iter().for_each(|it| note(format_args!("warning: {it}")));
-                // A closed pipe must not turn a no into a success.
+                // Report a refusal before a print error, so that a closed pipe cannot turn the refusal into exit code
+                // 0.
                 let printed = self.output.print(&verdict);
                 fail_with(verdict.reasons)?;
                 return Ok(printed?);

@@ -21,16 +21,36 @@ pub(crate) enum CertsCommand {
     ///
     /// Existing files are kept, so you can add certificates later. Each machine needs ca.pem and
     /// its own .pem and .key files. Keep ca.key off the servers.
+    ///
+    /// The files have mode 0600. When you copy a key to Windows, restrict its ACL yourself: Inkfast neither sets nor
+    /// checks permissions there.
     Create(CreateArgs),
     /// Lists the certificates in a directory, with their expiry dates
     ///
     /// Exits with 1 if a process would refuse to load a certificate, or if renewal is due: in the
     /// last third of a certificate's lifetime, at most 30 days.
+    /// Intermediate certificates count too. A key is checked only if its file is readable.
+    ///
+    /// Keys: Ed25519, ECDSA P-256 or P-384, or RSA of 2048 to 4096 bits, for a CA up to 8192. P-521 and Ed448 are not
+    /// supported.
+    ///
+    /// Signatures: Ed25519, ECDSA with SHA-256 or SHA-384, or RSA (PKCS #1 or PSS) with SHA-256, SHA-384 or SHA-512.
+    /// PSS needs `rsa_pss_saltlen:digest`, and a key that is not restricted to PSS.
+    ///
+    /// Key files: PKCS #8, PKCS #1 or SEC 1, as PEM or DER. Encrypted keys and PKCS #12 are not supported.
+    ///
+    /// PEM files may have indentation, byte order marks and any line ends, and may be joined without a line break.
+    /// Blocks such as TRUSTED CERTIFICATE are skipped with a warning.
+    ///
+    /// Names: exactly one DNS name NAME.ROLE.CLUSTER.inkfast, where ROLE is metastore, bookie, client or admin, and the
+    /// extended key usage clientAuth. A metastore or a bookie also needs ROLE.CLUSTER.inkfast and serverAuth. Other DNS
+    /// names are ignored.
     Show(ShowArgs),
     /// Renews certificates, with new keys
     ///
     /// Copy the new files to the machines that use them. Running processes use them for new
     /// connections, without a restart.
+    /// The new certificates are valid for ten years, unless you pass --days again.
     Renew(RenewArgs),
     /// Rotates the CA in three steps, without downtime
     ///

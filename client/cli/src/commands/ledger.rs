@@ -94,6 +94,14 @@ pub(crate) struct RecoverArgs {
     /// If recovery fails because replicas are permanently lost, closes the ledger after its last
     /// readable entry. This can lose confirmed entries. Shows what is lost, and prompts for confirmation.
     /// In a closed ledger, shows the entries that no bookie has, and gives them up only with --yes
+    ///
+    /// This reads the whole ledger. In a closed ledger, an entry is given up only if each of its bookies has responded
+    /// or is decommissioned. Other unreadable entries cause a warning, but the exit status is 0, so check `inkfast
+    /// status` afterwards. `inkfast ledger show` lists the lost ranges.
+    ///
+    /// If one of the ledger's bookies returns with lost entries, repeat the command to take them back. Other bookies,
+    /// such as the source of an earlier move, are not asked. They keep their replicas until the ledger is deleted, and
+    /// `inkfast doctor` can dump them.
     #[arg(long)]
     accept_loss: bool,
     /// Skips the confirmation prompt of --accept-loss
@@ -131,7 +139,7 @@ impl LedgerCommand {
     pub(crate) fn check(&self) -> Result<(), CommandError> {
         match self {
             Self::Write(write) => write.check(),
-            Self::Read(read) => super::log::check_range(Some(read.from), read.to),
+            Self::Read(read) => super::records::check_range(Some(read.from), read.to),
             _ => Ok(()),
         }
     }

@@ -11,11 +11,11 @@ use inkfast_protocol::log::Positions;
 use tokio::time::timeout;
 
 use super::archive::ArchiveOption;
+use super::records::{FormatArgs, Printer, check_range};
 use crate::error::CommandError;
 use crate::input::confirm;
 use crate::output::{Format, Output, exact_date, note, print_line, quoted, records, say_if_long};
 use cursors::archived_before;
-use print::{FormatArgs, Printer};
 use takeovers::TakeoversView;
 use view::{LogOrder, LogView, all_logs, log_table};
 
@@ -23,7 +23,6 @@ pub(crate) mod cursors;
 pub(crate) mod options;
 pub(crate) mod order;
 pub(crate) mod policy;
-pub(crate) mod print;
 pub(crate) mod properties;
 mod retain;
 mod selection;
@@ -57,11 +56,13 @@ pub(crate) enum LogCommand {
     ///
     /// The options replace the whole policy. Prints the resulting policy and what it deletes now. If that is
     /// any record, prompts for confirmation at a terminal. With --matching it always prompts then, and also before a
-    /// policy stops waiting for its archiver.
+    /// policy stops waiting for its archiver or for the cursors.
     Retain(retain::RetainArgs),
     /// Lists the cursors of a log or of all logs with their lag in records, and moves or deletes one
     Cursors(cursors::CursorsArgs),
     /// Ends a log's current segment, so that it can be trimmed. Does not fence a live writer
+    ///
+    /// If the writer has crashed, waits at least 10 s for a bookie to recover the segment.
     Roll {
         /// The name of the log
         name: String,
@@ -191,7 +192,7 @@ impl LogCommand {
             Self::Options(args) => args.run(client).await,
             Self::Seal { name, yes } => {
                 let log = client.log(&name);
-                // Fails before the prompt if the log does not exist.
+                // Read the options only to fail before the prompt if the log does not exist.
                 log.needing(&[Right::Write], log.options()).await?;
                 confirm(format_args!("log {name}: it will never accept another record"), yes)?;
                 let end = say_if_long("waiting to recover the last segment", log.seal()).await?;
@@ -280,14 +281,15 @@ impl SourceArgs {
         let known = known.filter(|known| 0 < first && first <= known.first());
         if let Some((archive, known)) = self.archive.open()?.zip(known) {
             let earlier = log.read(first - 1..first).next().await;
-            // After a hole or a failure, the archive may have records of the period too.
+            // Warn if the record before `first` is within the period. If that record cannot be read, because of a hole
+            // or a failure, the archive may still have records of the period.
             let has = match earlier {
                 Some(Ok(record)) if record.time < time => return Ok(Some(first)),
                 Some(Err(Error::Trimmed { .. })) | None => return Ok(Some(first)),
                 Some(Ok(_)) => "has",
                 Some(Err(_)) => "may have",
             };
-            // A restored log may have no folder yet.
+            // A restored log may have no folder in the archive yet, so point to its origin if that has the records.
             let origin = log.origin(known.id).await?.filter(|origin| first <= origin.end);
             let source = origin.map_or_else(|| log.identity(known.id), |origin| Ok(origin.log))?;
             note(format_args!(
@@ -324,12 +326,12 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
     let log = client.log(name);
     let read = async || Ok::<_, Error>(client.catalog().log(name).await?.map(|log| log.value));
     let mut kept = None;
-    // Without a log, the deletion returns the error.
+    // If there is no log, skip the prompt. The deletion below then reports the error.
     if let Some(known) =
         log.needing(&[Right::Delete], read()).await?.filter(|known| !known.deleting)
     {
         let first = known.first();
-        // The log can be deleted although its end cannot be determined.
+        // The end and the size are only for the prompt. The deletion proceeds even if they cannot be determined.
         let (end, info) = tokio::join!(
             timeout(END_TIMEOUT, log.end_and_unconfirmed()),
             timeout(END_TIMEOUT, log.info_of_metadata())
@@ -369,16 +371,6 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
         note(format_args!("the archive keeps its records, in {folder}/"));
     }
     Ok(print_line(format_args!("log {name} deleted"))?)
-}
-
-/// Rejects a first position after the last one.
-pub(crate) fn check_range(from: Option<u64>, to: Option<u64>) -> Result<(), CommandError> {
-    match from.zip(to).filter(|(from, to)| from > to) {
-        Some((from, to)) => {
-            Err(CommandError::Usage(format!("--from {from} is greater than --to {to}: swap them")))
-        }
-        None => Ok(()),
-    }
 }
 
 /// Parses a duration. A number of seconds may be of any size.

@@ -52,6 +52,14 @@ pub(crate) enum MetastoreCommand {
         member: String,
     },
     /// Writes a backup of the whole metastore to a file, or prints what a backup contains
+    ///
+    /// A backup holds no records. The command can run regularly with the same FILE: it writes FILE.RANDOM.part, fsyncs
+    /// it and renames it, so a failure leaves the previous backup intact. If the command is killed, you can delete that
+    /// file.
+    ///
+    /// Only an intact backup of the same cluster is replaced, and only if its revision is not newer. For anything else
+    /// at that path, including a symbolic link, the command exits with 1 and changes nothing. A backup from before a
+    /// recovery or restore may have data that was lost there, so it is kept as FILE.before-restore-REVISION.
     Backup {
         /// The backup file. An earlier backup of the same cluster is replaced atomically; any other
         /// file is refused. With --dir, the file must not exist yet
@@ -63,8 +71,8 @@ pub(crate) enum MetastoreCommand {
         /// highest term, and among those the highest entry.
         #[arg(long)]
         dir: Option<PathBuf>,
-        /// Verifies FILE, and prints its bookies, ACLs and logs with their settings. Of a directory of backups, it takes
-        /// the newest. Needs no cluster
+        /// Verifies FILE, and prints its bookies, ACLs and logs with their settings. It leaves out the cursors
+        /// of archives. Of a directory, it takes the newest file named *.backup. Needs no cluster
         #[arg(long, conflicts_with = "dir")]
         inspect: bool,
         #[command(flatten)]
@@ -75,6 +83,13 @@ pub(crate) enum MetastoreCommand {
     /// Stop all members first, and leave the bookies running. Every confirmed record comes back, however old the
     /// sources are. The cluster keeps its id, all writers are fenced, and retention is paused. Prints the remaining
     /// steps. Needs the client configuration with admin.pem.
+    ///
+    /// The newest mirror on a bookie wins over an older backup, so a recovery does not undo a mistaken change. A bookie
+    /// that was restarted takes part while it waits for the metastore. If the metastore has failed while a starting
+    /// bookie replayed its journal, restart that bookie.
+    ///
+    /// If you run the command twice, start only the directory of the last run. The bookies refuse all others, and a
+    /// starting bookie that meets one exits.
     Recover(restore::RecoverArgs),
     /// Superseded by `recover`: restores a lost metastore from a backup, into the data directory of a new first member
     ///
@@ -83,6 +98,18 @@ pub(crate) enum MetastoreCommand {
     /// wait until each bookie has registered or is decommissioned. `recover` can undo that for each log until it is
     /// taken over. Do not restore one backup twice in this way, and check this machine's clock, which orders such
     /// restores.
+    ///
+    /// Without --bookies, the records in newer segments become unreadable. A log that was created after the backup does
+    /// not exist, so its writer creates it again at position 0, without a gap. Logs that were sealed since are not
+    /// sealed. Until a log's takeover, what you read in its last segment is provisional, and a read that reaches its
+    /// end fails with `Lost`.
+    ///
+    /// Two such restores of one backup would continue each log at the same position. If the clock is behind that of the
+    /// last restore, the bookies refuse the member: use `recover` then.
+    ///
+    /// To keep the result, close the ledgers with `inkfast ledger recover --all`, although that may close one too
+    /// early. A ledger that the bookies have deleted since the backup needs `inkfast ledger recover ID --accept-loss
+    /// --yes`.
     Restore {
         /// The backup file
         file: PathBuf,
@@ -207,7 +234,7 @@ async fn resolve_member(store: &RemoteMetastore, member: &str) -> Result<Uuid, C
 
 fn request_error(error: Error) -> CommandError {
     match error {
-        // The reason alone: it is about a member, not about a malformed request.
+        // Print only the reason. It describes a problem with a member, so "bad request" would mislead.
         Error::BadRequest { why } => CommandError::Failed(why),
         other => CommandError::Client(other.into()),
     }

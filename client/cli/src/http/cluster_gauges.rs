@@ -3,10 +3,10 @@
 use inkfast_control::health::{Health, Severity};
 use metrics::gauge;
 
-/// Sets the gauges. Without a health, the evaluation has failed.
+/// Sets the gauges. `None` means that the health check itself has failed.
 pub(super) fn publish(health: Option<&Health>) {
     let Some(health) = health else {
-        // The other gauges expire.
+        // Report only the failure. The other gauges are not updated, and so expire.
         gauge!("inkfast_cluster_problems").set(1.0);
         gauge!("inkfast_cluster_unhealthy").set(1.0);
         return;

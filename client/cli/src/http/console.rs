@@ -1,6 +1,41 @@
 //! The web console: its static files, and the JSON that its pages request.
 //!
 //! The pages are ES modules in `console/web`, and are served as they are.
+//!
+//! # Figures
+//! * **Records and bytes written** are the growth of all ledgers. A record counts once, without headers, replicas or
+//!   repairs, and a batch is one record. Bytes and sizes include records that are stored but not yet confirmed.
+//! * **Write latency** is the time from the arrival of entries at a bookie to its response, accurate to 19 %. It
+//!   excludes the network, and includes the writes of repairs.
+//! * **Under-replicated** is the payload of the replicas that are unavailable or incomplete. An incomplete one counts
+//!   in full.
+//! * **Leader** is the log's writer: its announcement, or else the name in its certificate. A crashed writer is shown
+//!   until the next takeover.
+//! * **Lag** is the number of records from a log's slowest cursor to its end.
+//! * **Progress** is the share of the work that was done since the daemon first saw a repair, drain or placement
+//!   correction. A rebalance reports its own. A repair makes none during the repair delay, or without a spare bookie.
+//!   The estimate assumes the speed of the last five minutes.
+//! * **Takeovers** are derived from the retained segments, so trimming removes them.
+//! * **Events** are differences between two samples, so a shorter outage is missed.
+//!
+//! # States
+//! * `unavailable`: all bookies of one of the log's segments are down, so it can be neither read nor repaired.
+//! * `no failover`: the log could not be taken over now. Its page gives the reason.
+//! * `Outdated`: the last sample was healthy, but the next one is overdue.
+//! * `unresponsive`: a registered bookie did not report its load within 1 s. The next sample usually shows it as
+//!   `down`.
+//! * `slow`: a bookie's median write latency or its response time exceeds 50 ms, and five times the cluster's median.
+//!
+//! # Samples
+//! A sample is the evaluation of `inkfast status`, plus the cursors and the sizes of the ledgers that have grown. While
+//! a page is open, the interval is 50 ms per bookie plus 1 ms per ledger: at least 2 s, and at most 15 s on a member or
+//! 60 s on a bookie. Otherwise a member samples every 15 s, and a bookie never. The bookies' counters are read
+//! separately, at an interval of 20 ms per bookie. The history covers one hour, and is lost at a restart.
+//!
+//! All pages share the samples. Only the page of a log sends requests of its own, and a hidden tab sends none.
+//!
+//! # URLs
+//! Each view has its own URL, such as `#log=orders&at=500`, `#log=orders&time=UNIX_MS` or `#bookie=ID`.
 
 use std::collections::HashMap;
 use std::str::FromStr;
@@ -35,7 +70,7 @@ pub(super) enum Query {
     Cursors,
     Log,
     Records,
-    /// No page uses this and the next one. Earlier releases have served them.
+    /// No page uses this query or the next one. They remain because earlier releases have served them.
     Loads,
     Logs,
 }

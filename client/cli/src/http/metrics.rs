@@ -60,7 +60,8 @@ impl Metrics {
                 self.totals.handle().run_upkeep();
                 upkeep_at = since + UPKEEP_INTERVAL;
             }
-            // A fixed interval would fall into step with the period of a container's CPU limit.
+            // Randomize the interval. A fixed one could synchronize with the period of a container's CPU limit, and
+            // bias the samples.
             let (since, interval) = (Instant::now(), TICK_INTERVAL.mul_f64(0.5 + fastrand::f64()));
             sleep(interval).await;
             suspended.increment(paused(interval, since.elapsed().saturating_sub(interval)));

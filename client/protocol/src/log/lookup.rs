@@ -41,10 +41,10 @@ pub struct Lookup {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     ReadingLog,
-    /// The outcome is that of a record beyond the end of the ledger.
+    /// Reads the segment's ledger. The `Outcome` applies if the record is beyond the end of that ledger.
     ReadingLedger(MetadataVersion, Segment, Outcome),
-    /// The ledger does not have the record. That is the outcome only if the log still has this version: a roll
-    /// closes or deletes the ledger, and resends the record in the next one.
+    /// The ledger does not have the record. The `Outcome` applies only if the log still has this version, because a
+    /// roll closes or deletes the ledger and resends the record in the next ledger.
     Verifying(MetadataVersion, Outcome),
 }
 

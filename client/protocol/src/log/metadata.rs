@@ -15,7 +15,7 @@ pub struct LogMetadata {
     pub deleting: bool,
     /// Set if the metastore or the log was restored since the last takeover. The latest records may then be missing.
     pub restored: Option<RestoreCause>,
-    /// The mark of a restore from an archive that has not ended.
+    /// The state of a restore from an archive that has not ended.
     pub restoring: Option<Restoring>,
     /// Whether the log gets no more records. Its last ledger is closed.
     pub sealed: bool,
@@ -150,7 +150,7 @@ impl LogMetadata {
     /// Returns whether the next segment replaces an empty last one, so that a crash-looping writer does not
     /// fill the log with segments.
     pub(super) fn replaces_last(&self, closed: Option<&LedgerMetadata>) -> bool {
-        // An uncertain end is kept, because readers must be told that records may be missing.
+        // An empty segment with an uncertain end is kept, because readers must be told that records may be missing.
         closed.and_then(LedgerMetadata::entry_count) == Some(0) && !self.leaves_gap(closed)
     }
 
@@ -172,7 +172,7 @@ impl LogMetadata {
             created_at_ms: next.created_at_ms,
         };
         if self.leaves_gap(closed) {
-            // The position of a lost record must not be given to another one.
+            // Skip a gap, so that no new record gets the position of a record that may have been lost.
             segment.first += GAP;
             segment.gap = true;
         }
@@ -182,12 +182,13 @@ impl LogMetadata {
         }
         log.segments.push(segment);
         log.epoch = epoch;
-        log.restoring = self.restoring.filter(|mark| mark.is_locked);
+        log.restoring = self.restoring.filter(|state| state.is_locked);
         log.restored = log.restoring.map(|_| RestoreCause::Archive);
         log
     }
 
-    /// Returns whether the next segment follows a gap. That of a restore gets the missing records instead.
+    /// Returns whether the next segment follows a gap. A locked log normally needs none, because the restore goes on to
+    /// copy the missing records. The exception is a ledger whose end an admin has forced.
     fn leaves_gap(&self, closed: Option<&LedgerMetadata>) -> bool {
         match closed {
             Some(closed) if self.is_locked() => closed.forced_end.is_some(),

@@ -32,7 +32,7 @@ pub struct Relinked {
     /// The ledgers that were closed without a record and replaced. They may have unconfirmed entries.
     pub replaced: Vec<LedgerId>,
     /// Whether segments are missing that no trim is known to have deleted.
-    pub has_holes: bool,
+    pub lacks_segment: bool,
 }
 
 impl LogMetadata {
@@ -63,7 +63,8 @@ pub fn relink(
     is_deleted: impl Fn(LedgerId) -> bool,
 ) -> Option<Relinked> {
     let all = links.iter().copied().chain(known.iter().map(|log| Link { revision, ..log.link() }));
-    // A creation may stall after it has got its id. So ids decide only if a revision is unknown.
+    // Compare by revision. A higher ledger id does not prove a newer segment, because a client may stall between
+    // allocating the id and committing it. Ids are only the fallback if a revision is unknown (0).
     let newest = all.max_by(|one, other| match one.revision.min(other.revision) {
         0 => one.segment.ledger.cmp(&other.segment.ledger),
         _ => one.revision.cmp(&other.revision),
@@ -79,21 +80,23 @@ pub fn relink(
         segments: Vec::new(),
         modifiable_from: UNSEALED_VERSION,
     });
-    let marked = log.restoring.map(|mark| (mark, log.first(), log.last().ledger));
+    let unfinished = log.restoring.map(|state| (state, log.first(), log.last().ledger));
     links.retain(|link| link.log == id && !log.deleting);
     links.sort_by_key(|link| link.segment.ledger);
     let mut relinked =
-        Relinked { log, ends: BTreeMap::new(), replaced: Vec::new(), has_holes: false };
+        Relinked { log, ends: BTreeMap::new(), replaced: Vec::new(), lacks_segment: false };
     links.into_iter().for_each(|link| relinked.append(link, &is_deleted));
     let segments = &mut relinked.log.segments;
     let trimmed = segments.iter().take_while(|segment| is_deleted(segment.ledger)).count();
     segments.drain(..trimmed.min(segments.len() - 1));
-    if let Some((mark, first, last)) = marked {
+    if let Some((state, first, last)) = unfinished {
         let log = &mut relinked.log;
-        // A restore writes no record at its end or later, and its log is not trimmed. The gap is for a longer plan.
+        // The restore has ended if the log was trimmed, or has a new segment at or after the planned end: a restore
+        // does neither. The log is still marked as restored, and gets a gap, in case the plan was extended later.
         let has_ended =
-            first < log.first() || last < log.last().ledger && mark.end <= log.last().first;
-        (log.restoring, log.restored) = ((!has_ended).then_some(mark), Some(RestoreCause::Archive));
+            first < log.first() || last < log.last().ledger && state.end <= log.last().first;
+        (log.restoring, log.restored) =
+            ((!has_ended).then_some(state), Some(RestoreCause::Archive));
     }
     Some(relinked)
 }
@@ -103,17 +106,18 @@ impl Relinked {
         let (Link { previous, mut segment, .. }, segments) = (link, &mut self.log.segments);
         if segments.last().is_some_and(|it| it.ledger >= segment.ledger || it.first > segment.first)
         {
-            // The log has the segment, or has continued without it after a restore from a backup alone.
+            // Skip the link. Either the log has this segment already, or the metastore was restored from a backup
+            // without the bookies, and the log has continued without the segment.
             return;
         }
         let is_replaced =
             |last: &mut Segment| last.first == segment.first && Some(last.ledger) != previous;
         self.replaced.extend(segments.pop_if(is_replaced).map(|last| last.ledger));
         if previous.is_none() {
-            // All earlier segments had been trimmed.
+            // The link has no predecessor, so all earlier segments had been trimmed when it was made.
             segments.clear();
         }
-        let is_hole = previous.is_some_and(|previous| !is_deleted(previous));
+        let is_lacking = previous.is_some_and(|previous| !is_deleted(previous));
         match segments.last() {
             Some(last) if Some(last.ledger) == previous => {
                 let distance = segment.first - last.first;
@@ -122,9 +126,9 @@ impl Relinked {
             }
             Some(last) if !is_deleted(last.ledger) => {
                 self.ends.insert(last.ledger, End::AtMost(segment.first - last.first));
-                (segment.gap, self.has_holes) = (true, true);
+                (segment.gap, self.lacks_segment) = (true, true);
             }
-            _ => self.has_holes |= is_hole,
+            _ => self.lacks_segment |= is_lacking,
         }
         segments.push(segment);
         (self.log.epoch, self.log.restored) = (segment.epoch, None);

@@ -29,7 +29,8 @@ pub(super) fn transaction(
     let mut changes = Vec::new();
     let mut removed = 0;
     for segment in log.segments.iter().take(count) {
-        // If a ledger is missing because the log has changed, the transaction has no effect.
+        // A ledger may be missing because another client has changed the log. Removing its segment is still safe: the
+        // transaction is conditional on the log's version, and then has no effect.
         if let Some(Versioned { version, value: ledger }) =
             ledgers.next_if(|it| it.value.ledger == segment.ledger)
         {
@@ -43,7 +44,7 @@ pub(super) fn transaction(
         removed += 1;
     }
     log.segments.drain(..removed);
-    // An interrupted restore cannot be continued without its segments.
+    // Drop the restore state, because an interrupted restore cannot be continued once segments are removed.
     log.restoring = None;
     let log = Some(log).filter(|log| !log.segments.is_empty());
     LogTransaction { version: Some(version), log, ledgers: changes }

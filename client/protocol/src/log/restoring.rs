@@ -1,15 +1,15 @@
 //! A log whose restore from an archive has not ended.
 //!
-//! The transaction that creates the log marks it, and *locks* it: only the restore may take it over. An operator's
-//! Ctrl-C lifts the lock alone. The next takeover then removes the mark, and leaves a gap.
+//! The transaction that creates the log gives it a restore state, and *locks* it: only the restore may take it over. An operator's
+//! Ctrl-C lifts the lock alone. The next takeover then removes the restore state, and leaves a gap.
 //!
-//! A marked log is also [`restored`](LogMetadata::restored), which is all that releases up to 0.1.4 see. So their reads
-//! fail at its end too. They drop the mark if they change the log, which the metastore allows only without the lock, even to an admin.
+//! An unfinished log is also [`restored`](LogMetadata::restored), which is all that releases up to 0.1.4 see. So their reads
+//! fail at its end too. They drop the restore state if they change the log, which the metastore allows only without the lock, even to an admin.
 
 use super::{GAP, LedgerChange, LogMetadata, RestoreCause, Segment, VersionedLedger};
 use crate::{LedgerId, LedgerMetadata, LedgerState};
 
-/// The mark of an unfinished restore.
+/// The state of an unfinished restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Restoring {
     /// The position after the last record that the restore is to copy.
@@ -29,11 +29,11 @@ pub fn being_restored(name: &str) -> String {
 }
 
 impl LogMetadata {
-    /// Returns a marked log whose first record is at a position.
-    pub fn to_restore(ledger: &LedgerMetadata, first: u64, mark: Restoring) -> Self {
+    /// Returns an unfinished log whose first record is at a position.
+    pub fn to_restore(ledger: &LedgerMetadata, first: u64, state: Restoring) -> Self {
         let mut log = Self {
             restored: Some(RestoreCause::Archive),
-            restoring: Some(mark),
+            restoring: Some(state),
             ..Self::new(ledger)
         };
         log.segments[0].first = first;
@@ -42,17 +42,17 @@ impl LogMetadata {
 
     /// Returns whether only a restore may write the log.
     pub fn is_locked(&self) -> bool {
-        self.restoring.is_some_and(|mark| mark.is_locked)
+        self.restoring.is_some_and(|state| state.is_locked)
     }
 
-    /// Returns the number of records of a marked log that ends at a position. Each of its gaps is a multiple of [`GAP`].
+    /// Returns the number of records of an unfinished log that ends at a position. Each of its gaps is a multiple of [`GAP`].
     pub fn copied(&self, end: u64) -> u64 {
         let gaps = self.segments.windows(2).filter(|pair| pair[1].gap);
         let skipped: u64 = gaps.map(|pair| (pair[1].first - pair[0].first) / GAP * GAP).sum();
         end.saturating_sub(self.first() + skipped)
     }
 
-    /// Returns the position after the last record of a marked log, whose last segment has this many records.
+    /// Returns the position after the last record of an unfinished log, whose last segment has this many records.
     pub fn copied_end(&self, last_count: u64) -> u64 {
         match self.segments[..] {
             [.., before, last] if last.gap && last_count == 0 => {
@@ -62,7 +62,7 @@ impl LogMetadata {
         }
     }
 
-    /// Returns a marked log that continues at a position, and the changes of its ledgers. It ends with an empty, closed
+    /// Returns an unfinished log that continues at a position, and the changes of its ledgers. It ends with an empty, closed
     /// segment, whose ledger has the id `next` and needs no writable bookie. The epoch stays.
     ///
     /// # Panics
@@ -78,14 +78,15 @@ impl LogMetadata {
         assert_eq!(self.last().ledger, last.value.ledger, "the ledger is not the last one");
         let count = last.value.entry_count().expect("the last ledger is closed");
         let end = self.copied_end(count);
-        // A recovery of the metastore derives the length of a segment from the start of the next one.
+        // Only multiples of `GAP` may be skipped, because a recovery of the metastore computes the length of a segment
+        // as the distance to the next segment, modulo `GAP`.
         let skipped = position.checked_sub(end).filter(|skipped| skipped.is_multiple_of(GAP));
         let gap = skipped.expect("a restore skips only whole gaps") > 0;
         let created_at_ms = time_ms.max(self.last().created_at_ms);
         let mut changes =
             vec![LedgerChange::Create(last.value.empty_successor(next, created_at_ms))];
         let mut log = self.clone();
-        // The first segment stays, because a gap is reported only after a segment.
+        // An empty last segment is replaced, unless it is the log's first: readers report a gap only after a segment.
         if count == 0 && log.segments.len() > 1 {
             log.segments.pop();
             changes.push(LedgerChange::Delete(last.version, last.value.clone()));

@@ -110,7 +110,8 @@ impl LogOperation for Roll {
             (Phase::RereadingLog, LogResponse::Log(Some(found))) => self.on_log(found),
             (Phase::RereadingLog, LogResponse::Log(None)) => LogStep::Done(Err(LogError::Fenced)),
             (Phase::RereadingLedger, LogResponse::Ledgers(mut ledgers)) => match ledgers.pop() {
-                // Not even if it was closed at the same end: only a recovery does that.
+                // Retry only if the ledger is still open. If it is closed, even at the same last entry, another client
+                // has recovered it, and the writer is fenced.
                 Some(mut found) if found.value.state == LedgerState::Open => {
                     found.value.state = self.closed.value.state;
                     self.closed = found;

@@ -23,7 +23,7 @@ pub struct Settlement {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     Reading,
-    /// Recovers or reads the ledger of the writer's last segment. The records from this position on are known.
+    /// Recovers or reads the ledger of the writer's last segment. The position becomes `Fates::unknown_below`.
     Recovering(Segment, u64),
 }
 
@@ -32,7 +32,7 @@ enum Phase {
 pub struct Fates {
     /// Nothing is known of the records at lower positions.
     unknown_below: u64,
-    /// The records from there to this position are in the log. All others are not.
+    /// The records from `unknown_below` up to this position are in the log. Later records are not.
     end: u64,
 }
 
@@ -83,7 +83,8 @@ impl Settlement {
                     // The ledger was deleted directly.
                     return LogStep::Done(Fates::UNKNOWN);
                 }
-                // A segment that was appended without the writer follows the writer's last records.
+                // This segment may have been appended without the writer, whose last records are then in earlier
+                // segments. If a gap precedes it, those records may be lost, so their outcome is unknown.
                 let known_from = if segment.gap { segment.first } else { log.first() };
                 self.phase = Phase::Recovering(segment, known_from);
                 LogStep::Request(LogRequest::Recover(segment.ledger))

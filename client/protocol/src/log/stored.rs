@@ -65,7 +65,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LogMetadata, MetadataError> {
         }),
         sealed: stored.sealed,
         segments: segments.collect::<Result<_, _>>()?,
-        // Earlier releases do not store it.
+        // Earlier releases do not store this field, so it decodes as 0, which stands for version 1.
         modifiable_from: stored.modifiable_from.max(1),
     })
 }

@@ -35,10 +35,10 @@ enum Phase {
     Recovering(VersionedLog),
     /// Makes sure that no bookie accepts writers from before a restore.
     Checking(ClosedLog),
-    /// Waits for the next ledger. There is no log if it is new.
+    /// Waits for the next ledger to be prepared. Holds `None` if the takeover creates the log.
     Preparing(Option<ClosedLog>),
     Committing(Box<LogTransaction>, LedgerMetadata),
-    /// Reads the log after a conflict of the transaction with this ledger.
+    /// Rereads the log after a conflict. Holds the ledger that the transaction tried to add, if there was one.
     Rereading(Option<LedgerId>),
     /// The transaction succeeded but its response was lost. Reads the new ledger's version.
     Confirming(VersionedLog),
@@ -97,7 +97,8 @@ impl TakeOver {
             self.phase = Phase::Checking(last);
             return LogStep::Request(LogRequest::CheckBookies);
         }
-        // The ledger id is allocated only now, so that epochs increase.
+        // Allocate the ledger id only after the last ledger is closed. The id becomes the new epoch, and must be higher
+        // than the id of every ledger in the log.
         self.prepare(Some(last))
     }
 
@@ -190,7 +191,7 @@ impl LogOperation for TakeOver {
                     self.phase = Phase::Confirming(log);
                     LogStep::Request(LogRequest::ReadLedgers(vec![ledger]))
                 }
-                // A concurrent roll or trim caused the conflict.
+                // The epoch is unchanged, so a roll or a trim caused the conflict, and not another takeover. Try again.
                 found if found.as_ref().map(|log| log.value.epoch) == self.epoch => {
                     self.on_log(found)
                 }

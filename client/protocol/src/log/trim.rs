@@ -84,7 +84,8 @@ impl LogOperation for Trim {
                     self.phase = Phase::Committing(transaction);
                     step
                 }
-                // There may be more to remove.
+                // Reread the log even after a success, because one transaction removes only a limited number of
+                // segments.
                 CasOutcome::Won(_) | CasOutcome::Lost => self.begin(),
             },
             (_, response) => unexpected(&response),

@@ -17,7 +17,7 @@ pub(super) struct WriteBacks {
     ensemble: Vec<BookieId>,
     /// The current tenure of each place.
     tenures: Vec<Tenure>,
-    /// The found entries that are not confirmed yet, without a gap. A replacement begins with the
+    /// The found entries that are not confirmed yet, all consecutive. A replacement begins with the
     /// first of them.
     found: VecDeque<FoundEntry>,
     /// The places whose bookies have refused write-backs in the current tenure.
@@ -33,7 +33,7 @@ pub(super) struct WriteBacks {
     /// The last entry that each place is due to have, and the last one that it has acknowledged.
     due: Vec<Option<EntryId>>,
     acknowledged: Vec<Option<EntryId>>,
-    /// The bookies that had failed when an entry of theirs was confirmed.
+    /// The bookies that have missed a confirmed entry of their write sets, because they had failed.
     incomplete: BTreeSet<BookieId>,
 }
 
@@ -218,7 +218,7 @@ impl WriteBacks {
         self.refused.keys().copied().filter(|bookie| self.is_excluded(*bookie)).collect()
     }
 
-    /// Returns the failed places that miss an unconfirmed entry of theirs.
+    /// Returns the failed places that have not written an unconfirmed entry of their write sets.
     pub(super) fn vacant_places(&self) -> Places {
         let is_missing = |found: &FoundEntry, place: usize| {
             let mut write_set = self.replication.write_set(found.entry.id().get());

@@ -70,7 +70,7 @@ fn one_bookie_alone_cannot_tell_that_an_entry_was_never_confirmed() {
 proptest! {
     /// Each bookie has the entries whose bit is set.
     #[test]
-    fn replicas_count_as_complete_exactly_if_no_stored_entry_before_a_hole_is_missing(
+    fn replicas_count_as_complete_exactly_if_no_stored_entry_before_a_lost_range_is_missing(
         (ensemble, write_quorum) in prop::sample::select(&[(3, 3), (3, 2), (4, 3), (1, 1)][..]),
         disks in prop::array::uniform4(prop_oneof![any::<u8>(), (0..8_u8).prop_map(|n| (1 << n) - 1)]),
     ) {

@@ -133,8 +133,8 @@ impl Writer {
     ) -> bool {
         self.must_reread = false;
         if version <= self.version {
-            // An unchanged version is no proof of failure: an unanswered compare-and-set may still
-            // take effect. It is repeated.
+            // An unchanged version does not prove that the change has failed: a compare-and-set without a response may
+            // still take effect. So the change is kept, and its compare-and-set is repeated.
             return version == self.version;
         }
         let found = metadata.last_fragment();

@@ -55,7 +55,8 @@ impl Writer {
         if self.phase != Phase::Detached {
             return;
         }
-        // Acknowledgements of the ledger before belong to lower tenures.
+        // Start with a tenure above all earlier ones, so that late acknowledgements for the previous ledger are
+        // ignored.
         let highest = self.places.iter().map(|place| place.tenure.0).max();
         let tenure = Tenure(highest.map_or(0, |highest| highest + 1));
         self.flush();

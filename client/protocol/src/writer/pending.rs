@@ -10,7 +10,8 @@ use crate::{EntryId, Places, Run};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct PendingRun {
     pub(super) run: Run,
-    /// All places that have acknowledged the run, also beyond Qa: an ensemble change drops some.
+    /// All places that have acknowledged the run, even beyond the ack quorum, because an ensemble change discards the
+    /// acknowledgements of replaced bookies.
     pub(super) acknowledged: Places,
 }
 
@@ -50,7 +51,7 @@ impl Writer {
         }
     }
 
-    /// Notes that a place has those entries from `first` to `last` whose write set it is in.
+    /// Records that a place has acknowledged the entries from `first` to `last`, as far as it is in their write sets.
     pub(super) fn acknowledge(&mut self, place: usize, first: EntryId, last: EntryId) {
         if first > last {
             return;
@@ -89,7 +90,7 @@ impl Writer {
         }
     }
 
-    /// Splits the run that has both an entry and the one before it into single entries.
+    /// Makes `entry` the start of a run. If it is inside a run, that run is split into single entries.
     fn split_before(&mut self, entry: EntryId) {
         let index = self.pending.partition_point(|pending| pending.run.last() < entry);
         if self.pending.get(index).is_none_or(|pending| pending.run.first() >= entry) {

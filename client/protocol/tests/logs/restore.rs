@@ -35,7 +35,7 @@ struct Restored {
     log: LogMetadata,
     records: BTreeMap<u64, Entry>,
     end: u64,
-    has_holes: bool,
+    lacks_segment: bool,
 }
 
 impl Past {
@@ -97,7 +97,10 @@ impl Past {
                     assert!(restored.end >= self.ends[&log.id], "positions are given out again");
                 }
                 let has_gaps = self.links.values().any(|link| link.segment.gap);
-                assert!(!restored.has_holes || has_gaps || tombstones == &some, "a needless gap");
+                assert!(
+                    !restored.lacks_segment || has_gaps || tombstones == &some,
+                    "a needless gap"
+                );
             }
         }
     }
@@ -109,9 +112,9 @@ impl Past {
         let new =
             self.ledgers.iter().filter(|(id, _)| !deleted.contains(id) && !known.contains(id));
         let links = new.map(|(_, (link, _))| *link).collect();
-        let Relinked { log, ends, has_holes, .. } =
+        let Relinked { log, ends, lacks_segment, .. } =
             relink((snapshot.log.clone(), snapshot.revision), links, |id| deleted.contains(&id))?;
-        Some(Restored { has_holes, ..self.read(log, snapshot, &ends, deleted) })
+        Some(Restored { lacks_segment, ..self.read(log, snapshot, &ends, deleted) })
     }
 
     fn read(
@@ -134,6 +137,6 @@ impl Past {
             }
         }
         let end = records.keys().next_back().map_or(0, |last| last + 1).max(log.last().first);
-        Restored { log, records, end, has_holes: false }
+        Restored { log, records, end, lacks_segment: false }
     }
 }

@@ -107,7 +107,7 @@ lib = load(PATH, VERSION)
 class Handle:
     """Owns a client, writer, reader or queue. The library never reuses a handle, so freeing one twice is harmless."""
 
-    # The module's globals may be gone when a finalizer runs at exit.
+    # Keep the function in the class, because the module's globals may be gone when a finalizer runs at exit.
     _free = lib.inkfast_free
 
     def __init__(self, value: int) -> None:

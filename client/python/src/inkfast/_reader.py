@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 Parser: TypeAlias = Callable[[bytes, int], list[T]]
 
-# Position, epoch, time and length. All bits are set in an absent one, which reads as -1.
+# A record's header: position, epoch, time and length. An absent field has all bits set, and so reads as -1.
 _HEADER = struct.Struct("<qqqi")
 
 
@@ -71,7 +71,7 @@ class BaseReader(Generic[T]):
             return None
 
     def _next(self, deadline: float = math.inf) -> Operation[T | None]:
-        # This call outlives a timeout, so that `tail_new` finds its start even if each wait is short.
+        # Keep one call pending across timeouts, so that `tail_new` finds its start even if each wait is short.
         self._opening = self._opening or Handle(lib.inkfast_ready(self._handle.value))
         while (item := self._pop()) is None:
             size = yield from call(field("size"), lib.inkfast_ready, self._handle.value, deadline=deadline)
@@ -85,7 +85,8 @@ class BaseReader(Generic[T]):
         buffer, items = ctypes.create_string_buffer(size), None
         taken: list[int] = []
         try:
-            # No bytecode runs between the call and the storing of its result, so no signal handler can.
+            # `extend` calls the function and stores its result without running bytecode in between, so no signal
+            # handler can interrupt it there.
             taken.extend(starmap(lib.inkfast_take, [(self._handle.value, buffer, size)]))
             # After an error, the size is negative, and the next call of `inkfast_ready` reports it.
             items = self._parse(buffer.raw, sum(taken))
@@ -117,7 +118,7 @@ class BaseConsumer(BaseReader[Record]):
 
     def _next(self, deadline: float = math.inf) -> Operation[Record | None]:
         if self._is_seeking:
-            # A cancelled seek may not have reached the library.
+            # The last seek was cancelled and may not have reached the library, so send it again.
             yield from self._send_seek(deadline)
         return (yield from super()._next(deadline))
 

@@ -77,7 +77,7 @@ class Append(BaseAppend):
             end = await writer._confirmations.wait(self.position, deadline)
             writer._confirmed_end = max(writer._confirmed_end, end)
             if self.position >= writer._confirmed_end:
-                # A record has failed, and the outcomes of the later ones can differ.
+                # This record or an earlier one has failed. The outcomes can differ from there on, so ask for this one.
                 await run(writer._confirm(self.position, deadline))
         return self.position
 
@@ -96,7 +96,7 @@ class LogWriter(BaseWriter):
         super().__init__(result, log)
         self._confirmations = Confirmations(self._handle)
         self._callbacks: dict[asyncio.Task[None], Callable[[], object]] = {}
-        # It is done when all tasks that wait for the budget have had their turn.
+        # This future is done when all tasks that wait for the budget have had their turn.
         self._last_turn: asyncio.Future[None] | None = None
         self._queued = 0
 
@@ -177,7 +177,7 @@ class LogWriter(BaseWriter):
         async def wait() -> None:
             if callbacks:
                 await until(asyncio.ensure_future(asyncio.wait(callbacks)), deadline)
-            # At the end of the program, `asyncio.run` cancels these tasks too.
+            # At the end of the program, `asyncio.run` cancels the callbacks' tasks too, so run those callbacks here.
             for task in callbacks:
                 if task.cancelled() and (callback := self._callbacks.pop(task, None)):
                     callback()

@@ -19,7 +19,8 @@ use crate::write::confirmations::Outcome;
 /// How far a ledger may exceed its size limit while the next one is prepared: by a quarter, or by this many bytes if
 /// that is more. So only a burst has to wait for a roll.
 const EXCESS_BYTES_MIN: u64 = 1 << 20;
-/// How long records wait for the next ledger. Then the full one takes them, so that writes continue without a metastore.
+/// How long records wait for the next ledger. After that, they are written to the full ledger, so that writes continue
+/// while the metastore is down.
 const HOLD_TIME_MAX: Duration = Duration::from_millis(500);
 
 impl WriterDriver {
@@ -92,7 +93,8 @@ impl WriterDriver {
         let vacant = self.writer.vacant_places().iter().map(|place| ensemble[place]);
         let refusing = vacant.filter(|bookie| excluded.contains(bookie)).find_map(|bookie| {
             let found = registry.registration(bookie).filter(|found| found.read_only.is_none())?;
-            // Once for each process, which may refuse every ledger.
+            // Roll only once per bookie process. A process that refuses every ledger would otherwise cause endless
+            // rolls.
             let is_new = self.log.rolled_for.get(&bookie) != Some(&found.process);
             is_new.then_some((bookie, found.process))
         });
@@ -124,7 +126,7 @@ impl WriterDriver {
             return;
         }
         let places = segment.ledger.value.replication.ensemble();
-        // The one before still sends what a slow bookie is missing.
+        // Use a new queue. The old one lives on, to send a slow bookie the remaining entries of the previous ledger.
         self.send_queue = SendQueue::new(places);
         self.sessions = ByPlace::from_elem(None, places);
         self.metadata_requests = metadata_requests;
@@ -213,8 +215,8 @@ impl WriterDriver {
     }
 }
 
-/// Returns the places without which a new ledger begins, and why. `away` are its bookies that were down when
-/// it was prepared: some may be back.
+/// Returns the places without which a new ledger begins, and why. `unwritable` are its bookies that were down or
+/// read-only when it was prepared: some may be back.
 pub(super) fn failed_places(
     bookies: &Bookies,
     metadata: &LedgerMetadata,

@@ -192,8 +192,8 @@ impl PeerClient {
         while let Some(data) = view.next().await.map_err(|error| PeerError(error.to_string()))? {
             chunk.data = data;
             self.send(KIND_SNAPSHOT_CHUNK, chunk.encode_to_vec(), CHUNK_DEADLINE).await?;
-            // Only after the first answer: a member that is unreachable must not keep the log from
-            // being purged.
+            // We hold back the purging of the log only once the member has responded. An unreachable member must not
+            // make the log grow.
             view.keep_log();
             chunk.number += 1;
         }
@@ -236,7 +236,8 @@ impl RaftNetworkV2<Types> for PeerClient {
         let mut request = rpc.to_message();
         request.acknowledged = acknowledged.index(self.target, term);
         request.landmarks = log.landmarks_after(request.acknowledged);
-        // The metrics may not show yet that this member has won the election.
+        // Right after an election, the metrics may not show this member as the leader yet. That must not count as a
+        // lost majority.
         let has_no_majority = |metrics: &RaftMetrics<Types>| {
             metrics.state.is_leader() && contact.leader(metrics).is_err()
         };

@@ -30,7 +30,7 @@ use crate::storage::state_store::StateStore;
 
 /// How long the next chunk of a snapshot may take.
 const IDLE_DEADLINE: Duration = Duration::from_secs(60);
-/// How often that is checked.
+/// How often a transfer is checked against [`IDLE_DEADLINE`].
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Receives snapshots, one at a time. A new one replaces an unfinished one.
@@ -146,7 +146,8 @@ async fn vote(raft: &Raft, body: Bytes) -> Result<Vec<u8>, String> {
     let message = proto::VoteRequest::decode(body).map_err(|error| error.to_string())?;
     let (is_transfer, own) = (message.leadership_transfer, raft.metrics().borrow_watched().vote);
     let mut request = VoteRequest::from_message(message).map_err(|error| error.to_string())?;
-    // Only the leader of the term before the candidate's can have asked for the transfer, and a term has one leader.
+    // The message does not say which leader has asked for the transfer. It can only be the leader of the term before
+    // the candidate's, so if that is our current term, our own vote names it.
     let is_next_term = own.leader_id.term.checked_add(1) == Some(request.vote.leader_id.term);
     request.leadership_transfer_from = (is_transfer && is_next_term).then_some(own);
     encoded(raft.vote(request).await)
@@ -164,7 +165,7 @@ async fn append(
     let mut landmarks = mem::take(&mut message.landmarks);
     let request = AppendEntriesRequest::from_message(message).map_err(|error| error.to_string())?;
     let previous = request.prev_log_id;
-    // Leaders of earlier releases send no landmarks.
+    // Leaders of earlier releases send no landmarks, so we also use the log ids in the request as landmarks.
     let ends = [request.entries.first(), request.entries.last()].map(|it| it.map(|it| it.log_id));
     let ids = [previous, request.leader_commit].into_iter().chain(ends).flatten();
     landmarks.extend(ids.map(Landmark::of));

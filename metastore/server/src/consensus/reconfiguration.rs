@@ -59,7 +59,7 @@ impl Consensus {
             let why = format!("the metastore already has {MEMBERS_MAX} members: remove one first");
             return Err(Error::bad_request(why));
         } else {
-            // First, because the commit of the change may need this member.
+            // We use the address at once, because committing the change may need this member's vote.
             self.0.network.set_address(node, &address);
             let learner = BTreeMap::from([(node, address.clone())]);
             self.change(MembershipChange::AddNodes(learner), deadline).await?;
@@ -76,7 +76,7 @@ impl Consensus {
             return Err(Error::unavailable(format!("{node} at {address} {why}")));
         }
         let _guard = self.begin_change(deadline).await?;
-        // A silent member may have announced another address meanwhile.
+        // A member that did not respond may have announced another address meanwhile, and is then not replaced.
         let replaced = &replaced & &self.others_at(&address, node);
         self.promote(node, replaced, deadline).await
     }
@@ -90,7 +90,7 @@ impl Consensus {
     ) -> Result<(), Error> {
         let mut after = &voters(&self.membership()) - &replaced;
         after.insert(node);
-        // The new member retries.
+        // We return `Unavailable`, because the joining member retries after that error.
         self.check_majority(&after).await.map_err(Error::unavailable)?;
         self.change(MembershipChange::ReplaceAllVoters(after), deadline).await?;
         let learners: Members = self.membership().non_write_voter_ids().collect();
@@ -121,7 +121,8 @@ impl Consensus {
         let node = NodeId(id);
         let address = Address(address.to_owned());
         if self.membership().get_node(&node).is_some() {
-            // Before the wait for other changes, because they may need this member.
+            // We use the new address before we wait for other changes, because they may need this member's vote to
+            // commit.
             self.0.network.set_address(node, &address);
         }
         let _guard = self.begin_change(deadline).await?;
@@ -144,7 +145,7 @@ impl Consensus {
         address: Address,
         deadline: Instant,
     ) -> Result<(), Error> {
-        // First, because the commit of the change may need this member.
+        // We use the address at once, because committing the change may need this member's vote.
         self.0.network.set_address(id, &address);
         if self.membership().get_node(&id) == Some(&address) {
             return Ok(());
@@ -286,7 +287,8 @@ impl Consensus {
     async fn change(&self, change: MembershipChange, deadline: Instant) -> Result<(), Error> {
         let mut backoff = BACKOFF;
         loop {
-            // Without a majority, this fails with a certain outcome, whereas openraft would be asked until the deadline.
+            // A new leader first confirms that it has a majority. If it has none, we fail here, and the caller knows
+            // that nothing has changed. The loop would otherwise keep asking openraft until the deadline.
             if !self.has_applied_earlier_terms() {
                 self.confirm().await?;
             }

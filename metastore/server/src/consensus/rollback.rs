@@ -74,8 +74,8 @@ impl RollbackCheck {
         self.failure.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// Fails if this member's answer to a request with entries after the `previous` one shows that it lacks
-    /// an entry up to the `acknowledged` one, which the leader knew of before it sent the request.
+    /// Fails if this member's `answer` shows that it has lost an entry which it had acknowledged. `previous` is the
+    /// entry before those of the request, and `acknowledged` the last one that the leader knew this member to have.
     pub(super) async fn check(
         &self,
         previous: Option<LogId>,
@@ -106,7 +106,7 @@ impl RollbackCheck {
         }
         if !self.failure.initialized() {
             tracing::error!("member stopped permanently: {why}");
-            // Another request may have been first.
+            // `set` fails if another request has already recorded a reason. The first reason stays.
             let _ = self.failure.set(why);
         }
     }

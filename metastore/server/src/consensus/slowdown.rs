@@ -55,7 +55,8 @@ impl Slowdown {
         let of_voters = needed.iter().filter(|(id, _)| voters.contains(id));
         let mut of_voters: Vec<_> = of_voters.map(|(_, all)| second_highest(*all)).collect();
         of_voters.sort_unstable();
-        // The fastest members that form a majority with this one.
+        // A majority is enough, so we take the slowdown that the fastest majority needs, counting this member as a part
+        // of it.
         if let Some(&slowdown) = of_voters.iter().take(voters.len() / 2).next_back() {
             self.set(slowdown);
         }
@@ -81,7 +82,7 @@ impl Slowdown {
     }
 }
 
-/// One late response is not enough: it may have waited for the member to start.
+/// Returns the second highest value. A single late response is ignored, because the member may just have been starting.
 fn second_highest(mut values: [u32; RESPONSES]) -> u32 {
     values.sort_unstable();
     values[RESPONSES - 2]
@@ -92,7 +93,7 @@ fn second_highest(mut values: [u32; RESPONSES]) -> u32 {
 pub(super) async fn keep_heartbeats(raft: Raft, clock: Clock, timing: Timing) {
     loop {
         clock.slowed().await;
-        // It does nothing unless this member leads.
+        // The trigger does nothing unless this member is the leader.
         if raft.trigger().heartbeat().await.is_err() {
             return;
         }

@@ -71,7 +71,7 @@ impl Clock {
 
     /// Waits until the clock is slowed down.
     pub(crate) async fn slowed(&self) {
-        // It cannot fail: the sender is in `self`.
+        // The wait cannot fail, because `self` owns the sender.
         let _ = self.0.subscribe().wait_for(|rate| rate.slowdown > 1).await;
     }
 

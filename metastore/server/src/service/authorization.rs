@@ -50,7 +50,7 @@ pub(super) struct AuditEvent<'a> {
 
 /// What is to be done with a change.
 enum Judgement {
-    /// Propose it with the guard's additions. Then the audit log says this of it.
+    /// The change is proposed with the guard's additions. The text, if there is one, goes to the audit log.
     Allowed(Option<String>),
     /// It was applied before, would fail, or has to wait.
     Responded(Outcome),
@@ -90,7 +90,7 @@ impl Caller {
             Request::MoveMember { address, id } => (format!("move a member to {address}"), *id),
             Request::RemoveMember(id) => (format!("remove member {id}"), None),
             Request::TransferLeader(id) => (format!("make member {id} the leader"), None),
-            // A member has all that a backup contains.
+            // Any member may take a backup, because it already stores everything that a backup contains.
             Request::Backup if self.name.role == Role::Metastore => return Ok(None),
             Request::Backup => ("back up the metastore".to_owned(), None),
             _ => return Ok(None),
@@ -154,12 +154,14 @@ impl MetastoreService {
             return self.change(request, Operation::GrantOwnedLease { ttl, owner }).await;
         }
         if !self.consensus.has_applied_earlier_terms() {
-            // The state may lack a block or a revocation, above all after a restart.
+            // This member has not applied all earlier entries yet, for example after a restart. It must catch up before
+            // it authorizes a change, or it could miss a block or a revocation.
             self.consensus.confirm().await?;
         }
         let (mut operation, mut judgement) = self.judge(caller, request, operation).await?;
         if !matches!(judgement, Judgement::Allowed(_)) {
-            // Another leader may have been elected, with a newer state.
+            // Our state may be stale if another leader has been elected. So before we reject the change, we confirm
+            // that we still lead, and judge it again.
             self.consensus.confirm().await?;
             (operation, judgement) = self.judge(caller, request, operation).await?;
         }
@@ -172,8 +174,8 @@ impl MetastoreService {
                 outcome
             }
             Judgement::Responded(outcome) => outcome,
-            // Also through the log, so that the answer is remembered: a late copy of the request must not
-            // succeed.
+            // The conflict goes through the Raft log too, so that its response is remembered. A late duplicate of the
+            // request could otherwise succeed.
             Judgement::Conflict(key) => self.change(request, certain_conflict(key)).await,
             Judgement::Refused(why) => Err(caller.refuse(&why)),
         }
@@ -231,7 +233,8 @@ impl MetastoreService {
 
     /// Fails if the guard blocks a process.
     pub(super) async fn check_unblocked(&self, name: &PeerName) -> Result<(), String> {
-        // Members connect to each other while their disks are slow.
+        // Admins and members are never blocked. Skipping the read lets members connect to each other even if a disk is
+        // slow.
         let guard = self.guard.filter(|_| !matches!(name.role, Role::Admin | Role::Metastore));
         while guard.is_some() {
             let name = name.clone();
@@ -391,7 +394,7 @@ fn judge(
     })
 }
 
-/// Returns a transaction that fails with the state of a key, whatever it is.
+/// Returns a transaction that always fails with a conflict on `key`, and so reports the key's current state.
 fn certain_conflict(key: String) -> Operation {
     let never = Condition::At { key: key.clone(), version: Version::new(0) };
     let conditions = vec![Condition::Absent { key }, never];

@@ -1,4 +1,4 @@
-# The part of kubectl, and of the StatefulSet controller, that bookie/docs/kubernetes.md uses.
+# The part of kubectl, and of the StatefulSet controller, that bookie/docs/deploy.md uses.
 
 kubectl() {
     case "$1 $2" in

@@ -1,18 +1,45 @@
-# Runs the commands of the manual, unchanged.
+# Runs the commands of the manual, unchanged, and compares their output with what it shows.
 
-# block PAGE HEADING [N]: prints the Nth code block of a section of a page in bookie/docs, by default the first.
+# block PAGE HEADING [N]: prints the Nth code block under a heading of a page in bookie/docs, by default the first.
 block() {
-    awk -v heading="## $2" -v wanted="${3:-1}" '
+    awk -v heading="$2" -v wanted="${3:-1}" '
         /^ *```/ { in_block = !in_block; if (in_block && in_section) count++; next }
-        !in_block && /^## / { in_section = $0 == heading }
+        !in_block && sub(/^##+ /, "") { in_section = $0 == heading }
         in_block && in_section && count == wanted { print; found = 1 }
         END { exit !found }' "$repository/bookie/docs/$1" || fail "$1 has no block ${3:-1} under '$2'"
 }
 
-# follow PAGE HEADING [N]: runs that block in this shell.
+# follow PAGE HEADING [N]: runs that block in this shell. If it begins with a prompt, it also has the output.
 follow() {
-    local commands
+    local commands line command= shown=
     step "$*"
     commands=$(block "$@")
-    eval "$commands" </dev/null
+    if [[ $commands != '$ '* ]]; then
+        eval "$commands" </dev/null
+        return
+    fi
+    while IFS= read -r line; do
+        if [[ $line == '$ '* ]]; then
+            [ -z "$command" ] || expect_output "$command" "$shown"
+            command=${line#'$ '} shown=
+        else
+            shown+=$line$'\n'
+        fi
+    done <<<"$commands"$'\n$ '
+}
+
+# expect_output COMMAND SHOWN: a line `...` stands for any lines. The command must succeed, unless it shows an error.
+expect_output() {
+    local printed pattern status=0
+    printed=$(eval "$1" </dev/null 2>&1) || status=$?
+    [[ $status = 0 || $'\n'$2 == *$'\n'error:* ]] || fail "\`$1\` has exited with $status: $printed"
+    pattern=$(mask <<<"$2" | sed 's/[][*?\\]/\\&/g; s/^\.\.\.$/*/')
+    # shellcheck disable=SC2053 # The right side is a pattern.
+    [[ $(mask <<<"$printed")$'\n' == ${pattern//$'*\n'/*}$'\n' ]] ||
+        fail "\$ $1"$'\n--- the page shows\n'"$2"$'--- the output is\n'"$printed"
+}
+
+# Replaces what differs from run to run: ids, numbers, and the width of columns.
+mask() {
+    sed -E 's/[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}/ID/g; s/[0-9]+(\.[0-9]+)*/N/g; s/\s+/ /g; s/^ //; s/ $//; /^$/d'
 }

@@ -12,7 +12,7 @@ start_prometheus() {
     cp "$repository/scripts/monitoring/alerts.yml" .
     {
         echo "global: {scrape_interval: 2s, evaluation_interval: 1s}"
-        block monitoring.md "Alerts and dashboard"
+        block monitor.md "Alerts and dashboard"
     } >prometheus.yml
     supervise "$PWD/prometheus" prometheus --config.file prometheus.yml --storage.tsdb.path series \
         --web.listen-address 127.0.0.1:9090 --log.level warn
@@ -26,7 +26,7 @@ holds() {
 # The rules have been evaluated on samples of all daemons, and no alert is active.
 is_quiet() {
     local rules
-    holds 'count(count_over_time(inkfast_ready[1m]) > 1 and on(instance) up == 1) == 6' &&
+    holds 'count(count_over_time(inkfast_ready[1m]) > 1 and on(instance) up == 1) >= 6' &&
         holds 'inkfast_cluster_unhealthy == 0' &&
         rules=$(curl -fs http://127.0.0.1:9090/api/v1/rules) &&
         [[ $rules == *'"health":"ok"'* && ! $rules =~ \"health\":\"(err|unknown) ]] &&

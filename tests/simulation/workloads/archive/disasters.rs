@@ -11,7 +11,7 @@ use futures::stream::TryStreamExt;
 use inkfast::{Client, Error, Log, LogOptions};
 use inkfast_archive::Archive;
 use inkfast_archive::internal::{
-    Archiver, Lineage, Outcome, Recovery, Restore, RestorePlan, Selection,
+    Archiver, Lineage, Outcome, Restore, RestoreAll, RestorePlan, Selection,
 };
 use inkfast_catalog::backup::Backup;
 use inkfast_protocol::log::GAP;
@@ -253,18 +253,18 @@ impl Process {
         let patterns = ["all-*", UNARCHIVED].map(|it| it.parse().unwrap()).into();
         let selection = Selection { patterns, ..Selection::default() };
         let sources = (&self.admin, &self.archive, backup.as_deref());
-        let mut recovery = Recovery::plan(sources, &selection, |_, _| {}).await?;
+        let mut restore_all = RestoreAll::plan(sources, &selection, |_, _| {}).await?;
         // The operator may have started the command twice.
         let mut second = match fastrand::bool() {
-            true => Some(Recovery::plan(sources, &selection, |_, _| {}).await?),
+            true => Some(RestoreAll::plan(sources, &selection, |_, _| {}).await?),
             false => None,
         };
         let late = async {
             sleep(Duration::from_millis(fastrand::u64(..300))).await;
             OptionFuture::from(second.as_mut().map(|second| second.run(|_, _| {}))).await
         };
-        join(recovery.run(|_, _| {}), late).await.0?;
-        for (name, outcome) in recovery.outcomes {
+        join(restore_all.run(|_, _| {}), late).await.0?;
+        for (name, outcome) in restore_all.outcomes {
             match outcome {
                 Outcome::Failed(error) if error.is_fenced() => {
                     self.oracle.count("restores fenced");

@@ -75,10 +75,10 @@ async fn stored_entries_are_compared_with_few_reads() {
 
 #[tokio::test(start_paused = true)]
 async fn entries_between_those_of_other_ledgers_are_compared_quickly() {
-    for gap_bytes in [10 << 10, 50 << 10] {
+    for omission_bytes in [10 << 10, 50 << 10] {
         let world = World::new().await;
         let entries = entries(0..128, 128);
-        let other = "y".repeat(gap_bytes);
+        let other = "y".repeat(omission_bytes);
         for (id, own) in (0..).zip(&entries) {
             world.add(&writer(1), own).await.unwrap();
             world.add(&writer(1), &entry(8, id, &other)).await.unwrap();
@@ -87,7 +87,7 @@ async fn entries_between_those_of_other_ledgers_are_compared_quickly() {
         let start = Instant::now();
         add_all(&world, &recovery(), &entries, 128).await;
         let elapsed = start.elapsed();
-        assert!(elapsed <= 8 * READ, "{elapsed:?} with gaps of {gap_bytes} B");
+        assert!(elapsed <= 8 * READ, "{elapsed:?} with omissions of {omission_bytes} B");
     }
 }
 

@@ -110,7 +110,7 @@ impl CheckArgs {
 }
 
 impl Check<'_> {
-    /// Checks one log. Its failure is only its own problem.
+    /// Checks one log. An error becomes a problem of that log, and does not stop the check of the others.
     async fn log(&self, log: &LogIdentity) -> (Option<Outline>, Vec<Problem>) {
         let unreadable = |error: Error| Problem::new(log, "unreadable", 0..0, error.to_string());
         let outline = match self.archive.outline(log).await {
@@ -157,7 +157,7 @@ impl Check<'_> {
         self.progress.set(verified, self.listed.load(Ordering::Relaxed));
         Ok(match fetched {
             Ok(Ok(_)) => None,
-            // A lifecycle rule deletes objects at any time.
+            // An object that has vanished since the listing is only a warning: a lifecycle rule may have deleted it.
             Ok(Err(error)) if error.is_retryable() => {
                 note(format_args!("warning: {error}"));
                 None
@@ -179,7 +179,7 @@ impl CheckView {
         }
     }
 
-    /// Counts and names the files in a folder that are no objects. It has their number, and one of them.
+    /// Counts and reports the files in a folder that are not objects. `files` has their number, and one example.
     fn ignore(&mut self, folder: &str, files: Option<(usize, &String)>) {
         if let Some((count, name)) = files {
             self.ignored += count;

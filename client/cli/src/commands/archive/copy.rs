@@ -92,7 +92,7 @@ impl CopyArgs {
         };
         let http = futures::future::OptionFuture::from(self.http.map(serve)).await.transpose()?;
         archive.id().await?;
-        // A daemon goes on with other logs instead of waiting, and retries in its next pass.
+        // A daemon does not wait for a failing bucket. It goes on with the other logs, and retries in its next pass.
         let archive = if self.every.is_some() { self.archive.open_for_daemon()? } else { archive };
         let (identity, client) = (config.identity.clone(), Client::connect(config.clone()).await?);
         let cluster = client.cluster_id();
@@ -135,7 +135,7 @@ pub(crate) fn warn_of_wildcards(patterns: &[Pattern]) {
     }
 }
 
-/// Fails if the configured members now belong to another cluster. A client stays with the one that it has met first.
+/// Fails if the configured members belong to another cluster than `known`. A client cannot switch clusters.
 async fn check_cluster(config: &Config, known: Option<Uuid>) -> Result<(), CommandError> {
     let Ok(client) = Client::connect(config.clone()).await else { return Ok(()) };
     let found = client.cluster_id();

@@ -76,7 +76,7 @@ impl ListArgs {
         drop(progress);
         self.output.print(&ListView(views))?;
         failed.iter().for_each(|(what, error)| note(format_args!("warning: {what}: {error}")));
-        // A folder that is not understood is no failure of the listing.
+        // A folder whose metadata cannot be decoded gets a warning, but does not fail the command.
         match failed.iter().filter(|(_, error)| !matches!(error, Error::Metadata(_))).count() {
             0 => Ok(()),
             count => Err(CommandError::Failed(format!("cannot list {}", counted(count, "folder")))),

@@ -54,7 +54,8 @@ impl PeriodArgs {
                     "warning: the archive lacks the positions from {start} and before {end}, which may be of this period"
                 ));
             }
-            // A gap of the log itself has no records, so none is missing from the period.
+            // If `until` follows a gap of the log, end before the gap, which has no records. If it follows a hole of
+            // the archive, keep the hole in the range, because records of the period may be missing there.
             let is_after_hole = index.holes().iter().any(|it| Some(it.end) == until);
             until = until.map(|it| {
                 index

@@ -8,8 +8,7 @@ use inkfast_archive::internal::{Lineage, Outline};
 
 use super::period::PeriodArgs;
 use super::{HistoryArgs, UrlArg, with_advice};
-use crate::commands::log::check_range;
-use crate::commands::log::print::{FormatArgs, Printer};
+use crate::commands::records::{FormatArgs, Printer, check_range};
 use crate::error::CommandError;
 use crate::output::note;
 
@@ -52,7 +51,7 @@ impl ReadArgs {
         loop {
             match batches.try_next().await {
                 Ok(Some(batch)) => batch.iter().try_for_each(|record| printer.print(record))?,
-                // No object follows.
+                // An error that resumes at `u64::MAX` means that no object follows, so this is the end of the archive.
                 Ok(None)
                 | Err(Error::Lost { to: u64::MAX, .. } | Error::Trimmed { first: u64::MAX, .. }) => {
                     break;

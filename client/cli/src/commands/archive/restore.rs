@@ -35,10 +35,31 @@ pub(crate) struct RestoreArgs {
     #[arg(value_name = "NAME", required_unless_present = "all")]
     names: Vec<String>,
     /// Restores the newest log of each name, after its last hole. Skips the logs that are complete
+    ///
+    /// A log is newer than its origins, and than those with lower ids in its cluster. If that does not decide, repeat
+    /// the command with the name and --id. --until applies to all logs.
+    ///
+    /// If the backup has the log or its origin, the log begins at the backup's first position, or after the last hole
+    /// if that is later. A sealed log is sealed again, after a gap if the archive lacks its last records. A log that
+    /// only the backup has gets its settings and a gap.
+    ///
+    /// A log that was created after the backup gets all its own records after the last hole, and no settings. Without
+    /// --settings, so does every log.
+    ///
+    /// A log that was deleted before the backup is listed, and not restored. One of an earlier cluster than the backup
+    /// counts as deleted only if the backup's cluster had been restored from this archive with --all, without patterns
+    /// or failures. Otherwise pass a backup of the log's own cluster, or --id.
+    ///
+    /// A log that the cluster already has is left alone, with a warning if it lacks records or settings. The command
+    /// exits with 1 if another log has the name, or if the backup says that the log is in another archive.
     #[arg(long, conflicts_with_all = ["target", "from", "since", "no_gap"])]
     all: bool,
     /// Takes ACLs, first positions, options, properties, seals, cursors and policies from a backup of the metastore, or
     /// from the newest one in a directory
+    ///
+    /// If the directory has backups of several clusters, those of the running cluster count last. The ACLs are added
+    /// once to those of the running cluster. The cursors of archives are left out, because the restored log is not
+    /// archived yet. Options such as --ensemble replace the backup's replication and placement.
     #[arg(long, value_name = "BACKUP", requires = "all")]
     settings: Option<PathBuf>,
     /// Prints what --all would restore, and changes nothing
@@ -202,7 +223,8 @@ fn warn_of_hole(plan: &RestorePlan, name: &str, before: Option<u64>) -> Option<u
     Some(newest)
 }
 
-/// Runs a restore. After a signal, that has a short time to finish a change of the log. Returns whether it is complete.
+/// Runs a restore, and returns whether it is complete. After a signal, the restore gets a short time to finish its
+/// current change of the log.
 async fn fill(
     restore: &mut Restore,
     archive: &Archive,

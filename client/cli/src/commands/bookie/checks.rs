@@ -3,6 +3,7 @@
 //! A check fails at a terminal, and only warns otherwise, because scripts for release 0.1.1 cannot pass `--force`. The
 //! exceptions are the rules that those scripts do not know.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::time::Duration;
@@ -43,6 +44,15 @@ impl Force {
             None => Ok(()),
         }
     }
+
+    /// Fails if a drain does a harm that is more than a warning.
+    fn refuse_drain(self, found: &Withdrawal, is_down: bool) -> Result<(), CommandError> {
+        let is_terminal = io::stdin().is_terminal();
+        let is_needed = found.is_needed_for_its_rack || !is_down && is_terminal;
+        let is_violation = found.violates_strict_rule || found.violates_rule && is_terminal;
+        self.refuse(found.blocked.as_deref().filter(|_| is_needed))?;
+        self.refuse(found.misplaced.as_deref().filter(|_| is_violation))
+    }
 }
 
 /// Checks that logs can be created and taken over without the bookie. A bookie that is down only gets a warning.
@@ -53,7 +63,7 @@ pub(super) async fn check_read_only(
     config: Option<&Path>,
 ) -> Result<(), CommandError> {
     let Withdrawal { blocked, .. } =
-        Withdrawal::assess(catalog, &*catalog.roster().await?, bookie).await?;
+        Withdrawal::assess(catalog, &*catalog.roster().await?, bookie, &[bookie]).await?;
     let Some(blocked) = blocked.filter(|_| !force.force) else { return Ok(()) };
     if io::stdin().is_terminal() && is_up(catalog, bookie, config).await? {
         force.refuse(Some(&blocked))?;
@@ -62,61 +72,79 @@ pub(super) async fn check_read_only(
     Ok(())
 }
 
-/// Checks the takeovers like [`check_read_only`], and the placement of the bookie's ledgers.
+/// Checks the takeovers like [`check_read_only`], and the placement of the ledgers, for bookies that are drained together.
 ///
-/// New segments keep a place for a bookie that is down, but not for one that is drained. So if takeovers need such a
-/// bookie, this waits until its replicas have a target: until then, the drain could only do harm. The wish
-/// is stored meanwhile, so that the ledgers move even if the command is interrupted.
+/// A new segment keeps a place for a bookie that is down, but not for one that is drained. So if takeovers need such a
+/// bookie, an early drain could only do harm, and this function waits until the replicas have a target. It stores the
+/// request meanwhile, so that the ledgers move even if the command is interrupted.
 pub(super) async fn check_drain(
     catalog: &Catalog,
-    bookie: BookieId,
+    bookies: &[BookieId],
     force: Force,
     config: Option<&Path>,
 ) -> Result<(), CommandError> {
     let mut watch = RosterWatch::start(catalog);
+    let mut waiting_for = BTreeSet::new();
+    // The roster has shown a stored request for these bookies. It disappears after `stop-drain`, or when they return.
+    let mut stored = BTreeSet::new();
     let mut is_waiting = false;
     loop {
         let roster = watch.current().await?;
-        if !is_waiting && roster.select(RosterEntry::is_writable).all(|other| other == bookie) {
+        if !is_waiting && roster.select(RosterEntry::is_writable).all(|it| bookies.contains(&it)) {
             return Err(CommandError::Failed(
                 "no other bookie is writable: start one first".to_owned(),
             ));
         }
-        if roster.bookies.get(&bookie).is_some_and(|entry| entry.is_drained) {
+        let (mut warnings, mut down) = (Vec::new(), BTreeSet::new());
+        let (mut is_blocking, mut has_no_target) = (false, false);
+        for (index, &bookie) in bookies.iter().enumerate() {
+            let Some(entry) = roster.bookies.get(&bookie).filter(|it| !it.is_drained) else {
+                continue;
+            };
+            if entry.awaits_drain {
+                stored.insert(bookie);
+            } else if stored.remove(&bookie) && !entry.is_running {
+                return Err(cancelled(bookie));
+            }
+            // Judge each bookie as if the earlier ones were drained already.
+            let earlier = &bookies[..index];
+            let by_then = roster.with(|id, it| it.is_drained |= earlier.contains(&id));
+            let found = Withdrawal::assess(catalog, &by_then, bookie, bookies).await?;
+            let may_matter = found.blocked.is_some() || bookies.len() > 1;
+            let is_down = may_matter && !is_up(catalog, bookie, config).await?;
+            force.refuse_drain(&found, is_down)?;
+            down.extend(is_down.then_some(bookie));
+            is_blocking |= found.blocked.is_some();
+            has_no_target |= found.has_no_target;
+            warnings.extend(found.blocked.into_iter().chain(found.misplaced));
+        }
+        // Running bookies are drained at once. But if a bookie has returned during the wait, the command keeps waiting.
+        if !(is_blocking && has_no_target && (is_waiting || !down.is_empty())) {
+            warnings.into_iter().for_each(warn);
             return Ok(());
         }
-        let found = Withdrawal::assess(catalog, &roster, bookie).await?;
-        let is_up = found.blocked.is_some() && is_up(catalog, bookie, config).await?;
-        let is_terminal = io::stdin().is_terminal();
-        force.refuse(
-            found
-                .blocked
-                .as_deref()
-                .filter(|_| found.is_needed_for_its_rack || is_up && is_terminal),
-        )?;
-        force.refuse(
-            found
-                .misplaced
-                .as_deref()
-                .filter(|_| found.violates_strict_rule || found.violates_rule && is_terminal),
-        )?;
-        // If the bookie returns during the wait, the command has refused above, or keeps waiting.
-        if found.blocked.is_none() || is_up && !is_waiting || !found.has_no_target {
-            found.blocked.into_iter().chain(found.misplaced).for_each(warn);
-            return Ok(());
-        }
-        if !is_up && !roster.bookies.get(&bookie).is_some_and(|entry| entry.awaits_drain) {
+        for &bookie in down.iter().filter(|it| !roster.bookies[it].awaits_drain) {
             catalog.await_drain(bookie).await?;
         }
-        if !std::mem::replace(&mut is_waiting, true) {
+        for bookie in down.difference(&waiting_for) {
             note(format_args!(
                 "waiting: bookie {bookie} is down, and its ledgers have no bookie to move to: {ADVICE}; the drain \
                  begins only then, so that logs can be taken over meanwhile; if you interrupt this command, the ledgers \
                  still move then, unless the bookie has returned"
             ));
         }
+        for bookie in waiting_for.difference(&down).filter(|it| roster.is_running(**it)) {
+            note(format_args!(
+                "bookie {bookie} has returned: interrupt this command to keep it, or it is drained once there is a spare"
+            ));
+        }
+        (is_waiting, waiting_for) = (true, down);
         drop(timeout(RECHECK_INTERVAL, watch.next()).await);
     }
+}
+
+pub(super) fn cancelled(bookie: BookieId) -> CommandError {
+    CommandError::Failed(format!("the drain of bookie {bookie} was cancelled"))
 }
 
 fn warn(harm: String) {

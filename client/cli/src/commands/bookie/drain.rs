@@ -11,7 +11,7 @@ use inkfast_control::audit::audited_bookies;
 use inkfast_control::repair;
 use tokio::time::{Instant, sleep};
 
-use super::checks::{Force, check_drain, is_up};
+use super::checks::{Force, cancelled, check_drain, is_up};
 use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::input::confirm;
@@ -40,7 +40,7 @@ pub(super) async fn decommission(
              killed, wait for its lease to expire"
         )));
     }
-    // A client may have chosen the bookie until its registration ended.
+    // Check again, because a client may have placed a new ledger on the bookie while it was still registered.
     if !catalog.ledgers_of(bookie, None).await?.is_empty() {
         watch_drain(bookie, config).await?;
     }
@@ -106,21 +106,12 @@ pub(super) async fn drain(
     force: Force,
     config: Option<&Path>,
 ) -> Result<(), CommandError> {
-    let before = catalog.roster().await?;
-    for (index, &bookie) in bookies.iter().enumerate() {
-        // Each check must see the drains before it.
-        if let Err(refusal) = check_drain(catalog, bookie, force, config).await {
-            for begun in
-                before.select(|it| !it.is_drained).filter(|it| bookies[..index].contains(it))
-            {
-                catalog.set_drained(begun, false).await?;
-            }
-            return Err(refusal);
-        }
+    check_drain(catalog, bookies, force, config).await?;
+    for &bookie in bookies {
         catalog.set_drained(bookie, true).await?;
     }
     for &bookie in bookies {
-        // Clients choose the bookie for new ledgers as long as it is registered as writable.
+        // Wait until the bookie is registered as read-only. Until then, clients still choose it for new ledgers.
         wait_for_registration(catalog, bookie, |it| it.is_none_or(|it| it.read_only.is_some()))
             .await?;
         watch_drain(bookie, config).await?;
@@ -148,6 +139,9 @@ async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), Comm
     loop {
         let bookies = audited_bookies(&client).await?;
         let ledgers = bookies.get(bookie).map(|it| &it.ledgers[..]).unwrap_or_default();
+        if !ledgers.is_empty() && bookies.get(bookie).is_some_and(|it| !it.entry.is_drained) {
+            return Err(cancelled(bookie));
+        }
         moved.extend(ledgers);
         let count = ledgers.len();
         let incomplete = bookies.incomplete(|_| true);
@@ -168,7 +162,7 @@ async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), Comm
             continue;
         };
         if !progress.replaces_lines() {
-            print_line(format_args!("{count} ledgers are left"))?;
+            print_line(format_args!("{} left", counted(count, "ledger")))?;
         }
         if before.replace(count) == Some(count)
             && let Ok(Some(obstacle)) = repair::obstacle(client.catalog(), first, bookie).await

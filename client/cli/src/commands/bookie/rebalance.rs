@@ -39,6 +39,8 @@ pub(crate) struct RebalanceArgs {
     #[arg(long)]
     pub(super) dry_run: bool,
     /// Hands all moves to the bookies, and exits. `inkfast status` shows their progress
+    ///
+    /// A move that fails is dropped, with a warning in its target's log, so check the result with --dry-run.
     #[arg(long, conflicts_with = "dry_run")]
     no_wait: bool,
     /// Cancels the moves that a rebalance has handed to the bookies

@@ -31,6 +31,8 @@ pub(crate) struct BookieView {
     certificate_ends_at_ms: Option<u64>,
     /// Null if the bookie is down.
     version: Option<String>,
+    /// Whether the bookie is down, and its drain waits for a spare.
+    awaits_drain: bool,
     /// Problems that the bookie reports.
     warnings: Vec<String>,
 }
@@ -74,6 +76,7 @@ impl BookieView {
             missing_bytes: bookie.missing_bytes(),
             certificate_ends_at_ms: registration.and_then(|found| found.certificate_ends_at_ms),
             version: registration.and_then(|found| found.release.clone()),
+            awaits_drain: bookie.entry.awaits_drain,
             warnings,
         }
     }
@@ -93,6 +96,9 @@ impl fmt::Display for BookiesView {
             }
             if let Some(reason) = reason {
                 write!(f, "  ({reason})")?;
+            }
+            if view.awaits_drain {
+                write!(f, "  (its drain waits for a spare)")?;
             }
             if view.incomplete_ledgers > 0 {
                 let (ledgers, bytes) =

@@ -135,8 +135,7 @@ impl CursorsArgs {
         };
         let log = client.log(name);
         let before = log.cursors().await?;
-        let positions = log.info().await.map(|info| info.positions);
-        let positions = positions
+        let positions = (log.positions().await)
             .inspect_err(|error| note(format_args!("warning: the lag is unknown: {error}")))
             .ok();
         if let Some((name, target)) = self.target()? {
@@ -190,6 +189,11 @@ impl Target {
             Self::Position(position) => position,
             Self::Start => log.first().await?,
             Self::End => log.end().await?,
+            Self::Time(time) if time > SystemTime::now() => {
+                let why =
+                    "that time is in the future: times are in UTC, and `end` skips all records";
+                return Err(CommandError::Usage(why.to_owned()));
+            }
             Self::Time(time) => {
                 let position = log.position_at(time).await?;
                 if position > 0 && position <= log.first().await? {

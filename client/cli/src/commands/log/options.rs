@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use inkfast::config::parse_duration;
 use inkfast::{Client, Group, LedgerMetadata, LogOptions, Replication};
+use inkfast_catalog::access::Right;
 use inkfast_control::failover::{Failover, Takeover};
 use inkfast_disk::parse_bytes;
 use serde::Serialize;
@@ -57,7 +58,8 @@ pub(super) struct OptionChanges {
     /// Stores new segments on the bookies without a group again
     #[arg(long, conflicts_with = "group")]
     no_group: bool,
-    /// Starts a new segment when the current one reaches this size [default for a new log: 1 GiB]
+    /// Starts a new segment when the current one reaches this size. A burst can add a quarter, or 1 MiB if that is
+    /// more [default for a new log: 1 GiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     segment_bytes: Option<u64>,
     /// Starts a new segment when the current one reaches this age [default for a new log: 1h]
@@ -115,7 +117,7 @@ impl OptionsArgs {
         let printed = match &self.logs.name {
             Some(name) => self.output.print(&self.change(client, name).await?).map_err(Into::into),
             None => {
-                // Invalid numbers are a mistake in the command, and not the failure of each log.
+                // Validate the numbers first, so that a mistake is reported once, and not as a failure of each log.
                 self.changes.replication()?;
                 let names = self.logs.matches(client).await?;
                 let views = batch
@@ -131,6 +133,10 @@ impl OptionsArgs {
     async fn change(&self, client: &Client, name: &str) -> Result<SettingsView, CommandError> {
         let log = client.log(name);
         let options = self.changes.apply(name, log.options().await?)?;
+        options.rule().check()?;
+        if self.logs.dry_run && !(self.changes.is_empty() && self.properties.is_empty()) {
+            log.check_permission(Right::Write).await?;
+        }
         let properties = self.properties.apply(&log, self.logs.dry_run).await?;
         if !self.changes.is_empty() && !self.logs.dry_run {
             let is_set =

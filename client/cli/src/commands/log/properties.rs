@@ -36,6 +36,10 @@ enum ValueView {
 }
 
 impl PropertyChanges {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.property.is_empty() && self.delete_property.is_empty()
+    }
+
     /// Changes the properties that are named, unless this is a dry run. Returns all of them.
     pub(super) async fn apply(&self, log: &Log, is_dry_run: bool) -> Result<PropertiesView, Error> {
         let mut tries = 0;
@@ -50,6 +54,7 @@ impl PropertyChanges {
             properties
                 .values
                 .extend(self.property.iter().cloned().map(|(name, value)| (name, value.into())));
+            properties.check_size()?;
             if !is_dry_run && properties.values != before {
                 tries += 1;
                 match log.set_properties(&mut properties).await {

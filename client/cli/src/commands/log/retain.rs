@@ -25,7 +25,8 @@ const SIZE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct RetainArgs {
     #[command(flatten)]
     logs: Selection,
-    /// Deletes records older than this, such as 12h, 7d, 2w or 1y
+    /// Deletes records older than this, such as 12h, 7d, 2w or 1y. The unit m means minutes, and y 365 days. A number
+    /// without a unit means seconds
     #[arg(long, value_name = "DURATION", value_parser = |text: &str| Limit::parse(text, parse_duration))]
     age: Option<Limit<Duration>>,
     /// Deletes the oldest segments as long as at least this many bytes remain, such as 100GiB
@@ -65,9 +66,9 @@ struct RetainView {
     first: u64,
     expired_records: u64,
     expired_bytes: u64,
-    /// Whether the policy before has waited for an archiver, and this one deletes records without it.
+    /// Whether this policy no longer waits for an archiver, or for the cursors, as the previous one did.
     #[serde(skip)]
-    drops_archiver: bool,
+    drops_protection: bool,
 }
 
 impl RetainArgs {
@@ -105,13 +106,13 @@ impl RetainArgs {
             .await;
         if let Some(new) = stored {
             let records: u64 = views.iter().map(|view| view.expired_records).sum();
-            let unprotected = views.iter().filter(|view| view.drops_archiver).count();
+            let unprotected = views.iter().filter(|view| view.drops_protection).count();
             if records > 0 || unprotected > 0 {
                 let (logs, unprotected) =
                     (counted(views.len(), "log"), counted(unprotected, "log"));
                 confirm(
                     format_args!(
-                        "for {logs}, this policy deletes {records} records now, and stops waiting for the archiver of \
+                        "for {logs}, this policy deletes {records} records now, and stops waiting for the archiver or the cursors of \
                          {unprotected}; --dry-run lists the logs"
                     ),
                     self.yes,
@@ -135,6 +136,9 @@ impl RetainArgs {
         let log = client.log(name);
         let right = if new.is_some() { Right::Delete } else { Right::Read };
         let old = log.needing(&[right], log.retention()).await?;
+        if new.is_some() && (self.logs.dry_run || self.logs.name.is_none()) {
+            log.check_permission(right).await?;
+        }
         let status = log.retention_status(new.unwrap_or(old)).await?;
         let is_paused = client.catalog().is_retention_paused().await?;
         warn_of_large_segments(&log, &status).await;
@@ -149,14 +153,22 @@ impl RetainArgs {
         for warning in replaced.into_iter().flat_map(|new| removal_warnings(old, new)) {
             note(format_args!("warning: log {name}: {warning}"));
         }
+        let passes_cursors = replaced
+            .is_some_and(|new| new.ignores_cursors && !old.ignores_cursors)
+            && !log.cursors().await?.is_empty();
+        if passes_cursors {
+            note(format_args!("warning: log {name}: the policy does not wait for its cursors"));
+        }
         Ok(RetainView {
             log: name.to_owned(),
             retention: PolicyView::new(&status, is_paused),
             first: status.first,
             expired_records: status.records,
             expired_bytes: status.bytes,
-            drops_archiver: replaced
-                .is_some_and(|new| old.archived_by.is_some() && new.archived_by.is_none()),
+            drops_protection: passes_cursors
+                || replaced.is_some_and(|new| {
+                    old.archived_by.is_some() && new.archived_by != old.archived_by
+                }),
         })
     }
 
@@ -194,8 +206,8 @@ fn removal_warnings(old: Retention, new: Retention) -> impl Iterator<Item = Stri
     let warnings = [
         old.age.filter(|_| new.age.is_none()).map(|age| removed("--age", duration(age))),
         old.bytes.filter(|_| new.bytes.is_none()).map(|it| removed("--bytes", size(it))),
-        old.archived_by.filter(|_| new.archived_by.is_none()).map(|it| {
-            format!("the policy no longer waits for the archiver; to keep that, also pass --archived-by {it}")
+        old.archived_by.filter(|_| new.archived_by != old.archived_by).map(|it| {
+            format!("the policy no longer waits for the archiver {it}; to keep that, also pass --archived-by {it}")
         }),
     ];
     warnings.into_iter().flatten()

@@ -62,7 +62,7 @@ impl TrimArgs {
             None => None,
         };
         if !self.consumed {
-            // The trim does not need the bookies, or the permission to read.
+            // Ignore errors and timeouts. Only this warning needs the bookies and the permission to read, not the trim.
             drop(timeout(END_TIMEOUT, self.before.warn_if_total(&log, &known)).await);
         }
         let (first, holder) = match self.before {
@@ -79,8 +79,8 @@ impl TrimArgs {
                 note(format_args!("the records from position {first} are kept for {holder}"))
             }
             (None, Before::Position(before)) if first < before => note(format_args!(
-                "the records from position {first} are kept: their segment contains position \
-                 {before}, or is the last one, which `inkfast log roll` ends"
+                "the records from position {first} are kept: the next segment begins after position \
+                 {before}, or theirs is the last one, which `inkfast log roll` ends"
             )),
             (None, _) => {}
         }

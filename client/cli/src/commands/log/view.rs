@@ -263,10 +263,10 @@ impl LogView {
             announcement: info.announcement.as_deref().map(printable),
             open: info.is_open,
             sealed: info.is_sealed,
-            restore: info.restoring.map(|(mark, copied)| RestoreView {
+            restore: info.restoring.map(|(state, copied)| RestoreView {
                 copied,
-                records: mark.records,
-                locked: mark.is_locked,
+                records: state.records,
+                locked: state.is_locked,
             }),
             segment_created_at_ms: to_unix_ms(info.segment_created_at),
             retention,

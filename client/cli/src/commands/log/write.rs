@@ -73,7 +73,7 @@ impl WriteArgs {
             ended = try_join(self.append_input(writer, sender), fates.confirm_all()) => {
                 ended.and_then(|(input, ())| input.map_err(CommandError::Failed))
             }
-            // The others do not notice it while they wait for input.
+            // Watch the writer too, because the futures above do not notice its failure while they wait for input.
             error = writer.closed() => Err(error.into()),
         };
         match ended {
@@ -99,7 +99,7 @@ impl WriteArgs {
                 Err(error) => return Ok(Err(format!("cannot read standard input: {error}"))),
             };
             match writer.append(record).await {
-                // It fails if an earlier append has failed, which ends the command.
+                // The send fails only if an earlier append has failed, and that error ends the command.
                 Ok(append) => drop(appends.send(append).await),
                 Err(error) => return Err(error.into()),
             }
@@ -110,7 +110,7 @@ impl WriteArgs {
 /// Tracks the outcome of each append, in order.
 struct Fates {
     appends: mpsc::Receiver<Append>,
-    /// The first that is not settled.
+    /// The first append whose outcome is not known yet.
     next: Option<Append>,
     /// Whether each confirmation is printed.
     print: bool,

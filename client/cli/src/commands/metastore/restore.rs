@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use inkfast_catalog::restored::{fence_writers, note_backup};
-use inkfast_control::restore::{InForce, Prepared, Report, Request, prepare};
+use inkfast_control::recovery::{InForce, Prepared, Report, Request, prepare};
 use inkfast_disk::Disks;
 use inkfast_metastore_server::{RestoreSummary, first_number, prepare_member, restore};
 use inkfast_wire::Endpoint;
@@ -37,6 +37,11 @@ pub(crate) struct RecoverArgs {
     dry_run: bool,
     /// Recovers although the bookies that do not respond may have the only replicas of confirmed records. The
     /// affected logs get a gap
+    ///
+    /// These logs cannot be taken over until every bookie has registered or is decommissioned. A decommission needs a
+    /// bookie to move the ledgers to, so replace lost bookies first. A closed segment whose bookies are all missing
+    /// gets no gap: it is unreadable until one returns, or until `inkfast ledger recover ID --accept-loss` gives up its
+    /// entries.
     #[arg(long)]
     accept_loss: bool,
 }
@@ -81,7 +86,8 @@ impl RecoverArgs {
         let Self { sources, dir, bookies, dry_run, accept_loss } = self;
         let mut request = Request {
             bookies: addresses("--bookies", bookies)?,
-            // A clock that is wrong does no harm: the bookies know a higher number then.
+            // A wrong clock does no harm here: if the bookies have seen a higher number, the recovery starts above
+            // that.
             first_number: first_number(SystemTime::now()).unwrap_or(0),
             is_dry_run: dry_run,
             accepts_loss: accept_loss,
@@ -92,11 +98,11 @@ impl RecoverArgs {
         if let Some(Backup { path, summary, snapshot, .. }) =
             best_of(sources, &mut request.outlines).await?
         {
-            // Bookies of another cluster are refused.
+            // Bind the endpoint to the backup's cluster, so that bookies of another cluster are refused.
             endpoint.adopt_or_match_cluster(summary.cluster);
             (source, request.backup) = (Some(path), snapshot);
         }
-        // Before any writer is fenced.
+        // Prepare the directory first, so that an unusable one fails the command before any writer is fenced.
         let dir = dir.filter(|_| !dry_run);
         let member = dir.as_ref().map(|dir| prepare_member(&Disks::Os, dir)).transpose()?;
         let found = prepare(endpoint, request).await?;
@@ -139,7 +145,7 @@ impl RestoreArgs {
         reject_config(config, "metastore restore without --bookies")?;
         let Backup { snapshot, .. } = Backup::read(file.to_owned()).await?;
         let in_force = InForce::of(&snapshot);
-        // The backup may itself be of a metastore that was restored in this way.
+        // If the backup's metastore was itself restored without the bookies, keep the revision of that earlier backup.
         let backup_revision = snapshot.history().backup_revision.unwrap_or(snapshot.revision);
         let warning = "warning: without --bookies, records in segments from after the backup become unreadable, as \
                        can those of ledgers that have moved to other bookies since, every log gets a gap, and logs from \
@@ -173,7 +179,7 @@ impl RestoreArgs {
     ) -> Result<(), CommandError> {
         let bookies = addresses("--bookies", bookies)?;
         let endpoint = match config::endpoint(User::Admin, config) {
-            // Earlier releases rebuild with the client's certificate.
+            // Fall back to the client's certificate, which was enough for `rebuild` in earlier releases.
             Err(_) if file.is_none() => {
                 note(format_args!(
                     "warning: without admin.pem, the bookies' mirrors cannot be read, so ACLs, policies and \

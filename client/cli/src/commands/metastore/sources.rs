@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use inkfast_catalog::LEDGER_IDS;
 use inkfast_catalog::backup::Backup as Settings;
 use inkfast_catalog::mirror::Snapshot;
-use inkfast_control::restore::Outline;
+use inkfast_control::recovery::Outline;
 use inkfast_metastore_server::{BackupContents, BackupSummary, read_backup};
 use tokio::task::spawn_blocking;
 use uuid::Uuid;
@@ -32,7 +32,8 @@ impl Backup {
         Ok(Self { path, snapshot, summary, next_ledger: next_number })
     }
 
-    /// Like [`read`](Self::read), but names the source in the error, and skips one of a directory's backups instead.
+    /// Like [`read`](Self::read), but names the source in the error. One of a directory's backups is skipped if it
+    /// cannot be read.
     async fn read_source(
         path: PathBuf,
         is_one_of_many: bool,
@@ -57,11 +58,12 @@ impl Backup {
         Ok(Settings::new(self.summary.cluster, self.next_ledger, &self.snapshot)?)
     }
 
-    /// Orders the sources of one cluster. Since its last restore, the order is that of an election.
+    /// Orders the sources of one cluster. The latest restore wins, then a source that was not rolled back, and then the
+    /// highest Raft term and entry, as in an election.
     fn rank(&self) -> impl Ord {
         let history = self.snapshot.history();
         (
-            history.mark().first_ledger,
+            history.point().first_ledger,
             !history.is_rolled_back,
             self.summary.term,
             self.summary.entry,
@@ -92,8 +94,8 @@ pub(super) async fn best_of(
     Ok(best)
 }
 
-/// Returns the newest backup of a source, for a restore from an archive. A directory may have those of several clusters.
-/// The cluster that was in use last counts then, but the `current` one only if there is no other.
+/// Returns the newest backup of a source, for a restore from an archive. If a directory has backups of several
+/// clusters, the cluster that was in use last is chosen. The `current` cluster is chosen only if there is no other.
 pub(crate) async fn settings_in(
     source: PathBuf,
     current: Option<Uuid>,
@@ -107,7 +109,7 @@ pub(crate) async fn settings_in(
     }
     let decode = |it: Backup| it.settings().map(|settings| (it.path, settings));
     let all = best.into_values().map(decode).collect::<Result<Vec<_>, _>>()?;
-    // A cluster that was started for a restore may have been lost before it had a log.
+    // Prefer a backup with logs. A newer cluster may have been started for a restore, and lost while still empty.
     let rank = |it: &Settings| (Some(it.cluster) != current, !it.logs.is_empty(), it.time_ms);
     all.into_iter().max_by_key(|(_, settings)| rank(settings)).ok_or_else(|| {
         CommandError::Failed(format!("no backup in {} can be read", source.display()))

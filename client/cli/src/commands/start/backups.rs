@@ -53,7 +53,8 @@ impl Schedule {
                 sleep(PUBLISH_INTERVAL).await;
             }
         };
-        // Members may share the directory. A killed member overwrites its own leftover.
+        // Name the partial file after this member, because members may share the directory. After a crash, the member
+        // overwrites its own leftover file.
         let part = self.dir.join(address.replace(['/', ':'], "-") + ".part");
         let write = async {
             loop {

@@ -74,7 +74,7 @@ impl ClusterArgs {
                 break;
             }
         }
-        // Readiness probes fail from now on.
+        // Stop the HTTP server first, so that readiness probes fail during the shutdown.
         drop(http);
         cluster.stop().await;
         Ok(())

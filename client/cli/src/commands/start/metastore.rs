@@ -147,7 +147,7 @@ impl MetastoreSettings {
             }
         };
         let address = advertise.unwrap_or_else(|| metastore.address().to_string());
-        // The others help while this member's own name does not resolve to it yet.
+        // Keep the other members as a fallback, because this member's own name may not resolve to it yet.
         members.retain(|member| *member != address);
         members.insert(0, address.clone());
         let backups = match schedule {
@@ -168,7 +168,7 @@ impl MetastoreSettings {
             () = signals.received() => {}
             () = backups => {}
         }
-        // Readiness probes fail from now on.
+        // Stop the HTTP server first, so that readiness probes fail during the shutdown.
         drop(http);
         metastore.stop().await;
         Ok(())

@@ -83,7 +83,7 @@ impl ClusterView {
         for under_replicated in health.under_replicated.values() {
             *counts.entry(under_replicated.intersection(&down).count()).or_default() += 1;
         }
-        // These have incomplete replicas, but no bookie down.
+        // Leave out the ledgers that have incomplete replicas, but no bookie that is down.
         counts.remove(&0);
         let degraded = |(bookies_away, ledgers)| DegradedLedgers { bookies_away, ledgers };
         let all_except = |severity| {

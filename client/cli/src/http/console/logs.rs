@@ -13,9 +13,9 @@ use crate::commands::ledger::view::LedgerView;
 use crate::commands::log::cursors::CursorsView;
 use crate::commands::log::options::OptionsView;
 use crate::commands::log::order::StatsOrder;
-use crate::commands::log::print::RecordView;
 use crate::commands::log::takeovers::TakeoversView;
 use crate::commands::log::view::{END_TIMEOUT, LogView, read_logs};
+use crate::commands::records::RecordView;
 use crate::http::monitor::Monitor;
 use crate::output::to_unix_ms;
 
@@ -86,7 +86,7 @@ pub(super) async fn stats(monitor: &Monitor, parameters: &Parameters) -> Json {
     };
     let (find, from) = (parameters.text("find").unwrap_or_default().to_owned(), parameters.from());
     let survey = survey(monitor)?;
-    // The daemon's worker threads must not pause for 100,000 logs.
+    // Filtering and sorting 100,000 logs takes too long for the daemon's async worker threads.
     spawn_blocking(move || {
         let logs: Vec<_> =
             survey.logs.iter().filter(|it| is_wanted(it) && it.log.contains(&find)).collect();
@@ -159,7 +159,7 @@ pub(super) async fn records(client: &Client, parameters: &Parameters) -> Json {
     while let Some(record) = records.next().await {
         let mut record = record?;
         let bytes = record.bytes.len();
-        // Text is cut between characters, so that it stays text.
+        // Truncate text at a character boundary, so that it stays valid UTF-8.
         let text = std::str::from_utf8(&record.bytes);
         let end = text.map_or(SHOWN_BYTES_MAX, |text| text.floor_char_boundary(SHOWN_BYTES_MAX));
         record.bytes.truncate(end);

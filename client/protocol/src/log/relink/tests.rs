@@ -34,7 +34,7 @@ fn a_segment_ends_where_the_next_one_begins() {
     assert_eq!((ledgers(&relinked), relinked.log.epoch), (vec![1, 3, 5], id(5)));
     assert_eq!(relinked.ends, [(id(1), End::Exactly(10)), (id(3), End::Exactly(7))].into());
     assert_eq!(relinked.log.link(), links[0]);
-    assert!(!relinked.has_holes);
+    assert!(!relinked.lacks_segment);
 }
 
 #[test]
@@ -47,17 +47,17 @@ fn a_segment_without_records_is_replaced() {
 fn a_missing_segment_is_a_gap_unless_it_was_trimmed() {
     let (known, links) = ([link(1, None, 0)], [link(3, Some(2), 20)]);
     let relinked = run(&known, &links, &[]);
-    assert!(relinked.has_holes && relinked.log.last().gap);
+    assert!(relinked.lacks_segment && relinked.log.last().gap);
     assert_eq!(relinked.ends, [(id(1), End::AtMost(20))].into());
     let relinked = run(&known, &links, &[1, 2]);
-    assert_eq!((ledgers(&relinked), relinked.has_holes), (vec![3], false));
+    assert_eq!((ledgers(&relinked), relinked.lacks_segment), (vec![3], false));
     assert!(!relinked.log.last().gap);
 }
 
 #[test]
 fn a_segment_without_a_predecessor_proves_a_trim() {
     let relinked = run(&[link(1, None, 0)], &[link(3, None, 20)], &[]);
-    assert_eq!((ledgers(&relinked), relinked.has_holes), (vec![3], false));
+    assert_eq!((ledgers(&relinked), relinked.lacks_segment), (vec![3], false));
 }
 
 #[test]

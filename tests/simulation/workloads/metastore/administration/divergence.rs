@@ -25,7 +25,7 @@ impl Admin<'_> {
         let mut members: Vec<_> = (0..self.cluster.shape.metastores).collect();
         self.random.shuffle(&mut members);
         let restored = members[0];
-        let (behind, witnesses) = members[1..].split_at(members.len() / 2);
+        let (behind, survivors) = members[1..].split_at(members.len() / 2);
         self.write("before the disk snapshot", 1)?;
         self.cluster.run_for(SETTLE_TIME);
 
@@ -33,7 +33,7 @@ impl Admin<'_> {
         let snapshot = self.cluster.disk(restored, 0).copy();
         // The terms of the two histories may be lower, equal or higher.
         for _ in 0..self.random.usize(..3) {
-            let next = if self.random.bool() { restored } else { witnesses[0] };
+            let next = if self.random.bool() { restored } else { survivors[0] };
             let address = self.cluster.address(next);
             let transfer = self.cluster.operate(|store| operate::transfer_leader(store, address));
             self.finish("a change of leaders", transfer)?;
@@ -41,25 +41,25 @@ impl Admin<'_> {
         let writes = self.random.usize(1..5);
         self.write(CONFIRMED, writes)?;
         self.cluster.run_for(SETTLE_TIME);
-        witnesses.iter().chain([&restored]).for_each(|member| self.crash(*member));
+        survivors.iter().chain([&restored]).for_each(|member| self.crash(*member));
 
         self.cluster.replace_disk(restored, 0, snapshot);
         behind.iter().chain([&restored]).for_each(|member| self.cluster.start(*member));
         let writes = if self.random.u8(..4) == 0 { MANY_WRITES } else { self.random.usize(1..9) };
         self.write("after the rollback", writes)?;
         self.cluster.run_for(SETTLE_TIME);
-        witnesses.iter().for_each(|member| self.cluster.start(*member));
-        self.expect_report(witnesses)
+        survivors.iter().for_each(|member| self.cluster.start(*member));
+        self.expect_report(survivors)
     }
 
-    fn expect_report(&mut self, witnesses: &[usize]) -> Result<(), Violation> {
+    fn expect_report(&mut self, survivors: &[usize]) -> Result<(), Violation> {
         let is_back = self.cluster.operate(async |store| {
             while !matches!(store.get(CONFIRMED).await, Ok(Some(_))) {
                 sleep(RETRY_PAUSE).await;
             }
             true
         });
-        if !self.have_diverged(witnesses)? {
+        if !self.have_diverged(survivors)? {
             let silent =
                 "a confirmed change is lost, and a member that had applied it does not say so";
             return if is_back.is_finished() { Ok(()) } else { Err(silent.to_owned()) };
@@ -68,8 +68,8 @@ impl Admin<'_> {
         self.cluster.count_operation("diverged members stopped");
         // Without the others, only its directory can stop a member.
         (0..self.cluster.shape.metastores).for_each(|member| self.crash(member));
-        witnesses.iter().for_each(|member| self.cluster.start(*member));
-        match self.have_diverged(witnesses)? {
+        survivors.iter().for_each(|member| self.cluster.start(*member));
+        match self.have_diverged(survivors)? {
             true => Ok(()),
             false => Err("a diverged member runs again after a restart".to_owned()),
         }

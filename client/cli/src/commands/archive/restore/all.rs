@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::Path;
 
 use inkfast::Error;
-use inkfast_archive::internal::{Outcome, Pattern, Recovery, Selection, Summary, folder_id};
+use inkfast_archive::internal::{Outcome, Pattern, RestoreAll, Selection, Summary, folder_id};
 use inkfast_control::text::REVIEW;
 use serde::Serialize;
 
@@ -47,7 +47,7 @@ struct LogView {
 
 #[derive(Serialize)]
 struct RecordsView {
-    /// That of the archived log.
+    /// The id of the archived log.
     id: String,
     first: u64,
     /// The position after the last record.
@@ -78,21 +78,21 @@ impl RestoreArgs {
         }
         let progress = Progress::bar("planning logs");
         let sources = (&client, &archive, backup.as_ref());
-        let plan = Recovery::plan(sources, &selection, |done, all| progress.set(done, all));
-        let mut recovery = while_listing(&archive, &progress, plan).await?;
+        let plan = RestoreAll::plan(sources, &selection, |done, all| progress.set(done, all));
+        let mut restore_all = while_listing(&archive, &progress, plan).await?;
         warn_of_wildcards(&selection.patterns);
-        if recovery.outcomes.is_empty() {
+        if restore_all.outcomes.is_empty() {
             return Err(CommandError::Failed(format!(
                 "no log matches; `inkfast archive list {archive}` shows the archived logs"
             )));
         }
         let is_unmatched =
-            |pattern: &Pattern| !recovery.outcomes.keys().any(|name| pattern.matches(name));
+            |pattern: &Pattern| !restore_all.outcomes.keys().any(|name| pattern.matches(name));
         for (_, name) in selection.patterns.iter().zip(&self.names).filter(|it| is_unmatched(it.0))
         {
             note(format_args!("warning: no log matches {name:?}"));
         }
-        for (name, outcome) in &recovery.outcomes {
+        for (name, outcome) in &restore_all.outcomes {
             if let Outcome::Planned(Summary { longer_origin: Some(origin), .. }) = outcome {
                 note(format_args!(
                     "warning: log {name} was restored earlier without the last records of its origin, and comes back \
@@ -100,12 +100,25 @@ impl RestoreArgs {
                     folder_id(origin)
                 ));
             }
+            if let Outcome::Planned(Summary { is_cut_by_hole: true, positions, .. }) = outcome {
+                note(format_args!(
+                    "warning: log {name} begins at position {}, after a hole in the archive; readers with the archive \
+                     still get the earlier records",
+                    positions.start
+                ));
+            }
+            if let Outcome::Planned(Summary { may_lack_snapshot: true, .. }) = outcome {
+                note(format_args!(
+                    "warning: the backup is newer than the archived records of log {name}, so the log may begin after \
+                     its last complete snapshot; if its program needs one, restore it with an older backup"
+                ));
+            }
         }
         if !self.dry_run {
             progress.describe("restoring records".to_owned());
             let mut signals = StopSignals::new()?;
             tokio::select! {
-                restored = recovery.run(|done, all| show(&progress, done, all)) => restored?,
+                restored = restore_all.run(|done, all| show(&progress, done, all)) => restored?,
                 () = signals.received() => return Err(CommandError::Interrupted(
                     "interrupted; the unfinished logs accept no writer: repeat the command to continue".to_owned(),
                 )),
@@ -116,7 +129,7 @@ impl RestoreArgs {
             settings: file.map(|file| file.display().to_string()),
             dry_run: self.dry_run,
             retention_paused: client.catalog().is_retention_paused().await?,
-            logs: recovery.outcomes.into_iter().map(LogView::new).collect(),
+            logs: restore_all.outcomes.into_iter().map(LogView::new).collect(),
         };
         self.output.print(&view)?;
         view.check()

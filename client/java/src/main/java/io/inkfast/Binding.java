@@ -79,7 +79,8 @@ final class Binding {
 
     @SuppressWarnings("deprecation") // JNA has NativeLibrary.close() only since 5.12.
     private static void bind() {
-        // The functions remain usable. For an open library, JNA would keep a thread that refers to this class loader.
+        // The library is disposed of below, and its functions remain usable. While a library is open, JNA keeps a
+        // thread that refers to this class loader.
         NativeLibrary library = open();
         try {
             // Another version may lack functions, so check it before they are bound.
@@ -98,7 +99,8 @@ final class Binding {
             return open(Path.of(path));
         }
         if (loaded != null && Platform.isLinux()) {
-            // The loader finds it by its name, and so maps no second copy.
+            // The file is deleted, but the dynamic loader still finds the library by that name, and maps no second
+            // copy.
             return open(loaded);
         }
         try {

@@ -60,14 +60,14 @@ final class Deliveries {
     /** Waits until the callbacks before a position have run, unless they stall or that could be a deadlock. */
     void await(long position) {
         if (end < position && mayWait() && !awaitProgress(position)) {
-            // An exception would look like a failed write, and the caller might send its records again.
+            // Only warn. An exception would look like a failed write, and the caller might send its records again.
             Events.LOGGER.log(System.Logger.Level.WARNING, stalled() + "; the call returns without the callbacks");
         }
     }
 
     /** Waits while the appends whose callbacks have not run fill their share of the budget, or throws. */
     void checkBudget(boolean waits) {
-        // The position is read first, so that an append at it exists if the budget is full.
+        // Read `end` before the budget. If the budget is then full, there is an append at that position to wait for.
         for (long next = end; addedBytes - deliveredBytes > bytesMax && mayWait(); next = end) {
             if (!waits) {
                 throw InkfastException.ofCode(Native.BUDGET_FULL);

@@ -29,7 +29,7 @@ public final class LogWriter implements AutoCloseable {
         handle = new Handle(result.number("writer"), log.client);
         epoch = result.number("epoch");
         start = result.number("next");
-        // The unconfirmed records of a log can take the other half of the budget.
+        // Pending callbacks get half of the budget, because a log's unconfirmed records can take the other half.
         long bytesMax = result.number("unconfirmed_bytes") / 2;
         deliveries = new Deliveries(handle.callbacks, result.duration("close_deadline").orElseThrow(), bytesMax, start);
         confirmations = new Confirmations(handle, epoch, start, deliveries);
@@ -114,7 +114,7 @@ public final class LogWriter implements AutoCloseable {
 
     private Append refuse(int code) {
         if (code == Native.WRITER_ENDED) {
-            // This call fails with the reason.
+            // The code does not say why the writer has ended. This call throws an exception with the reason.
             handle.run(Native::inkfast_closed);
         }
         throw InkfastException.ofCode(code);
@@ -197,7 +197,7 @@ public final class LogWriter implements AutoCloseable {
     public CompletableFuture<InkfastException> closed() {
         synchronized (confirmations) {
             if (closed == null) {
-                // The function refers to this writer, and so keeps it reachable while it leads.
+                // `this::reason` refers to the writer, so the writer is not garbage collected while it is the leader.
                 closed = handle.submit(Native::inkfast_closed, this::reason).thenApplyAsync(it -> it, handle.callbacks);
             }
             return closed.copy();
@@ -235,7 +235,7 @@ public final class LogWriter implements AutoCloseable {
             }
             return deliveries.reached(confirmations.end());
         }, call -> null);
-        // The close continues if the user cancels the future.
+        // Return a copy, so that the close continues if the user cancels the future.
         return done.copy();
     }
 

@@ -108,7 +108,7 @@ final class ReaderTest extends ClusterFixture {
                     assertEquals("r" + position, text(tail.next()));
                 }
             });
-            // A request varies the moment.
+            // In every other round, a request delays the close, so that the race has a different timing.
             if (round % 2 == 0) {
                 log.end();
             }

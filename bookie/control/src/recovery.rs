@@ -1,0 +1,114 @@
+//! The recovery of a lost metastore from the bookies, with or without a backup. It has three steps:
+//!
+//! 1. [`gather`] collects [`Facts`](facts::Facts): the bookies' mirrors of the catalog, and what they store.
+//! 2. [`decide`] does no I/O. It asks for more facts, refuses, or returns the [`Plan`].
+//! 3. [`apply`] completes the plan with the entries that each bookie stores. The caller writes it.
+//!
+//! The bookies fence all writers before the first listing, and from then on refuse the old members. Ledger ids,
+//! revisions and the *generation* continue above the highest that any responding bookie has seen, whatever the clock
+//! says. The generation rises with each recovery or restore, so that no process returns to the members from before it.
+//!
+//! # What a recovery loses
+//! Every confirmed record is on an ack quorum, so the result is exact while fewer bookies than that are missing.
+//! `standing` and `doubt` say which bookies count. Otherwise the affected logs get a gap: their next writer skips 2^32
+//! positions, so that none is used twice.
+//!
+//! The mirrors are about 200 ms behind. A change that no mirror or source has is lost, unless it has left entries on a
+//! bookie:
+//! - An ACL, block, cursor, retention policy, option or property has its old value.
+//! - A decommissioned bookie is back, and down. A sealed log is not sealed.
+//! - A new log or ledger without an entry does not exist. Its id is not reused.
+//! - A ledger that was closed may gain entries that were never confirmed, unless a later segment has an entry. That
+//!   holds even if their writer was told that they are not in the log.
+//! - Trimmed or deleted records are back, unless a bookie has already deleted them. The deletion is then completed.
+//! - A segment that a writer before 0.1.3 has started becomes a ledger without a log. The logs that it may belong to
+//!   get a gap.
+//! - A new ledger cannot be rebuilt if bookies of 0.1.3 or earlier have replaced all its replicas. Its log gets a gap.
+//! - Without any mirror, a log whose records were all trimmed is lost, or continues after a gap.
+//!
+//! Segments that belong to no log become ledgers in the namespace `lost+found`. `sources` describes the recovery after
+//! a rollback of the metastore, and the limits of its detection.
+
+use std::collections::BTreeMap;
+
+use futures::future::{BoxFuture, FutureExt};
+use inkfast::Error;
+use inkfast_catalog::mirror::Snapshot;
+use inkfast_wire::Endpoint;
+
+use decide::{Step, decide};
+use gather::Gatherer;
+
+pub use facts::Outline;
+pub use plan::{LOST_AND_FOUND, Plan};
+pub use report::{InForce, Report};
+
+mod apply;
+mod connection;
+mod decide;
+pub(crate) mod doubt;
+#[cfg(test)]
+mod enumeration;
+mod facts;
+pub(crate) mod fate;
+mod gather;
+mod plan;
+mod relocation;
+mod report;
+mod sources;
+mod standing;
+mod undo;
+
+/// What to recover from.
+#[derive(Debug, Default)]
+pub struct Request {
+    /// The keys of a backup, if there is one.
+    pub backup: Snapshot,
+    /// The other sources, if there are several.
+    pub outlines: Vec<Outline>,
+    /// The addresses of bookies. Further ones are taken from the catalog.
+    pub bookies: Vec<String>,
+    /// The first number of the new metastore, unless the bookies have seen a higher one. A restore without the bookies
+    /// takes this number from the clock.
+    pub first_number: u64,
+    /// Whether to fence no writer. The plan must not be written then.
+    pub is_dry_run: bool,
+    /// Whether to go on if the plan [risks a loss](Report::risks_loss). Otherwise such
+    /// a plan must not be written.
+    pub accepts_loss: bool,
+}
+
+/// A recovery that is ready to be written.
+pub struct Prepared {
+    /// The catalog of the new metastore.
+    pub plan: Plan,
+    /// Its generation, and the lowest id and revision that it may issue.
+    pub first_number: u64,
+    /// The bookie whose mirror the plan starts from, instead of the backup.
+    pub mirror: Option<String>,
+    /// Whether a source has changes that are not part of the recovered history.
+    pub has_foreign_source: bool,
+    /// Why each bookie that was asked and has not responded has failed, by its address.
+    pub failures: BTreeMap<String, String>,
+    /// Whether all bookies can fence writers and list entries for this certificate: it is an admin's.
+    pub is_exact: bool,
+}
+
+/// Asks the bookies for everything that they know. Fails if none responds, or if one still reaches a metastore.
+pub fn prepare(endpoint: &Endpoint, request: Request) -> BoxFuture<'_, Result<Prepared, Error>> {
+    run(endpoint, request).boxed()
+}
+
+async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
+    let (mut gatherer, mut listing) = (Gatherer::default(), None);
+    let mut prepared = loop {
+        match decide(&request, &gatherer.facts, listing.take())? {
+            Step::Gather(need) => listing = gatherer.get(endpoint, need).await?,
+            Step::Apply(prepared) => break *prepared,
+        }
+    };
+    apply::complete(&mut prepared.plan, &gatherer.connections).await?;
+    prepared.plan.check_segments()?;
+    prepared.plan.permit_writing(&request, prepared.first_number);
+    Ok(prepared)
+}

@@ -1,0 +1,244 @@
+//! Judges a recovery by the records that were confirmed.
+
+use inkfast_catalog::Key;
+use inkfast_catalog::mirror::Snapshot;
+use inkfast_protocol::log::LogMetadata;
+use inkfast_protocol::{EntryId, LedgerMetadata};
+
+use super::driver::Outcome;
+use super::model::{Bookie, Record, ledger, log, new_metastore};
+use super::story::{Case, Fate, Past, Source, Story};
+
+/// How a recovery has ended without a violation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Verdict {
+    Exact,
+    Gap,
+    GapAfterRefusal,
+    /// No bookie responds, so there is no plan.
+    Refused,
+    /// The guarantee needs a bookie that was running at the loss, with its disks.
+    NoSurvivor,
+    /// A log that no mirror has, and only missing bookies store, is created again.
+    UnknownLog,
+}
+
+impl Verdict {
+    pub(super) fn is_exception(self) -> bool {
+        self > Self::Refused
+    }
+}
+
+/// Recovers as an operator does, who accepts a loss only after a refusal.
+pub(super) fn judge(case: &Case, story: &Story, source: Source) -> Result<Verdict, String> {
+    let recover = |accepts_loss| story.cluster.recover(&story.request(case, source, accepts_loss));
+    let Some(first) = recover(false) else {
+        let is_needless = case.fates.iter().all(|it| matches!(it, Fate::Up | Fate::New));
+        return require(!is_needless, "there is no plan").map(|()| Verdict::Refused);
+    };
+    let is_refused = first.prepared.plan.report().risks_loss();
+    let is_fenced_in_vain = is_refused && first.fenced_below.is_some();
+    let Outcome { prepared, respondents, fenced_below } =
+        if is_refused { recover(true).ok_or("the loss cannot be accepted")? } else { first };
+    require(fenced_below == Some(prepared.first_number), "a writer can confirm further records")?;
+    let catalog = new_metastore(prepared.first_number, |rows| prepared.plan.write(rows));
+    let responding = Vec::from_iter(
+        story.cluster.bookies.iter().zip(&case.fates).filter(|it| respondents.contains(&it.0.id)),
+    );
+    let has_survivor = story.losses.iter().all(|running| {
+        responding.iter().any(|(it, fate)| running.contains(&it.id) && **fate != Fate::Emptied)
+    });
+    // If no mirror was newer than the backup, no bookie has set one aside, and there is nothing to undo.
+    let has_set_aside = story.cluster.bookies.iter().any(|it| !it.set_aside.is_empty());
+    let is_undo = has_set_aside
+        && has_survivor
+        && case.past == Past::Restored
+        && !case.fates.contains(&Fate::Failing);
+    require(!(is_undo && is_fenced_in_vain), "a refused undo has fenced the writers")?;
+    let mut running = story.cluster.bookies.iter().filter(|it| it.is_running);
+    require(
+        !is_undo || running.all(|it| respondents.contains(&it.id)),
+        "an undo has not asked a bookie",
+    )?;
+    // A member's directory, or a given address that does not respond, can tell the recovery that bookies are missing.
+    // That does not bring their records back, but the recovery must not lose them silently.
+    let is_warned = !case.past.is_restored()
+        && !case.fates.iter().any(|it| it.is_decommissioned())
+        && (source == Source::Member
+            || source == Source::AllAddresses
+                && !case.past.is_rolled_back()
+                && !case.fates.contains(&Fate::IdleInTheBackup));
+    let judged = Judged {
+        case,
+        story,
+        catalog: &catalog,
+        responding: responding.iter().map(|it| it.0).collect(),
+        is_refused,
+        has_survivor,
+    };
+    match judged.check() {
+        Err(_) if !has_survivor && (is_refused || !is_warned) => Ok(Verdict::NoSurvivor),
+        verdict => verdict,
+    }
+}
+
+fn require(condition: bool, why: &str) -> Result<(), String> {
+    condition.then_some(()).ok_or_else(|| why.to_owned())
+}
+
+struct Judged<'a> {
+    case: &'a Case,
+    story: &'a Story,
+    /// The catalog of the new metastore.
+    catalog: &'a Snapshot,
+    responding: Vec<&'a Bookie>,
+    /// Whether the operator had to accept a loss.
+    is_refused: bool,
+    has_survivor: bool,
+}
+
+impl Judged<'_> {
+    fn check(&self) -> Result<Verdict, String> {
+        let (cluster, mut verdict) = (&self.story.cluster, Verdict::Exact);
+        for (index, record) in cluster.records.iter().enumerate() {
+            let found = log(self.catalog, record.log);
+            let checked = match &found {
+                _ if self.case.past.is_restored() && ["dropped", "brief"].contains(&record.log) => {
+                    self.check_deleted(record, found.as_ref())
+                }
+                _ if cluster.deleted.contains(&record.writer) => Ok(Verdict::Exact),
+                Some(log) if self.story.foreign.contains(&index) => self.check_foreign(record, log),
+                Some(log) => self.check_record(record, log),
+                None => self.check_forgotten(record),
+            };
+            verdict =
+                verdict.max(checked.map_err(|why| format!("{why}: {record:?} in {found:?}"))?);
+        }
+        let has_gap = log(self.catalog, "orders").is_some_and(|it| it.restored.is_some());
+        require(!self.must_be_exact() || !has_gap && !self.is_refused, "the restore is not exact")?;
+        Ok(match verdict {
+            Verdict::Exact | Verdict::Gap if self.is_refused => Verdict::GapAfterRefusal,
+            Verdict::Exact if has_gap => Verdict::Gap,
+            verdict => verdict,
+        })
+    }
+
+    /// Returns whether the manual promises a recovery without a refusal or a gap.
+    fn must_be_exact(&self) -> bool {
+        let Case { fates, past, replication, .. } = self.case;
+        let missing = fates
+            .iter()
+            .filter(|it| !matches!(it, Fate::Up | Fate::New | Fate::Stale | Fate::Removed))
+            .count();
+        let has_changed = fates
+            .iter()
+            .any(|it| *it == Fate::Emptied || *it == Fate::Truncated || it.is_decommissioned());
+        // An undo cannot remove the gap of a log that is newer than all mirrors.
+        let mut set_aside = self.story.cluster.bookies.iter().flat_map(|it| &it.set_aside);
+        let was_exact =
+            self.story.cluster.records.iter().all(|it| it.log != "orders" || it.position < 100);
+        self.has_survivor
+            && was_exact
+            && missing < replication.ack_quorum()
+            && match past {
+                Past::Nothing => true,
+                Past::Recovered => !fates.iter().any(|it| it.is_rare()),
+                Past::Restored => !has_changed && set_aside.any(|it| log(it, "orders").is_some()),
+                Past::RolledBack => !fates.contains(&Fate::Stale),
+                Past::RestoredAtOnce | Past::RolledBackUnnoticed => false,
+            }
+    }
+
+    /// Checks a record whose log is missing after the recovery. A recovery notices that missing bookies matter only
+    /// through the quorums of the logs that it knows, so it can overlook a log that only those bookies store.
+    fn check_forgotten(&self, record: &Record) -> Result<Verdict, String> {
+        if self.case.past.is_rolled_back() && !self.has_survivor && record.log == "dropped" {
+            // The other history has deleted this log, and no bookie can tell which history is the original.
+            return Ok(Verdict::NoSurvivor);
+        }
+        let is_kept = |it: &Bookie| it.has(record) && !self.catalog.is_decommissioned(it.id);
+        // Without a mirror that is newer than the backup, nothing shows that a bookie was emptied or given up since.
+        let has_dropped_replicas = |it: &Fate| *it == Fate::Emptied || it.is_decommissioned();
+        let is_excused = self.is_refused
+            || self.case.past == Past::RestoredAtOnce
+                && self.case.fates.iter().any(has_dropped_replicas)
+            || log(self.catalog, "orders").is_none()
+            || !self.story.cluster.bookies.iter().any(is_kept);
+        require(
+            is_excused && !self.responding.iter().any(|it| it.has(record)),
+            "a log is forgotten",
+        )
+        .map(|()| Verdict::UnknownLog)
+    }
+
+    /// A log that was deleted since a recovery returns only if the backup had none of its segments.
+    fn check_deleted(
+        &self,
+        record: &Record,
+        found: Option<&LogMetadata>,
+    ) -> Result<Verdict, String> {
+        let was_deleted = self.story.cluster.deleted.contains(&record.writer);
+        let has_tombstone = self
+            .responding
+            .iter()
+            .any(|it| it.replicas.get(&record.ledger).is_some_and(|it| it.deleted));
+        let is_known = record.log == "brief" || has_tombstone;
+        require(found.is_none() || !was_deleted || !is_known, "a deleted log is back")
+            .map(|()| Verdict::Exact)
+    }
+
+    fn check_foreign(&self, record: &Record, log: &LogMetadata) -> Result<Verdict, String> {
+        let last = ledger(self.catalog, log.last().ledger);
+        let end =
+            log.last().first + last.as_ref().and_then(LedgerMetadata::entry_count).unwrap_or(0);
+        let is_next = record.position >= end && !log.has_uncertain_end(last.as_ref());
+        require(!is_next, "a position of another history is used again").map(|()| Verdict::Exact)
+    }
+
+    fn check_record(&self, record: &Record, log: &LogMetadata) -> Result<Verdict, String> {
+        let holders = Vec::from_iter(self.story.cluster.bookies.iter().filter(|it| it.has(record)));
+        let is_deleted = self.catalog.keys.contains_key(&Key::Deleted(record.ledger).to_string());
+        // The log "taken" was taken over after the restore, so it has continued without its records from after the
+        // backup.
+        let is_left_out = self.case.past.is_restored() && record.log == "taken";
+        require(holders.is_empty() || !is_deleted, "a record is deleted")?;
+        let index = log.segment_of(record.position);
+        let metadata = index.and_then(|it| ledger(self.catalog, log.segments[it].ledger));
+        let (Some(index), count) =
+            (index, metadata.as_ref().and_then(LedgerMetadata::entry_count).unwrap_or(0))
+        else {
+            // The positions before the first one are reported as trimmed.
+            return self.check_absent(record, is_left_out);
+        };
+        let entry = record.position - log.segments[index].first;
+        let Some(metadata) = metadata.as_ref().filter(|_| entry < count) else {
+            let is_last = index + 1 == log.segments.len();
+            require(
+                !is_last || log.has_uncertain_end(metadata.as_ref()),
+                "a position is used again",
+            )?;
+            return self.check_absent(record, is_left_out);
+        };
+        require(
+            (metadata.writer, entry) == (record.writer, record.entry),
+            "a position has another record",
+        )?;
+        let ensemble = &metadata.fragment_of(EntryId::new(entry)).ensemble;
+        let is_named =
+            |it: &&Bookie| ensemble.contains(&it.id) && !self.catalog.is_decommissioned(it.id);
+        let is_findable = self.responding.iter().any(|it| it.has(record))
+            || holders.iter().any(|it| ensemble.contains(&it.id))
+                && !is_left_out
+                && self.case.past == Past::Restored;
+        require(holders.iter().any(is_named) || !is_findable, "a record cannot be read")
+            .map(|()| Verdict::Exact)
+    }
+
+    /// A record may be in a gap unless an ack quorum of the responding bookies has it.
+    fn check_absent(&self, record: &Record, is_left_out: bool) -> Result<Verdict, String> {
+        let is_found = self.responding.iter().filter(|it| it.has(record)).count()
+            >= self.case.replication.ack_quorum();
+        require(!is_found || is_left_out, "a record that was found is left out")
+            .map(|()| Verdict::Gap)
+    }
+}

@@ -1,0 +1,221 @@
+//! Restores all logs of a lost cluster, with the settings from a backup of its metastore.
+//!
+//! 1. Each name in the archive or the backup gets a [plan](planner).
+//! 2. The ACLs are restored, so that no client finds a log that it may not use.
+//! 3. All logs are created and locked, so that no application takes one for new.
+//! 4. The logs are [copied](crate::restore), several at a time.
+//!
+//! A log that fails does not stop the others. A later run continues the unfinished logs, and leaves the rest alone.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::mem;
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::SystemTime;
+
+use futures::future::FutureExt;
+use futures::stream::{self, StreamExt};
+use inkfast::internal::{Branch, LogIdentity};
+use inkfast::{Client, Error, LogOptions};
+use inkfast_catalog::backup::Backup;
+
+use crate::Archive;
+use crate::archiver::Pattern;
+use crate::contents::Contents;
+use crate::restore::Restore;
+
+pub use choice::has_id;
+use planner::{Job, Planner};
+
+mod choice;
+mod planner;
+
+/// How many logs are planned or copied at once. Each takes up to three times the size of an object in memory.
+const LOGS_MAX: usize = 16;
+/// How many logs are created at once.
+const CREATIONS_MAX: usize = 128;
+
+/// What to restore.
+#[derive(Clone, Debug, Default)]
+pub struct Selection {
+    /// The names of the logs. None stands for all.
+    pub patterns: Vec<Pattern>,
+    /// The id of the archived log, if it is not to be the newest one.
+    pub id: Option<String>,
+    /// The first position not to restore.
+    pub before: Option<u64>,
+    /// The time of the first record not to restore.
+    pub until: Option<SystemTime>,
+    /// Which of two histories counts.
+    pub branch: Option<Branch>,
+    /// The replication and the placement, if they are not to be those of the backup.
+    pub options: Option<LogOptions>,
+}
+
+/// The result for one name.
+#[derive(Clone, Debug)]
+pub enum Outcome {
+    /// The log is to be restored.
+    Planned(Summary),
+    /// The log is complete.
+    Restored(Summary),
+    /// The cluster has the log already. It may lack something that this restore would have given it.
+    Present(Option<&'static str>),
+    /// The log was deleted before the backup.
+    Deleted,
+    /// The log is not restored, or is unfinished.
+    Failed(Error),
+}
+
+/// What a restored log has.
+#[derive(Clone, Debug)]
+pub struct Summary {
+    /// The archived log.
+    pub source: LogIdentity,
+    /// The log that it was restored from, if that has later records.
+    pub longer_origin: Option<LogIdentity>,
+    /// Whether the backup has a trim that is newer than the last archived record. The snapshot that has allowed the trim
+    /// may then be missing.
+    pub may_lack_snapshot: bool,
+    /// Whether a hole in the archive has moved the first position beyond that of the backup.
+    pub is_cut_by_hole: bool,
+    /// The first position, and the one after the last record.
+    pub positions: Range<u64>,
+    /// The number of records.
+    pub records: u64,
+    /// The time of the last archived record. None if there is none, or if it cannot be read.
+    pub time: Option<SystemTime>,
+    /// Whether the log has its settings from the backup.
+    pub has_settings: bool,
+    /// Whether the log is sealed.
+    pub is_sealed: bool,
+    /// Whether a gap follows the last record.
+    pub has_gap: bool,
+}
+
+/// The restore of many logs.
+pub struct RestoreAll<'a> {
+    client: &'a Client,
+    archive: &'a Archive,
+    backup: Option<&'a Backup>,
+    /// The result so far for each name.
+    pub outcomes: BTreeMap<String, Outcome>,
+    /// Whether the selection has all names.
+    is_whole: bool,
+    jobs: Vec<Job>,
+}
+
+impl<'a> RestoreAll<'a> {
+    /// Decides what to do with each name, and changes nothing. Reports how many of the names are done. `client` must be an
+    /// admin.
+    pub async fn plan(
+        (client, archive, backup): (&'a Client, &'a Archive, Option<&'a Backup>),
+        selection: &Selection,
+        report: impl Fn(usize, usize),
+    ) -> Result<Self, Error> {
+        let mut names = BTreeMap::<_, Vec<_>>::new();
+        names
+            .extend(backup.iter().flat_map(|it| it.logs.keys()).map(|it| (it.clone(), Vec::new())));
+        let Contents { logs, unreadable, .. } = archive.contents(None).await?;
+        for log in logs {
+            names.entry(log.name.clone()).or_default().push(log);
+        }
+        let patterns = &selection.patterns;
+        names.retain(|name, _| patterns.is_empty() || patterns.iter().any(|it| it.matches(name)));
+        let (mut outcomes, mut jobs, total) = (BTreeMap::new(), Vec::new(), names.len());
+        // Report every unreadable folder as a failure, whatever the patterns are: it may belong to a selected log.
+        outcomes.extend(unreadable.into_iter().map(|(path, error)| (path, Outcome::Failed(error))));
+        let planner =
+            Planner { client, archive, archive_id: archive.id().await?, backup, selection };
+        let plan = |(name, logs): (String, Vec<_>)| {
+            async move { (planner.plan(&name, &logs).await, name) }.boxed()
+        };
+        let plans = stream::iter(Vec::from_iter(names.into_iter().map(plan)));
+        let mut plans = plans.buffer_unordered(LOGS_MAX).enumerate();
+        while let Some((done, (planned, name))) = plans.next().await {
+            if let Some((outcome, job)) =
+                planned.unwrap_or_else(|error| Some((Outcome::Failed(error), None)))
+            {
+                outcomes.insert(name, outcome);
+                jobs.extend(job);
+            }
+            report(done + 1, total);
+        }
+        let is_whole = patterns.is_empty() || patterns.iter().any(Pattern::is_any);
+        Ok(Self { client, archive, backup, outcomes, is_whole, jobs })
+    }
+
+    /// Carries the plans out. Reports how many of the records are copied. If it is cancelled, the unfinished logs stay
+    /// locked.
+    pub async fn run(&mut self, report: impl Fn(u64, u64) + Sync) -> Result<(), Error> {
+        let (client, archive, jobs) = (self.client, self.archive, mem::take(&mut self.jobs));
+        if self.backup.is_some() && self.may_have_wrong_backup() {
+            let why = "nothing was changed, because the backup fits none of the archived logs";
+            let planned = self.outcomes.values_mut().filter(|it| matches!(it, Outcome::Planned(_)));
+            planned.for_each(|outcome| *outcome = Outcome::Failed(Error::Invalid(why.to_owned())));
+            return Ok(());
+        }
+        // Restore the ACLs only into another cluster. The cluster that the backup came from has newer ones.
+        if let Some(backup) = self.backup.filter(|it| Some(it.cluster) != client.cluster_id()) {
+            client.catalog().restore_access(backup).await?;
+        }
+        // Pause retention, because the backup's policies and cursors may be outdated, and could delete needed records.
+        if jobs.iter().any(|job| job.adds_policy) {
+            client.catalog().pause_retention().await?;
+        }
+        let begin =
+            |job: Job| async move { (job.log.name().to_owned(), job.begin(client).await) }.boxed();
+        let mut restores = Vec::new();
+        let begun = stream::iter(Vec::from_iter(jobs.into_iter().map(begin)));
+        let mut begun = begun.buffer_unordered(CREATIONS_MAX);
+        while let Some((name, restore)) = begun.next().await {
+            match restore {
+                Ok(Some(restore)) => restores.push(restore),
+                Ok(None) => drop(self.outcomes.insert(name, Outcome::Present(None))),
+                Err(error) => drop(self.outcomes.insert(name, Outcome::Failed(error))),
+            }
+        }
+        // Restore the small logs first, so that they do not wait for the large ones.
+        restores.sort_by_key(|it| (it.plan.records(), it.name().to_owned()));
+        let total = restores.iter().map(|restore| restore.plan.records()).sum();
+        let (copied, report) = (&AtomicU64::new(0), &report);
+        let copy = |mut restore: Restore| {
+            let mut counted = 0;
+            let count = move |records: u64| {
+                let more = records.saturating_sub(counted);
+                counted += more;
+                report(copied.fetch_add(more, Ordering::Relaxed) + more, total);
+            };
+            async move {
+                (restore.run(archive, count, pending::<()>()).await, restore.name().to_owned())
+            }
+            .boxed()
+        };
+        let copies = stream::iter(Vec::from_iter(restores.into_iter().map(copy)));
+        let mut copies = copies.buffer_unordered(LOGS_MAX);
+        while let Some((copied, name)) = copies.next().await {
+            let outcome = match (copied, self.outcomes.remove(&name)) {
+                (Ok(_), Some(Outcome::Planned(summary))) => Outcome::Restored(summary),
+                (Err(error), _) => Outcome::Failed(error),
+                (Ok(_), other) => unreachable!("log {name} was restored without a plan: {other:?}"),
+            };
+            self.outcomes.insert(name, outcome);
+        }
+        if self.is_whole && !self.outcomes.values().any(|it| matches!(it, Outcome::Failed(_))) {
+            client.catalog().note_all_restored(archive.id().await?).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the backup may belong to another archive: some log cannot be restored, and no log shows that the
+    /// two belong together. The backup's ACLs must not be installed in that case.
+    fn may_have_wrong_backup(&self) -> bool {
+        let fits = |outcome: &Outcome| match outcome {
+            Outcome::Planned(summary) => summary.has_settings && summary.time.is_some(),
+            outcome => matches!(outcome, Outcome::Present(_)),
+        };
+        let outcomes = || self.outcomes.values();
+        outcomes().any(|it| matches!(it, Outcome::Failed(_))) && !outcomes().any(fits)
+    }
+}

@@ -1,0 +1,134 @@
+//! Decides which archived log comes back under a name, from which position, and with which settings. It does no I/O.
+
+use std::collections::BTreeSet;
+
+use inkfast::Error;
+use inkfast::internal::{Branch, LogIdentity};
+use inkfast_catalog::backup::{Backup, SavedLog};
+use inkfast_protocol::log::GAP;
+use uuid::Uuid;
+
+use crate::lineage::Lineage;
+use crate::names::folder_id;
+use crate::restore::{Ending, RestorePlan};
+
+/// The logs that have had one name.
+pub(super) struct Candidates<'a> {
+    /// The lineage of all these logs.
+    pub(super) lineage: &'a Lineage,
+    /// The id of the archive.
+    pub(super) archive: Uuid,
+    /// The logs that have objects in the archive.
+    pub(super) archived: BTreeSet<LogIdentity>,
+    pub(super) backup: Option<&'a Backup>,
+    /// The log with this name in the backup.
+    pub(super) saved: Option<(LogIdentity, &'a SavedLog)>,
+}
+
+impl Candidates<'_> {
+    /// Returns the newest log, or the one with an id. Returns `None` if that was deleted before the backup.
+    pub(super) fn choose(&self, id: Option<&str>) -> Result<Option<LogIdentity>, Error> {
+        let saved = self.saved.as_ref().map(|(log, _)| log);
+        let all = self.archived.iter().chain(saved).cloned().collect();
+        let mut newest = match id {
+            Some(id) => Vec::from_iter(BTreeSet::iter(&all).filter(|log| has_id(log, id))),
+            None => self.lineage.newest(&all),
+        };
+        if id.is_none() {
+            newest.retain(|log| Some(*log) == saved || !self.precedes_backup(log));
+            if newest.is_empty() {
+                return Ok(saved.cloned());
+            }
+        }
+        let [log] = newest[..] else {
+            let ids = Vec::from_iter(all.iter().map(folder_id));
+            return Err(Error::Invalid(format!(
+                "the backup may be of the wrong cluster, or several logs have had this name: repeat the command with \
+                 the name and one of these as --id: {}",
+                ids.join(", ")
+            )));
+        };
+        if self.backup.is_some_and(|it| it.cluster != log.cluster && self.is_older(log, it))
+            && id.is_none()
+        {
+            return Err(Error::Invalid(format!(
+                "the backup is of a later cluster, which may never have had the log: pass a backup of the cluster {}, \
+                 or repeat the command with the name and --id {}",
+                log.cluster, log.id
+            )));
+        }
+        Ok(Some(log.clone()))
+    }
+
+    /// Returns whether a log that the backup lacks was deleted before the backup was taken. For a log of an earlier
+    /// cluster, that is known only if the backup's cluster had restored this whole archive.
+    fn precedes_backup(&self, log: &LogIdentity) -> bool {
+        self.backup.is_some_and(|backup| match log.cluster == backup.cluster {
+            true => log.id < backup.next_ledger,
+            false => backup.restored_archives.contains(&self.archive) && self.is_older(log, backup),
+        })
+    }
+
+    /// Returns whether a log of another cluster has ended before the backup. Ids of different clusters cannot be
+    /// compared, so this uses the time of the log's last record.
+    fn is_older(&self, log: &LogIdentity, backup: &Backup) -> bool {
+        !self.lineage.origins(log).any(|origin| origin.log.cluster == backup.cluster)
+            && (1..backup.time_ms).contains(&self.lineage.time_ms(log))
+    }
+
+    /// Plans the restore of one of the logs. Returns the settings too, if the backup's apply to it.
+    pub(super) fn plan(
+        &self,
+        log: &LogIdentity,
+        before: Option<u64>,
+        branch: Option<Branch>,
+    ) -> Result<(RestorePlan, Option<SavedLog>), Error> {
+        let (lineage, saved) = (self.lineage, self.settings_of(log));
+        let index = lineage.index(log, branch);
+        let end = index.positions().end.min(before.unwrap_or(u64::MAX));
+        let own_first = lineage.outline(log).index.positions().start;
+        let first =
+            saved.as_ref().map_or(own_first, |(saved, shared)| saved.metadata.first().min(*shared));
+        let first = first.max(index.after_last_hole(end).unwrap_or(0));
+        let mut plan = match index.next_record(first).filter(|first| *first < end) {
+            Some(first) => RestorePlan::new(lineage, log, branch, (Some(first), before))?,
+            None if index.is_empty() => RestorePlan::empty(lineage, log, branch, first),
+            None => RestorePlan::empty(lineage, log, branch, end),
+        };
+        if let Some((_, saved)) = self.saved {
+            // If the saved log was itself restored, its next writer began after a gap. Avoid those positions too.
+            plan.avoid(saved.end().saturating_add(if saved.metadata.restored.is_some() {
+                GAP
+            } else {
+                0
+            }));
+            plan.avoid(saved.consumed_end);
+        }
+        let Some((saved, shared)) = saved else { return Ok((plan, None)) };
+        let (mut saved, end) = (saved.clone(), plan.positions().end);
+        saved.cursors.values_mut().for_each(|position| *position = shared.min(*position));
+        if saved.metadata.sealed && end <= saved.end().min(shared) {
+            plan.ending = Ending::Seal { has_gap: end < saved.end() };
+        }
+        Ok((plan, Some(saved)))
+    }
+
+    /// Returns the backup's log if `log` is that log or descends from it, and the position up to which both have the
+    /// same records.
+    fn settings_of(&self, log: &LogIdentity) -> Option<(&SavedLog, u64)> {
+        let (identity, saved) = self.saved.as_ref()?;
+        let shared = match identity == log {
+            true => u64::MAX,
+            false => self.lineage.origins(log).find(|origin| origin.log == *identity)?.end,
+        };
+        Some((saved, shared))
+    }
+}
+
+/// Returns whether a text is the id of a log, with or without that of its cluster.
+pub fn has_id(log: &LogIdentity, id: &str) -> bool {
+    id == folder_id(log) || id.parse() == Ok(log.id)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,161 @@
+//! What the commands that read records have in common: their range and their output.
+
+use std::io::{self, BufWriter, StdoutLock, Write};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use futures::FutureExt;
+use inkfast::{Log, Record, Records};
+use serde::Serialize;
+
+use crate::error::CommandError;
+use crate::output::{note, to_unix_ms};
+
+/// The capacity of a pipe.
+const BUFFER_BYTES: usize = 64 << 10;
+
+#[derive(clap::Args)]
+pub(crate) struct FormatArgs {
+    /// Prints the position, epoch and timestamp (Unix time in milliseconds) before each record
+    #[arg(long)]
+    headers: bool,
+    /// Prints one JSON object per record: position, epoch, time, and the payload as text, or as
+    /// base64 if it is not UTF-8
+    #[arg(long, conflicts_with = "headers")]
+    json: bool,
+    /// Unpacks the records of a batch writer, and prints each command on a line of its own. Headers and JSON
+    /// objects also have its index in the record
+    #[arg(long)]
+    commands: bool,
+}
+
+pub(crate) struct Printer {
+    output: BufWriter<StdoutLock<'static>>,
+    headers: bool,
+    json: bool,
+    commands: bool,
+}
+
+/// A record as JSON. The field names are part of the output.
+#[derive(Serialize)]
+pub(crate) struct RecordView<'a> {
+    position: u64,
+    epoch: u64,
+    time_ms: u64,
+    /// The index of a command in its record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    index: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    text: Option<&'a str>,
+    /// In place of `text`, if the record is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    base64: Option<String>,
+}
+
+impl<'a> RecordView<'a> {
+    pub(crate) fn new(record: &'a Record) -> Self {
+        Self::of(record, None, &record.bytes)
+    }
+
+    fn of(record: &Record, index: Option<usize>, bytes: &'a [u8]) -> Self {
+        let text = std::str::from_utf8(bytes).ok();
+        Self {
+            position: record.position,
+            epoch: record.epoch,
+            time_ms: to_unix_ms(record.time),
+            index,
+            text,
+            base64: text.is_none().then(|| BASE64_STANDARD.encode(bytes)),
+        }
+    }
+}
+
+impl Printer {
+    pub(crate) fn new(&FormatArgs { headers, json, commands }: &FormatArgs) -> Self {
+        Self {
+            output: BufWriter::with_capacity(BUFFER_BYTES, io::stdout().lock()),
+            headers,
+            json,
+            commands,
+        }
+    }
+
+    pub(crate) fn print(&mut self, record: &Record) -> Result<(), CommandError> {
+        if !self.commands {
+            return Ok(self.print_payload(record, None, &record.bytes)?);
+        }
+        for (index, command) in record.commands()?.iter().enumerate() {
+            self.print_payload(record, Some(index), command)?;
+            if !self.json && !command.ends_with(b"\n") {
+                self.output.write_all(b"\n")?;
+            }
+        }
+        Ok(())
+    }
+
+    fn print_payload(
+        &mut self,
+        record: &Record,
+        index: Option<usize>,
+        bytes: &[u8],
+    ) -> io::Result<()> {
+        if self.json {
+            serde_json::to_writer(&mut self.output, &RecordView::of(record, index, bytes))?;
+            return self.output.write_all(b"\n");
+        }
+        if self.headers {
+            let Record { position, epoch, .. } = record;
+            write!(self.output, "{position}\t{epoch}\t{}\t", to_unix_ms(record.time))?;
+            index.into_iter().try_for_each(|index| write!(self.output, "{index}\t"))?;
+        }
+        self.output.write_all(bytes)
+    }
+
+    /// Prints the last records of a log, and returns the position after them.
+    pub(super) async fn print_last(&mut self, log: &Log, count: u64) -> Result<u64, CommandError> {
+        let positions = log.info().await?.positions;
+        let mut ranges = positions.last(count).into_iter().peekable();
+        while let Some(range) = ranges.next() {
+            let (from, to) = (range.end, ranges.peek().map_or(positions.end, |next| next.start));
+            self.print_all(log.read(range)).await?;
+            if from < to {
+                note(format_args!(
+                    "warning: {}",
+                    inkfast::Error::Lost { log: log.name().to_owned(), from, to }
+                ));
+            }
+        }
+        Ok(positions.end)
+    }
+
+    /// Prints records until there are no more. Flushes whenever none is ready, so that a fast log is
+    /// printed in batches.
+    pub(super) async fn print_all(&mut self, mut records: Records) -> Result<(), CommandError> {
+        loop {
+            let record = match records.next().now_or_never() {
+                Some(record) => record,
+                None => {
+                    self.flush()?;
+                    records.next().await
+                }
+            };
+            match record {
+                Some(record) => self.print(&record?)?,
+                None => return Ok(self.flush()?),
+            }
+        }
+    }
+
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
+        self.output.flush()
+    }
+}
+
+/// Rejects a first position after the last one.
+pub(crate) fn check_range(from: Option<u64>, to: Option<u64>) -> Result<(), CommandError> {
+    match from.zip(to).filter(|(from, to)| from > to) {
+        Some((from, to)) => {
+            Err(CommandError::Usage(format!("--from {from} is greater than --to {to}: swap them")))
+        }
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,183 @@
+//! Carries out the requests of a [takeover](inkfast_protocol::log::TakeOver), in the order in which it makes them: it reads
+//! the log, recovers the last ledger, prepares the next one, and commits that.
+
+use std::time::Duration;
+
+use inkfast_catalog::logs::ChangeDetails;
+use inkfast_metastore::Error as StoreError;
+use inkfast_protocol::LedgerId;
+use inkfast_protocol::log::{
+    LogError, LogRequest, LogResponse, LogTransaction, OpenSegment, VersionedLedger, check_new_name,
+};
+use inkfast_protocol::writer::CasOutcome;
+use tokio::time::Instant;
+
+use super::announcer::Announcer;
+use super::next_ledger::{prepare_ledger, prepare_next};
+use super::operations::{Responder, recover, respond};
+use super::options::Inherited;
+use super::times::LastSegment;
+use super::{Log, LogOptions, LogWriter};
+use crate::client::PreparedLedger;
+use crate::recover::Terms;
+use crate::turn::Turn;
+use crate::{Error, MetastoreError};
+
+/// A takeover in progress.
+pub(super) struct NewWriter {
+    turn: Turn,
+    announcer: Option<Announcer>,
+    /// Whether the takeover must not fence a writer that is announced.
+    is_campaign: bool,
+    /// The options in force: those of the handle, or else the stored ones.
+    options: LogOptions,
+    /// What is logged about the options if the takeover succeeds.
+    warning: Option<String>,
+    /// The epoch of the log as it was last read; none if there is no log, or its deletion has begun.
+    predecessor: Option<LedgerId>,
+    /// The last segment of that log.
+    last: Option<LastSegment>,
+    /// What the transaction writes besides the log and its ledgers.
+    details: ChangeDetails,
+}
+
+impl Responder for NewWriter {
+    fn waited(&self) -> Duration {
+        self.turn.waited
+    }
+
+    async fn respond(&mut self, log: &Log, request: &LogRequest) -> Result<LogResponse, Error> {
+        match request {
+            LogRequest::ReadLog => self.read_log(log).await,
+            LogRequest::Recover(ledger) => {
+                self.recover(log, *ledger).await.map(LogResponse::Ledgers)
+            }
+            LogRequest::CheckBookies => {
+                check_bookies(log).await.map(|()| LogResponse::BookiesRegistered)
+            }
+            LogRequest::PrepareLedger => self.prepare(log).await,
+            LogRequest::Commit(change) => {
+                self.commit(log, change).await.map(LogResponse::Committed)
+            }
+            LogRequest::ReadLedgers(_) | LogRequest::DeleteCursors(_) => {
+                respond(log, request, &self.details).await
+            }
+        }
+    }
+}
+
+impl NewWriter {
+    pub(super) fn new(turn: Turn, announcer: Option<Announcer>, is_campaign: bool) -> Self {
+        Self {
+            turn,
+            announcer,
+            is_campaign,
+            options: LogOptions::default(),
+            warning: None,
+            predecessor: None,
+            last: None,
+            details: ChangeDetails::default(),
+        }
+    }
+
+    /// Ends the turn of a takeover that has reached a decision, and starts its writer if it has won.
+    pub(super) fn finish(
+        self,
+        log: Log,
+        taken: Result<OpenSegment, LogError>,
+    ) -> Result<LogWriter, Error> {
+        self.turn.finish();
+        let segment = taken.map_err(|error| log.error(error))?;
+        if let Some(warning) = self.warning {
+            tracing::warn!("{warning}");
+        }
+        Ok(LogWriter::start(log, segment, self.details.unwritable, self.options, self.announcer))
+    }
+
+    /// Reads the log. Chooses the options for it, and whether the takeover stores them.
+    async fn read_log(&mut self, log: &Log) -> Result<LogResponse, Error> {
+        let found = log.client.catalog().log(&log.name).await?;
+        let live = found.as_ref().filter(|found| !found.value.deleting);
+        self.last = found.as_ref().map(|found| LastSegment::new(&found.value));
+        self.predecessor = live.map(|live| live.value.epoch);
+        let inherited = match live {
+            Some(live) => log.inherited_by(&live.value).await?,
+            None => Inherited::default(),
+        };
+        self.options = log.options.unwrap_or(inherited.options);
+        self.warning = inherited.warning(log).filter(|_| log.options.is_none());
+        self.details.options = log.options.and_then(|given| inherited.replaced_by(given, log));
+        Ok(LogResponse::Log(found))
+    }
+
+    /// Recovers the ledger of the previous writer. A campaign fails instead if that writer is announced.
+    async fn recover(
+        &mut self,
+        log: &Log,
+        ledger: LedgerId,
+    ) -> Result<Vec<VersionedLedger>, Error> {
+        let began_at = Instant::now();
+        let premise = match self.predecessor.filter(|_| self.is_campaign) {
+            Some(epoch) => {
+                let vacancy = log.client.catalog().vacancy(&log.name, epoch).await?;
+                Some(vacancy.ok_or_else(|| log.error(LogError::Fenced))?)
+            }
+            None => None,
+        };
+        // This check comes first, so that the previous writer is not fenced by a takeover that cannot replace it.
+        log.client.check_ensemble(self.options.rule()).await?;
+        let closed = match recover(log, ledger, Terms { turn: Some(&mut self.turn), premise }).await
+        {
+            // The premise no longer holds: a writer has announced itself meanwhile.
+            Err(Error::Metastore(MetastoreError(StoreError::Conflict { .. }))) => {
+                return Err(log.error(LogError::Fenced));
+            }
+            recovered => recovered?,
+        };
+        if let Some(last) = &mut self.last {
+            last.on_closed(closed.first(), began_at.elapsed());
+        }
+        Ok(closed)
+    }
+
+    async fn prepare(&mut self, log: &Log) -> Result<LogResponse, Error> {
+        let PreparedLedger { metadata, unwritable } = match &self.last {
+            Some(last) => prepare_next(log, &self.options, last).await?,
+            None => {
+                check_new_name(&log.name).map_err(Error::Invalid)?;
+                prepare_ledger(log, &self.options).await?
+            }
+        };
+        self.details.unwritable = unwritable;
+        Ok(LogResponse::Prepared(metadata))
+    }
+
+    async fn commit(&mut self, log: &Log, change: &LogTransaction) -> Result<CasOutcome, Error> {
+        let (catalog, details) = (log.client.catalog(), &mut self.details);
+        if change.log.as_ref().is_none_or(|changed| changed.deleting) {
+            // The takeover finishes the deletion of an earlier log.
+            return Ok(catalog.commit_log(&log.name, change, &ChangeDetails::default()).await?);
+        }
+        let commit = |announcement| async move {
+            details.announcement = announcement;
+            catalog.commit_log(&log.name, change, details).await
+        };
+        match &mut self.announcer {
+            Some(announcer) => announcer.commit(|announcement| commit(Some(announcement))).await,
+            None => Ok(commit(None).await?),
+        }
+    }
+}
+
+async fn check_bookies(log: &Log) -> Result<(), Error> {
+    let missing = log.client.catalog().missing_since_restore().await?;
+    let missing: Vec<_> = missing.iter().map(ToString::to_string).collect();
+    if !missing.is_empty() {
+        return Err(Error::NotEnoughBookies(format!(
+            "the metastore was restored, and these bookies may still accept pre-restore writers: {}; \
+                     start them, or decommission them if they are lost",
+            missing.join(", ")
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,61 @@
+//! Prepares the next ledger of a log: its id, its bookies and its creation time.
+
+use futures::future::join;
+use inkfast_catalog::roster::RosterEntry;
+use inkfast_protocol::LedgerMetadata;
+
+use super::times::LastSegment;
+use super::{Log, LogOptions};
+use crate::Error;
+use crate::client::{PreparedLedger, new_writer_id};
+use crate::clock::unix_time_ms;
+
+/// Chooses the bookies of the log's next ledger.
+pub(super) async fn prepare_ledger(
+    log: &Log,
+    options: &LogOptions,
+) -> Result<PreparedLedger, Error> {
+    let prepared = log.client.prepare_ledger(new_writer_id(), options.rule());
+    let PreparedLedger { metadata, unwritable } = prepared.await?;
+    let metadata = LedgerMetadata { log: Some(log.name.to_string()), ..metadata };
+    Ok(PreparedLedger { metadata, unwritable })
+}
+
+/// Prepares the log's next ledger on the bookies of the current one, although their disks are full. Returns `None`
+/// if one of them is down, or is leaving the cluster.
+pub(super) async fn prepare_in_place(
+    log: &Log,
+    current: &LedgerMetadata,
+) -> Result<Option<PreparedLedger>, Error> {
+    let (catalog, ensemble) = (log.client.catalog(), current.last_fragment().ensemble.clone());
+    let roster = catalog.roster().await?;
+    let mut unwritable = roster.unwritable();
+    unwritable.retain(|it| it.is_running && ensemble.contains(&it.bookie));
+    let writable = roster.select(RosterEntry::is_writable).filter(|it| ensemble.contains(it));
+    if writable.count() + unwritable.len() < ensemble.len() {
+        return Ok(None);
+    }
+    let next = catalog.next_ledger_id().await?;
+    let metadata = LedgerMetadata {
+        owner: current.owner.clone(),
+        log: current.log.clone(),
+        custom: current.placement().to_custom(),
+        created_at_ms: unix_time_ms(),
+        ..LedgerMetadata::new(next, new_writer_id(), current.replication, ensemble)
+    };
+    Ok(Some(PreparedLedger { metadata, unwritable }))
+}
+
+/// Prepares the ledger that follows the last segment of a log. Its creation time is never before the last write to that
+/// segment, even if this client's clock is behind.
+pub(super) async fn prepare_next(
+    log: &Log,
+    options: &LogOptions,
+    last: &LastSegment,
+) -> Result<PreparedLedger, Error> {
+    let (prepared, written_at_ms) =
+        join(prepare_ledger(log, options), last.written_at_ms(log)).await;
+    let PreparedLedger { mut metadata, unwritable } = prepared?;
+    metadata.created_at_ms = metadata.created_at_ms.max(written_at_ms);
+    Ok(PreparedLedger { metadata, unwritable })
+}

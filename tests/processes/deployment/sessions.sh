@@ -1,0 +1,12 @@
+# Runs the commands of the manual that show their output, apart from those of the disasters.
+source "$lib/machines.bash"
+
+deploy_with_archive
+for heading in "Look at a log" Options Retention Consumers "Trim and delete" "The archive"; do
+    follow logs.md "$heading"
+done
+for number in 1 2; do follow monitor.md "Check the health" $number; done
+for heading in "Restart the machines" "Add or remove a member" Repairs Racks; do follow operate.md "$heading"; done
+install_machine n4
+for number in 1 2; do follow operate.md "Add a bookie" $number; done
+for heading in "Give an application access" "Shut a client out"; do follow security.md "$heading"; done
