@@ -1,4 +1,4 @@
-"""Records what clients were told about a log, and checks it against client/docs/guarantees.md and the bounds of retention.
+"""Records what clients were told about a log, and checks it against client/docs/guarantees.md and its policy.
 
 It uses no code of Inkfast. A contradiction fails at once, and `verify` checks what only the end of the run decides.
 """
