@@ -52,6 +52,11 @@ fn an_interrupted_drain_of_a_dead_bookie_continues_once_there_is_a_spare() {
     write(&cluster, "orders", &[]).expect_success();
     let id = cluster.bookies[0].id.clone().unwrap();
     cluster.bookies[0].kill();
+    let mut stopped = cluster.cli.start(&["bookie", "drain", &id]);
+    stopped.wait_for_log("have no bookie to move to");
+    cluster.cli.run(&["bookie", "stop-drain", &id]).expect_success();
+    assert!(stopped.wait().expect_failure(1).contains("was cancelled"));
+
     let mut interrupted = cluster.cli.start(&["bookie", "drain", &id]);
     interrupted.wait_for_log("have no bookie to move to");
     interrupted.kill();

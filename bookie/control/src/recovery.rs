@@ -1,8 +1,8 @@
 //! The recovery of a lost metastore from the bookies, with or without a backup. It has three steps:
 //!
-//! 1. [`gather`] collects [`Facts`](facts::Facts): the bookies' mirrors of the catalog, and what they store.
-//! 2. [`decide`] does no I/O. It asks for more facts, refuses, or returns the [`Plan`].
-//! 3. [`apply`] completes the plan with the entries that each bookie stores. The caller writes it.
+//! 1. `gather` collects facts: the bookies' mirrors of the catalog, and what they store.
+//! 2. `decide` does no I/O. It asks for more facts, refuses, or returns the [`Plan`].
+//! 3. `apply` completes the plan with the entries that each bookie stores. The caller writes it.
 //!
 //! The bookies fence all writers before the first listing, and from then on refuse the old members. Ledger ids,
 //! revisions and the *generation* continue above the highest that any responding bookie has seen, whatever the clock

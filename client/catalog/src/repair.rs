@@ -67,6 +67,11 @@ impl Catalog {
             .map(drop)
     }
 
+    /// Returns whether the request of [`await_drain`](Self::await_drain) is still stored, even if it is outdated.
+    pub async fn has_drain_request(&self, bookie: BookieId) -> Result<bool, CatalogError> {
+        Ok(self.get::<u64>(Key::AwaitedDrain(bookie)).await?.is_some())
+    }
+
     /// Makes a bookie refuse new entries, or take them again.
     pub async fn set_read_only(
         &self,

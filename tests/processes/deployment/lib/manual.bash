@@ -33,9 +33,10 @@ expect_output() {
     local printed pattern status=0
     printed=$(eval "$1" </dev/null 2>&1) || status=$?
     [[ $status = 0 || $'\n'$2 == *$'\n'error:* ]] || fail "\`$1\` has exited with $status: $printed"
-    pattern=$(mask <<<"$2" | sed 's/[][*?\\]/\\&/g; s/^\.\.\.$/*/')
+    # Each line of the pattern and of the output begins with a semicolon, instead of ending with a line break.
+    pattern=$(mask <<<"$2" | sed 's/[][*?\\]/\\&/g; s/^/;/; s/^;\.\.\.$/*/' | tr -d '\n')
     # shellcheck disable=SC2053 # The right side is a pattern.
-    [[ $(mask <<<"$printed")$'\n' == ${pattern//$'*\n'/*}$'\n' ]] ||
+    [[ $(mask <<<"$printed" | sed 's/^/;/' | tr -d '\n') == $pattern ]] ||
         fail "\$ $1"$'\n--- the page shows\n'"$2"$'--- the output is\n'"$printed"
 }
 

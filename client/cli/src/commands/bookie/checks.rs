@@ -85,7 +85,7 @@ pub(super) async fn check_drain(
 ) -> Result<(), CommandError> {
     let mut watch = RosterWatch::start(catalog);
     let mut waiting_for = BTreeSet::new();
-    // The roster has shown a stored request for these bookies. It disappears after `stop-drain`, or when they return.
+    // The metastore has had a request for these bookies.
     let mut stored = BTreeSet::new();
     let mut is_waiting = false;
     loop {
@@ -98,13 +98,11 @@ pub(super) async fn check_drain(
         let (mut warnings, mut down) = (Vec::new(), BTreeSet::new());
         let (mut is_blocking, mut has_no_target) = (false, false);
         for (index, &bookie) in bookies.iter().enumerate() {
-            let Some(entry) = roster.bookies.get(&bookie).filter(|it| !it.is_drained) else {
-                continue;
-            };
-            if entry.awaits_drain {
-                stored.insert(bookie);
-            } else if stored.remove(&bookie) && !entry.is_running {
+            if stored.contains(&bookie) && was_stopped(catalog, bookie).await? {
                 return Err(cancelled(bookie));
+            }
+            if roster.bookies.get(&bookie).is_none_or(|it| it.is_drained) {
+                continue;
             }
             // Judge each bookie as if the earlier ones were drained already.
             let earlier = &bookies[..index];
@@ -126,7 +124,8 @@ pub(super) async fn check_drain(
         for &bookie in down.iter().filter(|it| !roster.bookies[it].awaits_drain) {
             catalog.await_drain(bookie).await?;
         }
-        for bookie in down.difference(&waiting_for) {
+        for &bookie in down.difference(&waiting_for) {
+            stored.extend(catalog.has_drain_request(bookie).await?.then_some(bookie));
             note(format_args!(
                 "waiting: bookie {bookie} is down, and its ledgers have no bookie to move to: {ADVICE}; the drain \
                  begins only then, so that logs can be taken over meanwhile; if you interrupt this command, the ledgers \
@@ -141,6 +140,12 @@ pub(super) async fn check_drain(
         (is_waiting, waiting_for) = (true, down);
         drop(timeout(RECHECK_INTERVAL, watch.next()).await);
     }
+}
+
+/// Returns whether `stop-drain` has deleted the request for a bookie. Another drain, or a removal, deletes it too.
+async fn was_stopped(catalog: &Catalog, bookie: BookieId) -> Result<bool, CommandError> {
+    Ok(!catalog.has_drain_request(bookie).await?
+        && catalog.roster().await?.bookies.get(&bookie).is_some_and(|it| !it.is_drained))
 }
 
 pub(super) fn cancelled(bookie: BookieId) -> CommandError {
