@@ -93,7 +93,10 @@ fn a_log_serves_no_record_of_another_one() {
         let copies = scenario.cluster.snapshot_metastore();
         let payroll = scenario.as_admin(client, async |admin| {
             let writer = admin.log("payroll").take_over().await.unwrap();
-            writer.append("salary").await.unwrap().await.unwrap();
+            // The second record tells the bookies that the first one is confirmed, so that they would send it to a tail.
+            for record in ["salary", "bonus"] {
+                writer.append(record).await.unwrap().await.unwrap();
+            }
             writer.close().await.unwrap();
             writer.epoch()
         });
@@ -103,6 +106,12 @@ fn a_log_serves_no_record_of_another_one() {
         let (writer, mut tail) =
             call(&mut scenario, client, async |log| (log.take_over().await.unwrap(), log.tail(1)));
         assert_eq!(writer.epoch(), payroll);
+        // This reader keeps the rolled-back segments in its cache, but has not read the ledger of the second one.
+        let reader = call(&mut scenario, client, async |log| {
+            let reader = log.reader();
+            reader.read(0..1).next().await.unwrap().unwrap();
+            reader
+        });
         let next = scenario.begin(client, async move {
             loop {
                 match tail.next().await.unwrap() {
@@ -119,6 +128,8 @@ fn a_log_serves_no_record_of_another_one() {
         restore(&mut scenario);
         write(&mut scenario, client, "two");
         assert_eq!(scenario.finish(next), "two");
+        let cached = scenario.begin(client, async move { reader.read(1..2).next().await });
+        assert_eq!(scenario.finish(cached).unwrap().unwrap().bytes, "two");
     });
 }
 
