@@ -66,6 +66,21 @@ async fn a_size_limit_keeps_its_bytes_and_what_cursors_need() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_trim_by_a_policy_fails_if_the_policy_has_changed() {
+    let (cluster, client) = start(3).await;
+    let log = client.log("orders");
+    append(&log.take_over().await.unwrap(), 3, 10).await;
+    let _writer = log.take_over().await.unwrap();
+    let id = client.catalog().log("orders").await.unwrap().unwrap().value.id;
+    log.set_retention(Retention::default().with_bytes(1 << 20)).await.unwrap();
+    let stored = client.catalog().retention("orders", id).await.unwrap().unwrap();
+    log.set_retention(Retention::default().with_bytes(1 << 30)).await.unwrap();
+    log.trim_provided(id, 3, stored.unchanged).await.unwrap_err();
+    assert_eq!(log.first().await.unwrap(), 0);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_trim_of_consumed_records_waits_while_retention_is_paused() {
     let (cluster, client) = start(3).await;
     let (log, store) = (client.log("orders"), metastore(&cluster));

@@ -121,10 +121,9 @@ pub(super) async fn check_drain(
             warnings.into_iter().for_each(warn);
             return Ok(());
         }
-        for &bookie in down.iter().filter(|it| !roster.bookies[it].awaits_drain) {
-            catalog.await_drain(bookie).await?;
-        }
+        // Store the request only once for each outage, so that it does not overwrite a concurrent `stop-drain`.
         for &bookie in down.difference(&waiting_for) {
+            catalog.await_drain(bookie).await?;
             stored.extend(catalog.has_drain_request(bookie).await?.then_some(bookie));
             note(format_args!(
                 "waiting: bookie {bookie} is down, and its ledgers have no bookie to move to: {ADVICE}; the drain \
