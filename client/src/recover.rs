@@ -253,7 +253,7 @@ impl RecoveryDriver<'_> {
         Ok(None)
     }
 
-    /// Returns the bookies that may lack entries of a ledger that is to be closed with this metadata. That includes the
+    /// Returns the bookies that may be missing entries of a ledger that is to be closed with this metadata. That includes the
     /// whole last ensemble: the crashed writer may have continued without any one of its bookies, and a recovery does
     /// not read the entries that were already confirmed. Each of these bookies then checks its replica.
     fn incomplete_bookies(

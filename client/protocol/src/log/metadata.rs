@@ -187,7 +187,7 @@ impl LogMetadata {
         log
     }
 
-    /// Returns whether the next segment follows a gap. A locked log normally needs none, because the restore goes on to
+    /// Returns whether the next segment follows a gap. A locked log normally needs none, because the restore continues to
     /// copy the missing records. The exception is a ledger whose end an admin has forced.
     fn leaves_gap(&self, closed: Option<&LedgerMetadata>) -> bool {
         match closed {

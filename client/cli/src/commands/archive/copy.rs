@@ -92,7 +92,7 @@ impl CopyArgs {
         };
         let http = futures::future::OptionFuture::from(self.http.map(serve)).await.transpose()?;
         archive.id().await?;
-        // A daemon does not wait for a failing bucket. It goes on with the other logs, and retries in its next pass.
+        // A daemon does not wait for a failing bucket. It continues with the other logs, and retries in its next pass.
         let archive = if self.every.is_some() { self.archive.open_for_daemon()? } else { archive };
         let (identity, client) = (config.identity.clone(), Client::connect(config.clone()).await?);
         let cluster = client.cluster_id();

@@ -1,4 +1,4 @@
-"""Has PyInstaller bundle the native library, which it cannot find by itself."""
+"""Tells PyInstaller to bundle the native library, which it does not detect automatically."""
 
 from pathlib import Path
 
