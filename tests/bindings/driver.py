@@ -1,9 +1,13 @@
 """The Python driver of README.md: on the blocking API, or with `--aio` on `inkfast.aio`.
 
 Both modes run the same commands: `resolve` awaits a result only if it is a coroutine.
+
+With `--concurrent`, each line after the first is `NUMBER SESSION COMMAND`, and runs in a task of its own. Its output
+begins with the number. Each session has its own names for writers and consumers.
 """
 
 import asyncio
+import collections
 import copy
 import inspect
 import sys
@@ -269,16 +273,41 @@ class Driver:
         return [await resolve(self.consumers[consumer].lag())]
 
 
+def respond(output):
+    sys.stdout.buffer.write(f"{output}\n".encode())
+    sys.stdout.buffer.flush()
+
+
 async def main(api):
     driver = Driver(await resolve(api.connect()))
     # Blocking the event loop between commands is harmless: nothing else runs in it.
     for line in sys.stdin.buffer:
-        output = await driver.execute(line.decode().rstrip("\n"))
-        sys.stdout.buffer.write(f"{output}\n".encode())
-        sys.stdout.buffer.flush()
+        respond(await driver.execute(line.decode().rstrip("\n")))
+
+
+async def main_concurrent():
+    client = await inkfast.aio.connect()
+    sessions, tasks = collections.defaultdict(lambda: Driver(client)), set()
+
+    async def read():
+        return (await asyncio.to_thread(sys.stdin.buffer.readline)).decode().rstrip("\n")
+
+    async def run(number, session, command):
+        respond(f"{number} {await sessions[session].execute(command)}")
+        tasks.remove(asyncio.current_task())
+
+    respond(await Driver(client).execute(await read()))
+    while line := await read():
+        tasks.add(asyncio.create_task(run(*line.split(" ", 2))))
 
 
 if __name__ == "__main__":
-    if sys.argv[1:] not in ([], ["--aio"]):
-        sys.exit("usage: driver.py [--aio]")
-    asyncio.run(main(inkfast.aio if sys.argv[1:] else inkfast))
+    match sys.argv[1:]:
+        case []:
+            asyncio.run(main(inkfast))
+        case ["--aio"]:
+            asyncio.run(main(inkfast.aio))
+        case ["--concurrent"]:
+            asyncio.run(main_concurrent())
+        case _:
+            sys.exit("usage: driver.py [--aio | --concurrent]")

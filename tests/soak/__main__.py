@@ -5,6 +5,7 @@ import asyncio
 import random
 import shutil
 import signal
+import statistics
 import sys
 import tempfile
 import time
@@ -16,9 +17,10 @@ from .checker import History
 from .clients import ROOT, Context
 from .cluster import WAIT, Cluster
 from .operators import ClientOperator, ServerOperator
-from .processes import DEADLINE, Failure, Supervisor, report, require, within
+from .processes import DEADLINE, Failure, Supervisor, for_each, report, require, until, within
 from .resources import ResourceWatch, require_no_panics
-from .workloads import Workloads, note_json
+from .service import Service
+from .workloads import Workloads, note_json, note_takeover
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -26,6 +28,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--seconds", type=int, default=600, help="how long new operations start (default: 600)")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="default: a random one")
     parser.add_argument("--rate", type=int, default=512, help="KiB/s of the busiest log (default: 512)")
+    parser.add_argument("--tenants", type=int, default=200, help="the number of the service's logs (default: 200)")
     parser.add_argument("--old", type=Path, help="the command of an earlier release, from which to upgrade")
     parser.add_argument("--dir", type=Path, default=ROOT / "target/soak", help="where the run's directory is created")
     for name in ("--inkfast", "--library", "--rust-driver"):
@@ -44,10 +47,13 @@ class Soak:
         self.cluster = Cluster(self.supervisor, home, inkfast, arguments.old and arguments.old.resolve())
         self.context = Context(self.cluster, arguments.seed, library, rust_driver, asyncio.Event())
         self.workloads = Workloads(self.context, arguments.rate << 10)
-        self.servers = ServerOperator(self.cluster, self.workloads, self.seconds)
-        self.archiver = Archiver(self.cluster)
-        self.clients = ClientOperator(self.cluster, self.workloads, self.seconds, self.archiver)
-        self.resources = ResourceWatch(self.cluster, self.workloads.logs)
+        self.service = Service(self.context, max(2, arguments.tenants))
+        self.logs = [*self.workloads.logs, *self.service.logs]
+        self.servers = ServerOperator(self.cluster, self.workloads, self.service, self.seconds)
+        # Each pass stores an object for each active log.
+        self.archiver = Archiver(self.cluster, interval=max(2, arguments.tenants // 10))
+        self.clients = ClientOperator(self.cluster, self.workloads, self.service, self.seconds, self.archiver)
+        self.resources = ResourceWatch(self.cluster, self.logs)
 
     async def run(self) -> None:
         for number in (signal.SIGINT, signal.SIGTERM):
@@ -62,21 +68,25 @@ class Soak:
         self.resources.require_no_leaks()
 
     async def _phases(self) -> None:
-        workloads, spawn = self.workloads, self.supervisor.spawn
+        workloads, service, spawn = self.workloads, self.service, self.supervisor.spawn
         spawn(self.resources.run())
+        await self.cluster.slow_down_disks(ROOT / "scripts/bench/slow-reads.c")
         await self.cluster.deploy()
         await workloads.set_up()
+        await service.set_up()
         report("deployed")
         until_ending = [spawn(it.run()) for it in (*workloads.quiet_writers, *workloads.readers)]
-        until_seal = [spawn(it.run()) for it in (*workloads.busy_writers, *workloads.followers)]
+        until_seal = [spawn(it.run()) for it in (*workloads.busy_writers, *workloads.followers, service)]
         await workloads.await_confirmations(workloads.logs)
+        await until("a confirmation for each tenant", lambda: all(log.confirmations for log in service.logs))
         until_ending.append(spawn(workloads.watch_progress()))
         if not self.cluster.is_upgraded:
-            await asyncio.sleep(min(30, self.seconds / 4))  # The earlier release stores and trims some segments.
+            await asyncio.sleep(min(120, self.seconds / 4))  # The earlier release stores and trims some segments.
             await self.servers.perform(self.servers.upgrade)
             await workloads.set_policies()
         await self.archiver.set_up(workloads.logs)
-        spawn(self.archiver.run())
+        await service.set_policies()
+        archiving = spawn(self.archiver.run())
         # These need upgraded servers. After the roll, a trim of the log `archive` has something to delete.
         await self.cluster.run("log", "roll", "archive")
         until_ending += [spawn(intruder.run()) for intruder in workloads.intruders]
@@ -90,57 +100,96 @@ class Soak:
         report("verifying")
         self.context.ending.set()
         await within("the end of the idle writers, readers and intruders", asyncio.gather(*until_ending))
-        await asyncio.gather(*(self._await_retention(log) for log in workloads.busy_logs))
-        for log in workloads.logs:
+        await within("the end of the tenants", service.has_stopped_writing.wait())
+        await for_each([log for log in self.logs if log.max_age or log.max_bytes], self._await_retention)
+        await self.cluster.run("log", "retain", "--matching", "*", "--forever", "--yes")
+        sealed = [*workloads.logs, *(consumer.log for consumer in service.consumers)]
+        for log in sealed:
             await self.cluster.run("log", "seal", log.name, "--yes")
         await within("the end of the busy writers, consumers and tails", asyncio.gather(*until_seal))
         await self.cluster.run("status", *WAIT)
         await self.archiver.finish()
-        await self._verify_replicas()
+        archiving.cancel()
+        if self.archiver.process:
+            await self.archiver.process.stop()
         report("reading the archive")
-        await self.archiver.verify_all(workloads.logs)
+        await self.archiver.verify_all(self.logs)
+        await self._verify_replicas()
+        await self._restore(sealed)
         self.supervisor.end()
 
     async def _await_retention(self, log: History) -> None:
-        """Waits until the policy has trimmed what is overdue, and lifts it, so that the rest can be read."""
+        """Waits until the policy has trimmed what is overdue."""
         overdue, deadline = log.overdue(), time.monotonic() + DEADLINE
         while (first := (await self.cluster.query("log", "show", log.name))["first"]) < overdue:
             log.require(time.monotonic() < deadline, f"retention has trimmed to {first}, but {overdue} is overdue")
             await asyncio.sleep(1)
-        await self.cluster.run("log", "retain", log.name, "--forever", "--yes")
 
     async def _verify_replicas(self) -> None:
         """A healthy status means that all three replicas are complete, so the logs are read without two bookies."""
         for bookie in self.servers.random.sample(self.cluster.bookies, 2):
             report(f"reading without {bookie.name}")
             await self.cluster.stop(bookie, signal.SIGTERM)
-        await asyncio.gather(*(self._verify(log) for log in self.workloads.logs))
+        await for_each(self.logs, self._verify)
 
     async def _verify(self, log: History) -> None:
         info = await self.cluster.query("log", "show", log.name)
         first, end = info["first"], info["next"]
         log.starts_at(first)
-        lines = (await self.cluster.run("log", "read", log.name, "--json")).splitlines()
-        for position, line in enumerate(lines, first):
-            note_json(log, "the final read", position, line)
-        log.require(first + len(lines) == end, f"has positions {first} to {end}, but {len(lines)} records were read")
-        for it in self.workloads.followers:
+        await self._read(log, "the final read", first, end)
+        for it in (*self.workloads.followers, *self.service.consumers):
             log.require(it.log is not log or it.position == end, f"{it.name} ended at {it.position}, not at {end}")
         log.verify(end)
 
+    async def _read(self, log: History, reader: str, first: int, end: int, *options: object) -> None:
+        lines = (await self.cluster.run("log", "read", log.name, "--json", *options)).splitlines()
+        for position, line in enumerate(lines, first):
+            note_json(log, reader, position, line)
+        log.require(first + len(lines) == end, f"has positions {first} to {end}, but {reader} has {len(lines)} records")
+
+    async def _restore(self, sealed: list[History]) -> None:
+        """bookie/docs/disaster-recovery.md, "The whole cluster"."""
+        report("destroying all servers")
+        cluster, backup = self.cluster, self.cluster.home / "last.backup"
+        await cluster.run("metastore", "backup", backup)
+        await cluster.rebuild()
+        await cluster.run("archive", "restore", self.archiver.directory, "--all", "--settings", backup)
+        await cluster.run("status", *WAIT)
+        report("reading the restored logs")
+
+        async def verify(log: History) -> None:
+            first, end = max(log.trims, default=0), max(log.records) + 1
+            if first < end:
+                await self._read(log, "the restored log", first, end, "--to", end - 1)
+            output, problem = await cluster.attempt("log", "write", log.name)
+            if any(log is it for it in sealed):
+                log.require("sealed" in problem, f"a takeover after the restore: {output} {problem}")
+            else:
+                note_takeover(restored := History(log.name), output or problem)
+                log.require(min(restored.takeovers.values()) >= end, f"a position is used again: {output}")
+
+        await for_each(self.logs, verify)
+        output, problem = await cluster.attempt("--config", cluster.config("stranger"), "log", "read", "archive")
+        require(output is None and "stranger" in problem, f"the restore has lost the ACLs: {problem}")
+
     def _summarise(self) -> None:
-        for log in self.workloads.logs:
+        groups = {f"log {log.name}": [log] for log in self.workloads.logs} | {"tenants": self.service.logs}
+        for name, logs in groups.items():
             report(
-                f"log {log.name}: {log.confirmations} confirmed, {len(log.refusals)} refused, "
-                f"{max(log.trims, default=0)} trimmed, {len(log.takeovers)} takeovers"
+                f"{name}: {sum(log.confirmations for log in logs)} confirmed, "
+                f"{sum(len(log.refusals) for log in logs)} refused, "
+                f"{sum(max(log.trims, default=0) for log in logs)} trimmed, "
+                f"{sum(len(log.takeovers) for log in logs)} takeovers"
             )
+        if times := self.service.failovers:
+            report(f"the service's failovers: median {statistics.median(times):.1f} s, longest {max(times):.1f} s")
         for operator in (self.servers, self.clients):
             report(", ".join(f"{kind} {count}" for kind, count in operator.counts.items()))
         paused = len(self.servers.paused) + len(self.clients.paused)
         report(f"{paused} commands paused, {self.servers.dropped} datagrams dropped by partitions")
         self.resources.report()
         report(
-            f"{sum(log.confirmations for log in self.workloads.logs)} records confirmed, "
+            f"{sum(log.confirmations for log in self.logs)} records confirmed, "
             f"{self.servers.counts.total()} operations on servers, {self.clients.counts.total()} on clients"
         )
 

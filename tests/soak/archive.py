@@ -4,28 +4,27 @@ import asyncio
 
 from .checker import History
 from .cluster import Cluster
-from .processes import Process, require, within
+from .processes import Process, for_each, require, within
 from .workloads import note_json
 
 
 class Archiver:
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster, self.directory = cluster, cluster.home / "archive"
+    def __init__(self, cluster: Cluster, interval: int) -> None:
+        self.cluster, self.directory, self.interval = cluster, cluster.home / "archive", interval
         self.process: Process | None = None
-        # The first position of each log from which its policy has waited for the archiver.
+        # The first position from which a log's policy has waited for the archiver, if it had one before.
         self.firsts: dict[str, int] = {}
 
     async def set_up(self, logs: list[History]) -> None:
         await self.cluster.run("archive", "init", self.directory)
         for log in logs:
-            self.firsts[log.name] = 0
             if log.max_age or log.max_bytes:
                 self.firsts[log.name] = (await self.cluster.query("log", "show", log.name))["first"]
 
     async def run(self) -> None:
         """Restarts the archiver after each kill. It also exits if it finds no metastore at its start."""
         config = {"INKFAST_CONFIG": self.cluster.config("archiver")}
-        command = [self.cluster.inkfast, "archive", "copy", self.directory, "*", "--every", "2s"]
+        command = [self.cluster.inkfast, "archive", "copy", self.directory, "*", "--every", f"{self.interval}s"]
         while True:
             self.process = process = await self.cluster.supervisor.start("archiver", command, config)
             status = await process.child.wait()
@@ -38,7 +37,7 @@ class Archiver:
         await self.cluster.run("archive", "check", self.directory, *(["--allow-holes"] * any(self.firsts.values())))
 
     async def verify(self, log: History) -> None:
-        position = self.firsts[log.name]
+        position = self.firsts.get(log.name, 0)
         command = [self.cluster.inkfast, "archive", "read", self.directory, log.name, "--from", position, "--json"]
         process = await self.cluster.supervisor.start("command-archive", command, {})
         while line := await process.receive():
@@ -48,5 +47,4 @@ class Archiver:
         log.require(position == max(log.records) + 1, f"the archive ends at {position}, before {max(log.records)}")
 
     async def verify_all(self, logs: list[History]) -> None:
-        for log in logs:
-            await within(f"reading {log.name} from the archive", self.verify(log))
+        await for_each(logs, lambda log: within(f"reading {log.name} from the archive", self.verify(log)))

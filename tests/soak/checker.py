@@ -26,6 +26,8 @@ class Burst:
     checksum: int
     prefix_bytes: int
     epoch: int
+    # Only the bursts of one task of the writer have an order.
+    task: int
     submitted: float
     is_from_fenced_writer: bool
 
@@ -66,6 +68,8 @@ class History:
     takeovers: dict[int, int] = field(default_factory=dict)
     fenced_below: int = 0
     cursors: dict[str, Cursor] = field(default_factory=dict)
+    # The position of the last snapshot, up to which the writer trims.
+    snapshot: int = 0
     # When each first position was first reported.
     trims: dict[int, float] = field(default_factory=dict)
     # The periods in which a restore may have undone what clients were told.
@@ -79,11 +83,11 @@ class History:
         self.takeovers[epoch] = start
         self.fenced_below = max(self.fenced_below, epoch)
 
-    def submit(self, epoch: int, payload: str, count: int) -> tuple[Burst, str]:
+    def submit(self, epoch: int, payload: str, count: int, task: int = 0) -> tuple[Burst, str]:
         """Returns a new burst, and the prefix of its records."""
         number, checksum = len(self.bursts), zlib.crc32(payload.encode())
         prefix = f"{payload}.{number}."
-        burst = Burst(number, count, checksum, len(prefix), epoch, time.monotonic(), epoch < self.fenced_below)
+        burst = Burst(number, count, checksum, len(prefix), epoch, task, time.monotonic(), epoch < self.fenced_below)
         self.bursts.append(burst)
         return burst, prefix
 
@@ -115,7 +119,8 @@ class History:
     def starts_at(self, first: int) -> None:
         """Notes that the records before this position are trimmed."""
         if first > 0:
-            self.require(self.max_age or self.max_bytes, f"trimmed to {first} without a retention policy")
+            may_trim = self.max_age or self.max_bytes or first <= self.snapshot
+            self.require(may_trim, f"trimmed to {first} without a retention policy or a snapshot")
             self.trims.setdefault(first, time.monotonic())
         for name, cursor in self.cursors.items():
             self.require(first <= cursor.requested, f"trimmed to {first}, beyond cursor {name} at {cursor.requested}")
@@ -155,17 +160,17 @@ class History:
             self._verify_trim(first, when, end)
 
     def _verify_order(self) -> None:
-        """Each epoch's records are in the order of their submission, between its takeover and the next."""
+        """Each task's records are in the order of their submission, between their takeover and the next."""
         epochs = sorted(self.takeovers)
         ends = {epoch: self.takeovers[successor] for epoch, successor in itertools.pairwise(epochs)}
-        previous = (-1, -1, -1)
+        previous: dict[int, tuple[int, int, int]] = {}
         for position, record in sorted(self.records.items()):
             epoch = record.burst.epoch
             if not self.takeovers[epoch] <= position < ends.get(epoch, math.inf):
                 raise Failure(f"log {self.name}: {record} is at {position}, outside its epoch: {self.takeovers}")
-            if (current := (epoch, record.burst.number, record.offset)) <= previous:
+            if (current := (epoch, record.burst.number, record.offset)) <= previous.get(record.burst.task, ()):
                 raise Failure(f"log {self.name}: {record} at {position} is out of order")
-            previous = current
+            previous[record.burst.task] = current
 
     def _between(self, first: int, end: int) -> Iterator[Record]:
         for position in range(first, end):

@@ -86,6 +86,8 @@ class Client:
 class Driver(Client):
     """A workload that sends commands to the driver of a language."""
 
+    options: tuple[str, ...] = ()
+
     def __init__(self, context: Context, role: str, language: Language, identity: str) -> None:
         super().__init__(context, f"{role}-{language}")
         self.language, self.identity = language, identity
@@ -113,7 +115,7 @@ class Driver(Client):
         command, variables = self.context.driver(self.language)
         variables["INKFAST_CONFIG"] = cluster.config(self.identity)
         while True:
-            process = await cluster.supervisor.start(self.name, command, variables)
+            process = await cluster.supervisor.start(self.name, [*command, *self.options], variables)
             process.send("logs")
             if await _response(process):
                 self.process = process
@@ -121,11 +123,16 @@ class Driver(Client):
             require(await process.wait() > 0, process.describe_exit())
             await asyncio.sleep(1)
 
+    async def request(self, command: str) -> Response | None:
+        """Returns None if the process has exited."""
+        assert self.process
+        self.process.send(command)
+        return await _response(self.process)
+
     async def call(self, command: str, *expected: Code, has_deadline: bool = True) -> Response:
         """Runs a command. An error fails the run unless it is retryable or expected."""
         assert self.process
-        self.process.send(command)
-        what, responding = f"`{command[:60]}` of {self.name}", _response(self.process)
+        what, responding = f"`{command[:60]}` of {self.name}", self.request(command)
         response = await (within(what, responding) if has_deadline else responding)
         if response is None:
             await self.process.wait()
@@ -138,12 +145,18 @@ class Driver(Client):
         return response
 
 
+def parse_response(line: str) -> Response | None:
+    match line.split(" "):
+        case ["ok", *words]:
+            return Response(Code.OK, words)
+        case ["error", kind, code, *words]:
+            return Response(int(code), words, kind == "unavailable")
+    return None
+
+
 async def _response(process: Process) -> Response | None:
     # The Rust driver is a test program, which prints lines of its own too.
     while (line := await process.receive()) is not None:
-        match line.split(" "):
-            case ["ok", *words]:
-                return Response(Code.OK, words)
-            case ["error", kind, code, *words]:
-                return Response(int(code), words, kind == "unavailable")
+        if response := parse_response(line):
+            return response
     return None

@@ -15,7 +15,7 @@ from . import network
 from .processes import DEADLINE, Failure, Process, Supervisor, report, require, within
 
 RACKS = ("r1", "r2", "r3")
-IDENTITIES = ("writer", "reader", "stranger", "archiver")
+IDENTITIES = ("writer", "reader", "stranger", "archiver", "service")
 # For the commands that wait: they give up, and print the reason, before the deadline.
 WAIT = ("--wait", f"{DEADLINE - 60}s")
 
@@ -51,6 +51,8 @@ class Cluster:
         self.retired: list[Daemon] = []
         self.certs = home / "certs"
         self.backups = home / "backups"
+        # The variables of the bookies.
+        self.variables: dict[str, object] = {}
 
     @property
     def daemons(self) -> list[Daemon]:
@@ -68,6 +70,25 @@ class Cluster:
         await self.run("certs", "create", "--dir", self.certs, "--cluster", "soak", command=self.installed)
         await self.run("certs", "create", "--dir", self.certs, "--name", *IDENTITIES, command=self.installed)
         self.distribute("*")
+        await self._create()
+
+    async def slow_down_disks(self, source: Path) -> None:
+        """Compiles a library that delays each read, for the bookies to preload."""
+        library = self.home / "slow-reads.so"
+        compiler = await self.supervisor.start("cc", ["cc", "-shared", "-fPIC", "-o", library, source], {})
+        require(await compiler.wait() == 0, compiler.describe_exit())
+        self.variables["LD_PRELOAD"] = library
+
+    async def rebuild(self) -> None:
+        """Destroys all servers with their disks, and creates an empty cluster with the same certificates."""
+        await asyncio.gather(*(self.stop(daemon) for daemon in self.daemons if daemon.process))
+        for bookie in list(self.bookies):
+            self.retire(bookie)
+        for directory in (self.backups, *(member.directory for member in self.members)):
+            shutil.rmtree(directory)
+        await self._create()
+
+    async def _create(self) -> None:
         await self.start(self.members[0], joins=False)
         for member in self.members[1:]:
             await self.start(member)
@@ -116,7 +137,8 @@ class Cluster:
         if daemon.placeholder:
             daemon.placeholder.close()
         command = [self.installed, "start", daemon.kind, *self._options(daemon, joins), *options]
-        daemon.process = process = await self.supervisor.start(daemon.name, command, {})
+        variables = self.variables if daemon.kind == "bookie" else {}
+        daemon.process = process = await self.supervisor.start(daemon.name, command, variables)
         line = await within(f"the start of {daemon.name}", process.receive())
         if not (ready := re.match(r"ready .*?(127\.0\.0\.1:\d+)", line or "")):
             raise Failure(f"{daemon.name} printed {line!r} instead of `ready`: {process.last_words()}")

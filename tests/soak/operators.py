@@ -14,15 +14,16 @@ from .archive import Archiver
 from .checker import History
 from .clients import Client
 from .cluster import RACKS, WAIT, Cluster, Daemon, spell
-from .processes import DEADLINE, Process, first_of, report, until
+from .processes import DEADLINE, Process, first_of, report, until, within
+from .service import Service
 from .workloads import Workloads, note_json, note_takeover
 
 Operation = Callable[[], Awaitable[None]]
 
 
 class Operator:
-    def __init__(self, cluster: Cluster, workloads: Workloads, seconds: int) -> None:
-        self.cluster, self.workloads = cluster, workloads
+    def __init__(self, cluster: Cluster, workloads: Workloads, service: Service, seconds: int) -> None:
+        self.cluster, self.workloads, self.service = cluster, workloads, service
         # A short run has short faults, and so reaches more kinds of operation.
         self.scale = min(1, seconds / 300)
         self.random = random.Random(f"{workloads.context.seed} {type(self).__name__}")
@@ -230,7 +231,7 @@ class ServerOperator(Operator):
         bookies = ",".join(bookie.address for bookie in cluster.bookies)
         output = await cluster.run("metastore", "recover", *source, "--dir", first.directory, "--bookies", bookies)
         report("  " + output.strip().replace("\n", "\n" + " " * 20))
-        for log in self.workloads.logs:
+        for log in (*self.workloads.logs, *self.service.logs):
             log.restored(lost_at)
         await cluster.start(first, joins=False)
         await cluster.run("status", *WAIT)
@@ -251,14 +252,16 @@ class ServerOperator(Operator):
 class ClientOperator(Operator):
     """Disturbs the applications, whatever the state of the cluster. Readers and intruders run undisturbed."""
 
-    def __init__(self, cluster: Cluster, workloads: Workloads, seconds: int, archiver: Archiver) -> None:
-        super().__init__(cluster, workloads, seconds)
+    def __init__(
+        self, cluster: Cluster, workloads: Workloads, service: Service, seconds: int, archiver: Archiver
+    ) -> None:
+        super().__init__(cluster, workloads, service, seconds)
         self.archiver = archiver
 
     def operations(self) -> list[Operation]:
         return [
             *(self.kill_leader, self.freeze_leader, self.fence_leader, self.roll_log, self.pause_commands),
-            self.replay_after_failover,
+            *(self.replay_after_failover, self.fail_over_service),
             *(self.kill_idle_writer, self.kill_reader, self.freeze_reader, self.disturb_archiver),
         ]
 
@@ -302,6 +305,9 @@ class ClientOperator(Operator):
         for position, line in enumerate(lines, first):
             note_json(log, "a replay", position, line)
         log.require(first + len(lines) >= least_end, f"a replay ended at {first + len(lines)}, before {least_end}")
+
+    async def fail_over_service(self) -> None:
+        await within("the takeover and replay of all tenants", self.service.fail_over())
 
     async def freeze_leader(self) -> None:
         """Its announcement expires after 5 s, and the standby takes over."""

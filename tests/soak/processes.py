@@ -5,7 +5,7 @@ import contextlib
 import os
 import signal
 import time
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TypeVar
 
@@ -55,6 +55,17 @@ async def until(what: str, condition: Callable[[], object]) -> None:
     while not condition():
         require(time.monotonic() < deadline, f"timed out after {DEADLINE} s: {what}")
         await asyncio.sleep(0.1)
+
+
+async def for_each(items: Iterable[T], action: Callable[[T], Awaitable[None]]) -> None:
+    """Runs eight actions at a time, because each starts processes."""
+    remaining = iter(items)
+
+    async def work() -> None:
+        for item in remaining:
+            await action(item)
+
+    await asyncio.gather(*(work() for _ in range(8)))
 
 
 async def is_set_within(event: asyncio.Event, seconds: float) -> bool:

@@ -43,9 +43,9 @@ class Writer(Driver):
         self.epoch = int((await self.call("epoch w")).words[0])
         self.log.took_over(self.epoch, int(start))
 
-    async def append(self, count: int, size: int) -> bool:
+    async def append(self, count: int, size: int, task: int = 0) -> bool:
         """Appends a burst, and returns whether all of it was confirmed."""
-        burst, prefix = self.log.submit(self.epoch, self.random.randbytes(size // 2).hex(), count)
+        burst, prefix = self.log.submit(self.epoch, self.random.randbytes(size // 2).hex(), count, task)
         words = (await self.call(f"burst w {prefix} {count}")).words
         results = [(int(position), int(code)) for position, code in (word.split(":") for word in words)]
         for offset in range(len(results), count):
