@@ -232,7 +232,7 @@ fn every_dependency_is_listed_once_in_the_workspace() {
 
 /// A feature that a dependency of the tests enables must not reach the binary.
 #[test]
-fn the_command_is_built_without_the_test_clock() {
+fn the_command_is_built_without_the_test_clock_and_disk() {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["tree", "--workspace", "--locked", "--offline", "--edges", "normal"]);
     cargo.args(["--prefix", "none", "--format", "{p} {f}"]).current_dir(root());
@@ -241,6 +241,7 @@ fn the_command_is_built_without_the_test_clock() {
     let output = String::from_utf8(output.stdout).unwrap();
     let tokio = output.lines().find(|line| line.starts_with("tokio v")).unwrap();
     assert!(!tokio.contains("test-util"), "{tokio}");
+    assert!(!output.contains("test-disk"), "{output}");
 }
 
 #[test]

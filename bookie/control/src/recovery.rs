@@ -47,8 +47,6 @@ mod apply;
 mod connection;
 mod decide;
 pub(crate) mod doubt;
-#[cfg(test)]
-mod enumeration;
 mod facts;
 pub(crate) mod fate;
 mod gather;
@@ -57,6 +55,8 @@ mod relocation;
 mod report;
 mod sources;
 mod standing;
+#[cfg(test)]
+mod tests;
 mod undo;
 
 /// What to recover from.

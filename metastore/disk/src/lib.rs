@@ -9,7 +9,7 @@
 //! | implementation | purpose |
 //! |---|---|
 //! | [`OsDisk`] | a directory in the file system |
-//! | [`MemoryDisk`] | for tests: drops unsynced changes in a simulated power loss, and injects errors |
+//! | `MemoryDisk` | with the feature `test-disk`: drops unsynced changes in a simulated power loss, and injects errors |
 //! | [`Overlay`] | a copy-on-write view of another disk, which keeps all changes in memory |
 //!
 //! All calls block. An [`Executor`] decides which thread makes them. [`Disks`] selects the disks and the
@@ -25,16 +25,18 @@ use rustix::io::Errno;
 mod disks;
 mod executor;
 mod free_space;
-mod memory;
 mod os;
 mod overlay;
+#[cfg(any(test, feature = "test-disk"))]
+mod test_disk;
 
 pub use disks::{DiskFactory, Disks};
 pub use executor::Executor;
 pub use free_space::{MinFree, SpaceLevel, Watermarks, parse_bytes};
-pub use memory::{HangingSyncs, MemoryDisk, Unsynced};
 pub use os::{HUGE_PAGE_BYTES, HugeBuffer, OsDisk, boot_id, evict_from_cache};
 pub use overlay::Overlay;
+#[cfg(any(test, feature = "test-disk"))]
+pub use test_disk::{HangingSyncs, MemoryDisk, Unsynced};
 
 /// The alignment of [`DiskFile::write_blocks`]: a multiple of the common sector sizes.
 pub const BLOCK_BYTES: usize = 4096;

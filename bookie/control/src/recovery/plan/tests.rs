@@ -1,4 +1,4 @@
-//! The cases that the enumeration does not have: moves that no mirror knows, ACLs, and several restores.
+//! The cases that the enumeration in `recovery::tests` lacks: moves that no mirror knows, ACLs, and several restores.
 
 use inkfast_catalog::access::{ClientAccess, Grant};
 use inkfast_protocol::log::Segment;
