@@ -63,11 +63,6 @@ impl Connection {
         self.origin.generation
     }
 
-    /// Returns whether the server is a metastore member whose release supports generations.
-    pub fn knows_generations(&self) -> bool {
-        self.origin.newest.is_some()
-    }
-
     pub(crate) fn origin(&self) -> &Origin {
         &self.origin
     }

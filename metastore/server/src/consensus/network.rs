@@ -46,7 +46,7 @@ const INSTALL_DEADLINE: Duration = Duration::from_secs(60);
 /// Makes a [`PeerClient`] for each member. Clones share the addresses.
 #[derive(Clone)]
 pub(crate) struct Network {
-    pub(super) transport: Arc<dyn PeerTransport>,
+    transport: Arc<dyn PeerTransport>,
     pub(super) timing: Timing,
     pub(super) clock: Clock,
     pub(super) contact: Arc<Contact>,
@@ -84,6 +84,20 @@ impl Network {
         self.metrics.get_or_init(|| raft.metrics());
     }
 
+    /// Sends a request to a member, and returns the body of its response. A refusal is an error.
+    pub(super) async fn request(
+        &self,
+        id: Uuid,
+        address: &str,
+        frame: Frame,
+        deadline: Duration,
+    ) -> Result<Bytes, String> {
+        match self.transport.request(id, address, frame, deadline).await? {
+            Frame { kind: KIND_DONE, body } => Ok(body),
+            Frame { body, .. } => Err(String::from_utf8_lossy(&body).into_owned()),
+        }
+    }
+
     /// Notes a request of a leader, unless that was deposed.
     pub(super) fn note_leader(&self, request: &proto::AppendRequest) {
         let term = request.vote.as_ref().map_or(0, |vote| vote.term);
@@ -107,11 +121,7 @@ impl Network {
 
     /// Returns the address of a member. It is empty if the member was never known.
     pub(crate) fn address(&self, member: NodeId) -> String {
-        self.addresses
-            .lock()
-            .get(&member)
-            .map(|Address(address)| address.clone())
-            .unwrap_or_default()
+        self.addresses.lock().get(&member).cloned().unwrap_or_default().0
     }
 
     /// Fails the next request with entries to a member, once.
@@ -140,12 +150,10 @@ impl PeerClient {
     async fn send(&self, kind: u8, body: Vec<u8>, deadline: Duration) -> Result<Bytes, PeerError> {
         let frame = Frame { kind, body: body.into() };
         let Self { network, target } = self;
-        let address = network.address(*target);
-        match network.transport.request(target.0, &address, frame, deadline).await {
-            Ok(Frame { kind: KIND_DONE, body }) => Ok(body),
-            Ok(Frame { body, .. }) => Err(PeerError(String::from_utf8_lossy(&body).into_owned())),
-            Err(why) => Err(PeerError(why)),
-        }
+        network
+            .request(target.0, &network.address(*target), frame, deadline)
+            .await
+            .map_err(PeerError)
     }
 
     /// Sends a request whose response is due after `limit` on the Raft clock. Its response time shows which

@@ -205,18 +205,13 @@ impl Network {
         deadline: Duration,
     ) -> Result<proto::Report, String> {
         let frame = Frame { kind: KIND_REPORT, body: request.encode_to_vec().into() };
-        match self.transport.request(id, address, frame, deadline).await? {
-            Frame { kind: KIND_DONE, body } => {
-                proto::Report::decode(body).map_err(|error| error.to_string())
-            }
-            // It is of an earlier release.
-            _ => Ok(proto::Report::default()),
-        }
+        let body = self.request(id, address, frame, deadline).await?;
+        proto::Report::decode(body).map_err(|error| error.to_string())
     }
 }
 
 impl proto::Report {
-    /// Returns the setting of the member. Members of earlier releases have the default.
+    /// Returns the setting of the member.
     fn round_trip_max(&self) -> Duration {
         Timing::new(Duration::from_micros(self.round_trip_max_us)).round_trip()
     }

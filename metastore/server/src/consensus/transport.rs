@@ -13,8 +13,7 @@
 //! | 21 | the end of a snapshot, which is to be installed | 24, the vote |
 //! | 22 | how far the member is from others, and whether its disk is nearly full | 24, a report |
 //!
-//! A member may instead respond to any of them with 25 and an error text. Members of earlier
-//! releases do not know 22, and reject it as an invalid client request.
+//! A member may instead respond to any of them with 25 and an error text.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -155,13 +154,6 @@ impl PeerTransport for WireTransport {
     async fn identify(&self, address: &str) -> Result<Uuid, String> {
         let connection =
             connect(&self.endpoint, address).await.map_err(|error| error.to_string())?;
-        if self.endpoint.own_generation() > Some(0) && !connection.knows_generations() {
-            return Err(
-                "the member runs an older release than the one that restored this metastore, so \
-                 clients would reject it: upgrade it"
-                    .into(),
-            );
-        }
         Ok(connection.peer().instance)
     }
 }
