@@ -152,7 +152,7 @@ impl RemoteMetastore {
     /// Returns the release of the member at an address, such as `0.1.3`. Returns `None` if the member
     /// runs an earlier release, or cannot be reached within 2 s.
     pub async fn release(&self, address: &str) -> Option<String> {
-        let member = self.leader.members().all().into_iter().find(|it| it.address() == address)?;
+        let member = self.leader.members.all().into_iter().find(|it| it.address() == address)?;
         let connection = timeout(STATUS_TIMEOUT, member.connection()).await.ok()?.ok()?;
         connection.release().map(str::to_owned)
     }
@@ -171,7 +171,7 @@ impl RemoteMetastore {
         // The member must not decide between the clusters of several configured addresses.
         let _ = timeout(STATUS_TIMEOUT, self.leader.find_cluster()).await;
         let invalid = || Error::bad_request(format!("{address:?} is not a valid address"));
-        report_of(&*self.leader.members().at(address).ok_or_else(invalid)?).await
+        report_of(&*self.leader.members.at(address).ok_or_else(invalid)?).await
     }
 
     /// Like [`status`](Self::status), with each member's release and readiness.
@@ -180,7 +180,7 @@ impl RemoteMetastore {
         let mut all = Vec::<(String, Result<MemberReport, Error>)>::new();
         // Without an answer, the errors below say more.
         let _ = timeout(STATUS_TIMEOUT, self.leader.find_cluster()).await;
-        if let Some(conflict) = &*self.leader.members().conflict() {
+        if let Some(conflict) = &*self.leader.members.conflict.lock() {
             return vec![("all addresses".to_owned(), Err(Error::unavailable(conflict.clone())))];
         }
         for _ in 0..STATUS_ROUNDS {
@@ -190,7 +190,7 @@ impl RemoteMetastore {
                 })
             };
             let mut asked = JoinSet::new();
-            for member in self.leader.members().all() {
+            for member in self.leader.members.all() {
                 if !has_responded(member.address()) {
                     asked.spawn(
                         async move { (member.address().to_owned(), report_of(&member).await) },
@@ -354,16 +354,9 @@ impl Metastore for RemoteMetastore {
     async fn cluster(&self) -> Result<Uuid, Error> {
         if self.endpoint.cluster().is_none() {
             let is_found = timeout(self.timeout, self.leader.find_cluster()).await;
-            let why = || self.leader.members().describe();
-            match is_found {
-                Ok(true) => {}
-                Ok(false) => {
-                    return Err(self
-                        .leader
-                        .denial()
-                        .unwrap_or_else(|| Error::Refused { why: why() }));
-                }
-                Err(_) => return Err(Error::unavailable(why())),
+            let why = || self.leader.members.describe();
+            if !is_found.map_err(|_| Error::unavailable(why()))? {
+                return Err(self.leader.denial().unwrap_or_else(|| Error::Refused { why: why() }));
             }
         }
         if self.endpoint.cluster().is_none() {
@@ -380,7 +373,7 @@ impl Metastore for RemoteMetastore {
     }
 
     fn describe_members(&self) -> String {
-        self.leader.members().describe()
+        self.leader.members.describe()
     }
 
     fn latest_era(&self) -> u64 {

@@ -82,11 +82,9 @@ pub fn apply(
         Operation::EndLease(lease) => end_lease(rows, &mut counters, lease, changes)?,
     };
     forget(rows, &mut counters, time_ms)?;
-    remember(
-        rows,
-        &mut counters,
-        StoredRequest { request: request.into_bytes().to_vec().into(), time_ms },
-    )?;
+    let remembered = StoredRequest { request: request.into_bytes().to_vec().into(), time_ms };
+    write(rows, &order_row(counters.next_serial), &remembered)?;
+    counters.next_serial += 1;
     rows.insert(&request_row(request), &encode_answer(answer.clone()))?;
     write(rows, COUNTERS, &counters)?;
     Ok(answer)
@@ -160,8 +158,14 @@ pub fn answer_to(
 /// Returns the error for the first condition that does not hold, or `None` if all hold.
 pub fn conflict(rows: &impl Rows, conditions: &[Condition]) -> Result<Option<Error>, StateError> {
     for condition in conditions {
-        if let Err(conflict) = check_condition(rows, condition)? {
-            return Ok(Some(conflict));
+        let stored = read::<StoredKey>(rows, &key_row(condition.key()))?;
+        let found = stored.map(|stored| Version::new(stored.version));
+        let wanted = match condition {
+            Condition::Absent { .. } => None,
+            Condition::At { version, .. } => Some(*version),
+        };
+        if found != wanted {
+            return Ok(Some(Error::Conflict { key: condition.key().into(), found }));
         }
     }
     Ok(None)
@@ -236,22 +240,6 @@ fn commit(
         }
     }
     Ok(Ok(Answer::Committed(revision)))
-}
-
-fn check_condition(
-    rows: &impl Rows,
-    condition: &Condition,
-) -> Result<Result<(), Error>, StateError> {
-    let stored = read::<StoredKey>(rows, &key_row(condition.key()))?;
-    let found = stored.map(|stored| Version::new(stored.version));
-    let wanted = match condition {
-        Condition::Absent { .. } => None,
-        Condition::At { version, .. } => Some(*version),
-    };
-    if found == wanted {
-        return Ok(Ok(()));
-    }
-    Ok(Err(Error::Conflict { key: condition.key().into(), found }))
 }
 
 /// Checks that the leases of all writes exist and stay within their number of keys.
@@ -363,17 +351,6 @@ fn take_off_lease(rows: &mut impl RowsMut, key: &str) -> Result<bool, StateError
         rows.remove(&lease_key_row(lease, key))?;
     }
     Ok(stored.is_some())
-}
-
-/// Adds a request to the queue of remembered answers.
-fn remember(
-    rows: &mut impl RowsMut,
-    counters: &mut Counters,
-    request: StoredRequest,
-) -> Result<(), StateError> {
-    write(rows, &order_row(counters.next_serial), &request)?;
-    counters.next_serial += 1;
-    Ok(())
 }
 
 /// Removes the oldest answers if their time is over. One command removes more than it adds, so the

@@ -317,7 +317,7 @@ fn restore_from(
         while let Some(chunk) = records.next().map_err(failed)? {
             writer.add(chunk).map_err(|error| failed(error.0))?;
         }
-        let rows = writer.totals().rows;
+        let rows = writer.totals.rows;
         Ok((writer.finish().map_err(|error| failed(error.0))?, rows))
     };
     create_from(header, prepare_member(&Disks::Os, dir)?, first_number, load, amend)

@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use inkfast_metastore::state::StateError;
 use inkfast_metastore::{Error, MemberInfo};
-use inkfast_wire::Frame;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, RaftError};
 use openraft::{RaftMetrics, ServerState, SnapshotPolicy};
@@ -42,7 +41,7 @@ use peer_requests::SnapshotReceiver;
 use read_index::{CONFIRMING_MAX, Confirmation, confirm_in_rounds};
 use rollback::RollbackCheck;
 use state_machine::{Raft, StateMachine};
-use transport::{KIND_REPORT, PeerTransport};
+use transport::PeerTransport;
 
 use crate::raft::timing::Timing;
 use crate::raft::types::{Address, Data, Membership, NodeId, Outcome, Types};
@@ -284,15 +283,6 @@ impl Consensus {
 
     fn metrics(&self) -> RaftMetrics<Types> {
         self.0.raft.metrics().borrow_watched().clone()
-    }
-
-    /// Answers a request of another member.
-    pub(crate) async fn answer(&self, request: Frame) -> Frame {
-        let Inner { raft, snapshots, rollback, network, store, .. } = &*self.0;
-        if request.kind == KIND_REPORT {
-            return other_members::report(network, store, request).await;
-        }
-        peer_requests::answer(raft, network, snapshots, rollback, request).await
     }
 }
 

@@ -10,6 +10,7 @@ use inkfast_metastore::state::{
 };
 use inkfast_metastore::validation::{check_address, check_key, check_operation, check_scan};
 use inkfast_metastore::{Error, MemberReport, MemberStatus};
+use inkfast_wire::Identity;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
@@ -76,13 +77,6 @@ struct CommandClock {
     started_ms: u64,
 }
 
-/// Why a member was not found at an address.
-enum LookupError {
-    Unreachable(String),
-    /// Another member answered.
-    WrongMember(String),
-}
-
 impl MetastoreService {
     /// Starts to take part in the consensus, and returns a service for the state of this member.
     pub(crate) async fn start(
@@ -139,6 +133,7 @@ impl MetastoreService {
     }
 
     async fn answer_allowed(&self, caller: &Caller, request: Request) -> Outcome {
+        let done = |()| Answer::Done;
         match request {
             Request::Get { key, stale } => {
                 check_key(&key)?;
@@ -160,23 +155,13 @@ impl MetastoreService {
                 self.change_for(caller, request, operation).await
             }
             Request::Status => Ok(Answer::Status(self.status().await?)),
-            Request::AddMember { address, id } => {
-                self.add_member(&address, id).await?;
-                Ok(Answer::Done)
-            }
-            Request::MoveMember { address, id } => {
-                self.move_member(&address, id).await?;
-                Ok(Answer::Done)
-            }
+            Request::AddMember { address, id } => self.add_member(&address, id).await.map(done),
+            Request::MoveMember { address, id } => self.move_member(&address, id).await.map(done),
             Request::RemoveMember(id) => {
                 self.check_leading()?;
-                self.consensus.remove_member(id).await?;
-                Ok(Answer::Done)
+                self.consensus.remove_member(id).await.map(done)
             }
-            Request::TransferLeader(id) => {
-                self.consensus.transfer_leader(id).await?;
-                Ok(Answer::Done)
-            }
+            Request::TransferLeader(id) => self.consensus.transfer_leader(id).await.map(done),
         }
     }
 
@@ -231,11 +216,7 @@ impl MetastoreService {
             version: OPERATIONS_VERSION,
             members: consensus.members,
             warnings: self.consensus.warnings(),
-            certificate_ends_at_ms: self
-                .local
-                .certificate
-                .as_ref()
-                .map(inkfast_wire::Identity::ends_at_ms),
+            certificate_ends_at_ms: self.local.certificate.as_ref().map(Identity::ends_at_ms),
         })
     }
 
@@ -261,15 +242,13 @@ impl MetastoreService {
     async fn add_member(&self, address: &str, expected: Option<Uuid>) -> Result<(), Error> {
         check_address(address)?;
         self.check_leading()?;
-        let found = self.member_at(address, expected).await.map_err(|error| match error {
+        let found = self.member_at(address).await.map_err(|why| match expected {
             // A member that adds itself has just started, and its address may become reachable soon. `Unavailable`
             // makes it retry.
-            LookupError::Unreachable(why) if expected.is_some() => Error::unavailable(why),
-            LookupError::Unreachable(why) | LookupError::WrongMember(why) => {
-                Error::bad_request(why)
-            }
-        });
-        let found = found?;
+            Some(_) => Error::unavailable(why),
+            None => Error::bad_request(why),
+        })?;
+        check_id(address, found, expected).map_err(Error::bad_request)?;
         self.consensus.check_distance(found, address).await?;
         self.consensus.add_member(found, address).await
     }
@@ -277,28 +256,27 @@ impl MetastoreService {
     async fn move_member(&self, address: &str, expected: Option<Uuid>) -> Result<(), Error> {
         check_address(address)?;
         self.check_leading()?;
-        let found = self.member_at(address, expected).await.map_err(|error| match error {
-            // The caller retries until the member has arrived at its new address.
-            LookupError::Unreachable(why) | LookupError::WrongMember(why) => {
-                Error::unavailable(why)
-            }
-        });
-        self.consensus.move_member(found?, address).await
+        // The caller retries until the member has arrived at its new address.
+        let found = self.member_at(address).await.map_err(Error::unavailable)?;
+        check_id(address, found, expected).map_err(Error::unavailable)?;
+        self.consensus.move_member(found, address).await
     }
 
-    /// Returns the id of the member at an address. Fails if it is not the expected one.
-    async fn member_at(&self, address: &str, expected: Option<Uuid>) -> Result<Uuid, LookupError> {
-        let found = self.transport.identify(address).await.map_err(|error| {
-            let why = format!("no metastore of this cluster responds at {address}: {error}");
-            LookupError::Unreachable(why)
-        })?;
-        match expected {
-            Some(expected) if expected != found => Err(LookupError::WrongMember(format!(
-                "the member at {address} is {found}, not {expected}: give each member its own \
-                 address with --advertise"
-            ))),
-            _ => Ok(found),
-        }
+    /// Returns the id of the member at an address.
+    async fn member_at(&self, address: &str) -> Result<Uuid, String> {
+        let found = self.transport.identify(address).await;
+        found.map_err(|why| format!("no metastore of this cluster responds at {address}: {why}"))
+    }
+}
+
+/// Fails if the member that was found at an address is not the expected one.
+fn check_id(address: &str, found: Uuid, expected: Option<Uuid>) -> Result<(), String> {
+    match expected {
+        Some(expected) if expected != found => Err(format!(
+            "the member at {address} is {found}, not {expected}: give each member its own \
+             address with --advertise"
+        )),
+        _ => Ok(()),
     }
 }
 

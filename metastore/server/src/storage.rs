@@ -7,7 +7,6 @@
 //!
 //! After a crash, the state is behind the log, and the missing entries are applied again.
 
-use std::fmt::{self, Debug, Formatter};
 use std::sync::Arc;
 
 use inkfast_disk::{Disk, Executor};
@@ -108,12 +107,6 @@ impl Storage {
     pub(crate) async fn close(self) {
         self.log.close().await;
         self.store.close().await;
-    }
-}
-
-impl Debug for Storage {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Storage").field("identity", &self.identity).finish_non_exhaustive()
     }
 }
 

@@ -55,8 +55,8 @@ impl Leader {
     /// Asks the configured members until the cluster is known. Returns false if it is useless to continue: all
     /// refuse our connections, or no cluster has more of the addresses than the others.
     pub(super) async fn choose_cluster(&self) -> bool {
-        self.members().set_conflict(None);
-        let members = self.members().configured();
+        *self.members.conflict.lock() = None;
+        let members = &self.members.configured;
         let configured = members.iter().map(|member| member.address().to_owned()).collect();
         let mut choice = ClusterChoice { configured, claims: BTreeMap::new() };
         let mut asking = JoinSet::new();
@@ -110,7 +110,7 @@ impl Leader {
     fn settle(&self, decision: Decision, choice: &ClusterChoice) -> bool {
         let conflict = choice.conflict();
         let Decision::Cluster(cluster) = decision else {
-            self.members().set_conflict(conflict);
+            *self.members.conflict.lock() = conflict;
             self.give_up();
             return false;
         };
@@ -119,7 +119,7 @@ impl Leader {
         }
         let claims = choice.claims.values().filter(|claim| claim.cluster == cluster);
         let newest = claims.clone().map(|claim| claim.generation).max().unwrap_or(0);
-        self.members().settle(cluster, newest);
+        self.members.settle(cluster, newest);
         self.begin_without_leader();
         for claim in claims.filter(|claim| claim.generation == newest) {
             self.on_status(&claim.status);
@@ -137,7 +137,7 @@ impl Member {
         Ok(Claim {
             cluster: connection.cluster(),
             generation: connection.generation().unwrap_or(0),
-            listed: listed(self.endpoint(), configured, &addresses).await,
+            listed: listed(&self.endpoint, configured, &addresses).await,
             status,
         })
     }

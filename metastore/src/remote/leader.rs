@@ -32,7 +32,7 @@ const PROBE_INTERVAL: (Duration, Duration) =
 
 /// Finds the leader among the members.
 pub(super) struct Leader {
-    members: Members,
+    pub(super) members: Members,
     known: watch::Sender<KnownLeader>,
     search: Mutex<Search>,
     /// The reason, if the search was last given up because the members deny this process access.
@@ -96,10 +96,6 @@ impl Leader {
             era: AtomicU64::new(0),
             overload: Overload::default(),
         }
-    }
-
-    pub(super) fn members(&self) -> &Members {
-        &self.members
     }
 
     /// Returns the known leader.

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use inkfast_wire::sync::{Mutex, MutexGuard};
+use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Connection, Endpoint, Error as WireError, Frame, Remote, Role, Target};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
@@ -24,19 +24,19 @@ const PROBE_DEADLINE: (Duration, Duration) = (Duration::from_millis(400), Durati
 /// The known members: the configured ones, and others that they have named.
 pub(super) struct Members {
     endpoint: Endpoint,
-    configured: Vec<Arc<Member>>,
+    pub(super) configured: Vec<Arc<Member>>,
     /// Describes the clusters of the configured members, if none could be chosen.
-    conflict: Mutex<Option<String>>,
+    pub(super) conflict: Mutex<Option<String>>,
     /// The member that was named last is at the end.
     learned: Mutex<Vec<Arc<Member>>>,
     /// The first choice for requests that any member can answer.
-    preferred: Mutex<Option<Arc<Member>>>,
+    pub(super) preferred: Mutex<Option<Arc<Member>>>,
 }
 
 /// An address at which a member should be.
 pub(super) struct Member {
     address: String,
-    endpoint: Endpoint,
+    pub(super) endpoint: Endpoint,
     remote: Remote,
     /// The last connection, which may be closed.
     connection: Mutex<Option<Connection>>,
@@ -60,10 +60,6 @@ impl Members {
         }
     }
 
-    pub(super) fn configured(&self) -> Vec<Arc<Member>> {
-        self.configured.clone()
-    }
-
     /// Returns whether the cluster is known, or is that of the only configured address.
     pub(super) fn is_settled(&self) -> bool {
         self.configured.len() <= 1 || self.endpoint.cluster().is_some()
@@ -75,15 +71,6 @@ impl Members {
         if self.endpoint.adopt_or_match_cluster(cluster) {
             self.endpoint.learn_generation(generation);
         }
-    }
-
-    /// Sets the description of a conflict between clusters, for error messages.
-    pub(super) fn set_conflict(&self, conflict: Option<String>) {
-        *self.conflict() = conflict;
-    }
-
-    pub(super) fn conflict(&self) -> MutexGuard<'_, Option<String>> {
-        self.conflict.lock()
     }
 
     /// Returns all members, the configured ones first.
@@ -116,23 +103,14 @@ impl Members {
         Some(member)
     }
 
-    /// Returns the first choice for requests that any member can answer.
-    pub(super) fn preferred(&self) -> Option<Arc<Member>> {
-        self.preferred.lock().clone()
-    }
-
-    /// Makes a member the first choice for requests that any member can answer.
-    pub(super) fn set_preferred(&self, member: &Arc<Member>) {
-        *self.preferred.lock() = Some(member.clone());
-    }
-
     /// Describes the last outcome of each member, for error messages.
     pub(super) fn describe(&self) -> String {
-        if let Some(conflict) = &*self.conflict() {
+        if let Some(conflict) = &*self.conflict.lock() {
             return conflict.clone();
         }
         let members = self.all();
-        let outcomes = members.iter().map(|it| format!("{}: {}", it.address, it.last_outcome()));
+        let outcomes =
+            members.iter().map(|it| format!("{}: {}", it.address, it.last_outcome.lock()));
         let outcomes = outcomes.collect::<Vec<_>>().join("; ");
         if outcomes.is_empty() { "no address is configured".into() } else { outcomes }
     }
@@ -154,10 +132,6 @@ impl Member {
 
     pub(super) fn address(&self) -> &str {
         &self.address
-    }
-
-    pub(super) fn endpoint(&self) -> &Endpoint {
-        &self.endpoint
     }
 
     /// Returns the connection, and connects if there is none.
@@ -220,10 +194,6 @@ impl Member {
         let outcome = outcome.into();
         tracing::debug!(address = self.address, %outcome, "metastore member contacted");
         *self.last_outcome.lock() = outcome;
-    }
-
-    fn last_outcome(&self) -> Cow<'static, str> {
-        self.last_outcome.lock().clone()
     }
 }
 

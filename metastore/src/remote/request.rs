@@ -45,7 +45,14 @@ struct PendingRequest {
     connection: Option<Connection>,
 }
 
-type Reply = (Result<Answer, Error>, Option<Stream>);
+/// The response to a request, and where it came from.
+struct Reply {
+    answer: Result<Answer, Error>,
+    /// The stream of the further answers, if the request keeps it.
+    stream: Option<Stream>,
+    connection: Connection,
+    member: Arc<Member>,
+}
 
 impl Leader {
     /// Sends a request to the leader once the window has room, and retries until there is an answer or the time is up.
@@ -55,9 +62,7 @@ impl Leader {
         request: Request,
         limit: Duration,
     ) -> Result<Answer, Error> {
-        let pending = PendingRequest::new(request, false, limit);
-        let (_, _, (answer, _)) = pending.complete_in(self, window).await?;
-        answer
+        PendingRequest::new(request, false, limit).complete_in(self, window).await?.answer
     }
 
     /// Sends a read like [`ask`](Self::ask). The caller has a slot.
@@ -66,13 +71,12 @@ impl Leader {
         frame: Frame,
         limit: Duration,
     ) -> Result<Answer, Error> {
-        let (_, (answer, _)) = PendingRequest::of_read(frame, limit).complete(self, limit).await?;
-        answer
+        PendingRequest::of_read(frame, limit).complete(self, limit).await?.answer
     }
 
     /// Returns why requests get no answer.
     pub(super) fn describe(&self) -> String {
-        let members = self.members().describe();
+        let members = self.members.describe();
         if self.overload.is_recent() { format!("{BUSY} ({members})") } else { members }
     }
 
@@ -82,10 +86,8 @@ impl Leader {
         request: Request,
         limit: Duration,
     ) -> Result<Answer, Error> {
-        let mut pending =
-            PendingRequest { is_urgent: true, ..PendingRequest::new(request, false, limit) };
-        let (_, (answer, _)) = pending.complete(self, limit).await?;
-        answer
+        let pending = PendingRequest::new(request, false, limit);
+        PendingRequest { is_urgent: true, ..pending }.complete(self, limit).await?.answer
     }
 
     /// Sends a request like [`ask`](Self::ask), and returns the stream of the further answers.
@@ -96,14 +98,10 @@ impl Leader {
         limit: Duration,
     ) -> Result<OpenedStream, Error> {
         let pending = PendingRequest::new(request, true, limit);
-        let (connection, member, (answer, stream)) = pending.complete_in(self, window).await?;
-        let answer = answer?;
-        match (stream, connection) {
-            (Some(stream), Some(connection)) => {
-                Ok(OpenedStream { answer, stream, connection, member })
-            }
-            _ => Err(Error::unavailable("the stream closed after the first response")),
-        }
+        let Reply { answer, stream, connection, member } =
+            pending.complete_in(self, window).await?;
+        let stream = stream.expect("the request keeps its stream");
+        Ok(OpenedStream { answer: answer?, stream, connection, member })
     }
 
     /// Sends a request that any member can answer: first to the one that answered the last such
@@ -117,8 +115,8 @@ impl Leader {
         let frame = encode_request(request);
         match timeout(limit, self.try_all(&frame)).await {
             Ok(Some(answer)) => answer,
-            Ok(None) => Err(Error::Refused { why: self.members().describe() }),
-            Err(_) => Err(Error::unavailable(self.members().describe())),
+            Ok(None) => Err(Error::Refused { why: self.members.describe() }),
+            Err(_) => Err(Error::unavailable(self.members.describe())),
         }
     }
 
@@ -138,7 +136,7 @@ impl Leader {
                     Ok(Err(Error::Unavailable { why })) => member.note(why),
                     Ok(Err(refused @ Error::NotLeader { .. })) => member.note(refused.to_string()),
                     Ok(answer) => {
-                        self.members().set_preferred(&member);
+                        *self.members.preferred.lock() = Some(member);
                         return Some(answer);
                     }
                     Err(error) => {
@@ -151,11 +149,10 @@ impl Leader {
                 }
                 only_refused = false;
             }
-            if let Some(why) = refusals.denial(&self.members().all()) {
+            if let Some(why) = refusals.denial(&self.members.all()) {
                 return Some(Err(Error::denied(why)));
             }
-            if only_refused
-                && (started.elapsed() >= REFUSALS_MAX || self.members().all().is_empty())
+            if only_refused && (started.elapsed() >= REFUSALS_MAX || self.members.all().is_empty())
             {
                 return None;
             }
@@ -165,8 +162,9 @@ impl Leader {
     }
 
     fn preferred_first(&self) -> Vec<Arc<Member>> {
-        let mut all = self.members().all();
-        if let Some(preferred) = self.members().preferred().or_else(|| self.current())
+        let mut all = self.members.all();
+        let preferred = self.members.preferred.lock().clone();
+        if let Some(preferred) = preferred.or_else(|| self.current())
             && let Some(index) = all.iter().position(|member| Arc::ptr_eq(member, &preferred))
         {
             all[..=index].rotate_right(1);
@@ -198,26 +196,26 @@ impl PendingRequest {
         mut self,
         leader: &Arc<Leader>,
         window: &Arc<Window>,
-    ) -> Result<(Option<Connection>, Arc<Member>, Reply), Error> {
+    ) -> Result<Reply, Error> {
         let (leader, window, limit) = (Arc::clone(leader), Arc::clone(window), self.timeout);
         let mut task = AbortOnDrop(tokio::spawn(async move {
             let entered = window.enter_within(limit).await;
             let (_slot, used) = entered.ok_or_else(|| Error::unavailable(leader.describe()))?;
-            let (member, reply) = self.complete(&leader, limit - used).await?;
+            let reply = self.complete(&leader, limit - used).await?;
             window.note_progress();
-            Ok((self.connection, member, reply))
+            Ok(reply)
         }));
         let ended =
             |_| Error::TimedOut { timeout: limit, why: "the runtime is shutting down".into() };
         (&mut task.0).await.map_err(ended)?
     }
 
-    /// Returns the answer, and the member that gave it.
+    /// Retries the request until there is a reply, or the time is up.
     async fn complete(
         &mut self,
         leader: &Arc<Leader>,
         time_left: Duration,
-    ) -> Result<(Arc<Member>, Reply), Error> {
+    ) -> Result<Reply, Error> {
         let limit = self.timeout;
         let denial = match timeout(time_left, self.retry(leader)).await {
             Ok(Some(responded)) => return Ok(responded),
@@ -234,7 +232,7 @@ impl PendingRequest {
 
     /// Sends the request to the known leader until there is an answer. Returns none if it is useless
     /// to wait for a leader.
-    async fn retry(&mut self, leader: &Arc<Leader>) -> Option<(Arc<Member>, Reply)> {
+    async fn retry(&mut self, leader: &Arc<Leader>) -> Option<Reply> {
         let mut backoff = BACKOFF;
         for attempt in 1_u32.. {
             if !self.is_urgent {
@@ -242,11 +240,11 @@ impl PendingRequest {
             }
             let member = leader.find().await?;
             match leader.unless_leader_moves(&member, self.exchange(leader, &member)).await {
-                Some(Ok((Err(Error::NotLeader { leader: named }), _))) => {
+                Some(Ok(Reply { answer: Err(Error::NotLeader { leader: named }), .. })) => {
                     leader.redirect(&member, named.as_deref());
                 }
-                Some(Ok((Err(Error::Unavailable { why }), _))) => member.note(why),
-                Some(Ok(reply)) => return Some((member, reply)),
+                Some(Ok(Reply { answer: Err(Error::Unavailable { why }), .. })) => member.note(why),
+                Some(Ok(reply)) => return Some(reply),
                 Some(Err(error)) => leader.fail(&member, self.connection.as_ref(), &error),
                 None => {
                     tracing::debug!(old = member.address(), "leader changed, retrying the request")
@@ -259,14 +257,18 @@ impl PendingRequest {
         None
     }
 
-    async fn exchange(&mut self, leader: &Leader, member: &Member) -> Result<Reply, WireError> {
+    async fn exchange(
+        &mut self,
+        leader: &Leader,
+        member: &Arc<Member>,
+    ) -> Result<Reply, WireError> {
         self.connection = None;
         // A new connection would be closed after the handshake, and leave the outcome of a write unknown.
         member.check_not_denied()?;
         let connection = self.connection.insert(member.connection().await?);
         // From here on only an answer proves that the write was not applied.
         let before = mem::replace(&mut self.may_be_applied, self.changes);
-        let (answer, stream) = if self.keeps_stream {
+        let (frame, stream) = if self.keeps_stream {
             let mut stream = connection.open_stream().await?;
             stream.sender.send(&self.frame).await?;
             let ended = || WireError::Lost { why: "the member closed the stream".into() };
@@ -275,7 +277,6 @@ impl PendingRequest {
             let (frame, priority) = (self.frame.clone(), i32::from(self.is_urgent));
             (connection.request_with_priority(frame, self.timeout, priority).await?, None)
         };
-        let frame = answer;
         let answer =
             answer_from_frame(frame.clone()).map_err(|why| WireError::Malformed { why })?;
         if let Ok(Answer::Committed(_)) = answer {
@@ -293,6 +294,6 @@ impl PendingRequest {
             Some(why) if before => Error::TimedOut { timeout: self.timeout, why: denied(why) },
             _ => error,
         });
-        Ok((answer, stream))
+        Ok(Reply { answer, stream, connection: connection.clone(), member: member.clone() })
     }
 }

@@ -7,7 +7,6 @@ use async_trait::async_trait;
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Error as WireError, Window};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::leader::Leader;
@@ -57,7 +56,7 @@ enum State {
     Closed,
     /// A task registers the watch at the leader. It is a task so that a cancelled call of `next` does
     /// not start it again: the next call waits for the same task.
-    Opening(JoinSet<Result<OpenedStream, Error>>),
+    Opening(AbortOnDrop<Result<OpenedStream, Error>>),
     /// The leader has the watch.
     Open(Box<OpenWatch>),
 }
@@ -149,20 +148,14 @@ impl RemoteWatch {
             let leader = self.context.leader.clone();
             let (window, timeout) = (self.context.window.clone(), self.context.timeout);
             let request = Request::Watch { prefix: self.prefix.clone(), after: self.seen };
-            let mut task = JoinSet::new();
-            task.spawn(async move { leader.open(&window, request, timeout).await });
-            self.state = State::Opening(task);
+            let task = tokio::spawn(async move { leader.open(&window, request, timeout).await });
+            self.state = State::Opening(AbortOnDrop(task));
         }
         if let State::Opening(task) = &mut self.state {
-            let opened = task.join_next().await;
+            let opened = (&mut task.0).await;
             self.state = State::Closed;
-            let opened = match opened {
-                Some(Ok(Ok(opened))) => opened,
-                Some(Ok(Err(error))) => return Err(error),
-                Some(Err(_)) | None => {
-                    return Err(Error::unavailable("the runtime is shutting down"));
-                }
-            };
+            let opened =
+                opened.map_err(|_| Error::unavailable("the runtime is shutting down"))??;
             opened.answer.clone().done()?;
             self.state = State::Open(Box::new(OpenWatch { opened, deadline: None }));
         }

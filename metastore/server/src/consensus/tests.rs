@@ -8,6 +8,7 @@ use inkfast_disk::{Executor, MemoryDisk, Unsynced};
 use inkfast_metastore::messages::encode_command;
 use inkfast_metastore::state::{ChangeFeed, Command, Operation};
 use inkfast_metastore::{Transaction, VALUE_BYTES_MAX, Version};
+use inkfast_wire::Frame;
 use prost::Message;
 use tokio::time::sleep;
 

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use inkfast_metastore::messages::{Request, answer_from_frame, encode_request};
-use inkfast_metastore::state::Answer;
-use inkfast_metastore::{Error, MemberInfo, MemberStatus};
+use inkfast_metastore::{MemberInfo, MemberStatus};
 use inkfast_wire::{Frame, Peer};
 use prost::Message;
 use tokio::sync::Mutex;
@@ -16,7 +15,6 @@ use uuid::Uuid;
 
 use super::MetastoreService;
 use crate::consensus::transport::KIND_REPORT;
-use crate::consensus::transport::PeerTransport;
 use crate::proto::{Sender, Vote};
 
 /// How long a member may take to report its status.
@@ -58,7 +56,7 @@ impl MetastoreService {
         }
         let mut members = self.consensus.status().members;
         members.retain(|member| member.id != self.local.identity.id);
-        let asked = members.iter().map(|member| status_of(&*self.transport, member));
+        let asked = members.iter().map(|member| self.status_of(member));
         let answers: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
         let mut known_there = answers.iter().flat_map(|status| &status.members);
         // The only member would know of others.
@@ -68,17 +66,11 @@ impl MetastoreService {
         known.insert(sender, (Instant::now(), is_member));
         is_member
     }
-}
 
-/// Returns the status of a member.
-async fn status_of(
-    transport: &dyn PeerTransport,
-    MemberInfo { id, address, .. }: &MemberInfo,
-) -> Result<MemberStatus, Error> {
-    let request = encode_request(Request::Status);
-    let answer = transport.request(*id, address, request, STATUS_DEADLINE).await;
-    let answer = answer.and_then(answer_from_frame).map_err(|why| {
-        Error::unavailable(format!("member {id} at {address} does not respond: {why}"))
-    })?;
-    answer.and_then(Answer::status)
+    /// Returns the status of a member, if it responds with one.
+    async fn status_of(&self, member: &MemberInfo) -> Option<MemberStatus> {
+        let request = encode_request(Request::Status);
+        let answer = self.transport.request(member.id, &member.address, request, STATUS_DEADLINE);
+        answer_from_frame(answer.await.ok()?).ok()?.ok()?.status().ok()
+    }
 }

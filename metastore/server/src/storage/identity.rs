@@ -45,9 +45,7 @@ impl StoredIdentity {
             id: Bytes::copy_from_slice(identity.id.as_bytes()),
             reset_key: Bytes::copy_from_slice(&identity.reset_key),
             is_founder,
-            must_join: false,
-            is_rolled_back: false,
-            is_diverged: false,
+            ..Self::default()
         }
     }
 

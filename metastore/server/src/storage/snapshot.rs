@@ -178,7 +178,8 @@ impl Drop for IncomingFile {
 /// Writes the chunks of a snapshot to a new file.
 pub(crate) struct SnapshotWriter {
     database: Database,
-    totals: Totals,
+    /// The totals of the rows so far.
+    pub(crate) totals: Totals,
     has_ended: bool,
 }
 
@@ -210,19 +211,12 @@ impl SnapshotWriter {
         }
     }
 
-    /// Returns the totals of the rows so far.
-    pub(crate) fn totals(&self) -> Totals {
-        self.totals
-    }
-
     /// Returns the file, which the caller has to sync. Fails if the last chunk is missing.
     pub(crate) fn finish(self) -> Result<Database, StateError> {
-        match self.has_ended {
-            true => Ok(self.database),
-            false => {
-                Err(StateError("the snapshot is incomplete: its last chunk is missing".into()))
-            }
+        if !self.has_ended {
+            return Err(StateError("the snapshot is incomplete: its last chunk is missing".into()));
         }
+        Ok(self.database)
     }
 }
 

@@ -1,5 +1,7 @@
 //! Power losses at any moment: every change that was reported durable survives.
 
+use std::fmt::{self, Debug, Formatter};
+
 use inkfast_disk::{Disk, Disks, Executor, MemoryDisk, Unsynced};
 use inkfast_metastore::state::{ChangeFeed, Command};
 use inkfast_metastore::{Version, messages::decode_command};
@@ -456,5 +458,12 @@ fn log_survives_a_failed_sync_with_a_restart_and_a_power_loss() {
         drop(log);
         let (_, recovered) = LogFile::open(&disk).unwrap();
         assert_eq!(term(&recovered), Some(3 * round + 2));
+    }
+}
+
+/// `unwrap_err` needs this.
+impl Debug for Storage {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Storage").field("identity", &self.identity).finish_non_exhaustive()
     }
 }

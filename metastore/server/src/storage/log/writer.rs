@@ -125,14 +125,11 @@ pub(super) async fn write_batches(shared: Arc<Shared>, mut queue: mpsc::Receiver
 }
 
 async fn write(shared: &Arc<Shared>, changes: Vec<LogChange>) -> Result<(), StateError> {
-    let failure = shared.log().failure.clone();
-    match failure {
-        Some(error) => Err(error),
-        None => {
-            let written = shared.with_file(move |file| file.commit(&changes)).await;
-            written.map_err(|error| StateError(error.to_string()))
-        }
+    if let Some(error) = shared.log().failure.clone() {
+        return Err(error);
     }
+    let written = shared.with_file(move |file| file.commit(&changes)).await;
+    written.map_err(|error| StateError(error.to_string()))
 }
 
 impl Completion {
