@@ -1,6 +1,7 @@
 //! Command errors and their exit statuses.
 
 use std::io;
+use std::path::Path;
 
 use inkfast_catalog::CatalogError;
 use inkfast_metastore::Error as StoreError;
@@ -54,6 +55,10 @@ pub(crate) fn ignore_closed_output(result: Result<(), CommandError>) -> Result<(
 }
 
 impl CommandError {
+    pub(crate) fn unwritable(path: &Path, error: &io::Error) -> Self {
+        Self::Failed(format!("cannot write {}: {error}", path.display()))
+    }
+
     /// Returns the exit status: 2 if the command cannot succeed with these arguments and this configuration, that of
     /// SIGINT after Ctrl-C, else 1.
     pub(crate) fn status(&self) -> u8 {

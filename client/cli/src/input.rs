@@ -2,14 +2,15 @@
 
 use std::fmt;
 use std::io::{self, Write};
+use std::ops::RangeInclusive;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use inkfast::PAYLOAD_BYTES_MAX;
 use inkfast::config::parse_duration;
+use inkfast::{Error, PAYLOAD_BYTES_MAX};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader, Stdin, stdin};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader, stdin};
 use tokio::time::{Duration, timeout};
 
 use crate::error::CommandError;
@@ -45,7 +46,7 @@ pub(crate) fn parse_size(text: &str) -> Result<usize, String> {
 pub(crate) fn parse_time(text: &str) -> Result<SystemTime, String> {
     let text = text.trim().trim_end_matches(" UTC");
     if let Some(age) = parse_duration(text).ok().filter(|_| text.parse::<u64>().is_err()) {
-        return Ok(SystemTime::now().checked_sub(age).unwrap_or(UNIX_EPOCH));
+        return Ok(time_before(age));
     }
     let complete =
         |rest| OffsetDateTime::parse(&(text.replacen(' ', "T", 1) + rest), &Rfc3339).ok();
@@ -54,6 +55,11 @@ pub(crate) fn parse_time(text: &str) -> Result<SystemTime, String> {
          such as 2h"
             .to_owned()
     })
+}
+
+/// Returns the time that is `age` ago.
+pub(crate) fn time_before(age: Duration) -> SystemTime {
+    SystemTime::now().checked_sub(age).unwrap_or(UNIX_EPOCH)
 }
 
 /// Splits a stream of bytes into entries. The entries in order are the same bytes as the input.
@@ -67,21 +73,40 @@ pub(crate) struct InputEntries<R> {
     returned: u64,
 }
 
-/// Rejects a `--chunk-bytes` that no entry can have.
-pub(crate) fn check_chunk_bytes(bytes: Option<usize>) -> Result<(), CommandError> {
-    match bytes {
-        Some(bytes) if !(1..=PAYLOAD_BYTES_MAX).contains(&bytes) => Err(CommandError::Usage(
-            format!("--chunk-bytes {bytes} is out of range: use 1 to {PAYLOAD_BYTES_MAX}"),
-        )),
-        _ => Ok(()),
+/// Rejects the value of an option if it is out of range.
+pub(crate) fn check_range(
+    flag: &str,
+    value: usize,
+    range: RangeInclusive<usize>,
+) -> Result<(), CommandError> {
+    if range.contains(&value) {
+        return Ok(());
     }
+    let (min, max) = range.into_inner();
+    Err(CommandError::Usage(format!("--{flag} {value} is out of range: use {min} to {max}")))
 }
 
-/// Splits standard input into chunks of this size, or else into lines.
-pub(crate) fn stdin_entries(chunk_bytes: Option<usize>) -> InputEntries<Stdin> {
-    match chunk_bytes {
+/// Rejects a `--chunk-bytes` that no entry can have.
+pub(crate) fn check_chunk_bytes(bytes: Option<usize>) -> Result<(), CommandError> {
+    bytes.map_or(Ok(()), |bytes| check_range("chunk-bytes", bytes, 1..=PAYLOAD_BYTES_MAX))
+}
+
+/// Appends standard input in chunks of this size, or else in lines. Fails as soon as an append does. The inner error
+/// says why the input has ended too early, so that the caller can still await the earlier appends.
+pub(crate) async fn append_stdin(
+    chunk_bytes: Option<usize>,
+    append: impl AsyncFn(Bytes) -> Result<(), Error>,
+) -> Result<Result<(), String>, CommandError> {
+    let mut input = match chunk_bytes {
         Some(bytes) => InputEntries::chunks(stdin(), bytes),
         None => InputEntries::whole_lines(stdin(), PAYLOAD_BYTES_MAX),
+    };
+    loop {
+        match input.next().await {
+            Ok(Some(entry)) => append(entry).await?,
+            Ok(None) => return Ok(Ok(())),
+            Err(error) => return Ok(Err(format!("cannot read standard input: {error}"))),
+        }
     }
 }
 

@@ -114,6 +114,11 @@ pub(crate) fn exact_date(time: SystemTime) -> String {
     format!("{}:{:02}.{:03}Z", date(time_ms).replace(' ', "T"), time_ms / 1000 % 60, time_ms % 1000)
 }
 
+/// Formats a value, or a dash if there is none.
+pub(crate) fn or_dash(value: Option<impl fmt::Display>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
 /// Quotes a word for a shell, if it needs that.
 pub(crate) fn quoted(word: &str) -> String {
     match word.chars().all(|it| it.is_alphanumeric() || "-_./:".contains(it)) {

@@ -5,7 +5,6 @@
 //! and the latency counts from then, even if the cluster is too slow for them to start in time.
 
 use std::fmt;
-use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -13,11 +12,13 @@ use futures::stream::{StreamExt, TryStreamExt, iter};
 use hdrhistogram::Histogram;
 use inkfast::{Client, LedgerWriter, PAYLOAD_BYTES_MAX};
 use inkfast_testing::{BOOKIES_DEFAULT, Cluster};
+use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
 use super::ReplicationArgs;
 use crate::config::{self, User};
 use crate::error::CommandError;
+use crate::input::check_range;
 use crate::output::{Output, Progress};
 use baseline::Baseline;
 use cleanup::{handle_interrupts, interruptible};
@@ -164,9 +165,9 @@ impl EntriesCommand {
                 // With a fixed rate, the ratio would only repeat the rate.
                 _ if load.rate.is_some() => None,
                 Self::Read(_) => {
-                    Some(report.megabytes_per_second / baseline.stream_megabytes_per_second)
+                    Some(report.megabytes_per_second / baseline.network.stream_megabytes_per_second)
                 }
-                _ => Some(report.entries_per_second / baseline.echo_frames_per_second),
+                _ => Some(report.entries_per_second / baseline.network.echo_frames_per_second),
             };
             report.baseline = Some(baseline);
         }
@@ -183,11 +184,20 @@ impl EntriesCommand {
     async fn report(&self, client: &Client) -> Result<EntriesReport, CommandError> {
         let is_traced = matches!(self, Self::Append { trace: true, .. });
         let before = if is_traced { BookieAdds::ask(client).await? } else { None };
-        let mut report = EntriesReport::new(self.measure(client).await?);
-        if is_traced {
-            report.trace = Some(Trace::new(before, BookieAdds::ask(client).await?));
-        }
-        Ok(report)
+        let Measurement { latencies, elapsed, entries, bytes, replay } =
+            self.measure(client).await?;
+        Ok(EntriesReport {
+            entries_per_second: entries as f64 / elapsed.as_secs_f64(),
+            megabytes_per_second: bytes as f64 / elapsed.as_secs_f64() / 1e6,
+            latency_us: latencies.quantiles(),
+            replay,
+            ratio: None,
+            baseline: None,
+            trace: match is_traced {
+                true => Some(Trace::new(before, BookieAdds::ask(client).await?)),
+                false => None,
+            },
+        })
     }
 
     /// Measures with new ledgers, which are deleted at the end, or reads existing ones.
@@ -252,15 +262,13 @@ async fn with_client<T>(
     measured
 }
 
-fn check_range(flag: &str, value: usize, range: RangeInclusive<usize>) -> Result<(), CommandError> {
-    if range.contains(&value) {
-        return Ok(());
-    }
-    let (min, max) = range.into_inner();
-    Err(CommandError::Usage(format!("--{flag} {value} is out of range: use {min} to {max}")))
+/// Returns the CPU time that this process has used.
+fn cpu_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 
-/// The result of a load on ledgers.
+/// The result of a load on ledgers, or of a part of it.
+#[derive(Default)]
 struct Measurement {
     latencies: Latencies,
     /// From the start of the first operation to the end of the last.
@@ -277,17 +285,26 @@ impl Measurement {
         let entries = latencies.count();
         Self { latencies, elapsed, entries, bytes: entries * entry_bytes as u64, replay: None }
     }
+
+    /// Adds the operations of a part. The parts run at the same time, so their durations do not add up.
+    fn add(&mut self, part: &Self) {
+        self.latencies.merge(&part.latencies);
+        self.entries += part.entries;
+        self.bytes += part.bytes;
+    }
 }
 
 /// A histogram of latencies.
 struct Latencies(Histogram<u64>);
 
-impl Latencies {
-    fn new() -> Self {
+impl Default for Latencies {
+    fn default() -> Self {
         // Latencies keep three significant digits.
         Self(Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("the bounds are in order"))
     }
+}
 
+impl Latencies {
     /// Records an operation that has just ended.
     fn record_since(&mut self, start: Instant) {
         self.record(start.elapsed());
@@ -298,7 +315,7 @@ impl Latencies {
     }
 
     fn merged(all: impl IntoIterator<Item = Self>) -> Self {
-        let mut merged = Self::new();
+        let mut merged = Self::default();
         all.into_iter().for_each(|part| merged.merge(&part));
         merged
     }
@@ -342,21 +359,6 @@ struct EntriesReport {
     baseline: Option<Baseline>,
     #[serde(skip_serializing_if = "Option::is_none")]
     trace: Option<Trace>,
-}
-
-impl EntriesReport {
-    fn new(measurement: Measurement) -> Self {
-        let seconds = measurement.elapsed.as_secs_f64();
-        Self {
-            entries_per_second: measurement.entries as f64 / seconds,
-            megabytes_per_second: measurement.bytes as f64 / seconds / 1e6,
-            latency_us: measurement.latencies.quantiles(),
-            replay: measurement.replay,
-            ratio: None,
-            baseline: None,
-            trace: None,
-        }
-    }
 }
 
 impl fmt::Display for EntriesReport {

@@ -16,7 +16,7 @@ use uuid::Uuid;
 use super::hosts::Address;
 use crate::config::{self, User};
 use crate::error::CommandError;
-use crate::output::{Output, print_line};
+use crate::output::{Output, print_line, to_ms};
 use checks::{Force, check_read_only};
 use details::BookieDetails;
 use drain::{decommission, drain, give_up, stop_drain};
@@ -249,17 +249,13 @@ async fn set_repairs(
 ) -> Result<(), CommandError> {
     let mut settings = catalog.repair_settings().await?;
     let before = settings;
-    settings.delay_ms = delay.map(milliseconds).or(settings.delay_ms);
+    settings.delay_ms = delay.map(to_ms).or(settings.delay_ms);
     settings.bytes_per_second = rate.map(|it| u64::from(it) << 20).or(settings.bytes_per_second);
     if settings != before {
         catalog.set_repair_settings(&settings).await?;
     }
     let (delay, rate) = (settings.delay().as_secs(), settings.rate() >> 20);
     Ok(print_line(format_args!("delay {delay} s, rate {rate} MiB/s per bookie"))?)
-}
-
-fn milliseconds(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns the id of the bookie with this id, address, name or host, even if it is down.

@@ -107,13 +107,8 @@ impl CanStopArgs {
                 addresses().filter(|(_, it)| wanted.includes(it) || is_on_named_host(it));
             let matching: BTreeSet<_> = matching.map(|(address, _)| *address).collect();
             let bookies = bookies.iter().filter(|it| {
-                it.id.to_string() == *text
-                    || it
-                        .entry
-                        .registration
-                        .addresses
-                        .iter()
-                        .any(|address| matching.contains(address))
+                let own = &it.entry.registration.addresses;
+                it.id.to_string() == *text || own.iter().any(|address| matching.contains(address))
             });
             let members = members.iter();
             let members =
@@ -141,10 +136,8 @@ impl CanStopArgs {
             (it.entry.registration.addresses.first().cloned(), it.entry.registration.rack.clone())
         };
         let of_member = |it: &Member| {
-            (
-                Some(it.address.clone()),
-                it.report.as_ref().ok().and_then(|it| rack_label(it.rack.as_ref()?)),
-            )
+            let rack = it.report.as_ref().ok().and_then(|it| rack_label(it.rack.as_ref()?));
+            (Some(it.address.clone()), rack)
         };
         let all =
             health.bookies.iter().map(of_bookie).chain(health.members.all.iter().map(of_member));
@@ -170,20 +163,11 @@ impl CanStopArgs {
                 .map_or_else(|| neighbours.map(|(_, it)| it).collect(), |own| vec![own]);
             wanted.iter().any(|wanted| racks.is_empty() || racks.contains(&wanted))
         };
+        let bookies = health.bookies.in_use().filter(|it| is_included(of_bookie(it)));
+        let members = health.members.all.iter().filter(|it| is_included(of_member(it)));
         Ok(Daemons {
-            bookies: health
-                .bookies
-                .in_use()
-                .filter(|it| is_included(of_bookie(it)))
-                .map(|it| it.id)
-                .collect(),
-            members: health
-                .members
-                .all
-                .iter()
-                .filter(|it| is_included(of_member(it)))
-                .map(|it| it.id)
-                .collect(),
+            bookies: bookies.map(|it| it.id).collect(),
+            members: members.map(|it| it.id).collect(),
         })
     }
 }

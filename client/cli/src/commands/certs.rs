@@ -1,13 +1,15 @@
 //! `inkfast certs`: the certificates for mutual TLS.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use inkfast_wire::{CertificateAuthority, Role, StoredCertificate};
 
+use super::checkup::fail_with;
 use crate::error::CommandError;
-use crate::output::{Output, note, print_line};
+use crate::output::{Output, print_line};
 
 use view::CertificatesView;
 
@@ -161,10 +163,7 @@ fn create(args: CreateArgs) -> Result<(), CommandError> {
 fn show(args: &ShowArgs) -> Result<(), CommandError> {
     let view = CertificatesView::new(&StoredCertificate::list(&args.dir)?);
     args.output.print(&view)?;
-    let mut problems = view.problems(&args.dir);
-    let Some(last) = problems.pop() else { return Ok(()) };
-    problems.iter().for_each(|problem| note(format_args!("error: {problem}")));
-    Err(CommandError::Failed(last))
+    fail_with(view.problems(&args.dir))
 }
 
 fn renew(args: RenewArgs) -> Result<(), CommandError> {
@@ -198,33 +197,27 @@ fn renew(args: RenewArgs) -> Result<(), CommandError> {
 
 fn rotate(args: &RotateArgs) -> Result<(), CommandError> {
     let dir = args.dir.display();
-    if !args.finish {
-        let outcome = match CertificateAuthority::begin_rotation(&args.dir)? {
-            true => "now contains both the old and the new CA",
-            false => "already contains both the old and the new CA",
-        };
-        print_line(format_args!("{dir}/ca.pem {outcome}"))?;
-        print_line(format_args!("next: copy {dir}/ca.pem to all machines, including clients"))?;
-        print_line(format_args!("then: inkfast certs renew --dir {dir}"))?;
-        return Ok(());
-    }
-    match CertificateAuthority::finish_rotation(&args.dir)? {
-        true => print_line(format_args!("{dir}/ca.pem now contains only the new CA"))?,
-        false => print_line(format_args!("{dir}/ca.pem already contains only one CA"))?,
-    }
+    let has_changed = match args.finish {
+        false => CertificateAuthority::begin_rotation(&args.dir)?,
+        true => CertificateAuthority::finish_rotation(&args.dir)?,
+    };
+    let outcome = match (args.finish, has_changed) {
+        (false, true) => "now contains both the old and the new CA",
+        (false, false) => "already contains both the old and the new CA",
+        (true, true) => "now contains only the new CA",
+        (true, false) => "already contains only one CA",
+    };
+    print_line(format_args!("{dir}/ca.pem {outcome}"))?;
     print_line(format_args!("next: copy {dir}/ca.pem to all machines, including clients"))?;
+    if !args.finish {
+        print_line(format_args!("then: inkfast certs renew --dir {dir}"))?;
+    }
     Ok(())
 }
 
-fn print_certificate(
-    dir: &Path,
-    role: Role,
-    name: Option<&str>,
-    outcome: &str,
-) -> Result<(), CommandError> {
+fn print_certificate(dir: &Path, role: Role, name: Option<&str>, outcome: &str) -> io::Result<()> {
     let (dir, stem) = (dir.display(), stem(role, name));
-    print_line(format_args!("{role} certificate: {dir}/{stem}.pem and .key, {outcome}"))?;
-    Ok(())
+    print_line(format_args!("{role} certificate: {dir}/{stem}.pem and .key, {outcome}"))
 }
 
 /// Returns a certificate's file name without the extension.

@@ -146,9 +146,7 @@ fn make_sample(dir: &Path) -> Result<PathBuf, CommandError> {
             writeln!(text, "transfer {line}: {cents} cents from account {from} to account {to}");
     }
     let path = dir.join("sample.txt");
-    std::fs::write(&path, text).map_err(|error| {
-        CommandError::Failed(format!("cannot write {}: {error}", path.display()))
-    })?;
+    std::fs::write(&path, text).map_err(|error| CommandError::unwritable(&path, &error))?;
     print_step(since, format_args!("generated a sample of {SAMPLE_LINES} lines"))?;
     Ok(path)
 }

@@ -155,9 +155,7 @@ fn dump(
             stdout.write_all(&payload)?;
             return Ok(stdout.flush()?);
         };
-        return fs::write(out, &payload).map_err(|error| {
-            CommandError::Failed(format!("cannot write {}: {error}", out.display()))
-        });
+        return fs::write(out, &payload).map_err(|error| CommandError::unwritable(out, &error));
     }
     let message = format!("entry {entry} of ledger {ledger} is missing or corrupt");
     Err(CommandError::Failed(message))

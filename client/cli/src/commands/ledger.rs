@@ -11,6 +11,7 @@ use inkfast_catalog::CatalogError;
 use inkfast_control::audit::audited_bookies;
 use inkfast_control::topology::Topology;
 
+use super::records::{check_range, next_or_flush};
 use crate::config::User;
 use crate::error::{CommandError, ignore_closed_output};
 use crate::input::confirm;
@@ -18,7 +19,6 @@ use crate::output::{Format, Output, escaped, note, print_line};
 use view::LedgerView;
 
 mod loss;
-mod tail;
 pub(crate) mod view;
 mod write;
 
@@ -37,7 +37,13 @@ pub(crate) enum LedgerCommand {
     /// ledger, the command fails and prints nothing.
     Read(ReadArgs),
     /// Prints the entries of a ledger as they are confirmed, until the ledger is closed
-    Tail(tail::TailArgs),
+    Tail {
+        /// The ledger's id
+        id: LedgerId,
+        /// The first entry to print
+        #[arg(long, value_name = "N", default_value_t = 0)]
+        from: u64,
+    },
     /// Recovers and closes a ledger whose writer has crashed, and prints the number of its last
     /// entry
     ///
@@ -139,7 +145,7 @@ impl LedgerCommand {
     pub(crate) fn check(&self) -> Result<(), CommandError> {
         match self {
             Self::Write(write) => write.check(),
-            Self::Read(read) => super::records::check_range(Some(read.from), read.to),
+            Self::Read(read) => check_range(Some(read.from), read.to),
             _ => Ok(()),
         }
     }
@@ -156,7 +162,7 @@ impl LedgerCommand {
         let result = match self {
             Self::Write(write) => return write.run(client).await,
             Self::Read(read) => read.run(client).await,
-            Self::Tail(tail) => tail.run(client).await,
+            Self::Tail { id, from } => tail(client, id, EntryId::new(from)).await,
             Self::Recover(recover) => recover.run(client).await,
             Self::Show(ledger) => ledger.show(client).await,
             Self::List(list) => list.run(client).await,
@@ -241,15 +247,13 @@ impl LedgerArgs {
         let reader = client.open_ledger(self.id).await?;
         let metadata = reader.metadata();
         let mut view = LedgerView::new(&metadata);
-        view.misplaced = Some(
-            Topology::expected(&*client.catalog().roster().await?)
-                .misplacement(&metadata)
-                .is_some(),
-        );
+        let topology = Topology::expected(&*client.catalog().roster().await?);
+        view.misplaced = Some(topology.misplacement(&metadata).is_some());
         view.set_addresses(&client.catalog().registrations().await?);
         if metadata.state == LedgerState::Open {
             // If the bookies do not respond, the rest is still worth printing.
-            view.set_last_confirmed(reader.last_add_confirmed().await.ok().flatten());
+            view.last_confirmed =
+                reader.last_add_confirmed().await.ok().flatten().map(EntryId::get);
         }
         Ok(self.output.print(&view)?)
     }
@@ -274,6 +278,16 @@ impl ReadArgs {
         }
         Ok(stdout.flush()?)
     }
+}
+
+async fn tail(client: &Client, id: LedgerId, from: EntryId) -> Result<(), CommandError> {
+    let reader = client.open_ledger(id).await?;
+    let mut entries = Box::pin(reader.tail(from));
+    let mut stdout = BufWriter::new(io::stdout().lock());
+    while let Some(entry) = next_or_flush(&mut entries, &mut stdout).await? {
+        stdout.write_all(&entry?.payload())?;
+    }
+    Ok(stdout.flush()?)
 }
 
 impl ListArgs {

@@ -1,7 +1,7 @@
 //! `inkfast log`: commands for named logs.
 
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use inkfast::config::parse_duration;
 use inkfast::{Client, Error, Log};
@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::archive::ArchiveOption;
 use super::records::{FormatArgs, Printer, check_range};
 use crate::error::CommandError;
-use crate::input::confirm;
+use crate::input::{confirm, time_before};
 use crate::output::{Format, Output, exact_date, note, print_line, quoted, records, say_if_long};
 use cursors::archived_before;
 use takeovers::TakeoversView;
@@ -275,7 +275,7 @@ impl SourceArgs {
         from: Option<u64>,
     ) -> Result<Option<u64>, CommandError> {
         let Some(since) = self.since else { return Ok(from) };
-        let time = SystemTime::now().checked_sub(since).unwrap_or(UNIX_EPOCH);
+        let time = time_before(since);
         let first = log.position_at(time).await?;
         let known = client.catalog().log(log.name()).await?.map(|known| known.value);
         let known = known.filter(|known| 0 < first && first <= known.first());

@@ -208,17 +208,12 @@ async fn transfer_leader(store: &RemoteMetastore, id: Uuid) -> Result<(), Error>
 }
 
 async fn print_status(store: &RemoteMetastore, output: &Output) -> Result<(), CommandError> {
-    let status = status(store).await?;
-    output.print(&status)?;
-    if !status.has_leader() {
+    let members = Members::read(store).await?;
+    output.print(&StatusView::new(&members))?;
+    if members.leader.is_none() {
         return Err(CommandError::Failed(Members::NO_LEADER.to_owned()));
     }
     Ok(())
-}
-
-/// Asks all members for their status. Fails if none is reachable.
-async fn status(store: &RemoteMetastore) -> Result<StatusView, CommandError> {
-    Ok(StatusView::new(&Members::read(store).await?))
 }
 
 /// Returns the id of the member with this id or address.
@@ -229,7 +224,7 @@ async fn resolve_member(store: &RemoteMetastore, member: &str) -> Result<Uuid, C
     check_address(member).map_err(|_| {
         CommandError::Usage(format!("{member:?} is neither a member id nor an address host:port"))
     })?;
-    status(store).await?.member_at(member).map_err(CommandError::Failed)
+    view::member_at(&Members::read(store).await?, member).map_err(CommandError::Failed)
 }
 
 fn request_error(error: Error) -> CommandError {

@@ -3,7 +3,7 @@
 use std::io::{self, BufWriter, StdoutLock, Write};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use futures::FutureExt;
+use futures::{FutureExt, Stream, StreamExt};
 use inkfast::{Log, Record, Records};
 use serde::Serialize;
 
@@ -13,7 +13,7 @@ use crate::output::{note, to_unix_ms};
 /// The capacity of a pipe.
 const BUFFER_BYTES: usize = 64 << 10;
 
-#[derive(clap::Args)]
+#[derive(Clone, Copy, clap::Args)]
 pub(crate) struct FormatArgs {
     /// Prints the position, epoch and timestamp (Unix time in milliseconds) before each record
     #[arg(long)]
@@ -30,9 +30,7 @@ pub(crate) struct FormatArgs {
 
 pub(crate) struct Printer {
     output: BufWriter<StdoutLock<'static>>,
-    headers: bool,
-    json: bool,
-    commands: bool,
+    format: FormatArgs,
 }
 
 /// A record as JSON. The field names are part of the output.
@@ -70,22 +68,17 @@ impl<'a> RecordView<'a> {
 }
 
 impl Printer {
-    pub(crate) fn new(&FormatArgs { headers, json, commands }: &FormatArgs) -> Self {
-        Self {
-            output: BufWriter::with_capacity(BUFFER_BYTES, io::stdout().lock()),
-            headers,
-            json,
-            commands,
-        }
+    pub(crate) fn new(&format: &FormatArgs) -> Self {
+        Self { output: BufWriter::with_capacity(BUFFER_BYTES, io::stdout().lock()), format }
     }
 
     pub(crate) fn print(&mut self, record: &Record) -> Result<(), CommandError> {
-        if !self.commands {
+        if !self.format.commands {
             return Ok(self.print_payload(record, None, &record.bytes)?);
         }
         for (index, command) in record.commands()?.iter().enumerate() {
             self.print_payload(record, Some(index), command)?;
-            if !self.json && !command.ends_with(b"\n") {
+            if !self.format.json && !command.ends_with(b"\n") {
                 self.output.write_all(b"\n")?;
             }
         }
@@ -98,11 +91,11 @@ impl Printer {
         index: Option<usize>,
         bytes: &[u8],
     ) -> io::Result<()> {
-        if self.json {
+        if self.format.json {
             serde_json::to_writer(&mut self.output, &RecordView::of(record, index, bytes))?;
             return self.output.write_all(b"\n");
         }
-        if self.headers {
+        if self.format.headers {
             let Record { position, epoch, .. } = record;
             write!(self.output, "{position}\t{epoch}\t{}\t", to_unix_ms(record.time))?;
             index.into_iter().try_for_each(|index| write!(self.output, "{index}\t"))?;
@@ -118,36 +111,36 @@ impl Printer {
             let (from, to) = (range.end, ranges.peek().map_or(positions.end, |next| next.start));
             self.print_all(log.read(range)).await?;
             if from < to {
-                note(format_args!(
-                    "warning: {}",
-                    inkfast::Error::Lost { log: log.name().to_owned(), from, to }
-                ));
+                let lost = inkfast::Error::Lost { log: log.name().to_owned(), from, to };
+                note(format_args!("warning: {lost}"));
             }
         }
         Ok(positions.end)
     }
 
-    /// Prints records until there are no more. Flushes whenever none is ready, so that a fast log is
-    /// printed in batches.
+    /// Prints records until there are no more.
     pub(super) async fn print_all(&mut self, mut records: Records) -> Result<(), CommandError> {
-        loop {
-            let record = match records.next().now_or_never() {
-                Some(record) => record,
-                None => {
-                    self.flush()?;
-                    records.next().await
-                }
-            };
-            match record {
-                Some(record) => self.print(&record?)?,
-                None => return Ok(self.flush()?),
-            }
+        while let Some(record) = next_or_flush(&mut records, &mut self.output).await? {
+            self.print(&record?)?;
         }
+        Ok(self.flush()?)
     }
 
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         self.output.flush()
     }
+}
+
+/// Returns the next item. Flushes the output only if none is ready, so that a fast stream is printed in batches.
+pub(super) async fn next_or_flush<T>(
+    items: &mut (impl Stream<Item = T> + Unpin),
+    output: &mut impl Write,
+) -> io::Result<Option<T>> {
+    if let Some(ready) = items.next().now_or_never() {
+        return Ok(ready);
+    }
+    output.flush()?;
+    Ok(items.next().await)
 }
 
 /// Rejects a first position after the last one.

@@ -1,9 +1,11 @@
 //! `inkfast start`: servers.
 
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use inkfast::config::relative_to;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -71,6 +73,16 @@ fn required<T>(value: Option<T>, name: &str) -> Result<T, CommandError> {
     })
 }
 
+/// Returns the values of a flag, or else those in the configuration file.
+fn or_list<T>(flag: Vec<T>, file: Vec<T>) -> Vec<T> {
+    if flag.is_empty() { file } else { flag }
+}
+
+/// Returns the path of a flag, or else the one in the configuration file, which is relative to that file.
+fn or_path(flag: Option<PathBuf>, file: Option<PathBuf>, config: &Path) -> Option<PathBuf> {
+    flag.or_else(|| file.map(|path| relative_to(config, path)))
+}
+
 /// Returns the configuration of a daemon's HTTP server, if it has an address for one. `hosts` and `records` are the
 /// options `--http-host` and `--http-records`.
 fn http_config(
@@ -84,15 +96,23 @@ fn http_config(
 }
 
 fn name_or_names<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    one_or_many(from, "`http_host` must be a host name, or a list of host names")
+}
+
+/// Reads a value or a list of values. Anything else fails with the message `expected`.
+fn one_or_many<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    from: D,
+    expected: &str,
+) -> Result<Vec<T>, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged, expecting = "`http_host` must be a host name, or a list of host names")]
-    enum Names {
-        One(String),
-        Many(Vec<String>),
+    #[serde(untagged)]
+    enum Values<T> {
+        One(T),
+        Many(Vec<T>),
     }
-    Ok(match Names::deserialize(from)? {
-        Names::One(name) => vec![name],
-        Names::Many(names) => names,
+    Ok(match Values::deserialize(from).map_err(|_| D::Error::custom(expected))? {
+        Values::One(value) => vec![value],
+        Values::Many(values) => values,
     })
 }
 

@@ -7,15 +7,15 @@ use inkfast::{Budgets, Client, Deadlines};
 use inkfast_catalog::Catalog;
 use inkfast_control::health::{Health, Readiness};
 use inkfast_metastore::{DEFAULT_TIMEOUT, RemoteMetastore};
-use inkfast_wire::{Backoff, Endpoint, Identity, Net};
+use inkfast_wire::{Backoff, Identity, Net};
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
-use uuid::Uuid;
 
 use super::console::{Parameters, Query, QueryError};
 use super::deadline::{HEALTH_TIMEOUT, timed_out, within};
 use super::monitor::{Monitor, Sampling};
 use crate::commands::status::ClusterView;
+use crate::config::endpoint_of;
 use crate::error::CommandError;
 
 /// How often a daemon that is ready is checked again.
@@ -50,8 +50,7 @@ impl Cluster {
         identity: &Identity,
         sampling: Sampling,
     ) -> Result<Self, CommandError> {
-        let endpoint = Endpoint::client(&Net::Os, identity, Uuid::new_v4(), None)
-            .map_err(|error| CommandError::Failed(error.to_string()))?;
+        let endpoint = endpoint_of(&Net::Os, identity)?;
         let metastore =
             Arc::new(RemoteMetastore::new(&endpoint, metastore, DEFAULT_TIMEOUT).for_background());
         let catalog = Catalog::new(Arc::clone(&metastore) as _);

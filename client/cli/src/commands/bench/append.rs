@@ -119,7 +119,7 @@ async fn append_from_tasks<W: Writer>(
     tasks: usize,
 ) -> Result<Latencies, CommandError> {
     // A histogram for each task would not fit into the processor's cache.
-    let latencies = Arc::new(Mutex::new(Latencies::new()));
+    let latencies = Arc::new(Mutex::new(Latencies::default()));
     let handlers = writers.iter().cycle().take(tasks).map(|writer| {
         let (writer, payload) = (Arc::clone(writer), payload.clone());
         let (schedule, latencies) = (Arc::clone(schedule), Arc::clone(&latencies));
@@ -133,7 +133,7 @@ async fn append_from_tasks<W: Writer>(
         }
     });
     run_all(handlers).await?;
-    Ok(std::mem::replace(&mut latencies.lock(), Latencies::new()))
+    Ok(std::mem::take(&mut latencies.lock()))
 }
 
 /// Keeps a window of appends in flight, with the writers in turn.
@@ -144,7 +144,7 @@ async fn append_in_turn<W: Writer>(
     window: usize,
     burst: usize,
 ) -> Result<Latencies, Error> {
-    let mut latencies = Latencies::new();
+    let mut latencies = Latencies::default();
     let mut pending = PendingAppends::<W>::new(writers.len());
     let mut ledgers = (0..writers.len()).cycle();
     let mut over = false;

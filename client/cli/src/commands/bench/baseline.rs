@@ -47,16 +47,10 @@ impl BaselineArgs {
 /// names are part of the JSON output.
 #[derive(Serialize)]
 pub(super) struct Baseline {
-    /// Appends to a bookie's journal, each durable before the next starts.
-    append_4_kib_us: Quantiles,
-    append_256_kib_us: Quantiles,
-    /// Sequential reads of the records just written, from a cold page cache on Linux.
-    disk_read_megabytes_per_second: f64,
-    /// Small frames to a peer and back, on loopback, with many in flight.
-    pub(super) echo_frames_per_second: f64,
-    echo_cpu_us_per_frame: f64,
-    /// The same frames in one direction.
-    pub(super) stream_megabytes_per_second: f64,
+    #[serde(flatten)]
+    disk: disk::DiskFigures,
+    #[serde(flatten)]
+    pub(super) network: network::NetworkFigures,
     /// The buffer of a UDP socket, as granted by the system.
     socket_buffer_bytes: usize,
 }
@@ -78,29 +72,22 @@ impl Baseline {
         let temporary = std::env::temp_dir();
         let disk = disk::measure(dir.unwrap_or(&temporary), duration).await?;
         let network = network::measure(frame_bytes, duration).await?;
-        Ok(Self {
-            append_4_kib_us: disk.small_appends,
-            append_256_kib_us: disk.large_appends,
-            disk_read_megabytes_per_second: disk.read_bytes_per_second / 1e6,
-            echo_frames_per_second: network.echoes_per_second,
-            echo_cpu_us_per_frame: network.cpu_per_echo.as_secs_f64() * 1e6,
-            stream_megabytes_per_second: network.stream_bytes_per_second / 1e6,
-            socket_buffer_bytes: inkfast_wire::socket_buffer_bytes()?,
-        })
+        Ok(Self { disk, network, socket_buffer_bytes: inkfast_wire::socket_buffer_bytes()? })
     }
 }
 
 impl fmt::Display for Baseline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { disk, network, .. } = self;
         for (size, Quantiles { p50, p99, .. }) in
-            [("4 KiB", &self.append_4_kib_us), ("256 KiB", &self.append_256_kib_us)]
+            [("4 KiB", &disk.append_4_kib_us), ("256 KiB", &disk.append_256_kib_us)]
         {
             writeln!(f, "append {size:<7} p50 {p50:>9} us, p99 {p99} us")?;
         }
-        writeln!(f, "disk read          {:>9.0} MB/s", self.disk_read_megabytes_per_second)?;
-        write!(f, "echo               {:>9.0} frames/s", self.echo_frames_per_second)?;
-        writeln!(f, ", {:.2} us CPU each", self.echo_cpu_us_per_frame)?;
-        writeln!(f, "stream             {:>9.0} MB/s", self.stream_megabytes_per_second)?;
+        writeln!(f, "disk read          {:>9.0} MB/s", disk.disk_read_megabytes_per_second)?;
+        write!(f, "echo               {:>9.0} frames/s", network.echo_frames_per_second)?;
+        writeln!(f, ", {:.2} us CPU each", network.echo_cpu_us_per_frame)?;
+        writeln!(f, "stream             {:>9.0} MB/s", network.stream_megabytes_per_second)?;
         write!(f, "socket buffers     {:>9} KiB", self.socket_buffer_bytes >> 10)
     }
 }

@@ -7,13 +7,12 @@ use std::time::{Duration, Instant};
 use futures::stream::{StreamExt, TryStreamExt, iter};
 use inkfast::{Client, Error, Log};
 use inkfast_testing::BOOKIES_DEFAULT;
-use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::cleanup::with_logs;
-use super::{check_range, with_client};
+use super::{check_range, cpu_time, with_client};
 use crate::error::CommandError;
 use crate::output::{Output, note};
 
@@ -80,9 +79,10 @@ impl IdleArgs {
         let writers: Vec<_> = opening.try_collect().await?;
         let opened_per_second = logs.len() as f64 / start.elapsed().as_secs_f64();
         note(format_args!("{} writers are idle for {} s", writers.len(), self.seconds));
-        let before = cpu_seconds();
+        let before = cpu_time();
         sleep(Duration::from_secs(self.seconds.into())).await;
-        let cpu_percent = (cpu_seconds() - before) / f64::from(self.seconds) * 100.0;
+        let cpu_percent =
+            cpu_time().saturating_sub(before).as_secs_f64() / f64::from(self.seconds) * 100.0;
         let closing = iter(writers).map(async |writer| writer.close().await);
         closing.buffer_unordered(CONCURRENT_LOGS).try_for_each(async |_| Ok(())).await?;
         Ok(IdleReport { opened_per_second, cpu_percent })
@@ -94,8 +94,4 @@ impl fmt::Display for IdleReport {
         writeln!(f, "opened/s   {:>12.0}", self.opened_per_second)?;
         write!(f, "cpu        {:>12.1} % of a processor, for this process", self.cpu_percent)
     }
-}
-
-fn cpu_seconds() -> f64 {
-    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default().as_secs_f64()
 }

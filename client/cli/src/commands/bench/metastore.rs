@@ -173,7 +173,7 @@ async fn run_clients<M: Metastore + 'static>(
         let client = BenchClient { store: Arc::clone(store), key, version, value: value.clone() };
         clients.spawn(client.run(operation, Arc::clone(&schedule)));
     }
-    let mut latencies = Latencies::new();
+    let mut latencies = Latencies::default();
     // Waits for all clients before it returns an error: the caller removes their keys.
     for of_client in clients.join_all().await {
         latencies.merge(&of_client?);
@@ -199,7 +199,7 @@ impl<M: Metastore> BenchClient<M> {
         operation: Operation,
         schedule: Arc<Schedule>,
     ) -> Result<Latencies, inkfast::Error> {
-        let mut latencies = Latencies::new();
+        let mut latencies = Latencies::default();
         let mut created = 0_u64;
         while let Some(since) = schedule.next().await {
             let transaction = Transaction::new();

@@ -15,7 +15,7 @@ use inkfast_disk::{evict_from_cache, parse_bytes};
 use tokio::task::JoinSet;
 
 use super::schedule::Schedule;
-use super::{Latencies, LoadArgs, Measurement};
+use super::{LoadArgs, Measurement};
 use crate::error::CommandError;
 use crate::output::note;
 
@@ -139,35 +139,18 @@ impl ReadArgs {
         for _ in 0..self.load.window {
             tasks.spawn(Arc::clone(&reads).run());
         }
-        let mut totals = ReadTotals::new();
+        let mut totals = Measurement::default();
         while let Some(result) = tasks.join_next().await {
-            let of_task = result.map_err(|error| CommandError::Failed(error.to_string()))??;
-            totals.latencies.merge(&of_task.latencies);
-            totals.entries += of_task.entries;
-            totals.bytes += of_task.bytes;
+            totals.add(&result.map_err(|error| CommandError::Failed(error.to_string()))??);
         }
-        let ReadTotals { latencies, entries, bytes } = totals;
-        Ok(Measurement { latencies, elapsed: start.elapsed(), entries, bytes, replay: None })
-    }
-}
-
-/// The finished reads of one task, or of all.
-struct ReadTotals {
-    latencies: Latencies,
-    entries: u64,
-    bytes: u64,
-}
-
-impl ReadTotals {
-    fn new() -> Self {
-        Self { latencies: Latencies::new(), entries: 0, bytes: 0 }
+        Ok(Measurement { elapsed: start.elapsed(), ..totals })
     }
 }
 
 impl Reads {
     /// Reads one run of entries after another until the measurement is over.
-    async fn run(self: Arc<Self>) -> Result<ReadTotals, Error> {
-        let mut totals = ReadTotals::new();
+    async fn run(self: Arc<Self>) -> Result<Measurement, Error> {
+        let mut totals = Measurement::default();
         while let Some(since) = self.schedule.next().await {
             // All tasks together read the ledgers in turn, and each ledger from its first run to
             // its last, again and again.

@@ -93,7 +93,7 @@ impl ReplayArgs {
         if let Some((log, rate)) = other.zip(self.append_rate) {
             writer = Some((log.take_over().await?, rate));
         }
-        let (mut latencies, mut append_latencies) = (Latencies::new(), Latencies::new());
+        let (mut latencies, mut append_latencies) = (Latencies::default(), Latencies::default());
         let (mut entries, mut bytes) = (0, 0);
         let read_before = read_bytes(client).await?;
         let start = Instant::now();

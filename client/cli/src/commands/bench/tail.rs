@@ -112,7 +112,7 @@ async fn follow(
     mut tail: Pin<Box<impl Stream<Item = Result<Entry, Error>>>>,
     mut confirmations: mpsc::Receiver<Instant>,
 ) -> Result<Latencies, Error> {
-    let mut latencies = Latencies::new();
+    let mut latencies = Latencies::default();
     while tail.try_next().await?.is_some() {
         let delivered = Instant::now();
         if let Some(confirmed) = confirmations.recv().await {

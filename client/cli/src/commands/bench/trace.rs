@@ -46,7 +46,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for StageLayer {
         if let Some(append) = span.extensions_mut().get_mut::<TracedAppend>() {
             let mut stages = STAGES.lock();
             if stages.len() == append.next_stage {
-                stages.push(Latencies::new());
+                stages.push(Latencies::default());
             }
             stages[append.next_stage].record_since(append.since);
             append.next_stage += 1;

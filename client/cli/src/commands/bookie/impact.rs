@@ -81,14 +81,10 @@ impl fmt::Display for ImpactView {
 impl fmt::Display for AffectedLedgers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&counted(self.count, "ledger"))?;
-        for (index, ledger) in self.ledgers.iter().enumerate() {
-            let separator = if index == 0 { " (" } else { ", " };
-            write!(f, "{separator}{ledger}")?;
+        if self.count == 0 {
+            return Ok(());
         }
-        match self.count {
-            0 => Ok(()),
-            count if count > self.ledgers.len() => f.write_str(", ...)"),
-            _ => f.write_str(")"),
-        }
+        let listed = Vec::from_iter(self.ledgers.iter().map(u64::to_string)).join(", ");
+        write!(f, " ({listed}{})", if self.count > self.ledgers.len() { ", ..." } else { "" })
     }
 }

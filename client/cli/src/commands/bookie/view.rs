@@ -6,6 +6,8 @@ use inkfast_control::bookies::{Bookie, Bookies};
 use inkfast_control::text::{counted, up_to};
 use serde::Serialize;
 
+use crate::output::or_dash;
+
 /// All bookies that are running or have ledgers.
 #[derive(Serialize)]
 #[serde(transparent)]
@@ -87,7 +89,7 @@ impl fmt::Display for BookiesView {
         write!(f, "BOOKIE      LEDGERS    FREE GiB  RACK          ADDRESS, ID")?;
         for view in &self.0 {
             let BookieView { id, state, reason, address, rack, free_bytes, ledgers, .. } = view;
-            let free = free_bytes.map_or_else(|| "-".to_owned(), |free| (free >> 30).to_string());
+            let free = or_dash(free_bytes.map(|free| free >> 30));
             let rack = rack.as_deref().unwrap_or("-");
             let address = address.as_deref().unwrap_or("-");
             write!(f, "\n{state:<9}  {ledgers:>8}  {free:>10}  {rack:<12}  {address}  {id}")?;

@@ -6,7 +6,7 @@ use std::path::Path;
 use inkfast_wire::{PeerName, Signer, StoredCertificate};
 use serde::Serialize;
 
-use crate::output::{date, table};
+use crate::output::{date, or_dash, table};
 
 #[derive(Serialize)]
 #[serde(transparent)]
@@ -50,17 +50,12 @@ impl CertificateView {
             certificate;
         let peer = subject.parse::<PeerName>().ok();
         let authority_of = subject.strip_prefix("ca.").and_then(|it| it.strip_suffix(".inkfast"));
+        let role = peer.as_ref().map(|peer| peer.role).or(*role);
+        let cluster = peer.as_ref().map(|peer| peer.cluster.as_str()).or(authority_of);
         Self {
             file: file.clone(),
-            role: peer
-                .as_ref()
-                .map(|peer| peer.role)
-                .or(*role)
-                .map_or_else(|| "authority".to_owned(), |role| role.to_string()),
-            cluster: peer
-                .as_ref()
-                .map(|it| it.cluster.clone())
-                .or_else(|| authority_of.map(str::to_owned)),
+            role: role.map_or_else(|| "authority".to_owned(), |role| role.to_string()),
+            cluster: cluster.map(str::to_owned),
             name: peer.map(|peer| peer.name),
             issuer: issuer.clone(),
             signer: match signer {
@@ -76,7 +71,7 @@ impl CertificateView {
 
 impl fmt::Display for CertificatesView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = |it: &Option<String>| it.clone().unwrap_or_else(|| "-".to_owned());
+        let text = |it: &Option<String>| or_dash(it.as_ref());
         let rows = self.0.iter().map(|it| {
             let issuer = match it.signer {
                 "current" => it.issuer.clone(),

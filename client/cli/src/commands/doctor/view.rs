@@ -8,6 +8,8 @@ use inkfast_bookie::doctor::{IndexReport, Problem, Report, SegmentReport};
 use inkfast_bookie::journal::JournalPosition;
 use serde::Serialize;
 
+use crate::output::or_dash;
+
 /// The printed report. The field names are part of the JSON output.
 #[derive(Serialize)]
 pub(super) struct ReportView {
@@ -146,7 +148,7 @@ impl fmt::Display for DirectoryView {
 
 impl fmt::Display for SegmentView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let live = self.live_bytes.map_or_else(|| "-".to_owned(), |bytes| bytes.to_string());
+        let live = or_dash(self.live_bytes);
         let verified = self.verified_at_ms.map_or_else(|| "never".to_owned(), time_since);
         let state = if self.whole { "whole" } else { "DAMAGED" };
         write!(f, "  {:<20}  {:>10}  {live:>10}  {verified:<16}  {state}", self.file, self.bytes)

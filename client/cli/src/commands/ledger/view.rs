@@ -8,7 +8,7 @@ use inkfast::{BookieId, EntryId, ForcedEnd, LedgerMetadata, LedgerState};
 use inkfast_catalog::Registration;
 use serde::Serialize;
 
-use crate::output::{date, escaped};
+use crate::output::{date, escaped, or_dash};
 
 /// The printed metadata. The field names are part of the JSON output.
 #[derive(Serialize)]
@@ -36,7 +36,7 @@ pub(crate) struct LedgerView<'a> {
     fragments: Vec<FragmentView>,
     /// The last entry of an open ledger that is known to be confirmed. Only in `show`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    last_confirmed: Option<u64>,
+    pub(super) last_confirmed: Option<u64>,
     /// The address of each bookie, null while it is down. Only in `show`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     addresses: BTreeMap<String, Option<String>>,
@@ -117,10 +117,6 @@ impl<'a> LedgerView<'a> {
         }
     }
 
-    pub(super) fn set_last_confirmed(&mut self, last: Option<EntryId>) {
-        self.last_confirmed = last.map(EntryId::get);
-    }
-
     /// Adds where the ledger's bookies run.
     pub(super) fn set_addresses(&mut self, running: &[(BookieId, Registration)]) {
         let bookies = self.fragments.iter().flat_map(|fragment| &fragment.bookies);
@@ -147,9 +143,7 @@ impl<'a> LedgerView<'a> {
     /// Returns the ledger as a row of a table.
     pub(super) fn row(&self) -> String {
         let Self { ledger, state, namespace, owner, log, .. } = self;
-        let number = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |n| n.to_string());
-        let last = number(self.last_entry);
-        let length = number(self.length_bytes);
+        let [last, length] = [self.last_entry, self.length_bytes].map(or_dash);
         let log = log.unwrap_or("-");
         let note = if self.misplaced == Some(true) { "  (misplaced)" } else { "" };
         format!(
@@ -180,12 +174,9 @@ impl fmt::Display for LedgerView<'_> {
             group.as_deref(),
             (self.misplaced == Some(true)).then_some("MISPLACED"),
         ];
-        if rules.iter().any(Option::is_some) {
-            write!(
-                f,
-                "\nplacement     {}",
-                rules.into_iter().flatten().collect::<Vec<_>>().join(", ")
-            )?;
+        let rules: Vec<_> = rules.into_iter().flatten().collect();
+        if !rules.is_empty() {
+            write!(f, "\nplacement     {}", rules.join(", "))?;
         }
         for FragmentView { first_entry, bookies } in &self.fragments {
             write!(f, "\nfrom entry {first_entry} on bookies")?;

@@ -4,12 +4,11 @@ use std::io::{IsTerminal, Write as _};
 use std::pin::pin;
 use std::time::Duration;
 
-use inkfast::{Client, EntryId, LedgerWriter};
-use tokio::io::Stdin;
+use inkfast::{Bytes, Client, EntryId, LedgerWriter};
 
 use crate::commands::{ReplicationArgs, check_text};
 use crate::error::CommandError;
-use crate::input::{InputEntries, check_chunk_bytes, parse_size, stdin_entries};
+use crate::input::{append_stdin, check_chunk_bytes, parse_size};
 use crate::output::print_line;
 
 /// The interval at which the progress line is drawn.
@@ -44,8 +43,7 @@ impl WriteArgs {
         let options = self.replication.options()?.with_namespace(&self.namespace);
         let writer = client.create_ledger(options).await?;
         print_line(format_args!("ledger {}", writer.id()))?;
-        let input = stdin_entries(self.chunk_bytes);
-        self.append_all(&writer, input).await?;
+        self.append_all(&writer).await?;
         if !self.leave_open {
             writer.close().await?;
         }
@@ -54,12 +52,8 @@ impl WriteArgs {
 
     /// Appends the input and prints progress. Returns when all entries are confirmed, or as soon as
     /// the writer fails.
-    async fn append_all(
-        &self,
-        writer: &LedgerWriter,
-        input: InputEntries<Stdin>,
-    ) -> Result<(), CommandError> {
-        let mut appending = pin!(append_input(writer, input));
+    async fn append_all(&self, writer: &LedgerWriter) -> Result<(), CommandError> {
+        let mut appending = pin!(append_input(writer, self.chunk_bytes));
         let mut redraw = tokio::time::interval(PROGRESS_INTERVAL);
         let show_progress = std::io::stderr().is_terminal();
         let mut printed = None;
@@ -78,11 +72,9 @@ impl WriteArgs {
         if show_progress {
             draw_progress(writer, "\n");
         }
-        match writer.last_add_confirmed() {
-            Some(confirmed) if self.confirmations && printed < Some(confirmed) => {
-                print_line(format_args!("confirmed {confirmed}"))?;
-            }
-            _ => {}
+        let unprinted = writer.last_add_confirmed().filter(|last| printed < Some(*last));
+        if let Some(confirmed) = unprinted.filter(|_| self.confirmations) {
+            print_line(format_args!("confirmed {confirmed}"))?;
         }
         result
     }
@@ -92,17 +84,11 @@ impl WriteArgs {
 /// the entries before it are still confirmed.
 async fn append_input(
     writer: &LedgerWriter,
-    mut input: InputEntries<Stdin>,
+    chunk_bytes: Option<usize>,
 ) -> Result<(), CommandError> {
-    let end = loop {
-        let entry = match input.next().await {
-            Ok(Some(entry)) => entry,
-            Ok(None) => break Ok(()),
-            Err(error) => break Err(format!("cannot read standard input: {error}")),
-        };
-        // The flush below waits for the confirmation.
-        drop(writer.append(entry).await?);
-    };
+    // The flush below waits for the confirmations.
+    let append = async |entry: Bytes| writer.append(entry).await.map(drop);
+    let end = append_stdin(chunk_bytes, append).await?;
     writer.flush().await?;
     end.map_err(|reason| {
         let id = writer.id();

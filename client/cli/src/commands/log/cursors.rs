@@ -92,12 +92,8 @@ async fn check_owner(client: &Client, log: &Log, cursor: &str) -> Result<(), Com
         return Ok(());
     }
     let Some(known) = catalog.log(log.name()).await? else { return Ok(()) };
-    match catalog
-        .cursor_owners(known.value.id)
-        .await?
-        .remove(cursor)
-        .filter(|owner| *owner != caller.name)
-    {
+    let owner = catalog.cursor_owners(known.value.id).await?.remove(cursor);
+    match owner.filter(|owner| *owner != caller.name) {
         Some(owner) => Err(CommandError::Failed(format!(
             "the cursor belongs to the archiver '{owner}': pass that client's configuration with --config"
         ))),
@@ -171,9 +167,8 @@ impl CursorsArgs {
             note(format_args!("cursor {name:?} deleted at {position}"));
         }
         let held_by = log.retention_status(log.retention().await?).await?.held_by;
-        Ok(self.output.print(
-            &CursorsView::read(client, &log, positions.as_ref(), held_by.as_deref()).await?,
-        )?)
+        let view = CursorsView::read(client, &log, positions.as_ref(), held_by.as_deref()).await?;
+        Ok(self.output.print(&view)?)
     }
 }
 
@@ -264,10 +259,7 @@ impl fmt::Display for AllCursorsView<'_> {
         let row = |it: &&CursorStats| {
             [it.position.to_string(), figure(it.records_behind), it.log.clone(), it.cursor.clone()]
         };
-        f.write_str(&table(
-            ["POSITION", "LAG", "LOG", "CURSOR"],
-            2,
-            &self.0.iter().map(row).collect::<Vec<_>>(),
-        ))
+        let heads = ["POSITION", "LAG", "LOG", "CURSOR"];
+        f.write_str(&table(heads, 2, &self.0.iter().map(row).collect::<Vec<_>>()))
     }
 }

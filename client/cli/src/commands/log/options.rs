@@ -174,20 +174,19 @@ impl OptionChanges {
         self.ensemble.or(self.write_quorum).or(self.ack_quorum).is_some()
     }
 
-    /// Returns the replication, if any of its three numbers is given. The others then have the defaults of a new log, so
-    /// that the result does not depend on the log.
-    fn replication(&self) -> Result<Option<Replication>, CommandError> {
-        let replication = Replication::new(
-            self.ensemble.unwrap_or(Replication::DEFAULT.ensemble()),
-            self.write_quorum.unwrap_or(Replication::DEFAULT.write_quorum()),
-            self.ack_quorum.unwrap_or(Replication::DEFAULT.ack_quorum()),
-        );
-        Ok(Some(replication.map_err(CommandError::Usage)?).filter(|_| self.has_replication()))
+    /// Returns the given replication. The missing numbers have the defaults of a new log, so that the result does not
+    /// depend on the log.
+    fn replication(&self) -> Result<Replication, CommandError> {
+        let ensemble = self.ensemble.unwrap_or(Replication::DEFAULT.ensemble());
+        let write_quorum = self.write_quorum.unwrap_or(Replication::DEFAULT.write_quorum());
+        let ack_quorum = self.ack_quorum.unwrap_or(Replication::DEFAULT.ack_quorum());
+        Replication::new(ensemble, write_quorum, ack_quorum).map_err(CommandError::Usage)
     }
 
     /// Returns the options of a log with these changes.
     pub(super) fn apply(&self, log: &str, stored: LogOptions) -> Result<LogOptions, CommandError> {
-        let replication = self.replication()?.unwrap_or(stored.replication);
+        let replication =
+            if self.has_replication() { self.replication()? } else { stored.replication };
         self.warn_if_lowered(log, stored.replication, replication);
         Ok(stored
             .with_replication(replication)

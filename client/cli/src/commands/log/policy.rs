@@ -7,6 +7,8 @@ use inkfast::{Retention, RetentionStatus};
 use inkfast_catalog::cursors::ANY_ARCHIVE;
 use serde::Serialize;
 
+use crate::output::to_ms;
+
 /// The printed policy. The field names are part of the JSON output.
 #[derive(Serialize)]
 pub(crate) struct PolicyView {
@@ -30,7 +32,7 @@ impl PolicyView {
 
     /// Like [`new`](Self::new), for a policy that is not in force.
     pub(crate) fn of(retention: Retention) -> Option<Self> {
-        let age_ms = retention.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        let age_ms = retention.age.map(to_ms);
         let (bytes, ignores_cursors) = (retention.bytes, retention.ignores_cursors);
         let archived_by = retention.archived_by.map(|name| name.to_string());
         (age_ms.or(bytes).is_some() || archived_by.is_some()).then_some(Self {

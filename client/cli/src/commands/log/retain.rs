@@ -263,10 +263,8 @@ async fn warn_of_archiver(client: &Client, log: &str, archiver: ClientName) -> R
 
 impl<T> Limit<T> {
     fn parse(text: &str, parse: fn(&str) -> Result<T, String>) -> Result<Self, String> {
-        Ok(Self {
-            value: parse(text)?,
-            has_unit: !text.trim().ends_with(|c: char| c.is_ascii_digit()),
-        })
+        let has_unit = !text.trim().ends_with(|c: char| c.is_ascii_digit());
+        Ok(Self { value: parse(text)?, has_unit })
     }
 }
 

@@ -14,6 +14,7 @@ use serde::Serialize;
 use tokio::time::sleep_until;
 
 use super::order::StatsOrder;
+use super::view::figure;
 use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::output::{Output, counted, note, table};
@@ -92,7 +93,6 @@ pub(super) async fn readable<'a, T: 'a>(
 
 impl fmt::Display for StatsView<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let count = |it: Option<u64>| it.map_or_else(|| "?".to_owned(), |it| it.to_string());
         let rate = |it: Option<f64>| it.map_or_else(|| "?".to_owned(), |it| format!("{it:.1}"));
         let row = |log: &&LogStats| {
             let replicas = match (log.under_replicated_segments, log.misplaced_segments) {
@@ -103,11 +103,11 @@ impl fmt::Display for StatsView<'_> {
                 _ => "under-replicated,misplaced",
             };
             [
-                count(log.records),
-                count(log.bytes),
+                figure(log.records),
+                figure(log.bytes),
                 rate(log.records_per_second),
                 rate(log.bytes_per_second),
-                log.slowest_cursor.map_or_else(|| "-".to_owned(), |_| count(log.records_behind)),
+                log.slowest_cursor.map_or_else(|| "-".to_owned(), |_| figure(log.records_behind)),
                 replicas.to_owned(),
                 log.log.clone(),
             ]

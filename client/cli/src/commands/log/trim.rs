@@ -1,7 +1,7 @@
 //! `inkfast log trim`.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use inkfast::config::parse_duration;
 use inkfast::{Client, Error, Log};
@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::cursors::archived_before;
 use crate::error::CommandError;
+use crate::input::time_before;
 use crate::output::{note, print_line};
 
 /// How long the warning waits for the end of the log.
@@ -173,8 +174,4 @@ impl Before {
         }
         Ok(())
     }
-}
-
-fn time_before(age: Duration) -> SystemTime {
-    SystemTime::now().checked_sub(age).unwrap_or(SystemTime::UNIX_EPOCH)
 }

@@ -292,12 +292,8 @@ impl fmt::Display for LogView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "log       {}", self.log)?;
         writeln!(f, "first     {}", self.first)?;
-        writeln!(
-            f,
-            "next      {}{}",
-            figure(self.next),
-            if self.sealed { ", sealed" } else { "" }
-        )?;
+        let sealed = if self.sealed { ", sealed" } else { "" };
+        writeln!(f, "next      {}{sealed}", figure(self.next))?;
         writeln!(f, "records   {}", figure(self.records))?;
         for GapView { from, to } in &self.gaps {
             writeln!(f, "gap       from position {from}; the log continues at {to}")?;
@@ -319,12 +315,8 @@ impl fmt::Display for LogView {
         let created = date(self.segment_created_at_ms);
         writeln!(f, "segments  {}, {} bytes", self.segments, figure(self.bytes))?;
         writeln!(f, "          the last one was created {created} UTC")?;
-        if self.deleted_segments > 0 {
-            writeln!(
-                f,
-                "lost      the records of {} segments, whose ledgers were deleted",
-                self.deleted_segments
-            )?;
+        if let lost @ 1.. = self.deleted_segments {
+            writeln!(f, "lost      the records of {lost} segments, whose ledgers were deleted")?;
         }
         match &self.retention {
             Some(policy) => writeln!(f, "retention {policy}")?,

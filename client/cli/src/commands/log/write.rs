@@ -4,13 +4,13 @@ use std::fmt;
 use std::io::{IsTerminal, stderr};
 
 use futures::future::try_join;
-use inkfast::{Append, Client, Error, LogOptions, LogWriter};
+use inkfast::{Append, Bytes, Client, Error, LogOptions, LogWriter};
 use inkfast_catalog::access::Right;
 use tokio::sync::mpsc;
 
 use super::options::OptionChanges;
 use crate::error::CommandError;
-use crate::input::{check_chunk_bytes, parse_size, stdin_entries};
+use crate::input::{append_stdin, check_chunk_bytes, parse_size};
 use crate::output::{note, print_line, records_at, say_if_long};
 
 /// How many records may be unconfirmed. The budget of the client bounds their bytes.
@@ -45,7 +45,7 @@ impl WriteArgs {
             };
             log = log.with_options(self.options.apply(&self.name, stored)?);
         }
-        let what = format_args!("waiting to take over log {}", self.name).to_string();
+        let what = format!("waiting to take over log {}", self.name);
         let writer = say_if_long(&what, log.take_over()).await?;
         let (position, warning) =
             tokio::join!(writer.ensure_linearizable(), log.replication_warning());
@@ -68,42 +68,23 @@ impl WriteArgs {
         let (sender, appends) = mpsc::channel(IN_FLIGHT_MAX);
         let print = self.confirmations;
         let mut fates = Fates { appends, next: None, print, confirmed: 0, unknown: 0 };
+        // The closure owns the sender, so the channel closes at the end of the input.
+        let append = async move |record: Bytes| {
+            // The send fails only if an earlier append has failed, and that error ends the command.
+            drop(sender.send(writer.append(record).await?).await);
+            Ok(())
+        };
         let ended = tokio::select! {
             biased;
-            ended = try_join(self.append_input(writer, sender), fates.confirm_all()) => {
+            ended = try_join(append_stdin(self.chunk_bytes, append), fates.confirm_all()) => {
                 ended.and_then(|(input, ())| input.map_err(CommandError::Failed))
             }
             // Watch the writer too, because the futures above do not notice its failure while they wait for input.
             error = writer.closed() => Err(error.into()),
         };
-        match ended {
-            Ok(()) => Ok(()),
-            Err(error) => {
-                fates.settle().await;
-                Err(CommandError::Failed(format!("{error}; {fates}")))
-            }
-        }
-    }
-
-    /// Appends the input to its end. Returns why it has ended too early, if so.
-    async fn append_input(
-        &self,
-        writer: &LogWriter,
-        appends: mpsc::Sender<Append>,
-    ) -> Result<Result<(), String>, CommandError> {
-        let mut input = stdin_entries(self.chunk_bytes);
-        loop {
-            let record = match input.next().await {
-                Ok(Some(record)) => record,
-                Ok(None) => return Ok(Ok(())),
-                Err(error) => return Ok(Err(format!("cannot read standard input: {error}"))),
-            };
-            match writer.append(record).await {
-                // The send fails only if an earlier append has failed, and that error ends the command.
-                Ok(append) => drop(appends.send(append).await),
-                Err(error) => return Err(error.into()),
-            }
-        }
+        let Err(error) = ended else { return Ok(()) };
+        fates.settle().await;
+        Err(CommandError::Failed(format!("{error}; {fates}")))
     }
 }
 
@@ -140,20 +121,15 @@ impl Fates {
         }
         let fate = self.next.as_mut()?.await;
         self.next = None;
-        match fate {
-            Ok(position) => {
-                self.confirmed += 1;
-                let printed = match self.print {
-                    true => print_line(format_args!("confirmed {position}")),
-                    false => Ok(()),
-                };
-                Some(printed.map_err(CommandError::from))
+        self.confirmed += u64::from(fate.is_ok());
+        self.unknown += u64::from(matches!(fate, Err(Error::Unknown { .. })));
+        Some(match fate {
+            Ok(position) if self.print => {
+                print_line(format_args!("confirmed {position}")).map_err(Into::into)
             }
-            Err(error) => {
-                self.unknown += u64::from(matches!(error, Error::Unknown { .. }));
-                Some(Err(error.into()))
-            }
-        }
+            Ok(_) => Ok(()),
+            Err(error) => Err(error.into()),
+        })
     }
 }
 

@@ -1,6 +1,6 @@
 //! A backup of a running metastore.
 
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use inkfast_metastore::state::LEAP;
@@ -24,7 +24,7 @@ pub(super) async fn existing(file: &Path) -> Result<Option<BackupSummary>, Comma
         },
         Ok(_) => Err(refused(file, "the path is not a regular file")),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(unwritable(file, &error)),
+        Err(error) => Err(CommandError::unwritable(file, &error)),
     }
 }
 
@@ -59,19 +59,14 @@ pub(crate) async fn write_named(
 
 /// Backs up the directory of a stopped member.
 pub(super) async fn of_directory(dir: &Path, file: &Path) -> Result<(), CommandError> {
-    let summary = backup_directory(dir, file).await?;
-    print_line(format_args!(
-        "backup {} {} rows, revision {}",
-        file.display(),
-        summary.rows,
-        summary.revision
-    ))?;
-    Ok(print_line(format_args!("log ends at term {}, entry {}", summary.term, summary.entry))?)
+    let BackupSummary { rows, revision, term, entry, .. } = backup_directory(dir, file).await?;
+    print_line(format_args!("backup {} {rows} rows, revision {revision}", file.display()))?;
+    Ok(print_line(format_args!("log ends at term {term}, entry {entry}"))?)
 }
 
 /// Writes the whole backup to disk and returns its size in bytes.
 async fn receive(backup: &mut Backup, part: &Path) -> Result<u64, CommandError> {
-    let unwritable = |error| unwritable(part, &error);
+    let unwritable = |error| CommandError::unwritable(part, &error);
     let mut options = File::options();
     // Only for the owner: the backup holds all metadata of the cluster.
     options.write(true).create_new(true).mode(0o600);
@@ -94,7 +89,9 @@ async fn put_in_place(part: &Path, file: &Path) -> Result<(), CommandError> {
         if new.revision.get() - old.revision.get() >= LEAP {
             let mut kept = file.as_os_str().to_owned();
             kept.push(format!(".before-restore-{}", old.revision));
-            fs::rename(file, &kept).await.map_err(|error| unwritable(file, &error))?;
+            fs::rename(file, &kept)
+                .await
+                .map_err(|error| CommandError::unwritable(file, &error))?;
             print_line(format_args!(
                 "kept the backup from before the restore as {}",
                 kept.display()
@@ -105,7 +102,7 @@ async fn put_in_place(part: &Path, file: &Path) -> Result<(), CommandError> {
 }
 
 async fn rename_durably(part: &Path, file: &Path) -> Result<(), CommandError> {
-    let unwritable = |error| unwritable(file, &error);
+    let unwritable = |error| CommandError::unwritable(file, &error);
     fs::rename(part, file).await.map_err(unwritable)?;
     let dir = match file.parent() {
         Some(dir) if !dir.as_os_str().is_empty() => dir,
@@ -143,8 +140,4 @@ fn refused(file: &Path, why: &str) -> CommandError {
         "{} already exists and cannot be replaced: {why}; choose another file, or move this one",
         file.display()
     ))
-}
-
-fn unwritable(path: &Path, error: &io::Error) -> CommandError {
-    CommandError::Failed(format!("cannot write {}: {error}", path.display()))
 }

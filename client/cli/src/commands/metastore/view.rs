@@ -4,15 +4,17 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use inkfast_control::health::{Member, Members};
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 use uuid::Uuid;
+
+use crate::output::or_dash;
 
 /// The printed status. The field names are part of the JSON output.
 #[derive(Debug, Serialize)]
 pub(crate) struct StatusView {
-    cluster: UuidText,
+    cluster: String,
     /// Null if no reachable member leads.
-    leader: Option<UuidText>,
+    leader: Option<String>,
     term: u64,
     /// The leader's revision, or the highest of the reachable members.
     revision: Option<u64>,
@@ -24,7 +26,7 @@ pub(crate) struct StatusView {
 /// A member. The values that only the member itself knows are null if it is unreachable.
 #[derive(Debug, Serialize)]
 struct MemberView {
-    id: UuidText,
+    id: String,
     address: String,
     role: &'static str,
     reachable: bool,
@@ -42,17 +44,13 @@ struct MemberView {
     free_bytes: Option<u64>,
 }
 
-/// A UUID that is serialized as text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct UuidText(Uuid);
-
 impl StatusView {
     pub(crate) fn new(members: &Members) -> Self {
         let view = |Member { id, address, is_voter, report }: &Member| {
             let report = report.as_ref().ok();
             let status = report.map(|report| &report.status);
             MemberView {
-                id: UuidText(*id),
+                id: id.to_string(),
                 address: address.clone(),
                 role: match is_voter {
                     true if members.leader == Some(*id) => "leader",
@@ -71,8 +69,8 @@ impl StatusView {
             }
         };
         Self {
-            cluster: UuidText(members.cluster),
-            leader: members.leader.map(UuidText),
+            cluster: members.cluster.to_string(),
+            leader: members.leader.map(|id| id.to_string()),
             term: members.term,
             revision: members.revision.map(|revision| revision.get()),
             members: members.all.iter().map(view).collect(),
@@ -85,49 +83,21 @@ impl StatusView {
         let reachable = self.members.iter().filter(|it| it.reachable);
         reachable.map(|it| (it.address.as_str(), it.version.as_deref()))
     }
-
-    pub(super) const fn has_leader(&self) -> bool {
-        self.leader.is_some()
-    }
-
-    /// Returns the id of the only member at an address, or an error text.
-    pub(super) fn member_at(&self, address: &str) -> Result<Uuid, String> {
-        let found = self.members.iter().filter(|member| member.address == address);
-        match found.collect::<Vec<_>>().as_slice() {
-            [] => Err(format!(
-                "no member has the address {address}; `inkfast metastore status` shows the members"
-            )),
-            [member] => Ok(member.id.0),
-            several => {
-                let describe = |member: &&MemberView| {
-                    let state = if member.reachable { "reachable" } else { "unreachable" };
-                    format!("{} ({state})", member.id.0)
-                };
-                let members = several.iter().map(describe).collect::<Vec<_>>().join(", ");
-                Err(format!("several members have the address {address}: {members}; use an id"))
-            }
-        }
-    }
 }
 
 impl fmt::Display for StatusView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "cluster   {}", self.cluster.0)?;
-        match self.leader {
-            Some(UuidText(leader)) => writeln!(f, "leader    {leader}")?,
-            None => writeln!(f, "leader    none")?,
-        }
+        writeln!(f, "cluster   {}", self.cluster)?;
+        writeln!(f, "leader    {}", self.leader.as_deref().unwrap_or("none"))?;
         writeln!(f, "term      {}", self.term)?;
-        writeln!(f, "revision  {}\n", number(self.revision))?;
+        writeln!(f, "revision  {}\n", or_dash(self.revision))?;
         write!(f, "ROLE      REACHABLE    TERM           LOG       APPLIED  ADDRESS, ID")?;
         for member in &self.members {
             let MemberView { id, address, role, reachable, .. } = member;
             let reachable = if *reachable { "yes" } else { "no" };
-            let term = number(member.term);
-            let log = number(member.log);
-            let applied = number(member.applied);
+            let [term, log, applied] = [member.term, member.log, member.applied].map(or_dash);
             write!(f, "\n{role:<8}  {reachable:<9}  {term:>6}  {log:>12}  {applied:>12}")?;
-            write!(f, "  {address}  {}", id.0)?;
+            write!(f, "  {address}  {id}")?;
         }
         for warning in &self.warnings {
             write!(f, "\n\nWARNING: {warning}")?;
@@ -136,50 +106,59 @@ impl fmt::Display for StatusView {
     }
 }
 
-impl Serialize for UuidText {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(&self.0)
+/// Returns the id of the only member at an address, or an error text.
+pub(super) fn member_at(members: &Members, address: &str) -> Result<Uuid, String> {
+    let found = members.all.iter().filter(|member| member.address == address);
+    match found.collect::<Vec<_>>().as_slice() {
+        [] => Err(format!(
+            "no member has the address {address}; `inkfast metastore status` shows the members"
+        )),
+        [member] => Ok(member.id),
+        several => {
+            let describe = |member: &&Member| {
+                let state = if member.report.is_ok() { "reachable" } else { "unreachable" };
+                format!("{} ({state})", member.id)
+            };
+            let members = several.iter().map(describe).collect::<Vec<_>>().join(", ");
+            Err(format!("several members have the address {address}: {members}; use an id"))
+        }
     }
-}
-
-fn number(number: Option<u64>) -> String {
-    number.map_or_else(|| "-".to_owned(), |number| number.to_string())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The view of unreachable voters at these addresses.
-    fn view(addresses: &[&str]) -> StatusView {
+    /// Returns unreachable voters at these addresses.
+    fn members(addresses: &[&str]) -> Members {
         let member = |(id, address): (u128, &&str)| Member {
             id: Uuid::from_u128(id),
             address: (*address).to_owned(),
             is_voter: true,
             report: Err("timed out".to_owned()),
         };
-        StatusView::new(&Members {
+        Members {
             cluster: Uuid::nil(),
             leader: None,
             term: 5,
             revision: None,
             all: (1..).zip(addresses).map(member).collect(),
             problems: BTreeSet::from(["the disk is nearly full".to_owned()]),
-        })
+        }
     }
 
     #[test]
     fn an_address_of_two_members_is_ambiguous() {
-        let view = view(&["m:1", "m:2", "m:2"]);
-        assert_eq!(view.member_at("m:1"), Ok(Uuid::from_u128(1)));
-        assert!(view.member_at("m:4").is_err());
-        let error = view.member_at("m:2").unwrap_err();
+        let members = members(&["m:1", "m:2", "m:2"]);
+        assert_eq!(member_at(&members, "m:1"), Ok(Uuid::from_u128(1)));
+        assert!(member_at(&members, "m:4").is_err());
+        let error = member_at(&members, "m:2").unwrap_err();
         assert!(error.contains(&format!("{} (unreachable)", Uuid::from_u128(3))), "{error}");
     }
 
     #[test]
     fn unknown_values_are_null_in_json_and_named_in_text() {
-        let view = view(&["m:1"]);
+        let view = StatusView::new(&members(&["m:1"]));
         let json = serde_json::to_value(&view).unwrap();
         assert!(json["leader"].is_null() && json["members"][0]["log"].is_null(), "{json}");
         assert_eq!(json["cluster"], Uuid::nil().to_string());

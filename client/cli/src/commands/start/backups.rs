@@ -111,14 +111,10 @@ impl Schedule {
         let list = move || {
             let mut backups = Vec::new();
             for entry in fs::read_dir(dir)? {
-                let (entry, is_number) =
-                    (entry?, |it: &str| it.len() == 20 && it.parse::<u64>().is_ok());
+                let entry = entry?;
                 let name = entry.file_name().to_string_lossy().into_owned();
-                if name
-                    .strip_prefix(&prefix)
-                    .and_then(|it| it.strip_suffix(SUFFIX))
-                    .is_some_and(is_number)
-                {
+                let revision = name.strip_prefix(&prefix).and_then(|it| it.strip_suffix(SUFFIX));
+                if revision.is_some_and(|it| it.len() == 20 && it.parse::<u64>().is_ok()) {
                     backups.push((entry.path(), entry.metadata()?.modified()?));
                 }
             }

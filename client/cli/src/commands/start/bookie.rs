@@ -14,7 +14,10 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
 use super::rejoin::LostBookie;
-use super::{StopSignals, http_config, name_or_names, print_ready, required, serve_http};
+use super::{
+    StopSignals, http_config, name_or_names, one_or_many, or_list, or_path, print_ready, required,
+    serve_http,
+};
 use crate::commands::{addresses, rack};
 use crate::config::{load_identity, read};
 use crate::error::CommandError;
@@ -23,6 +26,8 @@ use crate::http::Sampling;
 /// A shorter lease would often expire while the bookie is running.
 const LEASE_MIN: Duration = Duration::from_secs(1);
 
+// The settings that a member has too are declared twice, because with `serde(flatten)` the errors in a file would lose
+// their line numbers.
 /// The settings of a bookie: flags, and the keys of its configuration file.
 #[derive(clap::Args, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -93,7 +98,7 @@ pub(crate) struct BookieSettings {
     buffered_io: bool,
     /// How long after its last heartbeat the bookie counts as down, such as 30s or 1m. New ledgers
     /// then avoid it [default: 10s]
-    #[arg(long, value_name = "DURATION", value_parser = lease)]
+    #[arg(long, value_name = "DURATION", value_parser = |text: &str| check_lease(parse_duration(text)?))]
     #[serde(deserialize_with = "lease_in_file")]
     lease: Option<Duration>,
     /// The maximum number of concurrent clients. Further clients are refused. Servers and admins do
@@ -129,19 +134,16 @@ impl BookieSettings {
     pub(super) fn or_from_file(self, path: Option<&Path>) -> Result<Self, CommandError> {
         let Some(path) = path else { return Ok(self) };
         let file: Self = read(path)?;
-        let or = |flag: Vec<String>, file| if flag.is_empty() { file } else { flag };
+        let dirs = file.dir.into_iter().map(|dir| relative_to(path, dir)).collect();
         Ok(Self {
-            dir: match self.dir.is_empty() {
-                true => file.dir.into_iter().map(|dir| relative_to(path, dir)).collect(),
-                false => self.dir,
-            },
+            dir: or_list(self.dir, dirs),
             rejoin_empty: self.rejoin_empty,
             rolled_back: self.rolled_back,
             new_bookie: self.new_bookie,
             listen: self.listen.or(file.listen),
-            advertise: or(self.advertise, file.advertise),
-            metastore: or(self.metastore, file.metastore),
-            certs: self.certs.or_else(|| file.certs.map(|certs| relative_to(path, certs))),
+            advertise: or_list(self.advertise, file.advertise),
+            metastore: or_list(self.metastore, file.metastore),
+            certs: or_path(self.certs, file.certs, path),
             identity: self.identity.or(file.identity),
             rack: self.rack.or(file.rack),
             group: self.group.or(file.group),
@@ -154,7 +156,7 @@ impl BookieSettings {
             max_clients_per_name: self.max_clients_per_name.or(file.max_clients_per_name),
             loss_limit: self.loss_limit.or(file.loss_limit),
             http: self.http.or(file.http),
-            http_host: or(self.http_host, file.http_host),
+            http_host: or_list(self.http_host, file.http_host),
             http_records: self.http_records || file.http_records,
         })
     }
@@ -199,12 +201,8 @@ impl BookieSettings {
             }
         };
         if let Some(http) = &mut http {
-            http.on_ready(
-                metastore,
-                &identity,
-                Readiness::of_bookie(bookie.id()),
-                Sampling::WhileVisited,
-            )?;
+            let readiness = Readiness::of_bookie(bookie.id());
+            http.on_ready(metastore, &identity, readiness, Sampling::WhileVisited)?;
         }
         print_ready(format_args!("ready bookie {} {}", bookie.address(), bookie.id()))?;
         tokio::select! {
@@ -262,16 +260,7 @@ fn check_dir(dir: &Path) -> Result<(), CommandError> {
 }
 
 fn path_or_paths<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<PathBuf>, D::Error> {
-    #[derive(Deserialize)]
-    #[serde(untagged, expecting = "`dir` must be a path, or a list of paths")]
-    enum Paths {
-        One(PathBuf),
-        Many(Vec<PathBuf>),
-    }
-    Ok(match Paths::deserialize(from)? {
-        Paths::One(path) => vec![path],
-        Paths::Many(paths) => paths,
-    })
+    one_or_many(from, "`dir` must be a path, or a list of paths")
 }
 
 pub(super) fn bytes_or_percent<'de, D: Deserializer<'de>>(
@@ -302,10 +291,6 @@ fn bytes<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
 
 fn loss_limit<'de, D: Deserializer<'de>>(from: D) -> Result<Option<LossLimit>, D::Error> {
     String::deserialize(from).unwrap_or_default().parse().map(Some).map_err(D::Error::custom)
-}
-
-fn lease(text: &str) -> Result<Duration, String> {
-    check_lease(parse_duration(text)?)
 }
 
 fn lease_in_file<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::{FutureExt, pending};
-use inkfast::config::{parse_duration, read_duration, relative_to};
+use inkfast::config::{parse_duration, read_duration};
 use inkfast_catalog::CatalogGuard;
 use inkfast_control::health::Readiness;
 use inkfast_disk::{Disks, MinFree};
@@ -18,7 +18,9 @@ use uuid::Uuid;
 
 use super::backups::{self, Schedule};
 use super::bookie::bytes_or_percent;
-use super::{StopSignals, http_config, name_or_names, print_ready, required, serve_http};
+use super::{
+    StopSignals, http_config, name_or_names, or_list, or_path, print_ready, required, serve_http,
+};
 use crate::commands::{addresses, rack};
 use crate::config::{load_identity, read};
 use crate::error::CommandError;
@@ -53,7 +55,7 @@ pub(crate) struct MetastoreSettings {
     rack: Option<String>,
     /// The maximum round-trip time between two members, up to 300ms. Use the same value on all
     /// members. A higher value slows down leader failover [default: 80ms]
-    #[arg(long, value_name = "DURATION", value_parser = round_trip)]
+    #[arg(long, value_name = "DURATION", value_parser = |text: &str| check_round_trip(parse_duration(text)?))]
     #[serde(deserialize_with = "round_trip_in_file")]
     round_trip: Option<Duration>,
     /// The free disk space below which new ledgers and logs are rejected, until 1.4 times as much
@@ -101,11 +103,11 @@ impl MetastoreSettings {
         let Some(path) = path else { return Ok(self) };
         let file: Self = read(path)?;
         Ok(Self {
-            dir: self.dir.or_else(|| file.dir.map(|dir| relative_to(path, dir))),
+            dir: or_path(self.dir, file.dir, path),
             listen: self.listen.or(file.listen),
             advertise: self.advertise.or(file.advertise),
-            join: if self.join.is_empty() { file.join } else { self.join },
-            certs: self.certs.or_else(|| file.certs.map(|certs| relative_to(path, certs))),
+            join: or_list(self.join, file.join),
+            certs: or_path(self.certs, file.certs, path),
             identity: self.identity.or(file.identity),
             rack: self.rack.or(file.rack),
             round_trip: self.round_trip.or(file.round_trip),
@@ -113,11 +115,9 @@ impl MetastoreSettings {
             max_clients: self.max_clients.or(file.max_clients),
             max_clients_per_name: self.max_clients_per_name.or(file.max_clients_per_name),
             http: self.http.or(file.http),
-            http_host: if self.http_host.is_empty() { file.http_host } else { self.http_host },
+            http_host: or_list(self.http_host, file.http_host),
             http_records: self.http_records || file.http_records,
-            backup_dir: self
-                .backup_dir
-                .or_else(|| file.backup_dir.map(|dir| relative_to(path, dir))),
+            backup_dir: or_path(self.backup_dir, file.backup_dir, path),
             backup_interval: self.backup_interval.or(file.backup_interval),
             backup_keep: self.backup_keep.or(file.backup_keep),
         })
@@ -207,10 +207,6 @@ impl MetastoreSettings {
     }
 }
 
-fn round_trip(text: &str) -> Result<Duration, String> {
-    check_round_trip(parse_duration(text)?)
-}
-
 fn round_trip_in_file<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
     let checked = check_round_trip(read_duration("round_trip", from)?);
     checked.map(Some).map_err(|error| D::Error::custom(format!("`round_trip`: {error}")))
@@ -223,12 +219,10 @@ fn backup_interval_in_file<'de, D: Deserializer<'de>>(
 }
 
 fn check_round_trip(longest: Duration) -> Result<Duration, String> {
-    match longest <= Options::ROUND_TRIP_MAX {
+    let maximum = Options::ROUND_TRIP_MAX;
+    match longest <= maximum {
         true => Ok(longest),
-        false => Err(format!(
-            "{longest:?} is out of range: the maximum is {:?}",
-            Options::ROUND_TRIP_MAX
-        )),
+        false => Err(format!("{longest:?} is out of range: the maximum is {maximum:?}")),
     }
 }
 

@@ -130,22 +130,15 @@ impl ClusterView {
     fn write_archive(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let behind: Vec<_> = self.archived_logs.iter().filter(|log| log.is_behind()).collect();
         if !self.archived_logs.is_empty() {
-            write!(
-                f,
-                "\narchive   {}, {} behind",
-                counted(self.archived_logs.len(), "log"),
-                behind.len()
-            )?;
+            let logs = counted(self.archived_logs.len(), "log");
+            write!(f, "\narchive   {logs}, {} behind", behind.len())?;
         }
         if let Some(lag_ms) = self.archive_lag_ms {
             write!(f, ", by {}", age(Duration::from_millis(lag_ms)))?;
         }
         for ArchivedLog { log, unarchived_records, .. } in behind.into_iter().take(BEHIND_MAX) {
-            write!(
-                f,
-                "\n          {log}: {} records not archived yet",
-                figure(*unarchived_records)
-            )?;
+            let records = figure(*unarchived_records);
+            write!(f, "\n          {log}: {records} records not archived yet")?;
         }
         Ok(())
     }
@@ -205,12 +198,8 @@ impl fmt::Display for ClusterView {
                 counted(count, "bookie")
             )?,
         }
-        if let Some(age_ms) = self.backup_age_ms {
-            write!(
-                f,
-                "\nbackup    the newest was written {} ago",
-                age(Duration::from_millis(age_ms))
-            )?;
+        if let Some(backup_age) = self.backup_age_ms.map(Duration::from_millis) {
+            write!(f, "\nbackup    the newest was written {} ago", age(backup_age))?;
         }
         self.write_archive(f)?;
         write!(f, "\nhealth    {}", self.health)

@@ -11,6 +11,7 @@ use inkfast_bookie::journal::{
     self, Append, Appender, Completions, JournalSettings, SEGMENT_BYTES_MAX,
 };
 use inkfast_disk::{Disk, Executor, OsDisk};
+use serde::Serialize;
 use tempfile::TempDir;
 use uuid::Uuid;
 
@@ -23,10 +24,14 @@ const LARGE_BYTES: usize = (256 << 10) - 96;
 /// The size of each read.
 const READ_BYTES: usize = 1 << 20;
 
+/// The field names are part of the JSON output.
+#[derive(Serialize)]
 pub(super) struct DiskFigures {
-    pub(super) small_appends: Quantiles,
-    pub(super) large_appends: Quantiles,
-    pub(super) read_bytes_per_second: f64,
+    /// Appends to a bookie's journal, each durable before the next starts.
+    pub(super) append_4_kib_us: Quantiles,
+    pub(super) append_256_kib_us: Quantiles,
+    /// Sequential reads of the records just written, from a cold page cache on Linux.
+    pub(super) disk_read_megabytes_per_second: f64,
 }
 
 /// Measures the file system of an existing directory, in a temporary directory inside it.
@@ -50,13 +55,14 @@ async fn measure_in(
         journal::open(journal_disk, settings, None, &mut |_, _, _| Ok(()))
     });
     let (appender, mut completions) = opened.await?.0.start(Executor::Threads);
-    let small_appends = append(&appender, &mut completions, SMALL_BYTES, duration).await?;
-    let large_appends = append(&appender, &mut completions, LARGE_BYTES, duration).await?;
+    let append_4_kib_us = append(&appender, &mut completions, SMALL_BYTES, duration).await?;
+    let append_256_kib_us = append(&appender, &mut completions, LARGE_BYTES, duration).await?;
     // Closes the journal before its directory is removed.
     drop(appender);
     while completions.next().await?.is_some() {}
-    let read_bytes_per_second = Executor::Threads.run(move || read(&*disk, duration)).await?;
-    Ok(DiskFigures { small_appends, large_appends, read_bytes_per_second })
+    let disk_read_megabytes_per_second =
+        Executor::Threads.run(move || read(&*disk, duration)).await? / 1e6;
+    Ok(DiskFigures { append_4_kib_us, append_256_kib_us, disk_read_megabytes_per_second })
 }
 
 /// Appends one record at a time, and waits until it is durable.
@@ -67,7 +73,7 @@ async fn append(
     duration: Duration,
 ) -> Result<Quantiles, journal::JournalFailed> {
     let payload = Bytes::from(vec![b'x'; bytes]);
-    let mut latencies = Latencies::new();
+    let mut latencies = Latencies::default();
     let start = Instant::now();
     while start.elapsed() < duration {
         let since = Instant::now();

@@ -8,11 +8,12 @@ use inkfast_wire::{
     CertificateAuthority, Connection, Endpoint, Error, Frame, FrameBatch, Identity, Net, Peer,
     Remote, Role, ServerConfig, Service, Stream, Target, serve,
 };
-use rustix::time::{ClockId, clock_gettime};
+use serde::Serialize;
 use tempfile::TempDir;
 use tokio::time::timeout_at;
 use uuid::Uuid;
 
+use crate::commands::bench::cpu_time;
 use crate::error::CommandError;
 
 /// The most frames in flight.
@@ -27,11 +28,15 @@ const ECHO: u8 = 1;
 /// The server sends this frame again and again.
 const REPEAT: u8 = 2;
 
-pub(super) struct NetworkFigures {
-    pub(super) echoes_per_second: f64,
+/// The field names are part of the JSON output.
+#[derive(Serialize)]
+pub(crate) struct NetworkFigures {
+    /// Small frames to a peer and back, with many in flight.
+    pub(crate) echo_frames_per_second: f64,
     /// The CPU time of both ends.
-    pub(super) cpu_per_echo: Duration,
-    pub(super) stream_bytes_per_second: f64,
+    pub(super) echo_cpu_us_per_frame: f64,
+    /// The same frames in one direction.
+    pub(crate) stream_megabytes_per_second: f64,
 }
 
 pub(super) async fn measure(
@@ -81,14 +86,14 @@ async fn measure_between(
 
     let start = Instant::now();
     let streamed = count_streamed_bytes(&connection, &body, duration).await?;
-    let stream_bytes_per_second = streamed as f64 / start.elapsed().as_secs_f64();
+    let stream_megabytes_per_second = streamed as f64 / start.elapsed().as_secs_f64() / 1e6;
 
     client.close("baseline finished").await;
     server.close("baseline finished").await;
     Ok(NetworkFigures {
-        echoes_per_second: echoes as f64 / elapsed.as_secs_f64(),
-        cpu_per_echo: cpu.div_f64(echoes.max(1) as f64),
-        stream_bytes_per_second,
+        echo_frames_per_second: echoes as f64 / elapsed.as_secs_f64(),
+        echo_cpu_us_per_frame: cpu.div_f64(echoes.max(1) as f64).as_secs_f64() * 1e6,
+        stream_megabytes_per_second,
     })
 }
 
@@ -169,9 +174,4 @@ async fn respond(Stream { mut sender, mut receiver }: Stream) -> Result<(), Erro
         sender.send_encoded(&mut frames.take()).await?;
     }
     Ok(())
-}
-
-/// Returns the CPU time that this process has used.
-fn cpu_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }

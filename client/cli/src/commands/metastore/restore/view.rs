@@ -72,10 +72,8 @@ pub(super) fn print_in_force(InForce { access, policies }: &InForce) -> Result<(
         print_line("access rules: none, so every client may use every log")?;
     }
     for (client, acl) in access {
-        print_line(format_args!(
-            "ACL of client {client}: {}",
-            describe_acl(client, Some(acl.clone()))
-        ))?;
+        let acl = describe_acl(client, Some(acl.clone()));
+        print_line(format_args!("ACL of client {client}: {acl}"))?;
     }
     list(
         "retention policies",
@@ -132,10 +130,8 @@ fn list(title: &str, items: impl IntoIterator<Item = impl Display>) -> Result<()
     let first: Vec<_> = items.by_ref().take(LISTED_MAX).map(|item| item.to_string()).collect();
     let (count, names) = (first.len() + items.count(), first.join(", "));
     if count > 0 {
-        print_line(format_args!(
-            "{title} ({count}): {names}{}",
-            if count > LISTED_MAX { ", ..." } else { "" }
-        ))?;
+        let more = if count > LISTED_MAX { ", ..." } else { "" };
+        print_line(format_args!("{title} ({count}): {names}{more}"))?;
     }
     Ok(())
 }
