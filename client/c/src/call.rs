@@ -17,6 +17,14 @@ use crate::queue::{Queue, wait_while};
 
 pub(crate) type CallResult = Result<Fields, Failure>;
 
+/// A call, or the reason why it has not started.
+pub(crate) type Started = Result<Arc<Call>, Failure>;
+
+/// The operation of a call.
+pub(crate) trait Work: Future<Output = CallResult> + Send + 'static {}
+
+impl<F: Future<Output = CallResult> + Send + 'static> Work for F {}
+
 #[derive(Default)]
 pub(crate) struct Call {
     state: Mutex<State>,
@@ -41,10 +49,7 @@ impl Object for Call {
 
 impl Call {
     /// Starts an operation, which must keep its runtime alive.
-    pub(crate) fn start(
-        runtime: &Handle,
-        work: impl Future<Output = CallResult> + Send + 'static,
-    ) -> Arc<Self> {
+    pub(crate) fn start(runtime: &Handle, work: impl Work) -> Arc<Self> {
         let (call, work) =
             (Arc::new(Self::default()), AssertUnwindSafe(Box::pin(work)).catch_unwind());
         let finishing = Arc::downgrade(&call);

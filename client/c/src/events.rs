@@ -11,7 +11,7 @@ use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-use crate::call::Call;
+use crate::call::{Call, Started};
 use crate::failure::Failure;
 use crate::fields::Value;
 use crate::object::Freed;
@@ -66,7 +66,7 @@ impl Subscriber for Broadcast {
     fn exit(&self, _: &Id) {}
 }
 
-pub(crate) fn open(level: i32) -> Result<Arc<Call>, Failure> {
+pub(crate) fn open(level: i32) -> Started {
     let level = u64::try_from(level).ok().filter(|level| (1..=LEVELS.len() as u64).contains(level));
     let level = level.ok_or_else(|| Failure::invalid("the level must be 1, 2 or 3"))?;
     let receiver =

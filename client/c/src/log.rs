@@ -1,25 +1,17 @@
 //! The calls on a log and its cursors.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use inkfast::{Bytes, Log, LogOptions, Outcome, Properties, Replication, Retention};
 
-use crate::call::{Call, CallResult};
+use crate::call::{CallResult, Started, Work};
 use crate::failure::Failure;
 use crate::fields::{Options, unix_time_ms};
 use crate::session::on_client;
 
 /// Starts a call on a log.
-pub(crate) fn on_log<F>(
-    client: u64,
-    log: &str,
-    work: impl FnOnce(Log) -> F,
-) -> Result<Arc<Call>, Failure>
-where
-    F: Future<Output = CallResult> + Send + 'static,
-{
+pub(crate) fn on_log<F: Work>(client: u64, log: &str, work: impl FnOnce(Log) -> F) -> Started {
     on_client(client, |session| work(session.client.log(log)))
 }
 

@@ -79,10 +79,8 @@ pub(crate) fn wait_while<'a, T>(
     match u64::try_from(timeout_ms).map(Duration::from_millis) {
         Ok(Duration::ZERO) => state,
         Ok(timeout) => {
-            changed
-                .wait_timeout_while(state, timeout, condition)
-                .unwrap_or_else(PoisonError::into_inner)
-                .0
+            let waited = changed.wait_timeout_while(state, timeout, condition);
+            waited.unwrap_or_else(PoisonError::into_inner).0
         }
         Err(_) => changed.wait_while(state, condition).unwrap_or_else(PoisonError::into_inner),
     }

@@ -10,7 +10,7 @@ use futures::{FutureExt, TryStreamExt};
 use inkfast::{Bytes, Consumer, Error, Leader, Record, Start};
 use tokio::sync::{MutexGuard, watch};
 
-use crate::call::{Call, CallResult};
+use crate::call::{Call, CallResult, Started, Work};
 use crate::failure::Failure;
 use crate::fields::{Options, Value, unix_time_ms};
 use crate::handles;
@@ -97,14 +97,8 @@ impl Item {
         for number in [self.position, self.epoch, self.time_ms] {
             write(&number.unwrap_or(u64::MAX).to_le_bytes());
         }
-        write(
-            &self
-                .bytes
-                .as_ref()
-                .and_then(|it| u32::try_from(it.len()).ok())
-                .unwrap_or(u32::MAX)
-                .to_le_bytes(),
-        );
+        let length = self.bytes.as_ref().and_then(|bytes| u32::try_from(bytes.len()).ok());
+        write(&length.unwrap_or(u32::MAX).to_le_bytes());
         write(self.bytes.as_deref().unwrap_or_default());
     }
 }
@@ -133,18 +127,9 @@ impl Reader {
             consumer => consumer,
         };
         let (queued, buffer, commits_begun, last_commit, freed) = Default::default();
-        (
-            "reader",
-            Value::Object(Arc::new(Self {
-                source: source.into(),
-                queued,
-                buffer,
-                commits_begun,
-                last_commit,
-                freed,
-                threads,
-            })),
-        )
+        let source = source.into();
+        let reader = Self { source, queued, buffer, commits_begun, last_commit, freed, threads };
+        ("reader", Value::Object(Arc::new(reader)))
     }
 
     async fn ready(&self) -> CallResult {
@@ -203,7 +188,7 @@ impl Buffer {
     }
 }
 
-pub(crate) fn read(client: u64, log: &str, options: u64) -> Result<Arc<Call>, Failure> {
+pub(crate) fn read(client: u64, log: &str, options: u64) -> Started {
     let session = handles::get::<Session>(client)?;
     let log = session.client.log(log);
     let records = Options::read(options, |options| {
@@ -211,10 +196,8 @@ pub(crate) fn read(client: u64, log: &str, options: u64) -> Result<Arc<Call>, Fa
             return Ok(log.tail_new());
         }
         if options.flag("follow")? {
-            let from = options.number("from")?;
-            return Ok(
-                log.tail(from.ok_or_else(|| Failure::invalid("the option `follow` needs `from`"))?)
-            );
+            let missing = || Failure::invalid("the option `follow` needs `from`");
+            return Ok(log.tail(options.number("from")?.ok_or_else(missing)?));
         }
         Ok(log.read(read_range(options)?))
     })?;
@@ -235,22 +218,14 @@ pub(crate) fn open<T: Into<Item> + 'static>(
     Call::finished(Ok(vec![Reader::field(source, Arc::clone(threads))]))
 }
 
-pub(crate) fn leaders(client: u64, log: &str) -> Result<Arc<Call>, Failure> {
+pub(crate) fn leaders(client: u64, log: &str) -> Started {
     let session = handles::get::<Session>(client)?;
     Ok(open(session.client.log(log).leaders(), &session.threads))
 }
 
-pub(crate) fn consumer(
-    client: u64,
-    log: &str,
-    cursor: String,
-    options: u64,
-) -> Result<Arc<Call>, Failure> {
-    let start = if Options::read(options, |options| options.flag("at_end"))? {
-        Start::End
-    } else {
-        Start::Beginning
-    };
+pub(crate) fn consumer(client: u64, log: &str, cursor: String, options: u64) -> Started {
+    let at_end = Options::read(options, |options| options.flag("at_end"))?;
+    let start = if at_end { Start::End } else { Start::Beginning };
     on_client(client, |session| {
         let log = session.client.log(log);
         async move {
@@ -263,7 +238,7 @@ pub(crate) fn consumer(
     })
 }
 
-pub(crate) fn ready(reader: u64) -> Result<Arc<Call>, Failure> {
+pub(crate) fn ready(reader: u64) -> Started {
     on_reader(reader, |reader| async move { reader.ready().await })
 }
 
@@ -283,7 +258,7 @@ pub(crate) fn take(
     Ok(taken)
 }
 
-pub(crate) fn commit(consumer: u64, position: u64) -> Result<Arc<Call>, Failure> {
+pub(crate) fn commit(consumer: u64, position: u64) -> Started {
     on_reader(consumer, |reader| {
         let number = reader.commits_begun.fetch_add(1, Ordering::SeqCst) + 1;
         async move {
@@ -298,21 +273,21 @@ pub(crate) fn commit(consumer: u64, position: u64) -> Result<Arc<Call>, Failure>
     })
 }
 
-pub(crate) fn lag(consumer: u64, position: u64) -> Result<Arc<Call>, Failure> {
+pub(crate) fn lag(consumer: u64, position: u64) -> Started {
     on_reader(consumer, |reader| async move {
         let lag = reader.interrupt().await.consumer()?.lag_at(position);
         Ok(vec![("lag", lag.await?.into())])
     })
 }
 
-pub(crate) fn records_behind(consumer: u64, position: u64) -> Result<Arc<Call>, Failure> {
+pub(crate) fn records_behind(consumer: u64, position: u64) -> Started {
     on_reader(consumer, |reader| async move {
         let records = reader.interrupt().await.consumer()?.records_behind_at(position);
         Ok(vec![("records", records.await?.into())])
     })
 }
 
-pub(crate) fn seek(consumer: u64, position: u64) -> Result<Arc<Call>, Failure> {
+pub(crate) fn seek(consumer: u64, position: u64) -> Started {
     on_reader(consumer, |reader| async move {
         let mut source = reader.interrupt().await;
         source.consumer()?.seek(position);
@@ -322,10 +297,7 @@ pub(crate) fn seek(consumer: u64, position: u64) -> Result<Arc<Call>, Failure> {
 }
 
 /// Starts a call that ends when the reader is freed.
-fn on_reader<F>(reader: u64, work: impl FnOnce(Arc<Reader>) -> F) -> Result<Arc<Call>, Failure>
-where
-    F: Future<Output = CallResult> + Send + 'static,
-{
+fn on_reader<F: Work>(reader: u64, work: impl FnOnce(Arc<Reader>) -> F) -> Started {
     let reader = handles::get::<Reader>(reader)?;
     let work = work(Arc::clone(&reader));
     Ok(Arc::clone(&reader.threads)

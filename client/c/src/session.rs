@@ -8,7 +8,7 @@ use inkfast::{Budgets, Bytes, Client, Config, Deadlines, Identity, Role};
 use inkfast_archive::Archive;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use crate::call::{Call, CallResult};
+use crate::call::{Call, Started, Work};
 use crate::failure::Failure;
 use crate::fields::{Options, Value};
 use crate::handles;
@@ -64,10 +64,7 @@ impl Threads {
     }
 
     /// Starts a call. The runtime lives at least until it has finished, or is freed.
-    pub(crate) fn call(
-        self: &Arc<Self>,
-        work: impl Future<Output = CallResult> + Send + 'static,
-    ) -> Arc<Call> {
+    pub(crate) fn call(self: &Arc<Self>, work: impl Work) -> Arc<Call> {
         let threads = Arc::clone(self);
         Call::start(&self.handle, async move {
             let _threads = threads;
@@ -88,7 +85,7 @@ impl Drop for Threads {
     }
 }
 
-pub(crate) fn connect(options: u64) -> Result<Arc<Call>, Failure> {
+pub(crate) fn connect(options: u64) -> Started {
     let (source, (rack, archive), threads, has_metrics, limits) =
         Options::read(options, |options| {
             Ok((
@@ -125,31 +122,25 @@ pub(crate) fn connect(options: u64) -> Result<Arc<Call>, Failure> {
 }
 
 /// Starts a call on a client.
-pub(crate) fn on_client<F>(
-    client: u64,
-    work: impl FnOnce(Session) -> F,
-) -> Result<Arc<Call>, Failure>
-where
-    F: Future<Output = CallResult> + Send + 'static,
-{
+pub(crate) fn on_client<F: Work>(client: u64, work: impl FnOnce(Session) -> F) -> Started {
     let session = handles::get::<Session>(client)?;
     Ok(session.threads.call(work(Session::clone(&session))))
 }
 
-pub(crate) fn disconnect(client: u64) -> Result<Arc<Call>, Failure> {
+pub(crate) fn disconnect(client: u64) -> Started {
     on_client(client, |session| async move {
         session.client.close().await;
         Ok(Vec::new())
     })
 }
 
-pub(crate) fn list_logs(client: u64) -> Result<Arc<Call>, Failure> {
+pub(crate) fn list_logs(client: u64) -> Started {
     on_client(client, |session| async move {
         Ok(vec![("names", session.client.list_logs().await?.into_iter().collect())])
     })
 }
 
-pub(crate) fn metrics(client: u64) -> Result<Arc<Call>, Failure> {
+pub(crate) fn metrics(client: u64) -> Started {
     on_client(client, |_| async move {
         let disabled = || Failure::invalid("connect with the option `metrics` to record metrics");
         Ok(vec![("text", process().metrics.get().ok_or_else(disabled)?.render().into())])

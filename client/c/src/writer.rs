@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt};
 use inkfast::{Bytes, Error, Log, LogWriter, PAYLOAD_BYTES_MAX, Reserved};
 
-use crate::call::{Call, CallResult};
+use crate::call::{Call, CallResult, Started, Work};
 use crate::failure::Failure;
 use crate::fields::{Options, Value};
 use crate::handles;
@@ -42,12 +42,7 @@ impl Object for Writer {
 
 impl Object for Reservation {}
 
-pub(crate) fn take_over(
-    client: u64,
-    log: &str,
-    options: u64,
-    is_campaign: bool,
-) -> Result<Arc<Call>, Failure> {
+pub(crate) fn take_over(client: u64, log: &str, options: u64, is_campaign: bool) -> Started {
     let begin = Options::read(options, |options| read_takeover(options, is_campaign))?;
     on_client(client, |session| {
         let taken = begin(session.client.log(log));
@@ -113,7 +108,7 @@ pub(crate) fn append(writer: u64, reservation: u64, record: &[u8]) -> Result<u64
     }
 }
 
-pub(crate) fn reserve(writer: u64, length: u64) -> Result<Arc<Call>, Failure> {
+pub(crate) fn reserve(writer: u64, length: u64) -> Started {
     let length = usize::try_from(length).unwrap_or(usize::MAX);
     if length > PAYLOAD_BYTES_MAX {
         return Err(Error::EntryTooLarge(length).into());
@@ -125,43 +120,40 @@ pub(crate) fn reserve(writer: u64, length: u64) -> Result<Arc<Call>, Failure> {
     })
 }
 
-pub(crate) fn confirmed(writer: u64, position: u64) -> Result<Arc<Call>, Failure> {
+pub(crate) fn confirmed(writer: u64, position: u64) -> Started {
     if let Some(known) = handles::get::<Writer>(writer)?.writer.confirmed(position).now_or_never() {
         return Ok(Call::finished(end(known)));
     }
-    on_writer(
-        writer,
-        Some(position),
-        move |it| async move { end(it.writer.confirmed(position).await) },
-    )
+    let work = |it: Arc<Writer>| async move { end(it.writer.confirmed(position).await) };
+    on_writer(writer, Some(position), work)
 }
 
-pub(crate) fn read(writer: u64, options: u64) -> Result<Arc<Call>, Failure> {
+pub(crate) fn read(writer: u64, options: u64) -> Started {
     let writer = handles::get::<Writer>(writer)?;
     let range = Options::read(options, reader::read_range)?;
     Ok(reader::open(writer.writer.read(range), &writer.threads))
 }
 
-pub(crate) fn flush(writer: u64) -> Result<Arc<Call>, Failure> {
+pub(crate) fn flush(writer: u64) -> Started {
     on_writer(writer, first_unconfirmed(writer)?, |it| async move { end(it.writer.flush().await) })
 }
 
-pub(crate) fn ensure_linearizable(writer: u64) -> Result<Arc<Call>, Failure> {
+pub(crate) fn ensure_linearizable(writer: u64) -> Started {
     on_writer(writer, None, |it| async move { end(it.writer.ensure_linearizable().await) })
 }
 
-pub(crate) fn closed(writer: u64) -> Result<Arc<Call>, Failure> {
+pub(crate) fn closed(writer: u64) -> Started {
     on_writer(writer, None, |it| async move { Err(it.writer.closed().await.into()) })
 }
 
-pub(crate) fn close(writer: u64, options: u64) -> Result<Arc<Call>, Failure> {
+pub(crate) fn close(writer: u64, options: u64) -> Started {
     let seals = Options::read(options, |options| options.flag("seal"))?;
     on_writer(writer, first_unconfirmed(writer)?, move |it| async move {
         end(if seals { it.writer.seal().await } else { it.writer.close().await })
     })
 }
 
-pub(crate) fn status(writer: u64) -> Result<Arc<Call>, Failure> {
+pub(crate) fn status(writer: u64) -> Started {
     let writer = &handles::get::<Writer>(writer)?.writer;
     let status = writer.status();
     Ok(Call::finished(Ok(vec![
@@ -190,14 +182,11 @@ fn end(end: Result<u64, Error>) -> CallResult {
 }
 
 /// Starts a call that ends when the writer is freed. `awaits` is the first position whose outcome it waits for.
-fn on_writer<F>(
+fn on_writer<F: Work>(
     writer: u64,
     awaits: Option<u64>,
     work: impl FnOnce(Arc<Writer>) -> F,
-) -> Result<Arc<Call>, Failure>
-where
-    F: Future<Output = CallResult> + Send + 'static,
-{
+) -> Started {
     let writer = handles::get::<Writer>(writer)?;
     let work = work(Arc::clone(&writer));
     Ok(Arc::clone(&writer.threads).call(async move {
