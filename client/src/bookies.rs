@@ -89,11 +89,6 @@ impl Bookies {
         }))
     }
 
-    /// Returns the era of the metastore in which the client has last committed a change.
-    pub(crate) fn latest_era(&self) -> u64 {
-        self.connections().catalog().latest_era()
-    }
-
     /// Returns the connections to the bookies.
     pub fn connections(&self) -> &Connections {
         &self.0.connections

@@ -10,14 +10,14 @@ use inkfast_catalog::{Catalog, rack_label};
 use inkfast_metastore::validation::usable_addresses;
 use inkfast_metastore::{Metastore, RemoteMetastore};
 use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::messages::Load;
+use inkfast_protocol::messages::{GetLoad, Load, kind};
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Placement, Refusal, WriterId};
 use inkfast_wire::sync::Mutex;
-use inkfast_wire::{Endpoint, PeerName, Role, Window};
+use inkfast_wire::{Endpoint, Frame, PeerName, Role, Window};
 use tokio::time::{Duration, timeout};
 use uuid::Uuid;
 
-use crate::bookies::Bookies;
+use crate::bookies::{Bookies, Connections};
 use crate::directives::{DirectiveFeed, DirectiveWatch};
 use crate::leases::LeasePool;
 use crate::placement::Rule;
@@ -115,7 +115,7 @@ impl Client {
         let client = Self::new(endpoint, catalog, name, config.deadlines, config.budgets);
         if let Some(rack) = rack_label(rack) {
             client.set_rack(rack);
-            client.bookies.connections().registry().until_loaded().await;
+            client.connections().registry().until_loaded().await;
         }
         Ok(client)
     }
@@ -123,7 +123,7 @@ impl Client {
     /// Sets the rack of a client that has none.
     #[doc(hidden)]
     pub fn set_rack(&self, rack: String) {
-        self.bookies.connections().registry().set_rack(rack);
+        self.connections().registry().set_rack(rack);
     }
 
     /// Creates a client from an existing catalog and endpoint. `name` is the name in the process's certificate.
@@ -173,13 +173,8 @@ impl Client {
             // Errors are ignored, because a lease that cannot be revoked expires anyway.
             join_all(leases.into_iter().map(|lease| client.catalog.end_announcements(lease))).await;
             // Limit the wait: the endpoint waits for its socket to close, but clones of the client keep that open.
-            drop(
-                timeout(
-                    DISCONNECT_TIME,
-                    client.bookies.connections().endpoint().close("the client is closed"),
-                )
-                .await,
-            );
+            let closing = client.connections().endpoint().close("the client is closed");
+            let _ = timeout(DISCONNECT_TIME, closing).await;
         };
         self.runtime().close(disconnect).await;
     }
@@ -246,8 +241,7 @@ impl Client {
             // A concurrent call with this request id has returned the writer already.
             return Err(Error::AlreadyCreated { request, ledger: created.value.ledger });
         }
-        let catalog = self.catalog.clone();
-        Ok(LedgerWriter::start(&self.bookies, catalog, created, unwritable))
+        Ok(LedgerWriter::start(&self.bookies, created, unwritable))
     }
 
     /// Opens a ledger for reading, even while it is being written. Does not fence its writer.
@@ -308,16 +302,14 @@ impl Client {
     /// # }
     /// ```
     pub async fn recover_ledger(&self, ledger: LedgerId) -> Result<LedgerReader, Error> {
-        let recovery =
-            recover::recover(&self.bookies, &self.catalog, ledger, recover::Terms::default());
+        let recovery = recover::recover(&self.bookies, ledger, recover::Terms::default());
         Ok(self.reader(self.runtime().run(recovery).await?))
     }
 
     /// Determines what is left of a ledger whose recovery fails because replicas are permanently lost. Fences
     /// the writer on all bookies that respond, and reads the whole ledger.
     pub async fn examine_remains(&self, ledger: LedgerId) -> Result<Remains, Error> {
-        let examination = forced_end::examine(self.bookies.connections(), &self.catalog, ledger);
-        self.runtime().run(examination).await
+        self.runtime().run(forced_end::examine(self.connections(), ledger)).await
     }
 
     /// Force-closes a ledger at its last readable entry, without recovery, and gives up the [lost](Remains::lost)
@@ -334,8 +326,7 @@ impl Client {
     /// Finds the entries of a closed ledger that no bookie has any more. An entry counts only if each of its bookies
     /// has responded or is decommissioned. This reads the whole ledger.
     pub async fn examine_losses(&self, ledger: LedgerId) -> Result<Remains, Error> {
-        let connections = self.bookies.connections();
-        self.runtime().run(forced_end::examine_closed(connections, &self.catalog, ledger)).await
+        self.runtime().run(forced_end::examine_closed(self.connections(), ledger)).await
     }
 
     /// Permanently gives up the lost entries of a closed ledger. Requires an admin certificate.
@@ -362,10 +353,8 @@ impl Client {
         };
         let Some(log) = self.catalog.log(name).await? else { return Ok(()) };
         let Some(link) = log.value.link_of(ledger.ledger) else { return Ok(()) };
-        Ok(self
-            .catalog
-            .rewind_archives(log.value.id, link.segment.first + lost_range.start.get())
-            .await?)
+        let position = link.segment.first + lost_range.start.get();
+        Ok(self.catalog.rewind_archives(log.value.id, position).await?)
     }
 
     /// Returns the metadata of a ledger.
@@ -386,13 +375,15 @@ impl Client {
     /// Returns a bookie's load counters since it started.
     #[doc(hidden)]
     pub async fn bookie_load(&self, bookie: BookieId) -> Result<Load, Refusal> {
-        self.bookies.connections().load(bookie).await
+        self.connections()
+            .call(bookie, Frame::message(kind::GET_LOAD, &GetLoad {}), kind::LOAD)
+            .await
     }
 
     /// Returns the role and the name in this client's certificate.
     #[doc(hidden)]
     pub fn certificate_name(&self) -> PeerName {
-        self.bookies.connections().endpoint().name().clone()
+        self.connections().endpoint().name().clone()
     }
 
     /// Returns the catalog: typed access to the metadata in the metastore.
@@ -401,12 +392,16 @@ impl Client {
         &self.catalog
     }
 
+    pub(crate) fn connections(&self) -> &Connections {
+        self.bookies.connections()
+    }
+
     pub(crate) fn runtime(&self) -> &ClientRuntime {
-        self.bookies.connections().runtime()
+        self.connections().runtime()
     }
 
     pub(crate) fn watch_directives(&self, log: LedgerId) -> DirectiveWatch {
-        self.directives.watch(&self.catalog, self.runtime(), log)
+        self.directives.watch(self.connections(), log)
     }
 
     pub(crate) const fn leases(&self) -> &Arc<LeasePool> {
@@ -420,7 +415,7 @@ impl Client {
     /// Returns the id of the cluster, once the client has connected to it.
     #[doc(hidden)]
     pub fn cluster_id(&self) -> Option<Uuid> {
-        self.bookies.connections().endpoint().cluster()
+        self.connections().endpoint().cluster()
     }
 
     #[doc(hidden)]
@@ -430,7 +425,7 @@ impl Client {
 
     #[doc(hidden)]
     pub fn reader(&self, metadata: VersionedLedger) -> LedgerReader {
-        LedgerReader::new(self.bookies.connections().clone(), self.catalog.clone(), metadata)
+        LedgerReader::new(self.connections().clone(), metadata)
     }
 
     /// Returns the ledger that an earlier call with this request id has created, if the call was

@@ -123,7 +123,12 @@ async fn tick(state: Weak<Mutex<State>>) {
 
 /// Returns the wall clock in milliseconds of Unix time. It informs people and decides nothing.
 pub fn unix_time_ms() -> u64 {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    to_unix_ms(SystemTime::now())
+}
+
+/// Converts a time to milliseconds of Unix time.
+pub(crate) fn to_unix_ms(time: SystemTime) -> u64 {
+    let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 

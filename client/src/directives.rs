@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use std::future::pending;
 use std::sync::{Arc, OnceLock};
 
-use inkfast_catalog::Catalog;
 use inkfast_catalog::retention::SegmentLimits;
 use inkfast_catalog::rolls::{Directive, DirectiveUpdate};
 use inkfast_catalog::subscription::{Subscription, Update};
@@ -14,7 +13,7 @@ use inkfast_wire::sync::Mutex;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use crate::runtime::ClientRuntime;
+use crate::bookies::Connections;
 
 /// What is asked of the writer of one log.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -43,16 +42,11 @@ pub(crate) struct DirectiveWatch {
 
 impl DirectiveFeed {
     /// Follows the directives for the log with this id.
-    pub(crate) fn watch(
-        &self,
-        catalog: &Catalog,
-        runtime: &ClientRuntime,
-        log: LedgerId,
-    ) -> DirectiveWatch {
+    pub(crate) fn watch(&self, connections: &Connections, log: LedgerId) -> DirectiveWatch {
         let Self { logs, task } = self;
         task.get_or_init(|| {
-            let feed = feed(catalog.subscribe_to_directives(), Arc::clone(logs));
-            runtime.spawn(feed).abort_handle()
+            let feed = feed(connections.catalog().subscribe_to_directives(), Arc::clone(logs));
+            connections.runtime().spawn(feed).abort_handle()
         });
         let receiver = logs.lock().entry(log).or_default().subscribe();
         DirectiveWatch { logs: Arc::clone(logs), log, receiver }

@@ -43,11 +43,8 @@ impl<T> Items<T> {
             let (state, has_failed) = state?;
             let (state, item) = next(state, has_failed).await;
             let item = item.transpose()?;
-            let state = item
-                .as_ref()
-                .err()
-                .is_none_or(Error::is_retryable)
-                .then_some((state, item.is_err()));
+            let resumes = item.as_ref().err().is_none_or(Error::is_retryable);
+            let state = resumes.then_some((state, item.is_err()));
             Some((item, state))
         }))
     }

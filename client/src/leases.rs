@@ -60,7 +60,6 @@ impl LeasePool {
     /// Returns a share of a lease with this TTL.
     pub(crate) async fn share(
         self: &Arc<Self>,
-        catalog: &Catalog,
         connections: &Connections,
         ttl: Duration,
     ) -> Result<LeaseShare, Error> {
@@ -68,8 +67,7 @@ impl LeasePool {
             Some(lease) => lease,
             // In a task of its own: if this future is not polled, other takeovers continue.
             None => {
-                let granted =
-                    tokio::spawn(Arc::clone(self).grant(catalog.clone(), connections.clone(), ttl));
+                let granted = tokio::spawn(Arc::clone(self).grant(connections.clone(), ttl));
                 granted.await.map_err(|_| Error::RuntimeEnded { begun: false })??
             }
         };
@@ -79,7 +77,6 @@ impl LeasePool {
     /// Grants a lease, unless an earlier call has granted one that has room.
     async fn grant(
         self: Arc<Self>,
-        catalog: Catalog,
         connections: Connections,
         ttl: Duration,
     ) -> Result<Arc<Lease>, Error> {
@@ -88,15 +85,12 @@ impl LeasePool {
         if let Some(lease) = self.with_room(ttl) {
             return Ok(lease);
         }
+        let catalog = connections.catalog().clone();
         let id = catalog.grant_announcement_lease(ttl).await?;
         let (_renewed, dropped) = oneshot::channel();
         let lease = Arc::new(Lease { id, is_retired: watch::Sender::new(false), _renewed });
-        connections.runtime().spawn(renew(
-            catalog,
-            (id, ttl, self.began_at),
-            lease.is_retired.clone(),
-            dropped,
-        ));
+        let renewal = renew(catalog, (id, ttl, self.began_at), lease.is_retired.clone(), dropped);
+        connections.runtime().spawn(renewal);
         let mut leases = self.leases.lock();
         leases.retain(|_, leases| {
             leases.retain(|lease| lease.strong_count() > 0);
@@ -119,13 +113,8 @@ impl LeasePool {
     }
 
     pub(crate) fn ids(&self) -> Vec<LeaseId> {
-        self.leases
-            .lock()
-            .values()
-            .flatten()
-            .filter_map(Weak::upgrade)
-            .map(|lease| lease.id)
-            .collect()
+        let leases = self.leases.lock();
+        leases.values().flatten().filter_map(Weak::upgrade).map(|lease| lease.id).collect()
     }
 }
 

@@ -314,11 +314,7 @@ impl Log {
     ) -> Result<T, Error> {
         let outcome = Box::pin(call).await;
         if outcome.as_ref().is_err_and(Error::is_permission_denied) {
-            let subject = Subject::Log(self.name.to_string());
-            self.client
-                .runtime()
-                .run(self.client.bookies().connections().confirm_denial(rights, &subject))
-                .await?;
+            self.confirm_denial(rights).await?;
         }
         outcome
     }
@@ -329,9 +325,13 @@ impl Log {
         if self.client.certificate_name().role != Role::Client {
             return Ok(());
         }
+        self.confirm_denial(&[right]).await
+    }
+
+    /// Fails if the ACLs give this client none of these permissions for the log.
+    async fn confirm_denial(&self, rights: &[Right]) -> Result<(), Error> {
         let subject = Subject::Log(self.name.to_string());
-        let connections = self.client.bookies().connections();
-        self.client.runtime().run(connections.confirm_denial(&[right], &subject)).await
+        self.client.runtime().run(self.client.connections().confirm_denial(rights, &subject)).await
     }
 
     /// Reads the log's metadata.

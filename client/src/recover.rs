@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use inkfast_catalog::METASTORE_BACKOFF;
 use inkfast_catalog::access::{Right, Subject};
-use inkfast_catalog::{Catalog, METASTORE_BACKOFF};
 use inkfast_metastore::Condition;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::recovery::{Recovery, RecoveryAction};
@@ -32,51 +32,35 @@ const BOOKIE_BACKOFF: Backoff = Backoff::from_millis(100, 1600);
 /// After this many times the deadline of an add without a response, even registered bookies count as down.
 const STALLED_TIMEOUTS: u32 = 4;
 
-/// What a takeover adds to a recovery.
+/// How far a recovery goes, and what a takeover adds to it.
 #[derive(Default)]
 pub(crate) struct Terms<'a> {
+    pub(crate) goal: Goal,
     pub(crate) turn: Option<&'a mut Turn>,
     /// A condition for the metastore write that begins the recovery. If the condition does not hold, the recovery fails
     /// with a conflict before it has fenced anything.
     pub(crate) premise: Option<Condition>,
 }
 
-/// Closes a ledger unless it is already closed, and returns its versioned metadata. Requests to unresponsive
-/// bookies and to the metastore are retried until the recovery deadline.
-pub(crate) async fn recover(
-    bookies: &Bookies,
-    catalog: &Catalog,
-    ledger: LedgerId,
-    terms: Terms<'_>,
-) -> Result<VersionedLedger, Error> {
-    run(bookies, catalog, ledger, Goal::Closed, terms).await
-}
-
-/// Runs a recovery only until the ledger's writer is fenced. Reads no entry, and may leave the ledger in recovery.
-pub(crate) async fn fence(
-    bookies: &Bookies,
-    catalog: &Catalog,
-    ledger: LedgerId,
-) -> Result<VersionedLedger, Error> {
-    run(bookies, catalog, ledger, Goal::Fenced, Terms::default()).await
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Goal {
+/// The state in which a recovery leaves its ledger.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Goal {
+    /// The writer is fenced. No entry is read, and the ledger may remain in recovery.
     Fenced,
+    #[default]
     Closed,
 }
 
-async fn run(
+/// Recovers a ledger unless it is already closed, and returns its versioned metadata. Requests to unresponsive
+/// bookies and to the metastore are retried until the recovery deadline.
+pub(crate) async fn recover(
     bookies: &Bookies,
-    catalog: &Catalog,
     ledger: LedgerId,
-    goal: Goal,
-    Terms { turn, premise }: Terms<'_>,
+    Terms { goal, turn, premise }: Terms<'_>,
 ) -> Result<VersionedLedger, Error> {
     let connections = bookies.connections();
     let begun_at = Instant::now() - turn.as_ref().map(|turn| turn.waited).unwrap_or_default();
-    let metadata = StoredMetadata { connections, catalog, ledger, begun_at };
+    let metadata = StoredMetadata { connections, ledger, begun_at };
     let known = metadata.read().await?;
     let mut recovery = Recovery::new(known.version, known.value.clone());
     let (sender, mut events) = mpsc::channel(QUEUE_MAX);
@@ -194,7 +178,7 @@ impl RecoveryDriver<'_> {
         recovery: &mut Recovery,
         action: RecoveryAction,
     ) -> Result<Option<VersionedLedger>, Error> {
-        let ledger = self.metadata.ledger;
+        let (catalog, ledger) = (self.metadata.connections.catalog(), self.metadata.ledger);
         match action {
             RecoveryAction::Fence { round, place, bookie } => {
                 self.streams.fence(round, place, bookie);
@@ -209,8 +193,7 @@ impl RecoveryDriver<'_> {
                 self.retry_at = Some(Instant::now() + self.backoff.next_delay())
             }
             RecoveryAction::ChooseBookies { round } => {
-                let chosen = choose_bookies(&self.streams.bookies, recovery);
-                recovery.on_chosen(round, &chosen);
+                recovery.on_chosen(round, &self.choose_bookies(recovery));
             }
             RecoveryAction::ReadMetadata => {
                 let writer = self.known.value.writer;
@@ -230,11 +213,10 @@ impl RecoveryDriver<'_> {
             }
             RecoveryAction::Cas { version, metadata } => {
                 if let Err(Error::TimedOut { what }) = self.metadata.check_deadline() {
-                    let what = what + &self.metadata.catalog.explain_timeout().await;
+                    let what = what + &catalog.explain_timeout().await;
                     return Err(Error::TimedOut { what });
                 }
                 let incomplete = self.incomplete_bookies(recovery, &metadata);
-                let catalog = self.metadata.catalog;
                 let premise =
                     self.premise.as_ref().filter(|_| self.known.value.state == LedgerState::Open);
                 let replaced = catalog.replace_provided(
@@ -251,6 +233,19 @@ impl RecoveryDriver<'_> {
             RecoveryAction::Fail(why) => return Err(Error::NotRecovered { ledger, why }),
         }
         Ok(None)
+    }
+
+    /// Chooses a bookie for each vacant place: a replacement, or the place's own bookie if that responds again.
+    fn choose_bookies(&self, recovery: &Recovery) -> BTreeMap<usize, BookieId> {
+        let registry = self.metadata.connections.registry();
+        let excluded = recovery.excluded_bookies();
+        let ensemble = recovery.ensemble();
+        let mut candidates = registry.candidates(ensemble);
+        candidates.retain(|candidate| !excluded.contains(&candidate.bookie));
+        let (sites, places) = (&registry.sites(ensemble), recovery.vacant_places());
+        let vacancies = Vacancies { ensemble, sites, places };
+        let rule = Rule::of(&self.known.value);
+        placement::replacements(&candidates, rule, &vacancies, Purpose::Repair)
     }
 
     /// Returns the bookies that may be missing entries of a ledger that is to be closed with this metadata. That includes the
@@ -290,23 +285,9 @@ fn on_event(recovery: &mut Recovery, event: Event) {
     }
 }
 
-/// Chooses a bookie for each vacant place: a replacement, or the place's own bookie if that responds again.
-fn choose_bookies(bookies: &Bookies, recovery: &Recovery) -> BTreeMap<usize, BookieId> {
-    let registry = bookies.connections().registry();
-    let excluded = recovery.excluded_bookies();
-    let ensemble = recovery.ensemble();
-    let mut candidates = registry.candidates(ensemble);
-    candidates.retain(|candidate| !excluded.contains(&candidate.bookie));
-    let vacancies =
-        Vacancies { ensemble, sites: &registry.sites(ensemble), places: recovery.vacant_places() };
-    let rule = Rule { replication: recovery.replication(), placement: recovery.placement() };
-    placement::replacements(&candidates, rule, &vacancies, Purpose::Repair)
-}
-
 /// The ledger's metadata in the metastore, which may be unavailable for a while.
 struct StoredMetadata<'a> {
     connections: &'a Connections,
-    catalog: &'a Catalog,
     ledger: LedgerId,
     /// When the recovery has begun.
     begun_at: Instant,
@@ -317,7 +298,7 @@ impl StoredMetadata<'_> {
     async fn read(&self) -> Result<VersionedLedger, Error> {
         let mut backoff = METASTORE_BACKOFF;
         loop {
-            match self.catalog.ledger(self.ledger).await {
+            match self.connections.catalog().ledger(self.ledger).await {
                 Err(error) if error.is_metastore_unavailable() && self.check_deadline().is_ok() => {
                     tracing::warn!(ledger = %self.ledger, %error, "failed to read metadata, retrying");
                     backoff.wait().await;

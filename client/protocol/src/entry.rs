@@ -251,15 +251,11 @@ impl fmt::Debug for Entry {
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    let mut number = [0; 4];
-    number.copy_from_slice(&bytes[at..at + 4]);
-    u32::from_le_bytes(number)
+    u32::from_le_bytes(*bytes[at..].first_chunk().expect("the header is complete"))
 }
 
 fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    let mut number = [0; 8];
-    number.copy_from_slice(&bytes[at..at + 8]);
-    u64::from_le_bytes(number)
+    u64::from_le_bytes(*bytes[at..].first_chunk().expect("the header is complete"))
 }
 
 #[cfg(test)]

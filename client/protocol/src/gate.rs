@@ -215,7 +215,7 @@ impl Gate {
         };
         match stored {
             Stored::Nothing => self.admit(request, source, batch),
-            Stored::Same => self.actions.push_back(GateAction::Response(request, Response::Added)),
+            Stored::Same => self.respond(request, Response::Added),
             // A recovery may overwrite a corrupt entry: its bytes were verified, so they are the original bytes.
             Stored::Unreadable(Refusal::Corrupt(_)) if !source.is_writer() => {
                 self.admit(request, source, batch);
@@ -252,9 +252,7 @@ impl Gate {
                 self.actions.push_back(GateAction::Write(Record::Tombstone));
             }
             DurableFlag::Writing { waiting } => waiting.push(request),
-            DurableFlag::Durable => {
-                self.actions.push_back(GateAction::Response(request, Response::Deleted))
-            }
+            DurableFlag::Durable => self.respond(request, Response::Deleted),
         }
     }
 
@@ -288,9 +286,7 @@ impl Gate {
                 if let Some(in_flight) = self.in_flight.pop_front() {
                     assert_eq!(in_flight.batch.first(), batch.first(), "out of order");
                     let requests = [in_flight.request].into_iter().chain(in_flight.waiting);
-                    let responses =
-                        requests.map(|request| GateAction::Response(request, Response::Added));
-                    self.actions.extend(responses);
+                    requests.for_each(|request| self.respond(request, Response::Added));
                 }
                 if self.in_flight.is_empty() {
                     self.in_flight_max = None;
@@ -307,10 +303,7 @@ impl Gate {
                 if let DurableFlag::Writing { waiting } =
                     mem::replace(&mut self.tombstone, DurableFlag::Durable)
                 {
-                    let requests = waiting.into_iter();
-                    let responses =
-                        requests.map(|request| GateAction::Response(request, Response::Deleted));
-                    self.actions.extend(responses);
+                    waiting.into_iter().for_each(|it| self.respond(it, Response::Deleted));
                 }
             }
         }
@@ -433,11 +426,14 @@ impl Gate {
     }
 
     fn respond_to_fence(&mut self, request: RequestId) {
-        let response = Response::Fenced { last_add_confirmed: self.last_add_confirmed };
-        self.actions.push_back(GateAction::Response(request, response));
+        self.respond(request, Response::Fenced { last_add_confirmed: self.last_add_confirmed });
     }
 
     fn refuse(&mut self, request: RequestId, refusal: Refusal) {
-        self.actions.push_back(GateAction::Response(request, Response::Refused(refusal)));
+        self.respond(request, Response::Refused(refusal));
+    }
+
+    fn respond(&mut self, request: RequestId, response: Response) {
+        self.actions.push_back(GateAction::Response(request, response));
     }
 }

@@ -41,7 +41,7 @@
 //! # let (ledger, writer) = (LedgerId::new(7).unwrap(), WriterId(uuid::Uuid::from_u128(1)));
 //! # let metadata = LedgerMetadata::new(ledger, writer, Replication::DEFAULT, ensemble);
 //! // The ledger has an ensemble of three bookies and an ack quorum of two.
-//! let mut writer = Writer::new(MetadataVersion(1), metadata);
+//! let mut writer = Writer::new(&Default::default(), MetadataVersion(1), metadata);
 //! let entry = writer.append(b"hello", 0).unwrap();
 //!
 //! // The caller drains the actions and sends the entry to the bookies.

@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 
 use crate::writer::CasOutcome;
 use crate::{
-    BookieId, Entry, EntryId, Fragment, LedgerMetadata, LedgerState, MetadataVersion, Placement,
-    Places, Refusal, Replication, Tenure,
+    BookieId, Entry, EntryId, Fragment, LedgerMetadata, LedgerState, MetadataVersion, Places,
+    Refusal, Tenure,
 };
 
 pub use actions::{RecoveryAction, RecoveryError};
@@ -273,16 +273,6 @@ impl Recovery {
             Phase::ForwardRead(forward_read) => forward_read.write_backs.ensemble(),
             _ => &self.metadata.last_fragment().ensemble,
         }
-    }
-
-    /// Returns the ledger's replication settings.
-    pub const fn replication(&self) -> Replication {
-        self.metadata.replication
-    }
-
-    /// Returns the ledger's placement rule.
-    pub fn placement(&self) -> Placement {
-        self.metadata.placement()
     }
 
     /// Returns the places whose bookies have failed and are needed for write-backs.

@@ -39,13 +39,6 @@ impl<T> SmallQueue<T> {
         self.first.replace(self.rest.pop_front()?)
     }
 
-    /// Removes the elements for which `keep` is false.
-    pub fn retain(&mut self, mut keep: impl FnMut(&T) -> bool) {
-        let first = self.first.take().filter(&mut keep);
-        self.rest.retain(keep);
-        self.first = first.or_else(|| self.rest.pop_front());
-    }
-
     /// Returns a mutable reference to the element at `index`, counted from the front.
     pub fn get_mut(&mut self, index: usize) -> Option<&mut T> {
         self.iter_mut().nth(index)
@@ -77,11 +70,6 @@ impl<T> SmallQueue<T> {
     /// Returns the oldest element.
     pub const fn front(&self) -> Option<&T> {
         self.first.as_ref()
-    }
-
-    /// Returns the newest element.
-    pub fn back(&self) -> Option<&T> {
-        self.rest.back().or(self.first.as_ref())
     }
 
     /// Returns the number of elements.
@@ -127,12 +115,8 @@ mod tests {
         fn it_behaves_as_the_standard_queue(steps: Vec<(u8, u8)>) {
             let (mut queue, mut model) = (SmallQueue::new(), VecDeque::new());
             for (step, value) in steps {
-                match step % 8 {
-                    0 => {
-                        queue.retain(|element| *element < value);
-                        model.retain(|element| *element < value);
-                    }
-                    1..4 => prop_assert_eq!(queue.pop_front(), model.pop_front()),
+                match step % 7 {
+                    0..3 => prop_assert_eq!(queue.pop_front(), model.pop_front()),
                     _ => {
                         queue.push_back(value);
                         model.push_back(value);
@@ -140,7 +124,7 @@ mod tests {
                 }
                 let index = usize::from(value % 4);
                 prop_assert_eq!(queue.get_mut(index), model.get_mut(index));
-                prop_assert_eq!((queue.front(), queue.back()), (model.front(), model.back()));
+                prop_assert_eq!(queue.front(), model.front());
                 prop_assert_eq!((queue.len(), queue.is_empty()), (model.len(), model.is_empty()));
             }
             prop_assert!(queue.into_iter().eq(model));

@@ -115,17 +115,12 @@ impl PlaceState {
 }
 
 impl Writer {
-    /// Creates the writer of a newly created ledger.
-    pub fn new(version: MetadataVersion, metadata: LedgerMetadata) -> Self {
-        Self::new_without(&BTreeMap::new(), version, metadata)
-    }
-
-    /// Creates the writer of a newly created ledger, some of whose bookies are not writable. `failed` maps
-    /// their places to the reasons.
+    /// Creates the writer of a newly created ledger. `failed` maps the places whose bookies are not
+    /// writable to the reasons.
     ///
     /// Replacements are requested immediately. Until they are chosen, these bookies are treated like any that
     /// fail later.
-    pub fn new_without(
+    pub fn new(
         failed: &BTreeMap<usize, Refusal>,
         version: MetadataVersion,
         metadata: LedgerMetadata,

@@ -6,7 +6,7 @@ use std::num::NonZeroU8;
 use std::sync::{Arc, Weak};
 
 use inkfast_catalog::{Catalog, CatalogError, Registration};
-use inkfast_protocol::messages::{Fence, FenceStatus, GetLoad, Load, Refused, kind};
+use inkfast_protocol::messages::{Fence, FenceStatus, Refused, kind};
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerIdentity, Refusal};
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Backoff, Connection, Endpoint, Frame, Remote, Role, Stream, Target, denied};
@@ -137,7 +137,7 @@ impl Connections {
         &self.0.registry
     }
 
-    pub(super) fn catalog(&self) -> &Catalog {
+    pub(crate) fn catalog(&self) -> &Catalog {
         &self.0.catalog
     }
 
@@ -198,22 +198,14 @@ impl Connections {
     ) -> Result<FenceStatus, Refusal> {
         let request = Fence { ledger: ledger.id.get(), fence, creation: ledger.creation_bytes() };
         let request = Frame::message(kind::FENCE, &request);
-        let response = self.request(bookie, request, deadline).await?;
-        if response.kind != kind::FENCE_STATUS {
-            return Err(refusal(&response));
-        }
-        let status: FenceStatus = response.decode().map_err(unreachable)?;
+        let status: FenceStatus =
+            self.request(bookie, request, kind::FENCE_STATUS, deadline).await?;
         if fence && !status.fenced {
             return Err(Refusal::Unknown(
                 "responded to a fence request without fencing".to_owned(),
             ));
         }
         Ok(status)
-    }
-
-    /// Returns what a bookie has done since its start.
-    pub async fn load(&self, bookie: BookieId) -> Result<Load, Refusal> {
-        self.call(bookie, Frame::message(kind::GET_LOAD, &GetLoad {}), kind::LOAD).await
     }
 
     /// Sends a request, and decodes a response of the expected kind.
@@ -223,27 +215,28 @@ impl Connections {
         request: Frame,
         expected: u8,
     ) -> Result<M, Refusal> {
-        let response = self.request(bookie, request, self.0.deadlines.add).await?;
-        match response.kind == expected {
-            true => response.decode().map_err(unreachable),
-            false => Err(refusal(&response)),
-        }
+        self.request(bookie, request, expected, self.0.deadlines.add).await
     }
 
-    /// Sends a request on a stream of its own, and returns the response.
-    async fn request(
+    /// Like [`call`](Self::call), with another deadline. Each request has a stream of its own.
+    async fn request<M: Message + Default>(
         &self,
         bookie: BookieId,
         request: Frame,
+        expected: u8,
         deadline: Duration,
-    ) -> Result<Frame, Refusal> {
+    ) -> Result<M, Refusal> {
         let response = self.within(deadline, async {
             let connection = self.connection(bookie, Traffic::Adds(Lane::default())).await?;
             // The request gets no timeout of its own. `within` enforces the deadline, with a clock that stops while the
             // process is suspended.
             connection.request(request, Duration::MAX).await.map_err(unreachable)
         });
-        response.await
+        let response = response.await?;
+        if response.kind != expected {
+            return Err(refusal(&response));
+        }
+        response.decode().map_err(unreachable)
     }
 
     /// Bounds the time that a bookie has to respond. A timeout proves nothing about a ledger.
@@ -252,8 +245,7 @@ impl Connections {
         deadline: Duration,
         work: impl Future<Output = Result<T, Refusal>>,
     ) -> Result<T, Refusal> {
-        let late = || Err(Refusal::Unknown(format!("no response within {deadline:?}")));
-        self.0.clock.timeout(deadline, work).await.unwrap_or_else(late)
+        self.0.clock.timeout(deadline, work).await.unwrap_or_else(|| Err(no_response(deadline)))
     }
 
     /// Records that a bookie stopped accepting adds to a ledger. If the cause may concern all ledgers, no writer
@@ -456,6 +448,11 @@ pub fn refusal(frame: &Frame) -> Refusal {
         return Refusal::Unknown(format!("unexpected response frame of kind {}", frame.kind));
     }
     frame.decode::<Refused>().map_or_else(unreachable, Refusal::from_message)
+}
+
+/// Makes a refusal of a bookie's silence. It decides nothing about a ledger.
+pub(super) fn no_response(limit: Duration) -> Refusal {
+    Refusal::Unknown(format!("no response within {limit:?}"))
 }
 
 /// Makes a refusal of a failure to reach a bookie. It decides nothing about a ledger.

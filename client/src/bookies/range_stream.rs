@@ -15,7 +15,7 @@ use inkfast_wire::{Frame, FrameReceiver, Stream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Duration, Instant, sleep_until};
 
-use super::connections::{Connections, unreachable};
+use super::connections::{Connections, no_response, unreachable};
 use super::push_stream::{PushEvent, StripeDecoder, notice_interval_ms};
 use super::read_load::ReadWindow;
 
@@ -221,8 +221,4 @@ impl RangeStream {
         // The reader may have ended.
         let _ = self.events.send((self.request.id, event)).await;
     }
-}
-
-fn no_response(limit: Duration) -> Refusal {
-    Refusal::Unknown(format!("no response within {limit:?}"))
 }

@@ -13,7 +13,7 @@ use inkfast_wire::{Frame, FrameReceiver, FrameSender};
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant};
 
-use super::connections::{Connections, refusal, unreachable};
+use super::connections::{Connections, no_response, refusal, unreachable};
 
 /// The parameters of a stream.
 #[derive(Clone, Copy)]
@@ -100,9 +100,7 @@ async fn serve(
                 outcome?;
                 waiting_since = Instant::now();
             }
-            () = silence, if !outstanding.is_empty() => {
-                return Err(Refusal::Unknown(format!("no response within {deadline:?}")));
-            }
+            () = silence, if !outstanding.is_empty() => return Err(no_response(deadline)),
         }
     }
     Ok(())

@@ -114,13 +114,6 @@ impl Registry {
         self.0.state.lock().sites.entry(bookie).or_insert_with(|| site.clone());
     }
 
-    /// Returns the bookies that have failed recently, each with whether it is still unresponsive.
-    pub fn failures(&self) -> BTreeMap<BookieId, bool> {
-        let state = self.0.state.lock();
-        let recent = state.failures.iter().filter(|(_, failure)| failure.is_recent());
-        recent.map(|(bookie, failure)| (*bookie, failure.is_silent)).collect()
-    }
-
     /// Sets the rack of this client, once.
     pub(crate) fn set_rack(&self, rack: String) {
         let _ = self.0.rack.set(rack);
@@ -133,14 +126,8 @@ impl Registry {
     /// Returns whether a bookie is in this client's rack; none if the client has no rack.
     pub(crate) fn is_near(&self, bookie: BookieId) -> Option<bool> {
         let rack = self.rack()?;
-        Some(
-            self.0
-                .state
-                .lock()
-                .sites
-                .get(&bookie)
-                .is_some_and(|it| it.rack.as_deref() == Some(rack)),
-        )
+        let state = self.0.state.lock();
+        Some(state.sites.get(&bookie).is_some_and(|site| site.rack.as_deref() == Some(rack)))
     }
 
     /// Returns the bookies of a ledger that are in this client's rack, and are not known to be down.

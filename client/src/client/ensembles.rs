@@ -43,7 +43,7 @@ impl Client {
         rule: Rule,
     ) -> Result<(Vec<BookieId>, Vec<UnwritableBookie>), Error> {
         rule.check()?;
-        let registry = self.bookies.connections().registry();
+        let registry = self.connections().registry();
         let registered = self.catalog.shared_registrations().await?;
         let candidates = registry.candidates_of(registered.iter().map(|(id, found)| (*id, found)));
         if let Ok(ensemble) = placement::ensemble(&candidates, rule) {
@@ -65,7 +65,7 @@ impl Client {
     /// Fails if a new ledger could not get an ensemble now. Sends no request if the known bookies are enough.
     pub(crate) async fn check_ensemble(&self, rule: Rule) -> Result<(), Error> {
         rule.check()?;
-        let known = self.bookies.connections().registry().candidates(&[]);
+        let known = self.connections().registry().candidates(&[]);
         match placement::ensemble(&known, rule) {
             Ok(_) => Ok(()),
             Err(_) => self.choose_ensemble(rule).await.map(drop),

@@ -31,11 +31,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let unit = if unit.is_empty() { "s" } else { unit };
     let unit_ms = UNITS_MS.iter().find(|(name, _)| *name == unit).map(|(_, ms)| *ms);
     // The limit keeps sums of durations and times from overflowing.
-    let ms = number
-        .parse::<u32>()
-        .ok()
-        .zip(unit_ms)
-        .and_then(|(number, unit)| unit.checked_mul(number.into()));
+    let number = number.parse::<u32>().ok();
+    let ms = number.zip(unit_ms).and_then(|(number, unit)| unit.checked_mul(number.into()));
     match ms.filter(|ms| ms / DAY_MS <= u32::MAX.into()) {
         Some(ms) => Ok(Duration::from_millis(ms)),
         _ => Err(format!(

@@ -43,10 +43,7 @@ impl Announcer {
         F: Future<Output = Result<CasOutcome, CatalogError>>,
     {
         let client = &self.log.client;
-        let share = client
-            .leases()
-            .share(client.catalog(), client.bookies().connections(), self.ttl)
-            .await?;
+        let share = client.leases().share(client.connections(), self.ttl).await?;
         let outcome = commit(Announcement { bytes: self.bytes.clone(), lease: share.id() }).await;
         match outcome {
             Ok(CasOutcome::Won(_)) => {

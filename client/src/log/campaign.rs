@@ -11,7 +11,7 @@ use inkfast_catalog::access::Right;
 use inkfast_protocol::log::check_name;
 use inkfast_wire::Backoff;
 
-use super::take_over::{Request, check_announcement};
+use super::take_over::Request;
 use super::{Log, LogWriter};
 use crate::Error;
 
@@ -43,26 +43,22 @@ const BACKOFF: Backoff = Backoff::from_millis(100, 1000);
 /// ```
 #[must_use = "a campaign begins when it is awaited"]
 pub struct Campaign {
-    candidate: Candidate,
+    log: Log,
+    request: Request,
     /// From the first poll on.
     running: Option<BoxFuture<'static, Result<LogWriter, Error>>>,
 }
 
-#[derive(Clone, Debug)]
-struct Candidate {
-    log: Log,
-    announcement: Bytes,
-    lease: Option<Duration>,
-}
-
 impl Campaign {
     pub(super) const fn new(log: Log, announcement: Bytes) -> Self {
-        Self { candidate: Candidate { log, announcement, lease: None }, running: None }
+        let announcement = Some(announcement);
+        let request = Request { announcement, lease: None, is_campaign: true, after: None };
+        Self { log, request, running: None }
     }
 
     /// Sets the [lease](super::TakeOver::with_lease) of the announcement. Default: 5 s.
     pub const fn with_lease(mut self, lease: Duration) -> Self {
-        self.candidate.lease = Some(lease);
+        self.request.lease = Some(lease);
         self
     }
 }
@@ -71,10 +67,10 @@ impl Future for Campaign {
     type Output = Result<LogWriter, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { candidate, running } = &mut *self;
+        let Self { log, request, running } = &mut *self;
         let running = running.get_or_insert_with(|| {
-            let candidate = candidate.clone();
-            async move { candidate.log.needing(&[Right::Write], candidate.run()).await }.boxed()
+            let (log, request) = (log.clone(), request.clone());
+            async move { log.needing(&[Right::Write], run(&log, request)).await }.boxed()
         });
         running.as_mut().poll(context)
     }
@@ -82,40 +78,35 @@ impl Future for Campaign {
 
 impl fmt::Debug for Campaign {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Campaign").field("log", &self.candidate.log.name).finish_non_exhaustive()
+        f.debug_struct("Campaign").field("log", &self.log.name).finish_non_exhaustive()
     }
 }
 
-impl Candidate {
-    async fn run(&self) -> Result<LogWriter, Error> {
-        check_announcement(&self.announcement)?;
-        let mut backoff = BACKOFF;
-        loop {
-            match self.take_vacant_log().await {
-                Err(error) if error.is_fenced() => {}
-                Err(error) if error.is_retryable() => {
-                    tracing::warn!(log = %self.log.name, %error, "failed to take over, retrying");
-                    self.log.client.runtime().run(backoff.wait().map(Ok)).await?;
-                }
-                outcome => return outcome,
+async fn run(log: &Log, request: Request) -> Result<LogWriter, Error> {
+    request.check()?;
+    let mut backoff = BACKOFF;
+    loop {
+        match take_vacant_log(log, request.clone()).await {
+            Err(error) if error.is_fenced() => {}
+            Err(error) if error.is_retryable() => {
+                tracing::warn!(log = %log.name, %error, "failed to take over, retrying");
+                log.client.runtime().run(backoff.wait().map(Ok)).await?;
             }
+            outcome => return outcome,
         }
     }
+}
 
-    async fn take_vacant_log(&self) -> Result<LogWriter, Error> {
-        self.log.client.runtime().run(self.until_vacant()).await?;
-        let announcement = Some(self.announcement.clone());
-        let request = Request { announcement, lease: self.lease, is_campaign: true, after: None };
-        request.run(self.log.clone()).await
-    }
+async fn take_vacant_log(log: &Log, request: Request) -> Result<LogWriter, Error> {
+    log.client.runtime().run(until_vacant(log)).await?;
+    request.run(log.clone()).await
+}
 
-    /// Waits until the log may have no leader.
-    async fn until_vacant(&self) -> Result<(), Error> {
-        let Log { client, name, .. } = &self.log;
-        check_name(name).map_err(Error::Invalid)?;
-        // A new subscription starts with the current state, even if that equals the state of the last attempt.
-        let mut is_vacant = client.catalog().subscribe_to_vacancy(name);
-        while !client.while_permitted(name, is_vacant.next().err_into()).await? {}
-        Ok(())
-    }
+/// Waits until the log may have no leader.
+async fn until_vacant(Log { client, name, .. }: &Log) -> Result<(), Error> {
+    check_name(name).map_err(Error::Invalid)?;
+    // A new subscription starts with the current state, even if that equals the state of the last attempt.
+    let mut is_vacant = client.catalog().subscribe_to_vacancy(name);
+    while !client.while_permitted(name, is_vacant.next().err_into()).await? {}
+    Ok(())
 }

@@ -4,21 +4,16 @@ use std::ops::Range;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use futures::future::FutureExt;
-use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_catalog::AnnouncedLeader;
 use inkfast_protocol::log::{
     LogMetadata, Positions, Restoring, Segment, VersionedLedger, VersionedLog,
 };
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
 
-use super::operations::existing;
+use super::operations::read_ledgers;
 use super::{Log, records, repeat_if_trimmed};
 use crate::Error;
 use crate::clock::system_time;
-
-/// How many ledgers are read at once.
-const READS_MAX: usize = 16;
 
 /// The size and the writer of a log.
 #[derive(Clone, Debug)]
@@ -213,10 +208,9 @@ pub(super) async fn segments(log: &Log) -> Result<Vec<SegmentInfo>, Error> {
 
 /// Reads a log, and the ledger of each segment.
 async fn with_ledgers(log: &Log) -> Result<(VersionedLog, Vec<Option<VersionedLedger>>), Error> {
-    let (known, catalog) = (log.metadata().await?, log.client.catalog());
-    let read = |segment: &Segment| existing(catalog.ledger(segment.ledger)).boxed();
-    let reads: Vec<_> = known.value.segments.iter().map(read).collect();
-    let ledgers: Vec<_> = stream::iter(reads).buffered(READS_MAX).try_collect().await?;
+    let known = log.metadata().await?;
+    let ids: Vec<_> = known.value.segments.iter().map(|segment| segment.ledger).collect();
+    let ledgers = read_ledgers(log, &ids).await?;
     if ledgers.contains(&None) && log.metadata().await?.version != known.version {
         // A ledger is missing and the log has changed, probably by a trim. This error makes the caller retry.
         return Err(Error::LedgerDeleted(known.value.segments[0].ledger));

@@ -1,8 +1,6 @@
 //! Carries out the requests of a [takeover](inkfast_protocol::log::TakeOver), in the order in which it makes them: it reads
 //! the log, recovers the last ledger, prepares the next one, and commits that.
 
-use std::time::Duration;
-
 use inkfast_catalog::logs::ChangeDetails;
 use inkfast_metastore::Error as StoreError;
 use inkfast_protocol::LedgerId;
@@ -14,12 +12,12 @@ use tokio::time::Instant;
 
 use super::announcer::Announcer;
 use super::next_ledger::{prepare_ledger, prepare_next};
-use super::operations::{Responder, recover, respond};
+use super::operations::{Plain, Responder, recover};
 use super::options::Inherited;
 use super::times::LastSegment;
 use super::{Log, LogOptions, LogWriter};
 use crate::client::PreparedLedger;
-use crate::recover::Terms;
+use crate::recover::{Goal, Terms};
 use crate::turn::Turn;
 use crate::{Error, MetastoreError};
 
@@ -42,10 +40,6 @@ pub(super) struct NewWriter {
 }
 
 impl Responder for NewWriter {
-    fn waited(&self) -> Duration {
-        self.turn.waited
-    }
-
     async fn respond(&mut self, log: &Log, request: &LogRequest) -> Result<LogResponse, Error> {
         match request {
             LogRequest::ReadLog => self.read_log(log).await,
@@ -60,7 +54,7 @@ impl Responder for NewWriter {
                 self.commit(log, change).await.map(LogResponse::Committed)
             }
             LogRequest::ReadLedgers(_) | LogRequest::DeleteCursors(_) => {
-                respond(log, request, &self.details).await
+                Plain { goal: Goal::Closed, details: &self.details }.respond(log, request).await
             }
         }
     }
@@ -126,8 +120,8 @@ impl NewWriter {
         };
         // This check comes first, so that the previous writer is not fenced by a takeover that cannot replace it.
         log.client.check_ensemble(self.options.rule()).await?;
-        let closed = match recover(log, ledger, Terms { turn: Some(&mut self.turn), premise }).await
-        {
+        let terms = Terms { goal: Goal::Closed, turn: Some(&mut self.turn), premise };
+        let closed = match recover(log, ledger, terms).await {
             // The premise no longer holds: a writer has announced itself meanwhile.
             Err(Error::Metastore(MetastoreError(StoreError::Conflict { .. }))) => {
                 return Err(log.error(LogError::Fenced));

@@ -15,10 +15,9 @@ pub(super) async fn prepare_ledger(
     log: &Log,
     options: &LogOptions,
 ) -> Result<PreparedLedger, Error> {
-    let prepared = log.client.prepare_ledger(new_writer_id(), options.rule());
-    let PreparedLedger { metadata, unwritable } = prepared.await?;
-    let metadata = LedgerMetadata { log: Some(log.name.to_string()), ..metadata };
-    Ok(PreparedLedger { metadata, unwritable })
+    let mut prepared = log.client.prepare_ledger(new_writer_id(), options.rule()).await?;
+    prepared.metadata.log = Some(log.name.to_string());
+    Ok(prepared)
 }
 
 /// Prepares the log's next ledger on the bookies of the current one, although their disks are full. Returns `None`

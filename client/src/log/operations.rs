@@ -14,19 +14,14 @@ use inkfast_protocol::writer::CasOutcome;
 use tokio::time::Instant;
 
 use super::Log;
-use crate::recover::Terms;
+use crate::recover::{Goal, Terms};
 use crate::{Error, recover};
 
 /// How many ledgers are read at once.
-const READS_MAX: usize = 16;
+pub(super) const READS_MAX: usize = 16;
 
 /// Carries out the requests of one operation.
 pub(super) trait Responder {
-    /// Returns how much of its deadline the operation has used before it began.
-    fn waited(&self) -> Duration {
-        Duration::ZERO
-    }
-
     fn respond(
         &mut self,
         log: &Log,
@@ -34,22 +29,37 @@ pub(super) trait Responder {
     ) -> impl Future<Output = Result<LogResponse, Error>> + Send;
 }
 
-/// The responder of every operation except a takeover.
-struct Plain<'a> {
+/// Carries out the requests that need no state of their operation: all except some of a takeover.
+pub(super) struct Plain<'a> {
     /// See [`LogOperation::NEEDS_END`].
-    needs_end: bool,
-    details: &'a ChangeDetails,
+    pub(super) goal: Goal,
+    pub(super) details: &'a ChangeDetails,
 }
 
 impl Responder for Plain<'_> {
     async fn respond(&mut self, log: &Log, request: &LogRequest) -> Result<LogResponse, Error> {
-        match request {
-            LogRequest::Recover(ledger) if !self.needs_end => {
-                let fenced = recover::fence(log.client.bookies(), log.client.catalog(), *ledger);
-                Ok(LogResponse::Ledgers(existing(Box::pin(fenced)).await?.into_iter().collect()))
+        let catalog = log.client.catalog();
+        Ok(match request {
+            LogRequest::ReadLog => LogResponse::Log(catalog.log(&log.name).await?),
+            LogRequest::ReadLedgers(ledgers) => {
+                let found = read_ledgers(log, ledgers).await?;
+                LogResponse::Ledgers(found.into_iter().flatten().collect())
             }
-            _ => respond(log, request, self.details).await,
-        }
+            LogRequest::Recover(ledger) => {
+                let terms = Terms { goal: self.goal, ..Terms::default() };
+                LogResponse::Ledgers(recover(log, *ledger, terms).await?)
+            }
+            LogRequest::Commit(change) => {
+                LogResponse::Committed(catalog.commit_log(&log.name, change, self.details).await?)
+            }
+            LogRequest::DeleteCursors(id) => {
+                catalog.delete_dependents(&log.name, *id).await?;
+                LogResponse::CursorsDeleted
+            }
+            LogRequest::CheckBookies | LogRequest::PrepareLedger => {
+                unreachable!("only a takeover makes the request {request:?}")
+            }
+        })
     }
 }
 
@@ -64,11 +74,12 @@ pub(super) async fn run_with<O: LogOperation>(
     operation: O,
     details: &ChangeDetails,
 ) -> Result<O::Output, Error> {
-    let mut responder = Plain { needs_end: O::NEEDS_END, details };
-    log.client.runtime().run(carry_out(log, operation, &mut responder)).await
+    let goal = if O::NEEDS_END { Goal::Closed } else { Goal::Fenced };
+    let mut responder = Plain { goal, details };
+    log.client.runtime().run(carry_out(log, operation, &mut responder, Duration::ZERO)).await
 }
 
-/// Runs an operation to completion, on the client's runtime.
+/// Runs an operation to completion, on the client's runtime. `waited` is how much of its deadline it has used before.
 ///
 /// Fails with [`Error::TimedOut`] if the metastore is unavailable until the recovery deadline, or denies the
 /// operation after a transaction with an unknown outcome. The operation may still take effect.
@@ -76,11 +87,11 @@ pub(super) async fn carry_out<O: LogOperation>(
     log: &Log,
     mut operation: O,
     responder: &mut impl Responder,
+    waited: Duration,
 ) -> Result<O::Output, Error> {
     check_name(&log.name).map_err(Error::Invalid)?;
-    let connections = log.client.bookies().connections();
-    let (begun_at, deadline) =
-        (Instant::now() - responder.waited(), connections.deadlines().recovery);
+    let connections = log.client.connections();
+    let (begun_at, deadline) = (Instant::now() - waited, connections.deadlines().recovery);
     let mut step = operation.begin();
     let mut obstacle = String::new();
     let mut may_be_changed = false;
@@ -122,49 +133,28 @@ pub(super) async fn carry_out<O: LogOperation>(
     }
 }
 
-/// Carries out a request that needs no state of its operation.
-pub(super) async fn respond(
+/// Reads the metadata of some ledgers. Those that were deleted have none.
+pub(super) async fn read_ledgers(
     log: &Log,
-    request: &LogRequest,
-    details: &ChangeDetails,
-) -> Result<LogResponse, Error> {
-    let catalog = log.client.catalog();
-    Ok(match request {
-        LogRequest::ReadLog => LogResponse::Log(catalog.log(&log.name).await?),
-        LogRequest::ReadLedgers(ledgers) => {
-            let reads = ledgers.iter().map(|ledger| existing(catalog.ledger(*ledger)).boxed());
-            let reads: Vec<_> = reads.collect();
-            let found: Vec<_> = stream::iter(reads).buffered(READS_MAX).try_collect().await?;
-            LogResponse::Ledgers(found.into_iter().flatten().collect())
-        }
-        LogRequest::Recover(ledger) => {
-            LogResponse::Ledgers(recover(log, *ledger, Terms::default()).await?)
-        }
-        LogRequest::Commit(change) => {
-            LogResponse::Committed(catalog.commit_log(&log.name, change, details).await?)
-        }
-        LogRequest::DeleteCursors(id) => {
-            catalog.delete_dependents(&log.name, *id).await?;
-            LogResponse::CursorsDeleted
-        }
-        LogRequest::CheckBookies | LogRequest::PrepareLedger => {
-            unreachable!("only a takeover makes the request {request:?}")
-        }
-    })
+    ledgers: &[LedgerId],
+) -> Result<Vec<Option<VersionedLedger>>, Error> {
+    let read = |ledger: &LedgerId| existing(log.client.catalog().ledger(*ledger)).boxed();
+    let reads: Vec<_> = ledgers.iter().map(read).collect();
+    stream::iter(reads).buffered(READS_MAX).try_collect().await
 }
 
-/// Closes a ledger, and returns it unless it was deleted.
+/// Recovers a ledger, and returns it unless it was deleted.
 pub(super) async fn recover(
     log: &Log,
     ledger: LedgerId,
     terms: Terms<'_>,
 ) -> Result<Vec<VersionedLedger>, Error> {
-    let recovered = recover::recover(log.client.bookies(), log.client.catalog(), ledger, terms);
+    let recovered = recover::recover(log.client.bookies(), ledger, terms);
     Ok(existing(Box::pin(recovered)).await?.into_iter().collect())
 }
 
 /// Returns none for a ledger that was deleted.
-pub(super) async fn existing(
+async fn existing(
     read: impl Future<Output = Result<VersionedLedger, impl Into<Error>>>,
 ) -> Result<Option<VersionedLedger>, Error> {
     match read.await.map_err(Into::into) {

@@ -14,12 +14,9 @@ use inkfast_protocol::log::{Deletion, Trim, VersionedLedger, VersionedLog};
 use inkfast_protocol::{LedgerId, LedgerState};
 
 use super::Log;
-use super::operations::{run, run_with};
+use super::operations::{READS_MAX, run, run_with};
 use crate::clock::unix_time_ms;
 use crate::{ClientName, Error};
-
-/// How many ledgers are read at once.
-const READS_MAX: usize = 16;
 
 /// A log's retention policy. By default, records are kept forever.
 ///

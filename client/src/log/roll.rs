@@ -19,7 +19,7 @@ impl Log {
     /// Fails with [`Error::TimedOut`] after [`Deadlines::recovery`](crate::Deadlines::recovery), for example
     /// because the writer is older than release 0.1.3. The request then remains in effect.
     pub async fn roll(&self) -> Result<u64, Error> {
-        let connections = self.client.bookies().connections();
+        let connections = self.client.connections();
         let deadline = connections.deadlines().recovery;
         let roll = async {
             connections.clock().timeout(deadline, self.request_roll()).await.unwrap_or_else(|| {

@@ -55,7 +55,7 @@ pub struct TakeOver {
     running: Option<BoxFuture<'static, Result<LogWriter, Error>>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Request {
     /// The epoch that the log must have.
     pub(super) after: Option<Option<u64>>,
@@ -113,21 +113,21 @@ impl fmt::Debug for TakeOver {
     }
 }
 
-/// Fails if an announcement is too large.
-pub(super) fn check_announcement(bytes: &Bytes) -> Result<(), Error> {
-    if bytes.len() > ANNOUNCEMENT_BYTES_MAX {
-        let why = format!(
-            "announcement of {} bytes exceeds the limit of {ANNOUNCEMENT_BYTES_MAX}",
-            bytes.len()
-        );
-        return Err(Error::Invalid(why));
-    }
-    Ok(())
-}
-
 impl Request {
+    /// Fails if the announcement is too large.
+    pub(super) fn check(&self) -> Result<(), Error> {
+        let bytes = self.announcement.as_ref().map_or(0, Bytes::len);
+        if bytes > ANNOUNCEMENT_BYTES_MAX {
+            let why = format!(
+                "announcement of {bytes} bytes exceeds the limit of {ANNOUNCEMENT_BYTES_MAX}"
+            );
+            return Err(Error::Invalid(why));
+        }
+        Ok(())
+    }
+
     pub(super) async fn run(self, log: Log) -> Result<LogWriter, Error> {
-        self.announcement.iter().try_for_each(check_announcement)?;
+        self.check()?;
         let operation = match self.after {
             None => log::TakeOver::new(),
             Some(epoch) => log::TakeOver::after(epoch.map(parse_epoch).transpose()?),
@@ -148,7 +148,7 @@ impl Request {
 
     async fn take(self, log: Log, operation: log::TakeOver) -> Result<LogWriter, Error> {
         let Self { announcement, lease, is_campaign, .. } = self;
-        let deadline = log.client.bookies().connections().deadlines().recovery;
+        let deadline = log.client.connections().deadlines().recovery;
         let turn = match is_campaign {
             true => Some(Turn::of_campaign(log.client.takeovers()).await),
             false => Turn::within(log.client.takeovers(), deadline).await,
@@ -161,8 +161,10 @@ impl Request {
         })?;
         let announcer =
             announcement.map(|bytes| Announcer::new(log.clone(), bytes, lease.unwrap_or(LEASE)));
+        let waited = turn.waited;
         let mut writer = NewWriter::new(turn, announcer, is_campaign);
-        let taken = log.client.runtime().run(carry_out(&log, operation, &mut writer)).await?;
+        let taken =
+            log.client.runtime().run(carry_out(&log, operation, &mut writer, waited)).await?;
         writer.finish(log, taken)
     }
 }

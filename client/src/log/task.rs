@@ -183,8 +183,8 @@ impl LogTask {
         let Some(closed) = driver.lock().detach() else { return };
         let readable = driver.lock().readable();
         self.chain.note_ledger(readable);
-        next.created_at_ms = next.created_at_ms.max(driver.lock().written_at_ms());
-        let incomplete = driver.lock().incomplete_bookies();
+        next.created_at_ms = next.created_at_ms.max(driver.lock().writer().written_at_ms());
+        let incomplete = driver.lock().writer().incomplete_bookies();
         let details = ChangeDetails { unwritable, incomplete, ..ChangeDetails::default() };
         let roll = Roll::new(self.known.clone(), closed, next);
         let error = match Box::pin(run_with(&self.log, roll, &details)).await {
@@ -193,12 +193,8 @@ impl LogTask {
                 self.backoff.reset();
                 self.set_known(segment.log.clone());
                 (self.rolled_at, self.is_due) = (Instant::now(), false);
-                continue_in(
-                    driver,
-                    self.log.client.catalog().clone(),
-                    segment,
-                    &details.unwritable,
-                );
+                let catalog = self.log.client.catalog().clone();
+                continue_in(driver, catalog, segment, &details.unwritable);
                 self.apply_limits(&mut driver.lock());
                 return;
             }
@@ -253,7 +249,7 @@ impl LogTask {
 
     /// Connects to the bookies of the next ledger, so that its first records need not wait for that.
     async fn connect(&self, next: &LedgerMetadata, unwritable: &[UnwritableBookie]) {
-        let connections = self.log.client.bookies().connections();
+        let connections = self.log.client.connections();
         let connect = |bookie: &BookieId| {
             connections.status(*bookie, next.into(), false, CONNECT_TIMEOUT).boxed()
         };
@@ -279,14 +275,11 @@ impl LogTask {
                 return Ok(Fates::UNKNOWN);
             }
             let fates = run(&self.log, Settlement::new(&self.known.value)).await?;
-            let (ledger, writer) = {
-                let driver = driver.lock();
-                (driver.ledger(), driver.writer_id())
-            };
+            let LedgerMetadata { ledger, writer, .. } = *driver.lock().writer().metadata();
             let stored = self.log.client.catalog().existing_ledger(ledger).await?;
             Ok(fates.checked(writer, stored.map(|it| it.value.writer)))
         };
-        let clock = self.log.client.bookies().connections().clock();
+        let clock = self.log.client.connections().clock();
         let settled = clock.timeout(time, Box::pin(settlement)).await;
         let late = || Err(Error::TimedOut { what: format!("recovering the log within {time:?}") });
         let fates = settled.unwrap_or_else(late).unwrap_or_else(|error| {

@@ -4,14 +4,14 @@
 //! previous entry's or the ledger's creation time. It is therefore enough that a ledger's creation time is not
 //! before the log's last record.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use inkfast_protocol::log::{LogMetadata, VersionedLedger, VersionedLog};
 use inkfast_protocol::{EntryId, LedgerState};
 
 use super::Log;
 use super::records::open_segment;
-use crate::clock::unix_time_ms;
+use crate::clock::{to_unix_ms, unix_time_ms};
 use crate::{Error, LedgerReader};
 
 /// For how many read deadlines a takeover waits for the time of the last record.
@@ -48,7 +48,7 @@ impl LastSegment {
         // If the recovery was slow, all bookies are, and asking the next one only adds load.
         let reader = reader.hedging_after(self.recovery);
         // A read waits for a busy bookie much longer than for a silent one.
-        let connections = log.client.bookies().connections();
+        let connections = log.client.connections();
         let limit = connections.deadlines().read.saturating_mul(READ_DEADLINES_MAX);
         let read = connections.clock().timeout(limit, written_at_ms(&reader, last)).await;
         let late =
@@ -69,7 +69,7 @@ pub(super) async fn position_at(
     known: &VersionedLog,
     time: SystemTime,
 ) -> Result<u64, Error> {
-    let (index, time_ms) = (segment_at(known, time), to_ms(time));
+    let (index, time_ms) = (segment_at(known, time), to_unix_ms(time));
     let segment = known.value.segments[index];
     let Some(reader) = open_segment(log, known, &segment).await? else {
         return Ok(known.value.end_of_deleted(index));
@@ -99,13 +99,8 @@ pub(super) fn segment_at(log: &VersionedLog, time: SystemTime) -> usize {
     let segments = &log.value.segments;
     // In a log of an earlier release the times of the segments may decrease. The first one that fits skips
     // the fewest records.
-    let later = segments.iter().position(|segment| segment.created_at_ms >= to_ms(time));
+    let later = segments.iter().position(|segment| segment.created_at_ms >= to_unix_ms(time));
     later.unwrap_or(segments.len()).saturating_sub(1)
-}
-
-fn to_ms(time: SystemTime) -> u64 {
-    let time_ms = time.duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis());
-    u64::try_from(time_ms).unwrap_or(u64::MAX)
 }
 
 async fn written_at_ms(reader: &LedgerReader, entry: EntryId) -> Result<Option<u64>, Error> {

@@ -91,23 +91,20 @@ impl LogWriter {
         let confirmations = Confirmations::new(known.value.last().first, unknown);
         let link = Some(Link { revision: known.version.0, ..known.value.link() });
         let ledger = NewLedger { created, unwritable, confirmations, link };
-        let writer =
-            LedgerWriter::start_with(log.client.bookies(), log.client.catalog().clone(), ledger);
+        let writer = LedgerWriter::start_with(log.client.bookies(), ledger);
         let (chain, rolling) = (Chain::new(log), Arc::default());
         let task =
             LogTask::new(chain.clone(), options, known, writer.driver(), Arc::clone(&rolling));
         let task = chain.log.client.runtime().spawn(task.run()).abort_handle();
-        let (writer, fence_watch, before_close) =
-            (Arc::new(writer), OnceLock::new(), OnceLock::new());
         let mut writer = Self {
             chain,
             epoch,
-            writer,
+            writer: Arc::new(writer),
             rolling,
             task,
-            fence_watch,
+            fence_watch: OnceLock::new(),
             announced: None,
-            before_close,
+            before_close: OnceLock::new(),
         };
         if let Some(announcer) = announcer {
             writer.announced = Some(writer.keep_announced(announcer));
@@ -364,7 +361,7 @@ impl LogWriter {
             let turn = self.rolling.read().await;
             self.writer.close().await.map(|_| turn)
         };
-        let connections = self.log().client.bookies().connections();
+        let connections = self.log().client.connections();
         let deadline = connections.deadlines().close;
         connections.clock().timeout(deadline, close).await.unwrap_or_else(|| {
             Err(Error::of_writer(format!("log {}", self.log().name), WriteError::CloseUnknown))
@@ -374,11 +371,9 @@ impl LogWriter {
     /// Waits for the withdrawal of the announcement, so that the process can exit without delaying the standbys.
     async fn withdrawn(&self) {
         if let Some(announced) = &self.announced {
-            let connections = self.log().client.bookies().connections();
-            connections
-                .clock()
-                .timeout(connections.deadlines().metastore, announced.closed())
-                .await;
+            let connections = self.log().client.connections();
+            let deadline = connections.deadlines().metastore;
+            connections.clock().timeout(deadline, announced.closed()).await;
         }
     }
 

@@ -97,7 +97,7 @@ async fn try_read(
             lost_range.clone().filter(|it| it.start == next)
         {
             // An admin may have revoked the loss since the metadata was read.
-            let newest = reader.catalog.ledger(ledger).await?;
+            let newest = reader.connections.catalog().ledger(ledger).await?;
             if newest.version > version && newest.value.lost_entries() != lost_entries {
                 reader.note_metadata(newest)?;
                 continue;
@@ -121,7 +121,7 @@ async fn try_read(
             reader.confirm_denial().await?;
         }
         // The entry may have moved to another ensemble, or been given up, since the metadata was read.
-        let newest = reader.catalog.ledger(ledger).await?;
+        let newest = reader.connections.catalog().ledger(ledger).await?;
         let ensemble = &newest.value.fragment_of(lost.entry).ensemble;
         let has_changed = *ensemble != metadata.fragment_of(lost.entry).ensemble
             || newest.value.lost_entries() != lost_entries;
@@ -336,7 +336,7 @@ mod tests {
         let (bookies, catalog) =
             test_bookie::start(FailingBookie::default(), deadlines, budgets).await;
         let ledger = test_ledger::create_ledger(&catalog).await;
-        let reader = LedgerReader::new(bookies.connections().clone(), catalog, ledger);
+        let reader = LedgerReader::new(bookies.connections().clone(), ledger);
         let ids: Vec<_> = reader.read(..).map(|entry| entry.unwrap().id().get()).collect().await;
         assert_eq!(ids, [0, 1]);
     }

@@ -5,7 +5,6 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures::stream::{FuturesUnordered, StreamExt};
-use inkfast_catalog::Catalog;
 use inkfast_catalog::access::{Right, Subject};
 use inkfast_protocol::log::{Segment, VersionedLedger};
 use inkfast_protocol::{
@@ -35,7 +34,6 @@ pub(super) const HEDGING_DELAY: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub struct LedgerReader {
     pub(super) connections: Connections,
-    pub(super) catalog: Catalog,
     /// How long a read tries again while it gets no new entry.
     pub(super) patience: Duration,
     /// How long a bookie may be silent before another replica is read too.
@@ -64,14 +62,10 @@ pub(super) struct End {
 }
 
 impl LedgerReader {
-    pub(crate) fn new(
-        connections: Connections,
-        catalog: Catalog,
-        metadata: VersionedLedger,
-    ) -> Self {
+    pub(crate) fn new(connections: Connections, metadata: VersionedLedger) -> Self {
         let known = Arc::new(Mutex::new(Known { metadata, confirmed: None, written: None }));
         let patience = connections.deadlines().quorum;
-        Self { connections, catalog, patience, hedging_delay: HEDGING_DELAY, replica: None, known }
+        Self { connections, patience, hedging_delay: HEDGING_DELAY, replica: None, known }
     }
 
     /// Makes range reads return only what a bookie needs for a place: its share of the entries that are not lost.
@@ -165,13 +159,8 @@ impl LedgerReader {
             let is_written = !end.is_closed && metadata.last_fragment().ensemble.contains(&bookie);
             let has_all =
                 |written| EntryId::after(written).get() + skipped >= EntryId::after(end.last).get();
-            if !is_written
-                || self
-                    .connections
-                    .end_on(bookie, (&metadata).into())
-                    .await
-                    .is_ok_and(|it| has_all(it.written))
-            {
+            let replica_end = self.connections.end_on(bookie, (&metadata).into());
+            if !is_written || replica_end.await.is_ok_and(|it| has_all(it.written)) {
                 caught_up.push(bookie);
             }
         }
@@ -238,7 +227,7 @@ impl LedgerReader {
     pub(super) async fn find_end(&self) -> Result<End, Error> {
         let ledger = self.id();
         if !self.known_end().is_closed {
-            match self.catalog.ledger(ledger).await {
+            match self.connections.catalog().ledger(ledger).await {
                 Ok(metadata) => self.note_metadata(metadata)?,
                 // Continue without the metastore: the cached metadata is enough to ask the bookies.
                 Err(error) if error.is_metastore_unavailable() => {

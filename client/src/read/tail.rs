@@ -159,7 +159,7 @@ impl TailDriver {
         let tail = Tail::new(metadata, from, count, near);
         let stripes = (0..count).map(|_| Stripe::new(lateness));
         Self {
-            metadata_watch: reader.catalog.subscribe_to_ledger(ledger),
+            metadata_watch: reader.connections.catalog().subscribe_to_ledger(ledger),
             stripes: stripes.collect(),
             near_at: Instant::now() + NEAR_INTERVAL,
             witness: Witness::default(),
@@ -242,7 +242,7 @@ impl TailDriver {
                 }
                 TailAction::ReadMetadata => {
                     self.is_reading_metadata = true;
-                    let catalog = self.reader.catalog.clone();
+                    let catalog = self.reader.connections.catalog().clone();
                     let read = async move {
                         Response::Metadata(catalog.ledger(ledger).await.map_err(Error::from))
                     };

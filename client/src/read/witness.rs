@@ -44,13 +44,8 @@ impl Witness {
                 let (ledger, creation) = (ledger.id.get(), ledger.creation_bytes());
                 let request = OpenTail { ledger, creation, stripes: 1, ..OpenTail::default() };
                 let stream = PushStream { id: STREAM, bookie, request };
-                push_stream::run(
-                    connections.clone(),
-                    stream,
-                    no_credit.subscribe(),
-                    events.clone(),
-                )
-                .await;
+                let credit = no_credit.subscribe();
+                push_stream::run(connections.clone(), stream, credit, events.clone()).await;
                 backoff.wait().await;
             }
         });

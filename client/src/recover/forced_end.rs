@@ -41,12 +41,8 @@ pub struct Remains {
 
 /// Fences a ledger on all bookies that respond, and finds its last entry there. The ledger must be in
 /// recovery.
-pub(crate) async fn examine(
-    connections: &Connections,
-    catalog: &Catalog,
-    ledger: LedgerId,
-) -> Result<Remains, Error> {
-    let metadata = catalog.ledger(ledger).await?;
+pub(crate) async fn examine(connections: &Connections, ledger: LedgerId) -> Result<Remains, Error> {
+    let metadata = connections.catalog().ledger(ledger).await?;
     if metadata.value.state != LedgerState::InRecovery {
         return Err(Error::Invalid(format!(
             "ledger {ledger} is not in recovery: recover it first"
@@ -91,20 +87,19 @@ pub(crate) async fn examine(
             remains.confirmed = remains.confirmed.max(last.header().last_add_confirmed);
         }
     }
-    remains.with_losses(connections, catalog, gone).await
+    remains.with_losses(connections, gone).await
 }
 
 /// Finds the lost entries of a closed ledger.
 pub(crate) async fn examine_closed(
     connections: &Connections,
-    catalog: &Catalog,
     ledger: LedgerId,
 ) -> Result<Remains, Error> {
-    let metadata = catalog.ledger(ledger).await?;
+    let metadata = connections.catalog().ledger(ledger).await?;
     let LedgerState::Closed { last, length } = metadata.value.state else {
         return Err(Error::Invalid(format!("ledger {ledger} is not closed: recover it first")));
     };
-    Remains::new(metadata, last, length).with_losses(connections, catalog, BTreeSet::new()).await
+    Remains::new(metadata, last, length).with_losses(connections, BTreeSet::new()).await
 }
 
 impl Remains {
@@ -117,11 +112,10 @@ impl Remains {
     async fn with_losses(
         self,
         connections: &Connections,
-        catalog: &Catalog,
         mut gone: BTreeSet<BookieId>,
     ) -> Result<Self, Error> {
         for bookie in self.metadata.value.bookies() {
-            gone.extend(catalog.is_decommissioned(bookie).await?.then_some(bookie));
+            gone.extend(connections.catalog().is_decommissioned(bookie).await?.then_some(bookie));
         }
         let (lost, awaited) =
             losses::find(connections, &self.metadata.value, self.last, gone).await?;

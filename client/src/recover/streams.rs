@@ -42,7 +42,7 @@ pub(super) struct WriteTarget {
 
 /// The streams to the bookies. They end when this is dropped.
 pub(super) struct Streams {
-    pub(super) bookies: Bookies,
+    bookies: Bookies,
     ledger: LedgerIdentity,
     events: mpsc::Sender<Event>,
     /// The requests to each place of a round.

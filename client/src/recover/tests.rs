@@ -89,8 +89,7 @@ async fn recover_from(
     let (bookies, catalog) =
         test_bookie::start(bookie.clone(), deadlines, Budgets::default()).await;
     let ledger = test_ledger::create_ledger(&catalog).await.value.ledger;
-    let recovered =
-        timeout(PATIENCE, recover(&bookies, &catalog, ledger, Terms::default())).await.unwrap();
+    let recovered = timeout(PATIENCE, recover(&bookies, ledger, Terms::default())).await.unwrap();
     let fencing = bookie.fencing.lock().unwrap().clone();
     (recovered, fencing)
 }

@@ -7,8 +7,7 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 
 use inkfast_catalog::unwritable::UnwritableBookie;
-use inkfast_protocol::log::Link;
-use inkfast_protocol::log::VersionedLedger;
+use inkfast_protocol::log::{Link, VersionedLedger};
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::{ByPlace, WriteError, Writer, WriterAction};
 use inkfast_protocol::{
@@ -132,7 +131,7 @@ impl WriterDriver {
             Mutex::new(Self {
                 next: confirmations.position(EntryId::FIRST),
                 confirmations,
-                writer: Writer::new_without(&failed, version, metadata),
+                writer: Writer::new(&failed, version, metadata),
                 bookies: bookies.clone(),
                 send_queue: SendQueue::new(places),
                 sessions: ByPlace::from_elem(None, places),
@@ -147,7 +146,7 @@ impl WriterDriver {
                 closed: None,
                 has_warned: false,
                 log: RollState { link, ..RollState::default() },
-                era: bookies.latest_era(),
+                era: bookies.connections().catalog().latest_era(),
                 changed: Arc::default(),
                 failed: Arc::default(),
                 this: this.clone(),
@@ -170,9 +169,9 @@ impl WriterDriver {
         self.run_actions();
     }
 
-    /// Returns the bookies that are missing confirmed entries of the ledger.
-    pub(crate) fn incomplete_bookies(&self) -> BTreeSet<BookieId> {
-        self.writer.incomplete_bookies()
+    /// Returns the protocol's writer. Only [`on_event`](Self::on_event) lets a caller change it.
+    pub(crate) const fn writer(&self) -> &Writer {
+        &self.writer
     }
 
     pub(super) const fn last_add_confirmed(&self) -> Option<EntryId> {
@@ -211,11 +210,6 @@ impl WriterDriver {
 
     pub(crate) fn ledger(&self) -> LedgerId {
         self.writer.metadata().ledger
-    }
-
-    /// Returns the id of the ledger's writer.
-    pub(crate) const fn writer_id(&self) -> inkfast_protocol::WriterId {
-        self.writer.metadata().writer
     }
 
     /// Returns why the writer can only close, if so.
@@ -293,7 +287,7 @@ impl WriterDriver {
                 WriterAction::ChooseBookies => self.choose_soon(),
                 WriterAction::ReadMetadata => self.request(MetadataRequest::Read),
                 WriterAction::Cas { version, metadata } => {
-                    let incomplete = self.incomplete_bookies();
+                    let incomplete = self.writer.incomplete_bookies();
                     self.request(MetadataRequest::Cas(version, Box::new(metadata), incomplete));
                 }
                 WriterAction::Closed { last } => self.end(Ok(last)),

@@ -4,8 +4,7 @@ use std::sync::{Arc, Weak};
 
 use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_catalog::{Catalog, CatalogError, METASTORE_BACKOFF};
-use inkfast_protocol::log::OpenSegment;
-use inkfast_protocol::log::VersionedLedger;
+use inkfast_protocol::log::{OpenSegment, VersionedLedger};
 use inkfast_protocol::writer::{CasOutcome, Writer};
 use inkfast_wire::sync::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -20,11 +19,7 @@ use crate::bookies::Bookies;
 const METADATA_REQUESTS_MAX: usize = 1;
 
 /// Starts to write a ledger. The tasks end when the driver is dropped.
-pub(super) fn start(
-    bookies: &Bookies,
-    catalog: Catalog,
-    ledger: NewLedger,
-) -> Arc<Mutex<WriterDriver>> {
+pub(super) fn start(bookies: &Bookies, ledger: NewLedger) -> Arc<Mutex<WriterDriver>> {
     let (wake, woken) = watch::channel(());
     let (requests, requested) = mpsc::channel(METADATA_REQUESTS_MAX);
     let timers = Timers::new(bookies.clone(), wake, ledger.created.value.log.is_some());
@@ -33,6 +28,7 @@ pub(super) fn start(
     driver.lock().start();
     let registry_changes = bookies.connections().registry().changes();
     let runtime = bookies.connections().runtime();
+    let catalog = bookies.connections().catalog().clone();
     // Outside the task, which may be dropped before it has begun.
     let owned = EndWithRuntime(Arc::downgrade(&driver));
     runtime.spawn(run_timers(owned, woken, registry_changes));
@@ -40,7 +36,7 @@ pub(super) fn start(
     driver
 }
 
-/// Continues in the next ledger of a log. `away` are its bookies that were down when it was prepared.
+/// Continues in the next ledger of a log. `unwritable` are its bookies that were down when it was prepared.
 pub(crate) fn continue_in(
     driver: &Arc<Mutex<WriterDriver>>,
     catalog: Catalog,
@@ -73,7 +69,7 @@ async fn run_timers(
     loop {
         // Tokio runs a task right after the one that has woken it. Without a yield, the first caller's record would be
         // sent alone, although a thousand other tasks are ready to append theirs.
-        if driver.0.upgrade().is_some_and(|driver| driver.lock().has_staged()) {
+        if driver.0.upgrade().is_some_and(|driver| driver.lock().writer().has_staged()) {
             yield_now().await;
         }
         let registry_changed = registry_changes.has_changed().unwrap_or(false);

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use inkfast_catalog::Catalog;
 use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::prefetch::Footprint;
@@ -83,22 +82,17 @@ impl Future for EntryAppend {
 impl LedgerWriter {
     pub(crate) fn start(
         bookies: &Bookies,
-        catalog: Catalog,
         created: VersionedLedger,
         unwritable: Vec<UnwritableBookie>,
     ) -> Self {
         let ledger = created.value.ledger;
         let closed = move |_| Err(Error::Closed(format!("ledger {ledger}")));
         let confirmations = Confirmations::new(0, closed);
-        Self::start_with(
-            bookies,
-            catalog,
-            NewLedger { created, unwritable, confirmations, link: None },
-        )
+        Self::start_with(bookies, NewLedger { created, unwritable, confirmations, link: None })
     }
 
-    pub(crate) fn start_with(bookies: &Bookies, catalog: Catalog, ledger: NewLedger) -> Self {
-        let driver = tasks::start(bookies, catalog, ledger);
+    pub(crate) fn start_with(bookies: &Bookies, ledger: NewLedger) -> Self {
+        let driver = tasks::start(bookies, ledger);
         let budget = driver.lock().budget();
         let changed = driver.lock().changed();
         let failed = driver.lock().failed();

@@ -13,7 +13,7 @@ use crate::writer::CasOutcome;
 ///
 /// The last ledger is fenced first. Otherwise its writer could keep confirming records for a deleted
 /// log.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Deletion {
     /// The log that is being deleted. A later one of this name is left alone.
     log: Option<LedgerId>,
@@ -22,8 +22,11 @@ pub struct Deletion {
     phase: Phase,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+type Step = LogStep<Result<(), LogError>>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 enum Phase {
+    #[default]
     ReadingLog,
     Recovering(VersionedLog),
     DeletingCursors(VersionedLog),
@@ -34,16 +37,16 @@ enum Phase {
 
 impl Deletion {
     /// Creates a deletion.
-    pub const fn new() -> Self {
-        Self { log: None, deleted: None, phase: Phase::ReadingLog }
+    pub fn new() -> Self {
+        Self::default()
     }
 
     /// Resumes the deletion of the log with this id. A new log with the same name may already exist.
-    pub const fn rest_of(log: LedgerId) -> Self {
-        Self { log: Some(log), deleted: None, phase: Phase::ReadingLog }
+    pub fn rest_of(log: LedgerId) -> Self {
+        Self { log: Some(log), ..Self::default() }
     }
 
-    fn on_log(&mut self, log: VersionedLog) -> LogStep<<Self as LogOperation>::Output> {
+    fn on_log(&mut self, log: VersionedLog) -> Step {
         let id = log.value.id;
         if *self.log.get_or_insert(id) != id {
             return LogStep::Done(Ok(()));
@@ -61,7 +64,7 @@ impl Deletion {
         LogStep::Request(LogRequest::Recover(last))
     }
 
-    fn mark_deleting(&mut self, log: VersionedLog) -> LogStep<<Self as LogOperation>::Output> {
+    fn mark_deleting(&mut self, log: VersionedLog) -> Step {
         self.commit(LogTransaction {
             version: Some(log.version),
             log: Some(LogMetadata { deleting: true, ..log.value }),
@@ -69,16 +72,10 @@ impl Deletion {
         })
     }
 
-    fn commit(&mut self, transaction: LogTransaction) -> LogStep<<Self as LogOperation>::Output> {
+    fn commit(&mut self, transaction: LogTransaction) -> Step {
         let step = commit(&transaction);
         self.phase = Phase::Committing(Box::new(transaction));
         step
-    }
-}
-
-impl Default for Deletion {
-    fn default() -> Self {
-        Self::new()
     }
 }
 
@@ -88,12 +85,12 @@ impl LogOperation for Deletion {
     /// So a deletion reads no record, and needs no permission to.
     const NEEDS_END: bool = false;
 
-    fn begin(&mut self) -> LogStep<Self::Output> {
+    fn begin(&mut self) -> Step {
         self.phase = Phase::ReadingLog;
         LogStep::Request(LogRequest::ReadLog)
     }
 
-    fn on_response(&mut self, response: LogResponse) -> LogStep<Self::Output> {
+    fn on_response(&mut self, response: LogResponse) -> Step {
         match (mem::replace(&mut self.phase, Phase::ReadingLog), response) {
             (Phase::ReadingLog, LogResponse::Log(Some(log))) => self.on_log(log),
             (Phase::ReadingLog, LogResponse::Log(None)) => {

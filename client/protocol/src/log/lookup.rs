@@ -38,6 +38,8 @@ pub struct Lookup {
     phase: Phase,
 }
 
+type Step = LogStep<Result<Found, LogError>>;
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     ReadingLog,
@@ -54,7 +56,7 @@ impl Lookup {
         Self { epoch, position, phase: Phase::ReadingLog }
     }
 
-    fn on_log(&mut self, found: Option<VersionedLog>) -> LogStep<<Self as LogOperation>::Output> {
+    fn on_log(&mut self, found: Option<VersionedLog>) -> Step {
         // An epoch below the log's id is that of an earlier log with the same name.
         let found = found.filter(|log| !log.value.deleting && log.value.id <= self.epoch);
         let Some(VersionedLog { version, value: log }) = found else {
@@ -83,12 +85,12 @@ impl Lookup {
 impl LogOperation for Lookup {
     type Output = Result<Found, LogError>;
 
-    fn begin(&mut self) -> LogStep<Self::Output> {
+    fn begin(&mut self) -> Step {
         self.phase = Phase::ReadingLog;
         LogStep::Request(LogRequest::ReadLog)
     }
 
-    fn on_response(&mut self, response: LogResponse) -> LogStep<Self::Output> {
+    fn on_response(&mut self, response: LogResponse) -> Step {
         match (mem::replace(&mut self.phase, Phase::ReadingLog), response) {
             (Phase::Verifying(version, outcome), LogResponse::Log(Some(log)))
                 if log.version == version =>
@@ -102,10 +104,8 @@ impl LogOperation for Lookup {
                 let entry = self.position - segment.first;
                 let outcome = match found.pop().map(|ledger| ledger.value.entry_count()) {
                     Some(None) => {
-                        return LogStep::Done(Ok(Found::IfConfirmed(
-                            segment.ledger,
-                            EntryId::new(entry),
-                        )));
+                        let found = Found::IfConfirmed(segment.ledger, EntryId::new(entry));
+                        return LogStep::Done(Ok(found));
                     }
                     Some(Some(count)) if entry < count => return done(Outcome::InLog),
                     Some(Some(_)) => absent,
@@ -119,7 +119,7 @@ impl LogOperation for Lookup {
     }
 }
 
-const fn done(outcome: Outcome) -> LogStep<Result<Found, LogError>> {
+const fn done(outcome: Outcome) -> Step {
     LogStep::Done(Ok(Found::Outcome(outcome)))
 }
 

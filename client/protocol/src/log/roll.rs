@@ -23,6 +23,8 @@ pub struct Roll {
     phase: Phase,
 }
 
+type Step = LogStep<Result<OpenSegment, LogError>>;
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     Committing,
@@ -57,16 +59,12 @@ impl Roll {
         }
     }
 
-    fn request(
-        &mut self,
-        phase: Phase,
-        request: LogRequest,
-    ) -> LogStep<<Self as LogOperation>::Output> {
+    fn request(&mut self, phase: Phase, request: LogRequest) -> Step {
         self.phase = phase;
         LogStep::Request(request)
     }
 
-    fn on_log(&mut self, found: VersionedLog) -> LogStep<<Self as LogOperation>::Output> {
+    fn on_log(&mut self, found: VersionedLog) -> Step {
         let last = found.value.last().ledger;
         let is_ours = found.value.epoch == self.log.value.epoch && may_continue(&found.value);
         self.log = found;
@@ -83,7 +81,7 @@ impl Roll {
 impl LogOperation for Roll {
     type Output = Result<OpenSegment, LogError>;
 
-    fn begin(&mut self) -> LogStep<Self::Output> {
+    fn begin(&mut self) -> Step {
         if self.log.value.segments.len() >= SEGMENTS_MAX {
             return LogStep::Done(Err(LogError::Full));
         }
@@ -94,7 +92,7 @@ impl LogOperation for Roll {
         commit(&self.transaction())
     }
 
-    fn on_response(&mut self, response: LogResponse) -> LogStep<Self::Output> {
+    fn on_response(&mut self, response: LogResponse) -> Step {
         match (mem::replace(&mut self.phase, Phase::Committing), response) {
             (Phase::Committing, LogResponse::Committed(outcome)) => match outcome {
                 CasOutcome::Won(version) => {

@@ -24,6 +24,8 @@ pub struct Seal {
     phase: Phase,
 }
 
+type Step = LogStep<Result<u64, LogError>>;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 enum Phase {
     #[default]
@@ -39,7 +41,7 @@ impl Seal {
         Self { after: epoch, ..Self::default() }
     }
 
-    fn on_log(&mut self, log: VersionedLog) -> LogStep<<Self as LogOperation>::Output> {
+    fn on_log(&mut self, log: VersionedLog) -> Step {
         if self.after.is_some_and(|after| after != log.value.epoch) {
             return LogStep::Done(Err(LogError::Fenced));
         }
@@ -61,7 +63,7 @@ impl Seal {
         &mut self,
         VersionedLog { version, value: log }: &VersionedLog,
         closed: Option<&LedgerMetadata>,
-    ) -> LogStep<<Self as LogOperation>::Output> {
+    ) -> Step {
         let end =
             log.last().first + closed.and_then(LedgerMetadata::entry_count).unwrap_or_default();
         if log.sealed {
@@ -71,17 +73,11 @@ impl Seal {
             return LogStep::Done(Err(LogError::UncertainEnd));
         }
         let log = Some(log.with_seal());
-        self.commit(
-            Box::new(LogTransaction { version: Some(*version), log, ledgers: Vec::new() }),
-            end,
-        )
+        let transaction = LogTransaction { version: Some(*version), log, ledgers: Vec::new() };
+        self.commit(Box::new(transaction), end)
     }
 
-    fn commit(
-        &mut self,
-        transaction: Box<LogTransaction>,
-        end: u64,
-    ) -> LogStep<<Self as LogOperation>::Output> {
+    fn commit(&mut self, transaction: Box<LogTransaction>, end: u64) -> Step {
         let step = commit(&transaction);
         self.phase = Phase::Committing(transaction, end);
         step
@@ -92,12 +88,12 @@ impl LogOperation for Seal {
     /// The position after the last record.
     type Output = Result<u64, LogError>;
 
-    fn begin(&mut self) -> LogStep<Self::Output> {
+    fn begin(&mut self) -> Step {
         self.phase = Phase::Reading;
         LogStep::Request(LogRequest::ReadLog)
     }
 
-    fn on_response(&mut self, response: LogResponse) -> LogStep<Self::Output> {
+    fn on_response(&mut self, response: LogResponse) -> Step {
         match (mem::take(&mut self.phase), response) {
             (Phase::Reading, LogResponse::Log(Some(log))) => self.on_log(log),
             (Phase::Reading, LogResponse::Log(None)) => LogStep::Done(Err(LogError::NotFound)),

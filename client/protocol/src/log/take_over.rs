@@ -11,7 +11,7 @@ use crate::{LedgerId, LedgerMetadata, LedgerState, Versioned};
 
 /// Recovers the last ledger of a log, and appends a ledger for a new writer. Creates the log if it does not
 /// exist.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TakeOver {
     /// For a conditional takeover, the expected epoch; `Some(None)` if the log must not exist.
     after: Option<Option<LedgerId>>,
@@ -27,9 +27,12 @@ pub struct TakeOver {
 /// The log and the closed ledger of its last segment, which is `None` if it was deleted directly.
 type ClosedLog = (VersionedLog, Option<VersionedLedger>);
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+type Step = LogStep<Result<OpenSegment, LogError>>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 enum Phase {
     /// Reads the log for the first time.
+    #[default]
     Beginning,
     Deleting(Deletion),
     Recovering(VersionedLog),
@@ -46,8 +49,8 @@ enum Phase {
 
 impl TakeOver {
     /// Creates an unconditional takeover.
-    pub const fn new() -> Self {
-        Self { after: None, is_restore: false, epoch: None, deleted: None, phase: Phase::Beginning }
+    pub fn new() -> Self {
+        Self::default()
     }
 
     /// Creates a takeover that succeeds only if the current writer has this epoch or, with `None`, if the log
@@ -62,14 +65,11 @@ impl TakeOver {
         Self { is_restore: true, ..Self::after(Some(epoch)) }
     }
 
-    fn on_log(&mut self, found: Option<VersionedLog>) -> LogStep<<Self as LogOperation>::Output> {
+    fn on_log(&mut self, found: Option<VersionedLog>) -> Step {
         let is_locked = found.as_ref().is_some_and(|it| it.value.is_locked() && !it.value.deleting);
         if is_locked != self.is_restore {
-            return LogStep::Done(Err(if is_locked {
-                LogError::Restoring
-            } else {
-                LogError::Fenced
-            }));
+            let error = if is_locked { LogError::Restoring } else { LogError::Fenced };
+            return LogStep::Done(Err(error));
         }
         let Some(log) = found else { return self.prepare(None) };
         if log.value.deleting {
@@ -92,7 +92,7 @@ impl TakeOver {
         LogStep::Request(LogRequest::Recover(last))
     }
 
-    fn on_closed(&mut self, last: ClosedLog) -> LogStep<<Self as LogOperation>::Output> {
+    fn on_closed(&mut self, last: ClosedLog) -> Step {
         if last.0.value.restored.is_some() {
             self.phase = Phase::Checking(last);
             return LogStep::Request(LogRequest::CheckBookies);
@@ -107,7 +107,7 @@ impl TakeOver {
         &mut self,
         deletion: Deletion,
         step: LogStep<<Deletion as LogOperation>::Output>,
-    ) -> LogStep<<Self as LogOperation>::Output> {
+    ) -> Step {
         match step {
             LogStep::Request(request) => {
                 self.phase = Phase::Deleting(deletion);
@@ -117,32 +117,32 @@ impl TakeOver {
         }
     }
 
-    fn prepare(&mut self, last: Option<ClosedLog>) -> LogStep<<Self as LogOperation>::Output> {
+    fn prepare(&mut self, last: Option<ClosedLog>) -> Step {
         self.phase = Phase::Preparing(last);
         LogStep::Request(LogRequest::PrepareLedger)
     }
 
-    fn reread(&mut self, tried: Option<LedgerId>) -> LogStep<<Self as LogOperation>::Output> {
+    fn commit(&mut self, transaction: Box<LogTransaction>, next: LedgerMetadata) -> Step {
+        let step = commit(&transaction);
+        self.phase = Phase::Committing(transaction, next);
+        step
+    }
+
+    fn reread(&mut self, tried: Option<LedgerId>) -> Step {
         self.phase = Phase::Rereading(tried);
         LogStep::Request(LogRequest::ReadLog)
-    }
-}
-
-impl Default for TakeOver {
-    fn default() -> Self {
-        Self::new()
     }
 }
 
 impl LogOperation for TakeOver {
     type Output = Result<OpenSegment, LogError>;
 
-    fn begin(&mut self) -> LogStep<Self::Output> {
+    fn begin(&mut self) -> Step {
         self.phase = Phase::Beginning;
         LogStep::Request(LogRequest::ReadLog)
     }
 
-    fn on_response(&mut self, response: LogResponse) -> LogStep<Self::Output> {
+    fn on_response(&mut self, response: LogResponse) -> Step {
         match (mem::replace(&mut self.phase, Phase::Beginning), response) {
             (Phase::Beginning, LogResponse::Log(found)) => {
                 self.epoch = found.as_ref().map(|log| log.value.epoch);
@@ -166,10 +166,7 @@ impl LogOperation for TakeOver {
             },
             (Phase::Checking(last), LogResponse::BookiesRegistered) => self.prepare(Some(last)),
             (Phase::Preparing(last), LogResponse::Prepared(next)) => {
-                let transaction = Box::new(transaction(last, &next));
-                let step = commit(&transaction);
-                self.phase = Phase::Committing(transaction, next);
-                step
+                self.commit(Box::new(transaction(last, &next)), next)
             }
             (Phase::Committing(transaction, next), LogResponse::Committed(outcome)) => {
                 match (outcome, &transaction.log) {
@@ -177,11 +174,7 @@ impl LogOperation for TakeOver {
                         log: Versioned { version, value: log.clone() },
                         ledger: Versioned { version, value: next },
                     })),
-                    (CasOutcome::Unknown, _) => {
-                        let step = commit(&transaction);
-                        self.phase = Phase::Committing(transaction, next);
-                        step
-                    }
+                    (CasOutcome::Unknown, _) => self.commit(transaction, next),
                     _ => self.reread(Some(next.ledger)),
                 }
             }

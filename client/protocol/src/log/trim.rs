@@ -19,6 +19,8 @@ pub struct Trim {
     phase: Phase,
 }
 
+type Step = LogStep<Result<u64, LogError>>;
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
     ReadingLog,
@@ -38,7 +40,7 @@ impl Trim {
         Self { log: Some(log), before, phase: Phase::ReadingLog }
     }
 
-    fn on_log(&mut self, log: VersionedLog) -> LogStep<<Self as LogOperation>::Output> {
+    fn on_log(&mut self, log: VersionedLog) -> Step {
         if *self.log.get_or_insert(log.value.id) != log.value.id {
             return LogStep::Done(Err(LogError::NotFound));
         }
@@ -55,35 +57,34 @@ impl Trim {
         self.phase = Phase::ReadingLedgers(log, ledgers.len());
         LogStep::Request(LogRequest::ReadLedgers(ledgers))
     }
+
+    fn commit(&mut self, transaction: Box<LogTransaction>) -> Step {
+        let step = commit(&transaction);
+        self.phase = Phase::Committing(transaction);
+        step
+    }
 }
 
 impl LogOperation for Trim {
     /// The first remaining position.
     type Output = Result<u64, LogError>;
 
-    fn begin(&mut self) -> LogStep<Self::Output> {
+    fn begin(&mut self) -> Step {
         self.phase = Phase::ReadingLog;
         LogStep::Request(LogRequest::ReadLog)
     }
 
-    fn on_response(&mut self, response: LogResponse) -> LogStep<Self::Output> {
+    fn on_response(&mut self, response: LogResponse) -> Step {
         match (mem::replace(&mut self.phase, Phase::ReadingLog), response) {
             (Phase::ReadingLog, LogResponse::Log(found)) => match found {
                 Some(log) if !log.value.deleting => self.on_log(log),
                 _ => LogStep::Done(Err(LogError::NotFound)),
             },
             (Phase::ReadingLedgers(log, count), LogResponse::Ledgers(ledgers)) => {
-                let transaction = removal::transaction(&log, count, ledgers);
-                let step = commit(&transaction);
-                self.phase = Phase::Committing(Box::new(transaction));
-                step
+                self.commit(Box::new(removal::transaction(&log, count, ledgers)))
             }
             (Phase::Committing(transaction), LogResponse::Committed(outcome)) => match outcome {
-                CasOutcome::Unknown => {
-                    let step = commit(&transaction);
-                    self.phase = Phase::Committing(transaction);
-                    step
-                }
+                CasOutcome::Unknown => self.commit(transaction),
                 // Reread the log even after a success, because one transaction removes only a limited number of
                 // segments.
                 CasOutcome::Won(_) | CasOutcome::Lost => self.begin(),

@@ -14,18 +14,6 @@ use super::{FORMAT_VERSION, ForcedEnd, Fragment, LedgerMetadata, LedgerState, Me
 use crate::proto::{self, ledger_metadata::State};
 use crate::{BookieId, EntryId, LedgerId, Replication, WriterId};
 
-impl From<ForcedEnd> for proto::ForcedEnd {
-    fn from(ForcedEnd { by, at_ms, doubt }: ForcedEnd) -> Self {
-        Self { by, at_ms, doubt }
-    }
-}
-
-impl From<proto::ForcedEnd> for ForcedEnd {
-    fn from(proto::ForcedEnd { by, at_ms, doubt }: proto::ForcedEnd) -> Self {
-        Self { by, at_ms, doubt }
-    }
-}
-
 pub(super) fn encode(metadata: &LedgerMetadata) -> Bytes {
     let number = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     let bookies = metadata.bookies();
@@ -42,6 +30,7 @@ pub(super) fn encode(metadata: &LedgerMetadata) -> Bytes {
             State::Closed(proto::End { last: last.map(EntryId::get), length })
         }
     };
+    let store_end = |ForcedEnd { by, at_ms, doubt }| proto::ForcedEnd { by, at_ms, doubt };
     let stored = proto::LedgerMetadata {
         readable_from: FORMAT_VERSION,
         modifiable_from: metadata.modifiable_from,
@@ -58,7 +47,7 @@ pub(super) fn encode(metadata: &LedgerMetadata) -> Bytes {
         state: Some(state),
         request: metadata.request.map(|request| request.as_bytes().to_vec()),
         bookies: bookies.iter().map(|bookie| bookie.0.as_bytes().to_vec()).collect(),
-        forced_end: metadata.forced_end.as_deref().cloned().map(proto::ForcedEnd::from),
+        forced_end: metadata.forced_end.as_deref().cloned().map(store_end),
         log: metadata.log.clone(),
     };
     stored.encode_to_vec().into()
@@ -83,6 +72,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LedgerMetadata, MetadataError> {
     let fragments = stored.fragments.iter().map(|stored| fragment(stored, &bookies));
     let [ensemble, write, ack] = [stored.ensemble, stored.write_quorum, stored.ack_quorum]
         .map(|number| usize::try_from(number).unwrap_or(usize::MAX));
+    let load_end = |proto::ForcedEnd { by, at_ms, doubt }| Box::new(ForcedEnd { by, at_ms, doubt });
     Ok(LedgerMetadata {
         ledger: LedgerId::new(stored.ledger).ok_or_else(|| invalid("ledger id out of range"))?,
         namespace: stored.namespace,
@@ -94,7 +84,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LedgerMetadata, MetadataError> {
         created_at_ms: stored.created_at_ms,
         request: stored.request.as_deref().map(uuid).transpose()?,
         custom: stored.custom.into_iter().map(|(k, v)| (k, v.into())).collect(),
-        forced_end: stored.forced_end.map(|end| Box::new(end.into())),
+        forced_end: stored.forced_end.map(load_end),
         log: stored.log,
         modifiable_from: stored.modifiable_from,
     })

@@ -41,13 +41,9 @@ impl Writer {
     /// renumbered from 0.
     ///
     /// The caller must discard responses to earlier metastore requests.
-    pub fn continue_in(&mut self, ledger: VersionedLedger) {
-        self.continue_without(&BTreeMap::new(), ledger);
-    }
-
-    /// Like [`continue_in`](Self::continue_in), but some bookies are not writable. `failed` maps their places
-    /// to the reasons. Replacements are requested immediately.
-    pub fn continue_without(
+    ///
+    /// `failed` maps the places whose bookies are not writable to the reasons. Replacements are requested immediately.
+    pub fn continue_in(
         &mut self,
         failed: &BTreeMap<usize, Refusal>,
         VersionedLedger { version, value: metadata }: VersionedLedger,

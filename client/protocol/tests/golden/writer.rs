@@ -92,7 +92,7 @@ impl goldenscript::Runner for Runner {
             Input::Write { without } => {
                 let metadata = self.metastore.metadata.clone();
                 let version = self.metastore.version;
-                self.writer = Some(Writer::new_without(&failed(*without), version, metadata));
+                self.writer = Some(Writer::new(&failed(*without), version, metadata));
             }
             Input::OfLog => self.metastore.metadata.log = Some("orders".to_owned()),
             Input::Detach => {
@@ -107,7 +107,7 @@ impl goldenscript::Runner for Runner {
                 self.metastore.version.0 += 1;
                 let Metastore { version, metadata, .. } = &self.metastore;
                 let ledger = Versioned { version: *version, value: metadata.clone() };
-                self.writer()?.continue_without(&failed(*without), ledger);
+                self.writer()?.continue_in(&failed(*without), ledger);
             }
             Input::TakenOver => self.writer()?.abandon(WriteError::Fenced),
             Input::Stage => drop(self.writer()?.stage(b"x", 0)?),

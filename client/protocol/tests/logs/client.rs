@@ -1,6 +1,6 @@
 //! A client that has taken the log over: the real writer, and its messages in transit.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use inkfast_protocol::log::{OpenSegment, VersionedLedger, VersionedLog};
 use inkfast_protocol::writer::{WriteError, Writer, WriterAction};
@@ -28,7 +28,7 @@ pub(crate) enum Event {
 impl Client {
     pub(crate) fn new(OpenSegment { log, ledger }: OpenSegment) -> Self {
         let first = log.value.last().first;
-        let writer = Writer::new(ledger.version, ledger.value);
+        let writer = Writer::new(&BTreeMap::new(), ledger.version, ledger.value);
         Self { writer, log, first, sent: VecDeque::new(), acknowledgements: VecDeque::new() }
     }
 
@@ -75,7 +75,7 @@ impl Client {
     pub(crate) fn continue_in(&mut self, OpenSegment { log, ledger }: OpenSegment) {
         self.first = log.value.last().first;
         self.log = log;
-        self.writer.continue_in(ledger);
+        self.writer.continue_in(&BTreeMap::new(), ledger);
     }
 
     /// Carries out the actions of the writer.

@@ -60,7 +60,7 @@ impl World {
         away.iter().for_each(|place| bookies[place].hung = true);
         let does_not_run = |place| (place, Refusal::Unknown("it does not run".to_owned()));
         let failed = away.iter().map(does_not_run).collect();
-        let writer = Writer::new_without(&failed, metastore.version, metastore.metadata.clone());
+        let writer = Writer::new(&failed, metastore.version, metastore.metadata.clone());
         Self {
             replication,
             bookies,

@@ -13,11 +13,6 @@ use crate::write::confirmations::PendingAppend;
 const STAGED_FROM: usize = 4;
 
 impl WriterDriver {
-    /// Returns whether records wait for the writer's task to send them.
-    pub(in crate::write) fn has_staged(&self) -> bool {
-        self.writer.has_staged()
-    }
-
     /// Numbers an entry, and has it sent to its write set.
     pub(in crate::write) fn append(
         &mut self,

@@ -84,7 +84,7 @@ impl WriterDriver {
     /// A bookie does that if its journal is corrupt, or if it is of an earlier release and has lost its disk.
     pub(super) fn roll_if_refused(&mut self) {
         let excluded = self.writer.excluded_bookies();
-        let may_roll = self.log.ledger_bytes.is_some() && !self.is_detached();
+        let may_roll = self.log.ledger_bytes.is_some() && !self.writer.is_detached();
         if !may_roll || excluded.is_empty() || self.writer.is_checking_owner() {
             return;
         }
@@ -109,11 +109,6 @@ impl WriterDriver {
         self.writer.detach()
     }
 
-    /// Returns the time of the last entry, in milliseconds of Unix time.
-    pub(crate) const fn written_at_ms(&self) -> u64 {
-        self.writer.written_at_ms()
-    }
-
     /// Continues in the next ledger. `metadata_requests` takes its requests.
     pub(in crate::write) fn continue_in(
         &mut self,
@@ -121,7 +116,7 @@ impl WriterDriver {
         unwritable: &[UnwritableBookie],
         metadata_requests: mpsc::Sender<MetadataRequest>,
     ) {
-        if !self.is_detached() {
+        if !self.writer.is_detached() {
             // The appends have failed meanwhile.
             return;
         }
@@ -132,19 +127,19 @@ impl WriterDriver {
         self.metadata_requests = metadata_requests;
         self.confirmations.continue_at(segment.log.value.last().first);
         self.log.link = Some(Link { revision: segment.log.version.0, ..segment.log.value.link() });
-        self.era = self.bookies.latest_era();
+        self.era = self.bookies.connections().catalog().latest_era();
         self.timers.on_next_ledger();
         (self.log.roll, self.log.obstacle, self.log.full_at) = (None, None, None);
         self.limit_ledger();
         let failed = failed_places(&self.bookies, &segment.ledger.value, unwritable);
-        self.on_event(|writer| writer.continue_without(&failed, segment.ledger));
+        self.on_event(|writer| writer.continue_in(&failed, segment.ledger));
         self.refused_by.clear();
         self.changed.notify_waiters();
     }
 
     /// Fails the appends, because they have waited for too long.
     pub(super) fn give_up(&mut self) {
-        if !self.is_detached() {
+        if !self.writer.is_detached() {
             self.on_event(Writer::give_up);
         }
         let why = self.log.obstacle.take();
@@ -168,7 +163,7 @@ impl WriterDriver {
 
     /// Fails the appends that wait for another ledger, because there will be none.
     pub(crate) fn abandon(&mut self, error: Error) {
-        if self.is_detached() {
+        if self.writer.is_detached() {
             self.failure = Some(error);
             self.on_event(|writer| writer.abandon(WriteError::Closed));
         }
@@ -195,11 +190,6 @@ impl WriterDriver {
                 "writer abandoned with unconfirmed records, which may be lost: close it first"
             );
         }
-    }
-
-    /// Returns whether the appends wait for another ledger.
-    pub(crate) const fn is_detached(&self) -> bool {
-        self.writer.is_detached()
     }
 
     /// Returns whether the ledger is empty.

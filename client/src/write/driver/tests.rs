@@ -76,7 +76,7 @@ async fn a_denial_that_the_metastore_does_not_confirm_ends_no_writer() {
     let (deadlines, budgets) = Default::default();
     let (bookies, catalog) = test_bookie::start(LaggingBookie::default(), deadlines, budgets).await;
     let created = test_ledger::create_ledger(&catalog).await;
-    let writer = LedgerWriter::start(&bookies, catalog, created, Vec::new());
+    let writer = LedgerWriter::start(&bookies, created, Vec::new());
     writer.append("an entry").await.unwrap().await.unwrap();
 }
 
@@ -102,13 +102,13 @@ impl Service for FollowedBookie {
 async fn a_tail_does_not_wait_for_the_other_writers_of_the_client() {
     let (sender, mut announced) = mpsc::channel(1);
     let deadlines = Deadlines { quorum: Duration::from_secs(3600), ..Deadlines::default() };
-    let (bookies, catalog) =
+    let (bookies, _) =
         test_bookie::start(FollowedBookie(sender), deadlines, Budgets::default()).await;
     // Among these, a writer without a tail counts as idle after hours.
     bookies.active_writers().store(100_000_000, Ordering::Relaxed);
     let value = test_ledger::open_ledger(LedgerId::new(7).unwrap());
     let created = VersionedLedger { version: MetadataVersion(1), value };
-    let writer = LedgerWriter::start(&bookies, catalog, created, Vec::new());
+    let writer = LedgerWriter::start(&bookies, created, Vec::new());
     for entry in 0..20 {
         writer.append("an entry").await.unwrap().await.unwrap();
         let confirmed = timeout(Duration::from_secs(30), announced.recv()).await;
@@ -141,7 +141,7 @@ async fn the_records_of_many_tasks_share_their_runs() {
     let (bookie, (deadlines, budgets)) = (CountingBookie::default(), Default::default());
     let (bookies, catalog) = test_bookie::start(bookie.clone(), deadlines, budgets).await;
     let created = test_ledger::create_ledger(&catalog).await;
-    let writer = Arc::new(LedgerWriter::start(&bookies, catalog, created, Vec::new()));
+    let writer = Arc::new(LedgerWriter::start(&bookies, created, Vec::new()));
     // The worker spawns the tasks, so that all are ready before the first one runs.
     let handle_requests = async move {
         let handle =
