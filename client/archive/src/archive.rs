@@ -1,7 +1,7 @@
 //! An archive: its marker, and the reads and writes of single objects.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::{env, fmt};
 
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use inkfast::internal::LogIdentity;
 use tokio::task::spawn_blocking;
 use uuid::Uuid;
 
-use crate::bucket::{Bucket, Entry, open_bucket};
+use crate::bucket::{Bucket, open_bucket};
 use crate::names::{MARKER, ObjectName};
 use crate::object::{self, Flaw, ObjectRecords};
 use crate::requests::{OnWait, Requests};
@@ -25,8 +25,6 @@ const INLINE_BYTES_MAX: usize = 16 << 10;
 #[derive(Clone)]
 pub struct Archive {
     pub(crate) requests: Arc<Requests>,
-    /// How many entries were listed.
-    listed: Arc<AtomicUsize>,
 }
 
 impl Archive {
@@ -54,7 +52,7 @@ impl Archive {
 impl Archive {
     /// Creates the archive in a bucket. Errors name it by `url`.
     pub fn new(bucket: Arc<dyn Bucket>, url: &str) -> Self {
-        Self { requests: Arc::new(Requests::new(bucket, url.into(), None)), listed: Arc::default() }
+        Self { requests: Arc::new(Requests::new(bucket, url.into(), None)) }
     }
 
     /// Returns the archive for a command. That waits for ten minutes of retryable errors, once the archive was found.
@@ -62,12 +60,12 @@ impl Archive {
     pub fn patient(&self, on_wait: OnWait) -> Self {
         let Requests { bucket, url, .. } = &*self.requests;
         let requests = Requests::new(Arc::clone(bucket), Arc::clone(url), Some(on_wait));
-        Self { requests: Arc::new(requests), listed: Arc::default() }
+        Self { requests: Arc::new(requests) }
     }
 
     /// Returns how many objects and folders were listed so far.
     pub fn listed(&self) -> usize {
-        self.listed.load(Ordering::Relaxed)
+        self.requests.listed.load(Ordering::Relaxed)
     }
 
     /// Writes the marker unless it exists. Returns the archive's id, and whether it is new.
@@ -98,7 +96,9 @@ impl Archive {
     ) -> Result<Result<ObjectRecords, Error>, Error> {
         let path = name.path(&log);
         let Some(bytes) = self.requests.get(&path).await? else {
-            return Ok(Err(self.missing(&path)));
+            let why =
+                format!("the object {path} has disappeared from the archive {self}; try again");
+            return Ok(Err(Error::ArchiveUnavailable(why)));
         };
         let decoded =
             compute(bytes.len(), move || ObjectRecords::decode(&log, &name, bytes)).await?;
@@ -117,9 +117,8 @@ impl Archive {
         }
         // Check the archive's id again. If its directory was unmounted meanwhile, the object went to the wrong disk.
         if self.id().await? != id {
-            return Err(Error::ArchiveUnavailable(format!(
-                "the archive {self} was replaced by another one"
-            )));
+            let why = format!("the archive {self} was replaced by another one");
+            return Err(Error::ArchiveUnavailable(why));
         }
         Ok(())
     }
@@ -132,23 +131,6 @@ impl Archive {
             Flaw::TooNew(_) => flaw,
         };
         marker.transpose().map_err(|why| self.unusable(MARKER, &advised(why)))
-    }
-
-    pub(crate) async fn list(
-        &self,
-        folder: &str,
-        after: &str,
-        limit: usize,
-    ) -> Result<Vec<Entry>, Error> {
-        let page = self.requests.list(folder, after, limit).await?;
-        self.listed.fetch_add(page.len(), Ordering::Relaxed);
-        Ok(page)
-    }
-
-    fn missing(&self, path: &str) -> Error {
-        Error::ArchiveUnavailable(format!(
-            "the object {path} has disappeared from the archive {self}; try again"
-        ))
     }
 
     pub(crate) fn unusable(&self, path: &str, why: &Flaw) -> Error {

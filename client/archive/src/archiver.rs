@@ -112,16 +112,8 @@ impl Archiver {
             return Err(Error::Invalid("an archiver needs the certificate of a client".to_owned()));
         }
         let (paid_at, copies) = (Mutex::new(Instant::now()), Semaphore::new(COPIES_MAX));
-        Ok(Self {
-            client,
-            archive,
-            patterns,
-            rate,
-            paid_at,
-            copies,
-            written: Mutex::default(),
-            probes: Probes::default(),
-        })
+        let (written, probes) = (Mutex::default(), Probes::default());
+        Ok(Self { client, archive, patterns, rate, paid_at, copies, written, probes })
     }
 
     /// Copies the confirmed records of all matching logs. After `deadline`, it stores only one more object for each,

@@ -84,10 +84,8 @@ pub fn open_bucket(
     variables: &BTreeMap<String, String>,
 ) -> Result<Arc<dyn Bucket>, Error> {
     if ["/", "./", "../"].iter().any(|start| url.starts_with(start)) {
-        let path = std::path::absolute(url);
-        return Ok(Arc::new(Directory(
-            path.map_err(|error| Error::Invalid(format!("{url}: {error}")))?,
-        )));
+        let invalid = |error| Error::Invalid(format!("{url}: {error}"));
+        return Ok(Arc::new(Directory(std::path::absolute(url).map_err(invalid)?)));
     }
     // The URL is not quoted, because it may contain a secret.
     let invalid = || {
@@ -99,17 +97,13 @@ pub fn open_bucket(
         (url.username(), url.password(), url.port(), url.query(), url.fragment())
             == ("", None, None, None, None)
     };
-    let parsed = Url::parse(url)
-        .ok()
-        .filter(|parsed| url.contains("://") && is_plain(parsed))
-        .ok_or_else(invalid)?;
+    let parsed = Url::parse(url).ok().filter(|parsed| url.contains("://") && is_plain(parsed));
+    let parsed = parsed.ok_or_else(invalid)?;
     match (parsed.scheme(), parsed.host_str()) {
         ("file", None) => Ok(Arc::new(Directory(parsed.to_file_path().map_err(|()| invalid())?))),
         ("s3", Some(bucket)) => {
-            let s3 = S3::new(bucket, parsed.path(), variables);
-            Ok(Arc::new(
-                s3.map_err(|why| Error::Invalid(format!("cannot use the archive {url}: {why}")))?,
-            ))
+            let unusable = |why| Error::Invalid(format!("cannot use the archive {url}: {why}"));
+            Ok(Arc::new(S3::new(bucket, parsed.path(), variables).map_err(unusable)?))
         }
         _ => Err(invalid()),
     }

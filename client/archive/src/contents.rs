@@ -94,14 +94,12 @@ impl Archive {
             let objects = Pages::new(self, folder.clone(), SAMPLES).next_objects().await?;
             for object in objects.unwrap_or_default().into_iter().take(SAMPLES) {
                 let path = format!("{folder}/{object}");
-                match self.requests.get(&path).await?.and_then(object::log_name) {
-                    Some(name) if names::escape(&name) == escaped => return Ok(Some(name)),
-                    _ => {
-                        corrupt = Some(
-                            self.unusable(&path, &object::corrupt("it lacks the name of its log")),
-                        )
-                    }
+                let name = self.requests.get(&path).await?.and_then(object::log_name);
+                if name.as_deref().is_some_and(|name| names::escape(name) == escaped) {
+                    return Ok(name);
                 }
+                let flaw = object::corrupt("it lacks the name of its log");
+                corrupt = Some(self.unusable(&path, &flaw));
             }
         }
         corrupt.map_or(Ok(None), Err)

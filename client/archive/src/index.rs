@@ -176,11 +176,8 @@ impl Index {
 
     /// Returns the position after the last record before this one.
     pub fn end_before(&self, position: u64) -> Option<u64> {
-        self.parts
-            .iter()
-            .filter(|it| it.positions.start < position)
-            .map(|it| it.positions.end.min(position))
-            .max()
+        let earlier = self.parts.iter().filter(|it| it.positions.start < position);
+        earlier.map(|it| it.positions.end.min(position)).max()
     }
 
     /// Returns the positions with two histories.

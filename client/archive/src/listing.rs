@@ -25,7 +25,6 @@ const SMALL_FOLDER: usize = 3000;
 pub(crate) const SAMPLES: usize = 8;
 
 /// The beginning of a folder's listing.
-#[derive(Debug)]
 pub(crate) struct Listing {
     archive: Archive,
     log: LogIdentity,
@@ -52,7 +51,6 @@ pub struct Outline {
 }
 
 /// The pages of a folder that follow a key.
-#[derive(Debug)]
 pub(crate) struct Pages {
     archive: Archive,
     folder: String,
@@ -85,9 +83,9 @@ impl Listing {
                 self.rest = None;
                 break;
             };
-            self.first.extend(
-                page.into_iter().filter_map(|it| sort(it, &mut self.starts, &mut self.ignored)),
-            );
+            for entry in page {
+                self.first.extend(sort(entry, &mut self.starts, &mut self.ignored));
+            }
         }
         Ok(())
     }
@@ -114,9 +112,8 @@ impl Listing {
             let mut pages = self.pages_from(position.saturating_sub(OBJECT_RECORDS_MAX));
             let listed = objects.first().map_or(position, |it| it.first);
             while let Some(page) = pages.next_objects().await?.filter(|it| it[0].first <= listed) {
-                objects.extend(
-                    page.into_iter().filter(|it| it.first <= listed).max_by_key(|it| it.end),
-                );
+                let earlier = page.into_iter().filter(|it| it.first <= listed);
+                objects.extend(earlier.max_by_key(|it| it.end));
             }
         }
         // Add the folder's first object, so that a missing position counts as a hole, and not as being before the start
@@ -193,12 +190,8 @@ impl Archive {
         log: &LogIdentity,
     ) -> impl Stream<Item = Result<ObjectName, Error>> + use<> {
         let next = async |mut pages: Pages| {
-            Ok::<_, Error>(
-                pages
-                    .next_objects()
-                    .await?
-                    .map(|page| (stream::iter(page.into_iter().map(Ok)), pages)),
-            )
+            let page = pages.next_objects().await?;
+            Ok::<_, Error>(page.map(|page| (stream::iter(page.into_iter().map(Ok)), pages)))
         };
         stream::try_unfold(Pages::of(self, log, LARGE_PAGE), next).try_flatten()
     }
@@ -235,7 +228,7 @@ impl Pages {
 
     /// Returns the next page. Only an empty one ends a listing, because a server may cut one short without saying so.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<Entry>>, Error> {
-        let page = self.archive.list(&self.folder, &self.after, self.limit).await?;
+        let page = self.archive.requests.list(&self.folder, &self.after, self.limit).await?;
         let Some(last) = page.last() else { return Ok(None) };
         self.after = last.key();
         Ok(Some(page))

@@ -16,14 +16,14 @@ use crate::index::{Index, Part, Plan};
 use crate::lineage::{Lineage, Source};
 use crate::listing::Listing;
 use crate::names::ObjectName;
+use crate::object::ObjectRecords;
 
 /// How many objects are fetched ahead of the one that is being read.
 const FETCHES_MAX: usize = 2;
 const BATCH_RECORDS_MAX: usize = 1024;
 
-type Records = Box<dyn Iterator<Item = Record> + Send>;
 /// The task that fetches one object. The inner error says why the object is unusable.
-type Fetch = JoinSet<Result<Result<Records, Error>, Error>>;
+type Fetch = JoinSet<Result<Result<ObjectRecords, Error>, Error>>;
 
 /// A read in progress.
 struct Reader {
@@ -35,7 +35,7 @@ struct Reader {
     /// The positions that follow the parts.
     rest: Range<u64>,
     /// What is left of the current object.
-    records: Records,
+    records: Box<dyn Iterator<Item = Record> + Send>,
     fetches: VecDeque<(Part, Fetch)>,
     /// The planned parts that are not being fetched yet.
     parts: vec::IntoIter<Part>,
@@ -174,9 +174,7 @@ impl Reader {
             let (archive, log, object) =
                 (self.archive.clone(), LogIdentity::clone(&part.log), part.object.clone());
             let mut fetch = Fetch::new();
-            fetch.spawn(async move {
-                Ok(archive.fetch(log, object).await?.map(|it| Box::new(it) as Records))
-            });
+            fetch.spawn(async move { archive.fetch(log, object).await });
             self.fetches.push_back((part, fetch));
         }
     }

@@ -1,7 +1,7 @@
 //! Sends the requests of an archive to its bucket, and repeats those that fail.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,6 +31,8 @@ pub(crate) type OnWait = Arc<dyn Fn(&Error) + Send + Sync>;
 pub(crate) struct Requests {
     pub(crate) bucket: Arc<dyn Bucket>,
     pub(crate) url: Arc<str>,
+    /// How many entries were listed.
+    pub(crate) listed: AtomicUsize,
     /// None unless requests are repeated for [`PATIENCE`].
     on_wait: Option<OnWait>,
     /// Whether the marker was found. Until then, an unreachable bucket is treated as a configuration error.
@@ -56,7 +58,8 @@ struct Outage {
 
 impl Requests {
     pub(crate) fn new(bucket: Arc<dyn Bucket>, url: Arc<str>, on_wait: Option<OnWait>) -> Self {
-        Self { bucket, url, on_wait, has_begun: AtomicBool::new(false), outages: Mutex::default() }
+        let (listed, has_begun) = (AtomicUsize::new(0), AtomicBool::new(false));
+        Self { bucket, url, listed, on_wait, has_begun, outages: Mutex::default() }
     }
 
     pub(crate) async fn create(&self) -> Result<(), Error> {
@@ -102,7 +105,9 @@ impl Requests {
             let entries = self.bucket.list(folder, after, limit).await?;
             self.check_mounted(entries.is_empty()).await.map(|()| entries)
         };
-        self.repeat(Kind::List, &format!("list {folder}"), list).await
+        let page = self.repeat(Kind::List, &format!("list {folder}"), list).await?;
+        self.listed.fetch_add(page.len(), Ordering::Relaxed);
+        Ok(page)
     }
 
     /// Fails if a request has found nothing only because the directory is not mounted.

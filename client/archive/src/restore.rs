@@ -206,13 +206,10 @@ impl Restore {
         let ending = if restoring.is_some() { Ending::Gap } else { self.plan.ending };
         let position = self.plan.last_segment_at(end, ending);
         let is_there = last.value.entry_count().map(|count| known.value.last().first + count);
+        let (version, log) = (Some(known.version), known.value.clone());
         let mut change = match is_there == Some(position) && last.value.forced_end.is_none() {
-            true => LogTransaction {
-                version: Some(known.version),
-                log: Some(known.value.clone()),
-                ledgers: Vec::new(),
-            },
-            false => self.continue_at(known, known.value.clone(), last, position).await?,
+            true => LogTransaction { version, log: Some(log), ledgers: Vec::new() },
+            false => self.continue_at(known, log, last, position).await?,
         };
         change.log = change.log.map(|log| match ending {
             Ending::Gap => LogMetadata { restoring, ..log },
@@ -238,13 +235,8 @@ impl Restore {
 
     /// Returns whether a change is known to have succeeded.
     async fn commit(&self, change: &LogTransaction, details: ChangeDetails) -> Result<bool, Error> {
-        match self
-            .client
-            .catalog()
-            .commit_log(self.name(), change, &details)
-            .await
-            .map_err(Error::from)
-        {
+        let outcome = self.client.catalog().commit_log(self.name(), change, &details).await;
+        match outcome.map_err(Error::from) {
             Err(error) if error.is_conflict() => Ok(false),
             outcome => Ok(matches!(outcome?, CasOutcome::Won(_))),
         }

@@ -200,10 +200,7 @@ impl LogCopy<'_> {
             owner => Err(Error::Invalid(format!(
                 "the cursor {cursor} belongs to {}: run the archiver as that client, or delete the cursor with \
                  `inkfast log cursors`, so that the log is copied again",
-                owner.map_or_else(
-                    || "no client".to_owned(),
-                    |owner| format!("the client '{owner}'")
-                )
+                owner.map_or_else(|| "no client".to_owned(), |it| format!("the client '{it}'"))
             ))),
         }
     }
@@ -296,10 +293,8 @@ impl LogCopy<'_> {
         self.mark_divergence(log, progress, &name).await?;
         self.archiver.archive.store(self.archive, &name.path(log), bytes).await?;
         self.move_cursor(progress, name.end).await?;
-        (self.report)(Copied::Object {
-            records: name.end - name.first,
-            bytes: payload_bytes as u64,
-        });
+        let records = name.end - name.first;
+        (self.report)(Copied::Object { records, bytes: payload_bytes as u64 });
         Ok(())
     }
 
@@ -327,17 +322,10 @@ impl LogCopy<'_> {
 
     async fn move_cursor(&self, progress: &mut Progress, position: u64) -> Result<(), Error> {
         let (catalog, cursor) = (self.archiver.client.catalog(), archive_cursor(self.archive));
-        let moved = catalog.change_cursor(
-            (self.name, &progress.log),
-            &cursor,
-            progress.version,
-            Some(position),
-        );
-        let version = moved.await?;
-        self.archiver
-            .written
-            .lock()
-            .insert(self.name.to_owned(), Written { version, has_later: progress.has_later });
+        let log = (self.name, &progress.log);
+        let version = catalog.change_cursor(log, &cursor, progress.version, Some(position)).await?;
+        let written = Written { version, has_later: progress.has_later };
+        self.archiver.written.lock().insert(self.name.to_owned(), written);
         (progress.version, progress.position) = (Some(version), position);
         Ok(())
     }

@@ -72,12 +72,8 @@ impl Https {
             return Err("the file has no certificate in PEM format (BEGIN CERTIFICATE)".into());
         }
         let config = ClientConfig::builder_with_provider(Arc::new(inkfast_wire::crypto_provider()));
-        Ok(Self(
-            config
-                .with_safe_default_protocol_versions()?
-                .with_root_certificates(roots)
-                .with_no_client_auth(),
-        ))
+        let config = config.with_safe_default_protocol_versions()?;
+        Ok(Self(config.with_root_certificates(roots).with_no_client_auth()))
     }
 }
 
@@ -112,9 +108,8 @@ impl HttpService for Service {
         let limit = STALL_TIMEOUT + Duration::from_secs(extra_seconds as u64);
         let moved_at = Arc::new(Mutex::new(Instant::now()));
         let upload = Upload { rest, moved_at: Arc::clone(&moved_at) };
-        let mut response = pin!(
-            self.0.request(HttpRequest::from_parts(head, Bytes::new().into()).map(|_| upload))
-        );
+        let request = HttpRequest::from_parts(head, Bytes::new().into()).map(|_| upload);
+        let mut response = pin!(self.0.request(request));
         let (mut head, body) = loop {
             let deadline = *moved_at.lock() + limit;
             match timeout_at(deadline, &mut response).await {

@@ -185,16 +185,15 @@ fn rejection(error: &object_store::Error) -> Option<&Rejection> {
 
 /// Returns what to do about an error without a response.
 fn connection_advice(error: &str) -> &'static str {
-    let by_cause = [
-        (
-            "UnknownIssuer",
-            "set AWS_CA_BUNDLE to a PEM file with the CA of the server's certificate",
-        ),
-        ("CaUsedAsEndEntity", "the server needs a certificate that is not a CA's (CA:FALSE)"),
-        ("InvalidContentType", "the server does not use TLS on this port: check AWS_ENDPOINT_URL"),
-    ];
-    let found = by_cause.into_iter().find(|(cause, _)| error.contains(cause));
-    found.map_or("check AWS_ENDPOINT_URL and AWS_REGION", |(_, advice)| advice)
+    if error.contains("UnknownIssuer") {
+        "set AWS_CA_BUNDLE to a PEM file with the CA of the server's certificate"
+    } else if error.contains("CaUsedAsEndEntity") {
+        "the server needs a certificate that is not a CA's (CA:FALSE)"
+    } else if error.contains("InvalidContentType") {
+        "the server does not use TLS on this port: check AWS_ENDPOINT_URL"
+    } else {
+        "check AWS_ENDPOINT_URL and AWS_REGION"
+    }
 }
 
 #[cfg(test)]

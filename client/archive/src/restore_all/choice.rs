@@ -97,11 +97,8 @@ impl Candidates<'_> {
         };
         if let Some((_, saved)) = self.saved {
             // If the saved log was itself restored, its next writer began after a gap. Avoid those positions too.
-            plan.avoid(saved.end().saturating_add(if saved.metadata.restored.is_some() {
-                GAP
-            } else {
-                0
-            }));
+            let gap = if saved.metadata.restored.is_some() { GAP } else { 0 };
+            plan.avoid(saved.end().saturating_add(gap));
             plan.avoid(saved.consumed_end);
         }
         let Some((saved, shared)) = saved else { return Ok((plan, None)) };

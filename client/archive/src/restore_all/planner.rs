@@ -48,14 +48,11 @@ impl Job {
     /// Creates the log, or finds it unfinished. Returns `None` if another restore has finished it since it was planned.
     pub(super) async fn begin(self, client: &Client) -> Result<Option<Restore>, Error> {
         let Self { log, plan, saved, .. } = self;
-        match Restore::begin(client, log.clone(), plan, saved.as_ref()).await? {
-            None => Live::read(client, &log)
-                .await?
-                .and_then(|it| it.origin)
-                .map(|_| None)
-                .ok_or_else(exists),
-            begun => Ok(begun),
+        let begun = Restore::begin(client, log.clone(), plan, saved.as_ref()).await?;
+        if begun.is_none() {
+            Live::read(client, &log).await?.and_then(|it| it.origin).ok_or_else(exists)?;
         }
+        Ok(begun)
     }
 }
 
@@ -83,13 +80,8 @@ impl Planner<'_> {
         if archived.is_empty() && saved.is_none() {
             return Ok(live.map(|_| (Outcome::Present(None), None)));
         }
-        let candidates = Candidates {
-            lineage: &lineage,
-            archive: self.archive_id,
-            archived,
-            backup: self.backup,
-            saved,
-        };
+        let (archive, backup) = (self.archive_id, self.backup);
+        let candidates = Candidates { lineage: &lineage, archive, archived, backup, saved };
         let chosen = candidates.choose(self.selection.id.as_deref());
         if let Some(live) = live.as_ref().filter(|live| live.metadata.restoring.is_none()) {
             let lack = self.compare(live, &candidates, chosen).await?;
@@ -108,11 +100,8 @@ impl Planner<'_> {
         let last = plan.positions().end.saturating_sub(1);
         let time = lineage.time_at(self.archive, (&source, self.selection.branch), last).await?;
         let is_elsewhere = saved.as_ref().is_some_and(|it| self.is_elsewhere(it));
-        if is_elsewhere
-            && !lineage.has_objects(&source)
-            && time.is_none()
-            && self.selection.id.is_none()
-        {
+        let has_no_record = !lineage.has_objects(&source) && time.is_none();
+        if is_elsewhere && has_no_record && self.selection.id.is_none() {
             return Err(Error::Invalid(format!(
                 "the backup says that the log is in another archive: restore it from there, or without records by \
                  repeating the command with its name and --id {}",
@@ -226,11 +215,8 @@ impl Planner<'_> {
         else {
             return Ok(None);
         };
-        let log = LogIdentity {
-            name: name.to_owned(),
-            cluster: backup.cluster,
-            id: saved.metadata.id.get(),
-        };
+        let (cluster, id) = (backup.cluster, saved.metadata.id.get());
+        let log = LogIdentity { name: name.to_owned(), cluster, id };
         // If the backup has caught the log in the middle of a restore, extend its link to the planned end, to repeat
         // that restore. If the log has objects, the restore did end, possibly earlier, and the objects have the link.
         let unfinished = saved.metadata.restoring.filter(|_| !lineage.has_objects(&log));

@@ -136,11 +136,8 @@ impl ArchiveCommand {
                         "warning: the directory has other files: give the archive one of its own, on another disk than the daemons'",
                     );
                 }
-                Ok(output.print(&InitView {
-                    url: archive.to_string(),
-                    id: id.to_string(),
-                    created,
-                })?)
+                let view = InitView { url: archive.to_string(), id: id.to_string(), created };
+                Ok(output.print(&view)?)
             }
             Self::Copy(args) => args.run(config).await,
             Self::List(args) => args.run().await,
@@ -201,27 +198,21 @@ impl HistoryArgs {
         needs_all: bool,
     ) -> Result<(Lineage, LogIdentity), CommandError> {
         let all = find(archive, Some(name)).await?.logs;
-        let lineage = match needs_all {
-            true => {
-                while_listing(archive, &Progress::spinner("listing"), Lineage::read(archive, &all))
-                    .await?
-            }
-            false => {
-                let is_needed =
-                    |log: &&LogIdentity| self.id.as_ref().is_none_or(|id| has_id(log, id));
-                Lineage::skim(archive, &Vec::from_iter(all.iter().filter(is_needed).cloned()))
-                    .await?
-            }
+        let has_given_id = |log: &&LogIdentity| self.id.as_ref().is_none_or(|id| has_id(log, id));
+        let mut chosen = Vec::from_iter(all.iter().filter(has_given_id).cloned());
+        let lineage = if needs_all {
+            let progress = Progress::spinner("listing");
+            while_listing(archive, &progress, Lineage::read(archive, &all)).await?
+        } else {
+            Lineage::skim(archive, &chosen).await?
         };
         lineage.warnings().iter().for_each(|warning| note(format_args!("warning: {warning}")));
         let is_replaced = |log: &LogIdentity| {
             let replaces = |it| !lineage.has_objects(log) || lineage.descends_from(it, log);
             all.iter().filter(|it| lineage.has_objects(it)).any(replaces)
         };
-        let is_chosen = |log: &&LogIdentity| {
-            self.id.as_ref().map_or_else(|| !is_replaced(log), |id| has_id(log, id))
-        };
-        let [log] = all.iter().filter(is_chosen).collect::<Vec<_>>()[..] else {
+        chosen.retain(|log| self.id.is_some() || !is_replaced(log));
+        let [log] = &chosen[..] else {
             let ids: Vec<_> = all.iter().map(folder_id).collect();
             return Err(CommandError::Failed(format!(
                 "choose one of the logs that have had the name {name} with --id: {}; `inkfast archive list` shows \
@@ -237,17 +228,12 @@ impl HistoryArgs {
 async fn find(archive: &Archive, name: Option<&str>) -> Result<Contents, CommandError> {
     name.map(inkfast_protocol::log::check_name).transpose().map_err(CommandError::Usage)?;
     let contents = archive.contents(name).await?;
-    match name.filter(|_| contents.logs.is_empty()) {
-        Some(name) => Err(CommandError::Failed(format!(
-            "the archive {archive} has no log {name}; `inkfast archive list` shows its logs{}",
-            if name.ends_with('*') {
-                ", and `restore` takes a pattern only with --all"
-            } else {
-                ""
-            }
-        ))),
-        None => Ok(contents),
-    }
+    let Some(name) = name.filter(|_| contents.logs.is_empty()) else { return Ok(contents) };
+    let advice =
+        if name.ends_with('*') { ", and `restore` takes a pattern only with --all" } else { "" };
+    Err(CommandError::Failed(format!(
+        "the archive {archive} has no log {name}; `inkfast archive list` shows its logs{advice}"
+    )))
 }
 
 /// Returns an archive that waits for a failing bucket, and says so.
@@ -281,21 +267,15 @@ async fn while_listing<T>(
 /// Words the errors of a read for an archive without a cluster.
 fn with_advice(error: Error) -> CommandError {
     CommandError::Failed(match error {
-        Error::Trimmed { log, first } => {
-            format!(
-                "the archive has no record of log {log} before position {first}: pass a higher --from"
-            )
-        }
-        Error::Lost { log, from, to } => {
-            format!(
-                "the archive has no record of log {log} from position {from} and before {to}: continue with --from {to}"
-            )
-        }
-        Error::Diverged { .. } => {
-            format!(
-                "{error}: pass --newest to take the later one, or --epoch with a side of the first divergence that `inkfast archive check` lists"
-            )
-        }
+        Error::Trimmed { log, first } => format!(
+            "the archive has no record of log {log} before position {first}: pass a higher --from"
+        ),
+        Error::Lost { log, from, to } => format!(
+            "the archive has no record of log {log} from position {from} and before {to}: continue with --from {to}"
+        ),
+        Error::Diverged { .. } => format!(
+            "{error}: pass --newest to take the later one, or --epoch with a side of the first divergence that `inkfast archive check` lists"
+        ),
         error => return error.into(),
     })
 }

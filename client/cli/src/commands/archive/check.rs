@@ -84,10 +84,8 @@ impl CheckArgs {
             let contents = find(archive, self.name.as_deref()).await?;
             let unreadable = contents.unreadable.into_iter();
             view.problems.extend(unreadable.map(|(path, error)| Problem::of_folder(path, &error)));
-            view.ignore(
-                "logs",
-                contents.ignored.first().map(|path| (contents.ignored.len(), path)),
-            );
+            let ignored = &contents.ignored;
+            view.ignore("logs", ignored.first().map(|path| (ignored.len(), path)));
             let mut logs =
                 stream::iter(&contents.logs).map(|log| check.log(log)).buffer_unordered(LOGS_MAX);
             while let Some((outline, problems)) = logs.next().await {
@@ -198,14 +196,8 @@ impl Problem {
     }
 
     fn of_folder(path: String, error: &Error) -> Self {
-        Self {
-            log: path,
-            id: String::new(),
-            kind: "unreadable",
-            from: 0,
-            to: 0,
-            message: error.to_string(),
-        }
+        let message = error.to_string();
+        Self { log: path, id: String::new(), kind: "unreadable", from: 0, to: 0, message }
     }
 
     fn of_listing(Outline { index, objects, ignored, .. }: &Outline) -> impl Iterator<Item = Self> {
@@ -221,12 +213,8 @@ impl Problem {
             );
             Self::new(log, "unreadable", 0..0, why)
         });
-        index
-            .holes()
-            .into_iter()
-            .map(hole)
-            .chain(index.divergences().iter().map(divergence))
-            .chain(renamed)
+        let holes = index.holes().into_iter().map(hole);
+        holes.chain(index.divergences().iter().map(divergence)).chain(renamed)
     }
 }
 
@@ -240,11 +228,7 @@ impl fmt::Display for CheckView {
             writeln!(f, ": {}", escaped(message))?;
         }
         let (objects, logs) = (counted(self.objects, "object"), counted(self.logs, "log"));
-        write!(
-            f,
-            "checked {objects} of {logs}, {} bytes: {}",
-            self.bytes,
-            counted(self.problems.len(), "problem")
-        )
+        let problems = counted(self.problems.len(), "problem");
+        write!(f, "checked {objects} of {logs}, {} bytes: {problems}", self.bytes)
     }
 }

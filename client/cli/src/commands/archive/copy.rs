@@ -21,7 +21,7 @@ use crate::commands::start::{StopSignals, print_ready};
 use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::http::{Hosts, HttpConfig, HttpServer, RecordAccess};
-use crate::output::{Output, Progress, counted, note};
+use crate::output::{Output, Progress, counted, note, records};
 
 /// The longest wait after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -79,16 +79,18 @@ struct Failed {
 impl CopyArgs {
     pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         let archive = self.archive.open()?;
-        self.warn_of_mistakes();
+        if (1..RATE_LOW).contains(&self.rate) {
+            note(format_args!(
+                "warning: --rate is {0} bytes per second, so an object can take hours; for MiB, write {0}MiB",
+                self.rate
+            ));
+        }
+        warn_of_wildcards(&self.patterns);
         // Only a client owns cursors, so the command never falls back to the admin's certificate.
         let config = config::required(User::Client, config)?;
         let serve = async |address| {
-            HttpServer::start(HttpConfig {
-                address,
-                hosts: Hosts::new(&[])?,
-                records: RecordAccess::Nobody,
-            })
-            .await
+            let hosts = Hosts::new(&[])?;
+            HttpServer::start(HttpConfig { address, hosts, records: RecordAccess::Nobody }).await
         };
         let http = futures::future::OptionFuture::from(self.http.map(serve)).await.transpose()?;
         archive.id().await?;
@@ -111,16 +113,6 @@ impl CopyArgs {
             failed = run_passes(&archiver, interval, async || check_cluster(&config, cluster).await) => Err(failed),
             () = signals.received() => Ok(()),
         }
-    }
-
-    fn warn_of_mistakes(&self) {
-        if (1..RATE_LOW).contains(&self.rate) {
-            note(format_args!(
-                "warning: --rate is {0} bytes per second, so an object can take hours; for MiB, write {0}MiB",
-                self.rate
-            ));
-        }
-        warn_of_wildcards(&self.patterns);
     }
 }
 
@@ -296,13 +288,8 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 
 impl fmt::Display for PassView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (logs, objects) =
-            (counted(self.logs - self.failed.len(), "log"), counted(self.objects, "object"));
-        write!(
-            f,
-            "{logs} archived: copied {}, {} bytes, in {objects}",
-            crate::output::records(self.records),
-            self.bytes
-        )
+        let logs = counted(self.logs - self.failed.len(), "log");
+        let (records, objects) = (records(self.records), counted(self.objects, "object"));
+        write!(f, "{logs} archived: copied {records}, {} bytes, in {objects}", self.bytes)
     }
 }

@@ -122,18 +122,8 @@ impl fmt::Display for ListView {
             let [from, to] = [it.first_time_ms, it.last_time_ms]
                 .map(|it| it.map_or_else(|| "?".to_owned(), date));
             let newest = it.newest.map_or("?", |is_newest| if is_newest { "yes" } else { "no" });
-            [
-                first,
-                next,
-                holes,
-                objects,
-                bytes,
-                it.id.clone(),
-                from,
-                to,
-                newest.to_owned(),
-                it.log.clone(),
-            ]
+            let (id, log) = (it.id.clone(), it.log.clone());
+            [first, next, holes, objects, bytes, id, from, to, newest.to_owned(), log]
         };
         let heads = [
             "FIRST",

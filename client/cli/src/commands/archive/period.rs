@@ -36,6 +36,9 @@ impl PeriodArgs {
         lineage: &Lineage,
         log: (&LogIdentity, Option<Branch>),
     ) -> Result<(Option<u64>, Option<u64>), CommandError> {
+        if !self.is_given() {
+            return Ok((None, None));
+        }
         if self.since.zip(self.until).is_some_and(|(since, until)| since > until) {
             return Err(CommandError::Usage("--since is later than --until: swap them".to_owned()));
         }
@@ -44,27 +47,17 @@ impl PeriodArgs {
                 OptionFuture::from(time.map(|time| lineage.position_at(archive, log, time)));
             found.await.transpose().map_err(with_advice)
         };
-        let (since, mut until) = (find(self.since).await?, find(self.until).await?);
-        if self.is_given() {
-            let index = lineage.index(log.0, log.1);
-            if let Some(Range { start, end }) =
-                index.holes().into_iter().find(|it| Some(it.end) == since)
-            {
-                note(format_args!(
-                    "warning: the archive lacks the positions from {start} and before {end}, which may be of this period"
-                ));
-            }
-            // If `until` follows a gap of the log, end before the gap, which has no records. If it follows a hole of
-            // the archive, keep the hole in the range, because records of the period may be missing there.
-            let is_after_hole = index.holes().iter().any(|it| Some(it.end) == until);
-            until = until.map(|it| {
-                index
-                    .end_before(it)
-                    .filter(|_| !is_after_hole)
-                    .unwrap_or(it)
-                    .max(since.unwrap_or(0))
-            });
+        let (since, until) = (find(self.since).await?, find(self.until).await?);
+        let index = lineage.index(log.0, log.1);
+        let hole_before = |position| index.holes().into_iter().find(|it| Some(it.end) == position);
+        if let Some(Range { start, end }) = hole_before(since) {
+            note(format_args!(
+                "warning: the archive lacks the positions from {start} and before {end}, which may be of this period"
+            ));
         }
-        Ok((since, until))
+        // If `until` follows a gap of the log, end before the gap, which has no records. If it follows a hole of
+        // the archive, keep the hole in the range, because records of the period may be missing there.
+        let end = |at| index.end_before(at).filter(|_| hole_before(until).is_none()).unwrap_or(at);
+        Ok((since, until.map(|at| end(at).max(since.unwrap_or(0)))))
     }
 }

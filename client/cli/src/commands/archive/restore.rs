@@ -115,7 +115,8 @@ impl RestoreArgs {
         let options = self.replication.as_ref().map(ReplicationArgs::log_options).transpose()?;
         let (archive, name) = (self.archive.open()?, self.target.as_deref().unwrap_or(source));
         let (plan, before) = self.plan(&archive, source, name).await?;
-        let (positions, records, hole_end) = (plan.positions(), plan.records(), plan.hole_end);
+        let Range { start: first, end: next } = plan.positions();
+        let (records, hole_end) = (plan.records(), plan.hole_end);
 
         let client = config::connect(User::Admin, config).await?;
         let log = client.log(name).with_options(options.unwrap_or_default());
@@ -124,21 +125,12 @@ impl RestoreArgs {
             return Err(exists(&client, name).await?);
         };
         let newest = warn_of_hole(&restore.plan, name, before);
-        if !fill(&mut restore, &archive, &mut signals)
-            .await
-            .map_err(|error| failure(name, &error))?
-        {
+        let filled = fill(&mut restore, &archive, &mut signals).await;
+        if !filled.map_err(|error| failure(name, &error))? {
             return Err(unlock(&mut restore).await);
         }
-        let (log, first, next) = (name.to_owned(), positions.start, positions.end);
-        self.output.print(&RestoreView {
-            log,
-            first,
-            next,
-            records,
-            gap: !self.no_gap,
-            hole_end,
-        })?;
+        let (log, gap) = (name.to_owned(), !self.no_gap);
+        self.output.print(&RestoreView { log, first, next, records, gap, hole_end })?;
         check_end(next, hole_end.zip(newest), before)
     }
 
@@ -199,9 +191,8 @@ fn failure(name: &str, error: &Error) -> CommandError {
 /// Lets writers take an interrupted log over, and returns the command's error.
 async fn unlock(restore: &mut Restore) -> CommandError {
     let unlocked = timeout(ABANDON_TIMEOUT, restore.unlock()).await;
-    let writers = match unlocked
-        .unwrap_or_else(|_| Err(Error::TimedOut { what: "unlocking it".to_owned() }))
-    {
+    let timed_out = |_| Err(Error::TimedOut { what: "unlocking it".to_owned() });
+    let writers = match unlocked.unwrap_or_else(timed_out) {
         Ok(()) => "a takeover ends the restore, and leaves a gap".to_owned(),
         Err(error) => format!("it may accept no writer until then ({error})"),
     };
@@ -272,18 +263,12 @@ fn check_end(
 
 impl fmt::Display for RestoreView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { log, first, next, records, .. } = self;
-        write!(
-            f,
-            "log {log} restored: {}, at positions {first} to {}",
-            crate::output::records(*records),
-            next - 1
-        )?;
-        match self.gap {
-            true => {
-                write!(f, "\nthe next writer leaves a gap, and reads report it at position {next}")
-            }
-            false => Ok(()),
+        let Self { log, first, next, .. } = self;
+        let records = crate::output::records(self.records);
+        write!(f, "log {log} restored: {records}, at positions {first} to {}", next - 1)?;
+        if self.gap {
+            write!(f, "\nthe next writer leaves a gap, and reads report it at position {next}")?;
         }
+        Ok(())
     }
 }

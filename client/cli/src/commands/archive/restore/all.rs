@@ -86,10 +86,8 @@ impl RestoreArgs {
                 "no log matches; `inkfast archive list {archive}` shows the archived logs"
             )));
         }
-        let is_unmatched =
-            |pattern: &Pattern| !restore_all.outcomes.keys().any(|name| pattern.matches(name));
-        for (_, name) in selection.patterns.iter().zip(&self.names).filter(|it| is_unmatched(it.0))
-        {
+        let has_match = |it: &Pattern| restore_all.outcomes.keys().any(|name| it.matches(name));
+        for (_, name) in selection.patterns.iter().zip(&self.names).filter(|it| !has_match(it.0)) {
             note(format_args!("warning: no log matches {name:?}"));
         }
         for (name, outcome) in &restore_all.outcomes {
@@ -226,11 +224,8 @@ impl LogView {
 impl fmt::Display for RecoveryView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rows = Vec::from_iter(self.logs.iter().map(|log| log.row(self.settings.is_some())));
-        f.write_str(&table(
-            ["FIRST", "NEXT", "RECORDS", "BACK UNTIL (UTC)", "STATE", "LOG"],
-            3,
-            &rows,
-        ))?;
+        let heads = ["FIRST", "NEXT", "RECORDS", "BACK UNTIL (UTC)", "STATE", "LOG"];
+        f.write_str(&table(heads, 3, &rows))?;
         if let Some(file) = &self.settings {
             write!(f, "\nthe settings are from {file}")?;
         }
