@@ -236,9 +236,8 @@ async fn serve_clients(
         ClientLimits { total: options.max_clients, per_name: options.max_clients_per_name };
     let (access, follow) = LedgerAccess::load(catalog).await;
     let service = BookieService::new(directories, access)
-        .with_writers(writers)
-        .with_metastore(metastore, history)
-        .with_unenforced(unenforced);
+        .with_background_work(writers, unenforced)
+        .with_metastore(metastore, history);
     tokio::select! {
         () = serve_with(endpoint, service, clients) => {}
         () = follow => {}

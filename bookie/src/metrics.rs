@@ -14,8 +14,8 @@ use inkfast_disk::Space;
 use inkfast_protocol::Run;
 use inkfast_protocol::messages::{DirectoryLoad, Load};
 use metrics::{
-    Counter, Gauge, Histogram, Unit, counter, describe_counter, describe_gauge, describe_histogram,
-    gauge, histogram,
+    Counter, Gauge, Histogram, NoopRecorder, Unit, counter, describe_counter, describe_gauge,
+    describe_histogram, gauge, histogram, with_local_recorder,
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -100,26 +100,9 @@ impl DirectoryMetrics {
         }
     }
 
-    /// Counts nothing: for stores that no bookie serves.
+    /// Exports nothing: for stores that no bookie serves.
     pub(crate) fn none() -> Self {
-        Self {
-            load: Arc::default(),
-            state: Arc::default(),
-            add_latencies: Latencies::new(Histogram::noop()),
-            journal_latencies: Latencies::new(Histogram::noop()),
-            added_entries: Counter::noop(),
-            added_bytes: Counter::noop(),
-            add_seconds: Histogram::noop(),
-            journal_write_seconds: Histogram::noop(),
-            read_entries: Counter::noop(),
-            read_bytes: Counter::noop(),
-            read_seconds: Histogram::noop(),
-            waiting_bytes: Gauge::noop(),
-            corrupt_entries: Gauge::noop(),
-            free_bytes: Gauge::noop(),
-            capacity_bytes: Gauge::noop(),
-            writable: Gauge::noop(),
-        }
+        with_local_recorder(&NoopRecorder, || Self::new(Path::new("")))
     }
 
     /// Counts entries of clients, with the size that they have when they are read.

@@ -84,7 +84,7 @@ impl Service for BookieService {
                     let why = self.history.as_ref().map(HistoryCheck::describe).unwrap_or_default();
                     let why =
                         format!("the bookie is starting, and waits for the metastore ({why})");
-                    refuse(&mut stream.sender, Refusal::Unknown(why)).await
+                    finish(&mut stream.sender, Err(Refusal::Unknown(why))).await
                 }
                 kind::OPEN_SESSION => bookie.serve_adds(frame, stream).await,
                 kind::READ => bookie.serve_reads(frame, stream).await,
@@ -102,9 +102,8 @@ impl Service for BookieService {
                     respond(stream, kind::PROBE_RESULT, bookie.probe(&frame).await).await
                 }
                 other => {
-                    let refusal =
-                        bad_request(format!("a stream cannot begin with a frame of kind {other}"));
-                    refuse(&mut stream.sender, refusal).await
+                    let why = format!("a stream cannot begin with a frame of kind {other}");
+                    finish(&mut stream.sender, Err(bad_request(why))).await
                 }
             },
             Ok(None) => Ok(()),
@@ -149,23 +148,20 @@ impl BookieService {
         Self { is_standby: true, is_rolled_back, ..Self::new(directories, LedgerAccess::default()) }
     }
 
-    /// Sets the writers, which the bookie's repairs also look at.
-    pub(crate) fn with_writers(self, writers: Writers) -> Self {
-        Self { writers, ..self }
+    /// Connects the service to the background work: the writers that the repairs also look at, and the retention
+    /// policies that the bookie reports as unenforced.
+    pub(crate) fn with_background_work(
+        self,
+        writers: Writers,
+        unenforced: watch::Receiver<Vec<UnenforcedPolicy>>,
+    ) -> Self {
+        Self { writers, unenforced: Some(unenforced), ..self }
     }
 
     /// Sets the endpoint that is to refuse the old members of the metastore once a restore has begun, and the check
     /// of its history.
     pub(crate) fn with_metastore(self, endpoint: Endpoint, history: HistoryCheck) -> Self {
         Self { metastore: Some(endpoint), history: Some(history), ..self }
-    }
-
-    /// Sets the source of the retention policies that the bookie reports as unenforced.
-    pub(crate) fn with_unenforced(
-        self,
-        unenforced: watch::Receiver<Vec<UnenforcedPolicy>>,
-    ) -> Self {
-        Self { unenforced: Some(unenforced), ..self }
     }
 
     async fn fence(&self, request: &Frame) -> Result<FenceStatus, Refusal> {
@@ -197,18 +193,6 @@ impl BookieService {
             has_no_writer: !has_writer,
             is_in_limbo: may_miss_entries && resumed_at.is_none(),
         })
-    }
-
-    /// Returns the store of a ledger, after fencing the ledger there if that is requested.
-    async fn store_to_read(
-        &self,
-        ledger: LedgerIdentity,
-        fence: bool,
-    ) -> Result<LedgerStore, Refusal> {
-        match fence {
-            true => self.fenced_store(ledger, &[Right::Write]).await,
-            false => self.store_for(ledger, &[Right::Read]).await,
-        }
     }
 
     /// Returns the store of a ledger if the client has one of these permissions.
@@ -243,19 +227,19 @@ async fn send(sender: &mut FrameSender, frames: &mut FrameBatch) -> Served {
 
 /// Ends a stream with its only response, a frame of this kind, or with a refusal.
 async fn respond(mut stream: Stream, kind: u8, response: Result<impl Message, Refusal>) -> Served {
-    match response {
-        Ok(message) => stream.sender.send(&Frame::message(kind, &message)).await?,
-        Err(refusal) => return refuse(&mut stream.sender, refusal).await,
+    if let Ok(message) = &response {
+        stream.sender.send(&Frame::message(kind, message)).await?;
     }
-    stream.sender.finish();
-    Ok(())
+    finish(&mut stream.sender, response.map(drop)).await
 }
 
-/// Sends a refusal as the last frame of a stream.
-async fn refuse(sender: &mut FrameSender, refusal: Refusal) -> Served {
-    let mut frames = FrameBatch::default();
-    frames.push(kind::REFUSED, &refusal.to_message().encode_to_vec().into());
-    send(sender, &mut frames).await?;
+/// Ends a stream. A refusal becomes its last frame.
+async fn finish(sender: &mut FrameSender, result: Result<(), Refusal>) -> Served {
+    if let Err(refusal) = result {
+        let mut frames = FrameBatch::default();
+        frames.push(kind::REFUSED, &refusal.to_message().encode_to_vec().into());
+        send(sender, &mut frames).await?;
+    }
     sender.finish();
     Ok(())
 }

@@ -152,13 +152,13 @@ impl Store {
         let index_bytes = memory.index_bytes;
         let mut opened = executor.run(move || replay::open(opening, journal, index_bytes)).await?;
         let report = mem::take(&mut opened.report);
-        let refuses_all = opened.omission().is_some_and(|omission| omission.concerns_all());
+        let refuses_all = opened.durable.omission.is_some_and(|omission| omission.concerns_all());
         let (index_sender, index) = watch::channel(Some(opened.index.clone()));
-        let (omission_sender, omission) = watch::channel(opened.omission());
+        let (omission_sender, omission) = watch::channel(opened.durable.omission);
         let (read_only_sender, read_only) = watch::channel(refuses_all);
         let [writers_fenced_below, durable_batch] = <[Arc<AtomicU64>; 2]>::default();
         let limbo = Arc::<Limbo>::default();
-        durable_batch.store(opened.durable.last_batch(), Ordering::Relaxed);
+        durable_batch.store(opened.durable.position.sequence, Ordering::Relaxed);
         let supervisor = Supervisor {
             disk,
             journal,
@@ -340,9 +340,7 @@ impl Store {
 
     /// Waits until the index has all records of the journal that can be read.
     pub(crate) async fn rebuilt(&self) -> Result<(), Refusal> {
-        let is_rebuilt = |omission: &Option<IndexOmission>| {
-            omission.is_none_or(|omission| omission.unread_before.is_none())
-        };
+        let is_rebuilt = |it: &Option<IndexOmission>| !it.is_some_and(IndexOmission::is_rebuilding);
         self.omission().wait_for(is_rebuilt).await.map(drop).map_err(|_| stopped())
     }
 

@@ -9,19 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
-use inkfast_catalog::Catalog;
 use inkfast_catalog::erasure::Verdict;
 use inkfast_catalog::subscription::Update;
-use inkfast_protocol::{BookieId, LedgerId, Refusal};
+use inkfast_protocol::{LedgerId, Refusal};
 use inkfast_wire::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use super::history::HistoryCheck;
 use super::own_replicas::OwnReplicas;
-use crate::directories::LedgerDirectories;
-use crate::service::writers::Writers;
 use crate::store::Store;
 
 /// How long ledgers that have left this bookie are batched. Meanwhile, garbage collection handles the deleted ones.
@@ -43,11 +39,7 @@ pub(crate) struct Claims(Arc<Mutex<BTreeSet<LedgerId>>>);
 pub(super) struct Claim(Claims, LedgerId);
 
 struct Removal {
-    catalog: Catalog,
-    history: HistoryCheck,
-    bookie: BookieId,
-    directories: LedgerDirectories,
-    writers: Writers,
+    replicas: OwnReplicas,
     claims: Claims,
     /// The ledgers whose entries may be spare.
     departed: BTreeSet<LedgerId>,
@@ -63,21 +55,10 @@ pub(crate) async fn run(
     claims: Claims,
     mut abandoned: mpsc::Receiver<LedgerId>,
 ) {
-    let OwnReplicas { client, bookie, directories, writers, history, .. } = replicas;
-    let catalog = client.catalog().clone();
-    let mut updates = catalog.subscribe_to_departures(bookie);
-    let (departed, must_scan) = (BTreeSet::new(), vec![false; directories.stores().count()]);
-    let mut removal = Removal {
-        catalog,
-        history,
-        bookie,
-        directories,
-        writers,
-        claims,
-        departed,
-        must_scan,
-        backoff: BACKOFF,
-    };
+    let mut updates = replicas.client.catalog().subscribe_to_departures(replicas.bookie);
+    let must_scan = vec![false; replicas.directories.stores().count()];
+    let mut removal =
+        Removal { replicas, claims, departed: BTreeSet::new(), must_scan, backoff: BACKOFF };
     let mut next_at = Instant::now();
     loop {
         let ledgers = tokio::select! {
@@ -135,7 +116,7 @@ impl Drop for Claim {
 impl Removal {
     async fn round(&mut self) {
         let departed = Vec::from_iter(mem::take(&mut self.departed));
-        for (number, store) in self.directories.clone().stores().enumerate() {
+        for (number, store) in self.replicas.directories.clone().stores().enumerate() {
             let removed = async {
                 let ledgers =
                     if self.must_scan[number] { self.scan(store).await? } else { departed.clone() };
@@ -153,7 +134,7 @@ impl Removal {
 
     /// Returns the ledgers that a store has entries of, although they do not name this bookie.
     async fn scan(&self, store: &Store) -> Result<Vec<LedgerId>, Failure> {
-        let needed = self.catalog.all_ledgers_of(self.bookie).await?;
+        let needed = self.replicas.client.catalog().all_ledgers_of(self.replicas.bookie).await?;
         // The scan reads the index, so we first write the latest entries to it with a checkpoint.
         store.checkpoint().await?;
         let (mut unneeded, mut after) = (Vec::new(), None);
@@ -171,9 +152,11 @@ impl Removal {
         if ledgers.is_empty() {
             return Ok(());
         }
-        let first = self.catalog.first_ledger_since_restore().await?;
+        let Self { replicas: OwnReplicas { client, bookie, writers, history, .. }, claims, .. } =
+            &*self;
+        let catalog = client.catalog();
+        let first = catalog.first_ledger_since_restore().await?;
         ledgers.retain(|ledger| Some(*ledger) >= first);
-        let Self { catalog, bookie, writers, claims, .. } = &*self;
         let judged = stream::iter(ledgers).map(|ledger| async move {
             let erasure = match catalog.judge_erasure(*bookie, ledger).await? {
                 Verdict::Keep => return Ok(None),
@@ -191,7 +174,7 @@ impl Removal {
         });
         let outcomes: Vec<_> = judged.buffer_unordered(REQUESTS_MAX).try_collect().await?;
         // The metastore may have been restored or rolled back meanwhile.
-        let first = LedgerId::new(self.history.verify().await?.point().first_ledger);
+        let first = LedgerId::new(history.verify().await?.point().first_ledger);
         let (mut ledgers, mut guards, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (id, confirmed) in outcomes.into_iter().flatten().filter(|(id, _)| Some(*id) >= first) {
             let Some((ledger, guard)) = confirmed else {

@@ -106,8 +106,12 @@ pub(crate) async fn is_running_at(
     bookie: BookieId,
     addresses: Vec<String>,
 ) -> bool {
-    let target = Target { role: Role::Bookie, instance: Some(bookie.0), addresses };
-    let remote = Remote::new(endpoint, target);
+    let remote = remote_of(endpoint, bookie, addresses);
     remote.await_lookups().await;
     remote.connection().await.is_ok()
+}
+
+/// Returns a connection that accepts only this bookie.
+pub(super) fn remote_of(endpoint: &Endpoint, bookie: BookieId, addresses: Vec<String>) -> Remote {
+    Remote::new(endpoint, Target { role: Role::Bookie, instance: Some(bookie.0), addresses })
 }

@@ -15,9 +15,11 @@ use inkfast::Error;
 use inkfast_catalog::{Catalog, Registration};
 use inkfast_metastore::Version;
 use inkfast_protocol::BookieId;
-use inkfast_wire::{Endpoint, Remote, Role, Target};
+use inkfast_wire::{Endpoint, Remote};
 use tokio::time::sleep;
 use uuid::Uuid;
+
+use super::newcomer::remote_of;
 
 /// How often the registration is read while another process has it.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -53,7 +55,7 @@ impl Predecessor {
                         bookie = %self.bookie, addresses = found.addresses.join(", "),
                         "another process is registered with this bookie id, waiting for it to exit"
                     );
-                    self.remote(&found)
+                    remote_of(&self.endpoint, self.bookie, found.addresses.clone())
                 }
             };
             other = Some((found, remote.clone()));
@@ -66,14 +68,5 @@ impl Predecessor {
             }
             sleep(INTERVAL).await;
         }
-    }
-
-    fn remote(&self, registration: &Registration) -> Remote {
-        let target = Target {
-            role: Role::Bookie,
-            instance: Some(self.bookie.0),
-            addresses: registration.addresses.clone(),
-        };
-        Remote::new(&self.endpoint, target)
     }
 }

@@ -113,10 +113,10 @@ struct Search<'a> {
 impl Search<'_> {
     /// Waits for a metastore that was not rolled back, and serves a restore in the meantime.
     async fn stand_by(&self, checked: &CheckedDirectories) -> Result<(), Error> {
-        let Self { config, options, endpoint, metastore, history, generation } = *self;
+        let Self { config, options, endpoint, history, .. } = *self;
         let finding = async {
             loop {
-                find_metastore(config, endpoint, metastore, checked.cluster(), generation).await?;
+                self.find_metastore(checked.identity().map(|bookie| bookie.cluster)).await?;
                 match history.verify().await {
                     Ok(_) => return Ok(()),
                     Err(error) => tracing::debug!(%error, "metastore not verified, retrying"),
@@ -125,6 +125,27 @@ impl Search<'_> {
             }
         };
         standby::serve_until((config, options), checked, (endpoint, history), finding).await
+    }
+
+    /// Waits for the metastore of a cluster, that of the directories if they have one. Members of other clusters,
+    /// and those from before the newest restore that the bookie knows, do not count.
+    async fn find_metastore(&self, cluster: Option<Uuid>) -> Result<(), Error> {
+        if let Some(cluster) = cluster {
+            self.endpoint.adopt_or_match_cluster(cluster);
+            self.endpoint.learn_generation(self.generation);
+        }
+        let found = self.metastore.wait_until_available().await;
+        found.map_err(|error| match cluster {
+            Some(cluster) => Error::directory(
+                &self.config.dirs[0],
+                format!(
+                    "the directory belongs to cluster {cluster}, but no metastore of that cluster \
+                     accepts this bookie; specify a directory and a metastore of the same cluster: \
+                     {error}"
+                ),
+            ),
+            None => inkfast::Error::from(error).into(),
+        })
     }
 }
 
@@ -160,33 +181,6 @@ async fn admit(
         catalog.replace_lost_directories(bookie, &kept, &new).await?;
     }
     Ok(())
-}
-
-/// Waits for the metastore of a cluster, that of the directories if they have one. Members of other clusters,
-/// and those from before the newest restore that the bookie knows, do not count.
-async fn find_metastore(
-    config: &Config,
-    endpoint: &Endpoint,
-    metastore: &RemoteMetastore,
-    cluster: Option<Uuid>,
-    generation: u64,
-) -> Result<(), Error> {
-    if let Some(cluster) = cluster {
-        endpoint.adopt_or_match_cluster(cluster);
-        endpoint.learn_generation(generation);
-    }
-    let found = metastore.wait_until_available().await;
-    found.map_err(|error| match cluster {
-        Some(cluster) => Error::directory(
-            &config.dirs[0],
-            format!(
-                "the directory belongs to cluster {cluster}, but no metastore of that cluster \
-                 accepts this bookie; specify a directory and a metastore of the same cluster: \
-                 {error}"
-            ),
-        ),
-        None => inkfast::Error::from(error).into(),
-    })
 }
 
 /// Determines which records may be missing because the directories or the metastore were rolled

@@ -79,12 +79,17 @@ pub(crate) struct IdentityFiles {
 }
 
 /// Why an identity file cannot be used.
+#[derive(Debug, thiserror::Error)]
 enum Unusable {
+    #[error("is missing")]
     Missing,
+    #[error("{0}")]
     Corrupt(String),
     /// The disk has failed, or is read-only.
+    #[error("cannot be read: {0}")]
     Unreadable(io::Error),
     /// The file is intact, and this program must not use the directory.
+    #[error("{0}")]
     Refused(String),
 }
 
@@ -99,7 +104,7 @@ pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<DirectoryIdenti
         tracing::warn!(%dir, corruption, "identity file unusable, restoring it from its copy");
     }
     if let Some(name) = outdated
-        && let Err(error) = write_file(disk, name, &encode(&identity))
+        && let Err(error) = replace_file(disk, name, || encode(&identity))
     {
         tracing::warn!(%dir, file = name, %error, "cannot write the identity file");
     }
@@ -113,9 +118,8 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<IdentityFiles>,
         (Ok(identity), copy) => {
             let outdated = copy.as_ref().ok().is_none_or(|copy| *copy != identity).then_some(COPY);
             let corruption = match copy {
-                Err(Unusable::Corrupt(why)) => Some(format!("the file '{COPY}' {why}")),
-                Err(Unusable::Unreadable(error)) => {
-                    Some(format!("the file '{COPY}' cannot be read: {error}"))
+                Err(why @ (Unusable::Corrupt(_) | Unusable::Unreadable(_))) => {
+                    Some(format!("the file '{COPY}' {why}"))
                 }
                 _ => None,
             };
@@ -123,12 +127,7 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<IdentityFiles>,
         }
         (Err(Unusable::Refused(why)), _) => refused(FILE, why),
         (Err(Unusable::Missing), Err(Unusable::Missing)) => Ok(None),
-        (Err(unusable), Ok(identity)) => {
-            let why = match unusable {
-                Unusable::Corrupt(why) => why,
-                Unusable::Unreadable(error) => format!("cannot be read: {error}"),
-                _ => "is missing".to_owned(),
-            };
+        (Err(why), Ok(identity)) => {
             let corruption = Some(format!("the file '{FILE}' {why}"));
             Ok(Some(IdentityFiles { identity, corruption, outdated: Some(FILE) }))
         }
@@ -210,14 +209,8 @@ pub(crate) fn write(
     dir: &Path,
     identity: &DirectoryIdentity,
 ) -> Result<(), Error> {
-    let contents = encode(identity);
-    let write = || [FILE, COPY].iter().try_for_each(|name| write_file(disk, name, &contents));
-    write().map_err(|error| unusable(dir, &error))
-}
-
-/// Replaces a small file as a whole, durably. Blocks.
-fn write_file(disk: &dyn Disk, name: &str, contents: &[u8]) -> io::Result<()> {
-    replace_file(disk, name, || contents.to_vec())
+    let write = |name| replace_file(disk, name, || encode(identity));
+    [FILE, COPY].into_iter().try_for_each(write).map_err(|error| unusable(dir, &error))
 }
 
 /// Replaces a small file as a whole, durably. The contents are asked for when the new file exists as

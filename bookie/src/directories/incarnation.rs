@@ -26,8 +26,8 @@ use inkfast_disk::{BLOCK_BYTES, Disk, boot_id};
 use uuid::Uuid;
 
 use super::identity::{INCARNATION_FILE as FILE, NEW_FILE, replace_file};
+use super::numbers::{BYTES, decode};
 
-const BYTES: usize = 12;
 const BYTES_WITH_PROCESS: usize = 64;
 const COPIES_AT: [u64; 2] = [0, BLOCK_BYTES as u64];
 
@@ -41,7 +41,7 @@ pub(super) fn read(disk: &dyn Disk) -> io::Result<u64> {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
             read => read?,
         }
-        incarnation = incarnation.max(decode(contents).unwrap_or(0));
+        incarnation = incarnation.max(decode(contents));
     }
     Ok(incarnation)
 }
@@ -85,11 +85,6 @@ fn place(disk: &dyn Disk, name: &str) -> Option<Vec<u8>> {
     let file_system = disk.space().ok()?.device;
     let file = disk.file_id(name).ok()?;
     Some([&boot.as_bytes()[..], &file_system.to_le_bytes(), &file.to_le_bytes()].concat())
-}
-
-fn decode(contents: [u8; BYTES]) -> Option<u64> {
-    let (number, checksum) = contents.split_first_chunk()?;
-    (crc32c::crc32c(number).to_le_bytes() == *checksum).then(|| u64::from_le_bytes(*number))
 }
 
 #[cfg(test)]

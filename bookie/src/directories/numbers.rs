@@ -9,7 +9,8 @@ use inkfast_disk::Disk;
 
 use super::identity::replace_file;
 
-const BYTES: usize = 12;
+/// The length of a number with its checksum.
+pub(super) const BYTES: usize = 12;
 
 /// The file of a number.
 #[derive(Clone, Copy)]
@@ -29,15 +30,8 @@ impl NumberFile {
     /// Reads the number. Blocks.
     pub(crate) fn read(self, disk: &dyn Disk) -> u64 {
         let mut contents = [0; BYTES];
-        if disk.open(self.0).and_then(|file| file.read_at(0, &mut contents)).is_err() {
-            return 0;
-        }
-        match contents.split_first_chunk() {
-            Some((number, checksum)) if crc32c::crc32c(number).to_le_bytes() == *checksum => {
-                u64::from_le_bytes(*number)
-            }
-            _ => 0,
-        }
+        let read = disk.open(self.0).and_then(|file| file.read_at(0, &mut contents));
+        read.map_or(0, |()| decode(contents))
     }
 
     /// Returns whether the file exists and has no valid number. Blocks.
@@ -62,6 +56,16 @@ impl NumberFile {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => disk.sync_names(),
         }
+    }
+}
+
+/// Decodes a number with its checksum. A corrupt one counts as 0.
+pub(super) fn decode(contents: [u8; BYTES]) -> u64 {
+    match contents.split_first_chunk() {
+        Some((number, checksum)) if crc32c::crc32c(number).to_le_bytes() == *checksum => {
+            u64::from_le_bytes(*number)
+        }
+        _ => 0,
     }
 }
 

@@ -104,17 +104,15 @@ impl OpenDirectory {
 
     /// Returns how often the bookie has started with the directory, as far as the directory knows.
     pub(crate) async fn incarnation(&self) -> Result<u64, Error> {
-        let disk = self.directory.disk.clone();
-        let read = self.executor.run(move || incarnation::read(&*disk)).await;
+        let read = self.on_disk(|disk| incarnation::read(&*disk)).await;
         read.map_err(|error| Error::directory(self.path(), error.to_string()))
     }
 
     /// Writes the incarnation to the directory, and the process that has started with it. Returns false
     /// if that fails, on a full disk for example: the bookie serves its entries all the same.
     pub(crate) async fn set_incarnation(&self, incarnation: u64, process: Uuid) -> bool {
-        let disk = self.directory.disk.clone();
-        let write = move || incarnation::write(&*disk, incarnation, process);
-        let written = self.executor.run(write).await;
+        let written =
+            self.on_disk(move |disk| incarnation::write(&*disk, incarnation, process)).await;
         if let Err(error) = &written {
             tracing::warn!(dir = %self.path().display(), %error, "cannot write the incarnation");
         }
@@ -125,9 +123,7 @@ impl OpenDirectory {
     /// logged: it matters only if the bookie restarts while members from before a restore are
     /// running.
     pub(crate) async fn remember_generation(&self, generation: u64) {
-        let disk = self.directory.disk.clone();
-        let remember = move || GENERATION.raise(&*disk, generation);
-        if let Err(error) = self.executor.run(remember).await {
+        if let Err(error) = self.on_disk(move |disk| GENERATION.raise(&*disk, generation)).await {
             let dir = self.path().display();
             tracing::warn!(%dir, %error, "cannot write the metastore generation");
         }
@@ -135,22 +131,19 @@ impl OpenDirectory {
 
     /// Returns the end of a limbo that the directory itself knows of.
     pub(crate) async fn stored_limbo_end(&self) -> Option<u64> {
-        let disk = self.directory.disk.clone();
-        Some(self.executor.run(move || LIMBO_END.read(&*disk)).await).filter(|end| *end > 0)
+        Some(self.on_disk(|disk| LIMBO_END.read(&*disk)).await).filter(|end| *end > 0)
     }
 
     /// Returns whether the directory was in limbo, and its record of the limbo's end is unreadable.
     pub(crate) async fn has_lost_limbo_end(&self) -> bool {
-        let disk = self.directory.disk.clone();
-        self.executor.run(move || LIMBO_END.is_unreadable(&*disk)).await
+        self.on_disk(|disk| LIMBO_END.is_unreadable(&*disk)).await
     }
 
     /// Puts the store in limbo for all ledgers below this one. The metastore knows that already. The directory
     /// remembers it too, if it can, because the metastore may be restored from a backup before the limbo ends.
     pub(crate) async fn enter_limbo(&self, end: LedgerId) {
         self.store.limbo().enter(end);
-        let disk = self.directory.disk.clone();
-        if let Err(error) = self.executor.run(move || LIMBO_END.raise(&*disk, end.get())).await {
+        if let Err(error) = self.on_disk(move |disk| LIMBO_END.raise(&*disk, end.get())).await {
             tracing::warn!(dir = %self.path().display(), %error, "cannot write the limbo state");
         }
     }
@@ -158,8 +151,7 @@ impl OpenDirectory {
     /// Ends the limbo. After an error, the directory stays in limbo.
     pub(crate) async fn leave_limbo(&self) -> io::Result<()> {
         if self.store.limbo().end().is_some() {
-            let disk = self.directory.disk.clone();
-            self.executor.run(move || LIMBO_END.remove(&*disk)).await?;
+            self.on_disk(|disk| LIMBO_END.remove(&*disk)).await?;
             self.store.limbo().leave();
         }
         Ok(())

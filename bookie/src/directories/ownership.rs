@@ -58,7 +58,7 @@ impl CheckedDirectories {
 
     /// Returns the bookie that the directories belong to or replace the lost ones of; none for a new bookie.
     pub(crate) fn bookie(&self) -> Option<BookieId> {
-        self.formatted.first().map(|(_, identity)| identity.bookie.id).or(self.rejoined)
+        self.identity().map(|bookie| bookie.id).or(self.rejoined)
     }
 
     /// Returns the identity of the bookie, unless no directory is formatted.
@@ -76,11 +76,6 @@ impl CheckedDirectories {
         missing_journals(&self.formatted)
     }
 
-    /// Returns the cluster of the directories that are formatted already; none if there is no such directory.
-    pub(crate) fn cluster(&self) -> Option<Uuid> {
-        self.formatted.first().map(|(_, identity)| identity.bookie.cluster)
-    }
-
     /// Returns the newest generation of the metastore that any directory knows. Blocks.
     pub(crate) fn generation(&self) -> u64 {
         let known = self.formatted.iter().map(|(dir, _)| GENERATION.read(&*dir.disk));
@@ -89,8 +84,7 @@ impl CheckedDirectories {
 
     /// Returns the bookie that the directories belong to, if its certificate had another name than this.
     pub(crate) fn renamed(&self, name: &str) -> Option<BookieId> {
-        let (_, identity) = self.formatted.first()?;
-        (identity.bookie.name != name).then_some(identity.bookie.id)
+        self.identity().filter(|bookie| bookie.name != name).map(|bookie| bookie.id)
     }
 
     /// Returns the error for directories of a bookie whose certificate has another name than this.

@@ -14,7 +14,7 @@ use inkfast_protocol::{EntryId, LedgerId};
 
 use super::offline_directory::OfflineDirectory;
 use super::report::{IndexReport, Problem, Report, SegmentReport};
-use crate::index::{EntryLocation, Index, IndexError, SegmentInfo};
+use crate::index::{EntryLocation, Index, IndexError, IndexOmission, SegmentInfo};
 use crate::journal::{
     self, JournalCorruption, JournalError, JournalPosition, JournalSettings, Reader,
     RecordLocation, ReplayReport, SEGMENT_BYTES_MAX, ScanItem, SegmentNumber,
@@ -90,7 +90,7 @@ impl Examination {
             Ok(read) => read,
             Err(error) => return self.on_index_failed(&error),
         };
-        if omission.is_some_and(|omission| omission.unread_before.is_some()) {
+        if omission.is_some_and(IndexOmission::is_rebuilding) {
             let why = "a rebuild was interrupted, and resumes when the bookie starts";
             return self.on_index_failed(&IndexError::Corrupt(why.to_owned()));
         }

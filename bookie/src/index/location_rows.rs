@@ -6,6 +6,7 @@
 //! ledger join its last row while that is short.
 
 use inkfast_protocol::{EntryId, LedgerId};
+use prost::encoding::{decode_varint, encode_varint};
 use redb::{ReadableTable, Table, TableDefinition};
 
 use super::database::{add_checksum, strip_checksum};
@@ -200,7 +201,7 @@ const SAME_RECORD: u8 = 16;
 /// Encodes each entry by its differences from the previous one: a byte of flags; the number of skipped entries, the
 /// difference of the segment numbers and of the lengths, and the number of entries in the record, each if its flag
 /// is set; and the distance from the end of the previous payload. Consecutive records take two bytes each, and the
-/// further entries of a run only their flags.
+/// further entries of a run only their flags. The numbers are varints (LEB128).
 fn encode(entries: &[(EntryId, EntryLocation)]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(entries.len() * 4);
     let mut previous = PreviousEntry::default();
@@ -220,8 +221,8 @@ fn encode(entries: &[(EntryId, EntryLocation)]) -> Vec<u8> {
         ];
         let set = fields.iter().filter(|(_, value)| *value != 0);
         bytes.push(set.clone().map(|(flag, _)| flag).sum());
-        set.for_each(|(_, value)| put_varint(&mut bytes, *value));
-        put_varint(&mut bytes, zigzag(i64::from(offset) - previous.end()));
+        set.for_each(|(_, value)| encode_varint(*value, &mut bytes));
+        encode_varint(zigzag(i64::from(offset) - previous.end()), &mut bytes);
         previous = PreviousEntry::new(entry, location);
     }
     bytes
@@ -237,12 +238,13 @@ fn decode(mut bytes: &[u8]) -> Option<Vec<(EntryId, EntryLocation)>> {
             previous.next_entry = previous.next_entry.checked_add(1)?;
             continue;
         }
-        let mut value = |flag| if flags & flag == 0 { Some(0) } else { take_varint(&mut bytes) };
+        let mut value =
+            |flag| if flags & flag == 0 { Some(0) } else { decode_varint(&mut bytes).ok() };
         let skipped = value(SKIPS)?;
         let segment = previous.segment.checked_add(unzigzag(value(OTHER_SEGMENT)?))?;
         let length = previous.payload_bytes.checked_add(unzigzag(value(OTHER_LENGTH)?))?;
         let packed = u16::try_from(value(PACKED)?).ok()?.checked_add(1)?;
-        let offset = previous.end().checked_add(unzigzag(take_varint(&mut bytes)?))?;
+        let offset = previous.end().checked_add(unzigzag(decode_varint(&mut bytes).ok()?))?;
         let entry = EntryId::new(previous.next_entry.checked_add(skipped)?);
         let record = RecordLocation {
             segment: SegmentNumber(segment.try_into().ok()?),
@@ -290,33 +292,6 @@ const fn zigzag(difference: i64) -> u64 {
 
 const fn unzigzag(number: u64) -> i64 {
     (number >> 1).cast_signed() ^ -(number & 1).cast_signed()
-}
-
-/// Appends a number as LEB128: seven bits to a byte, the lowest first, and the eighth bit set in
-/// all bytes but the last.
-fn put_varint(bytes: &mut Vec<u8>, mut number: u64) {
-    loop {
-        let low = number.to_le_bytes()[0] & 0x7f;
-        number >>= 7;
-        if number == 0 {
-            bytes.push(low);
-            return;
-        }
-        bytes.push(low | 0x80);
-    }
-}
-
-fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..u64::BITS).step_by(7) {
-        let (byte, rest) = bytes.split_first()?;
-        *bytes = rest;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some(number);
-        }
-    }
-    None
 }
 
 #[cfg(test)]

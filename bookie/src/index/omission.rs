@@ -32,6 +32,11 @@ impl IndexOmission {
         self.complete_from.is_none()
     }
 
+    /// Returns whether the index is being rebuilt, and still lacks whole segments.
+    pub(crate) const fn is_rebuilding(self) -> bool {
+        self.unread_before.is_some()
+    }
+
     /// Returns whether the omission is permanent for the ledgers that it concerns. Until then, a rebuild may still end
     /// it.
     pub(crate) const fn is_final(&self) -> bool {

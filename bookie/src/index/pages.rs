@@ -258,9 +258,7 @@ impl FileHeader {
                  a newer release"
             )));
         }
-        let mut owner = [0; 16];
-        rest.copy_to_slice(&mut owner);
-        let owner = Uuid::from_bytes(owner);
+        let owner = Uuid::from_u128(rest.get_u128());
         if owner != journal {
             return Err(IndexError::Refused(format!(
                 "the file belongs to journal {owner}, not to {journal}: it was copied from \

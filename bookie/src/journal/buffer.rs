@@ -11,14 +11,6 @@ pub(super) struct AlignedBuffer {
 }
 
 impl AlignedBuffer {
-    /// Creates an empty buffer that holds up to `capacity` bytes.
-    pub(super) fn new(capacity: usize) -> Self {
-        let mut memory: Vec<u8> = Vec::with_capacity(capacity + BLOCK_BYTES);
-        let start = memory.as_ptr().align_offset(BLOCK_BYTES);
-        memory.resize(start, 0);
-        Self { memory, start }
-    }
-
     /// Creates a buffer of zeros.
     pub(super) fn zeros(bytes: usize) -> Self {
         let mut memory = vec![0; bytes + BLOCK_BYTES];
@@ -27,18 +19,11 @@ impl AlignedBuffer {
         Self { memory, start }
     }
 
-    /// Appends bytes. Panics beyond the capacity.
-    pub(super) fn push(&mut self, bytes: &[u8]) {
-        self.check_capacity(bytes.len());
-        self.memory.extend_from_slice(bytes);
-    }
-
-    /// Appends zeros up to a multiple of `alignment`.
-    pub(super) fn pad(&mut self, alignment: usize) {
-        let len = self.bytes().len();
-        let zeros = len.next_multiple_of(alignment) - len;
-        self.check_capacity(zeros);
-        self.memory.resize(self.memory.len() + zeros, 0);
+    /// Copies bytes, and appends zeros up to the end of a block.
+    pub(super) fn padded(bytes: &[u8]) -> Self {
+        let mut buffer = Self::zeros(bytes.len().next_multiple_of(BLOCK_BYTES));
+        buffer.bytes_mut()[..bytes.len()].copy_from_slice(bytes);
+        buffer
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
@@ -53,11 +38,5 @@ impl AlignedBuffer {
     /// length.
     pub(super) fn into_bytes(self) -> Bytes {
         Bytes::from(self.memory).slice(self.start..)
-    }
-
-    /// Growing the vector would move the bytes to an address that is not aligned.
-    fn check_capacity(&self, more_bytes: usize) {
-        let fits = self.memory.len() + more_bytes <= self.memory.capacity();
-        assert!(fits, "the buffer is too small");
     }
 }

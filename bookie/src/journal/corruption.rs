@@ -56,11 +56,4 @@ impl JournalCorruption {
         };
         numbers.map(SegmentNumber)
     }
-
-    pub(super) const fn first_segment(&self) -> SegmentNumber {
-        match self {
-            Self::Range { segment, .. } => *segment,
-            Self::Missing { first, .. } => *first,
-        }
-    }
 }

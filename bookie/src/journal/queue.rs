@@ -20,10 +20,6 @@ pub struct JournalFailed(pub Arc<JournalError>);
 pub struct Appender<T>(Arc<Queue<T>>);
 
 impl<T> Appender<T> {
-    pub(super) const fn new(queue: Arc<Queue<T>>) -> Self {
-        Self(queue)
-    }
-
     /// Waits until the queue has capacity. Fails if the journal has failed. Cancel-safe.
     ///
     /// A full queue drains only while [`Completions::next`] is called too: a task that owns both
@@ -77,13 +73,6 @@ pub struct Completions<T> {
 }
 
 impl<T> Completions<T> {
-    pub(super) const fn new(
-        batches: mpsc::Receiver<DurableBatch<T>>,
-        queue: Arc<Queue<T>>,
-    ) -> Self {
-        Self { batches, queue }
-    }
-
     /// Waits for the next durable batch. Cancel-safe.
     ///
     /// Returns `None` after the last batch, once the appender was dropped; the journal may then be
@@ -130,6 +119,14 @@ impl<T> Default for Queue<T> {
 }
 
 impl<T> Queue<T> {
+    /// Returns the two ends that the store holds. The write task sends to `batches`.
+    pub(super) fn ends(
+        self: Arc<Self>,
+        batches: mpsc::Receiver<DurableBatch<T>>,
+    ) -> (Appender<T>, Completions<T>) {
+        (Appender(Arc::clone(&self)), Completions { batches, queue: self })
+    }
+
     /// Waits for appends, and takes a batch of them. Returns `None` once the appender was dropped
     /// and the queue is empty.
     pub(super) async fn next_batch(&self) -> Option<Vec<Append<T>>> {

@@ -45,7 +45,7 @@ const SCAN_SURPLUS: u64 = 32 << 20;
 const SCAN_TICK: Duration = Duration::from_millis(2);
 
 /// The throttle of one journal.
-pub(super) struct ReadThrottle {
+pub(crate) struct ReadThrottle {
     /// When the last batch was written, and the bytes that counted then.
     written: Mutex<Option<(Instant, f64)>>,
     /// The bytes that clients have written since the last step of a scan was paid for.
@@ -96,7 +96,7 @@ impl ReadThrottle {
     }
 
     /// Notes that a batch of clients was written.
-    pub(super) fn on_written(&self, bytes: usize) {
+    pub(crate) fn on_written(&self, bytes: usize) {
         self.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         // The limit lets the priority fade as soon after a burst as after a steady load.
         let recent = (self.recent_bytes() + bytes as f64).min(2.0 * FULL_PRIORITY_BYTES);
@@ -138,12 +138,12 @@ impl ReadThrottle {
     }
 
     /// Returns how many admitted reads have ended.
-    pub(super) fn completed_reads(&self) -> u64 {
+    pub(crate) fn completed_reads(&self) -> u64 {
         self.completed_reads.load(Ordering::Relaxed)
     }
 
     /// Waits after a step of a scan until the writers' bytes and the surplus amount to the step's bytes.
-    pub(super) async fn pace_scan(&self, began: Instant, bytes: u32) {
+    pub(crate) async fn pace_scan(&self, began: Instant, bytes: u32) {
         while self.is_writing() {
             let surplus = u128::from(SCAN_SURPLUS) * began.elapsed().as_micros() / 1_000_000;
             if surplus + u128::from(self.written_bytes.load(Ordering::Relaxed)) >= bytes.into() {

@@ -7,11 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::{io, iter};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, BytesMut};
 use inkfast_disk::{BLOCK_BYTES, Disk, Executor};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::buffer::{AlignedBuffer, HugeBuffer};
@@ -86,16 +85,6 @@ impl Reader {
         }
     }
 
-    /// Reads the payload of a durable record. Does not wait for other reads.
-    pub async fn read(&self, location: RecordLocation) -> Result<Bytes, ReadError> {
-        if let Some(payload) = self.tail_cache.read().find(location) {
-            return Ok(Bytes::copy_from_slice(payload));
-        }
-        let segments = Arc::clone(&self.segments);
-        let mut read = self.executor.run(move || segments.read_many(&[location], 0, 0)).await;
-        read.pop().expect("each location has a result").map(BytesMut::freeze)
-    }
-
     /// Reads the payloads of many durable records, and returns one result per location, in order.
     ///
     /// Each payload is preceded by `headroom` zero bytes, which the caller may overwrite. The
@@ -131,19 +120,9 @@ impl Reader {
         job(self.throttle.accesses_per_read(has_long)).map(<[_]>::len).sum()
     }
 
-    /// Returns a number that grows whenever [`read_many`](Self::read_many) has read from the disk.
-    pub(crate) fn completed_reads(&self) -> u64 {
-        self.throttle.completed_reads()
-    }
-
-    /// Notes that a batch of clients was written. Reads give way to the next ones.
-    pub(crate) fn on_written(&self, bytes: usize) {
-        self.throttle.on_written(bytes);
-    }
-
-    /// Waits after a step of a scan, so that the scan is only a little faster than the writers.
-    pub(crate) async fn yield_to_writes(&self, began: Instant, scanned_bytes: u32) {
-        self.throttle.pace_scan(began, scanned_bytes).await;
+    /// Returns the throttle that admits the reads of [`read_many`](Self::read_many) to the disk.
+    pub(crate) fn throttle(&self) -> &ReadThrottle {
+        &self.throttle
     }
 
     /// Keeps a durable batch, which ends at `position`, in memory.

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use inkfast_disk::{BLOCK_BYTES, Disk};
+use inkfast_disk::Disk;
 use uuid::Uuid;
 
 use super::buffer::AlignedBuffer;
@@ -107,7 +107,7 @@ pub fn open(
         }
     }
     replay.note_missing(&present);
-    replay.report.corruptions.sort_unstable_by_key(JournalCorruption::first_segment);
+    replay.report.corruptions.sort_unstable_by_key(|corruption| corruption.segments().next());
     remove_dropped(&*disk, &present, &replay.segments)?;
     let Replay { report, segments, position, .. } = replay;
     let mut writer = SegmentWriter::new(disk, settings, segments, position, next);
@@ -325,10 +325,9 @@ impl ReplayedEnd {
                 // The file may end before the zero padding of the batch's last block, so we read only what it has.
                 let len = segment.file.len_bytes()?.min(u64::from(self.offset));
                 let bytes = len.saturating_sub(u64::from(start));
-                let bytes = segment.read(start, usize::try_from(bytes).unwrap_or(usize::MAX))?;
-                let mut buffer = AlignedBuffer::new(bytes.len() + BLOCK_BYTES);
-                buffer.push(&bytes);
-                buffer.pad(BLOCK_BYTES);
+                let mut batch = vec![0; usize::try_from(bytes).unwrap_or(usize::MAX)];
+                segment.file.read_at(u64::from(start), &mut batch)?;
+                let buffer = AlignedBuffer::padded(&batch);
                 segment.file.write_blocks(u64::from(start), buffer.bytes())?;
             }
             segment.file.set_len(u64::from(self.offset))?;

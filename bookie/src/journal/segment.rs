@@ -1,7 +1,6 @@
 //! Segment files: creating, opening and listing them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::Arc;
 
 use inkfast_disk::{BLOCK_BYTES, Disk, DiskFile, is_full};
@@ -111,15 +110,15 @@ impl Segment {
             bytes = read(header_bytes)?;
         }
         let header = match SegmentHeader::parse(&bytes) {
-            ParsedHeader::Corrupt => return Ok(None),
-            ParsedHeader::UnknownFormat(format) => {
+            None => return Ok(None),
+            Some(ParsedHeader::UnknownFormat(format)) => {
                 let why = format!(
                     "the segment has format version {format}, but this release reads {FORMATS:?}; \
                      start the release that wrote it"
                 );
                 return Err(JournalError::refused(number, why));
             }
-            ParsedHeader::Valid(header) => header,
+            Some(ParsedHeader::Valid(header)) => header,
         };
         let why = if header.journal != journal {
             format!(
@@ -137,12 +136,6 @@ impl Segment {
     fn new(header: SegmentHeader, file: Arc<dyn DiskFile>, start: u32) -> Self {
         let SegmentHeader { journal, number, earlier } = header;
         Self { number, file, seed: ChecksumSeed::new(journal, number), start, earlier }
-    }
-
-    pub(super) fn read(&self, offset: u32, bytes: usize) -> io::Result<Vec<u8>> {
-        let mut buffer = vec![0; bytes];
-        self.file.read_at(u64::from(offset), &mut buffer)?;
-        Ok(buffer)
     }
 }
 

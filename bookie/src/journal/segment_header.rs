@@ -33,13 +33,12 @@ pub(super) struct SegmentHeader {
     pub(super) earlier: SegmentEnds,
 }
 
-/// The result of parsing a header.
+/// A header that is not corrupt.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ParsedHeader {
     Valid(SegmentHeader),
     /// The header is sound and has this format version, which the program does not know.
     UnknownFormat(u32),
-    Corrupt,
 }
 
 impl SegmentHeader {
@@ -59,13 +58,8 @@ impl SegmentHeader {
         let mut checked = FORMAT.to_le_bytes().to_vec();
         checked.extend_from_slice(&record::length(&message).to_le_bytes());
         checked.extend_from_slice(&message);
-        let mut buffer =
-            AlignedBuffer::new(SEGMENT_HEADER_BYTES_MAX.min(checked.len() + 2 * BLOCK_BYTES));
-        buffer.push(MAGIC);
-        buffer.push(&crc32c::crc32c(&checked).to_le_bytes());
-        buffer.push(&checked);
-        buffer.pad(BLOCK_BYTES);
-        Some(buffer)
+        let checksum = crc32c::crc32c(&checked).to_le_bytes();
+        Some(AlignedBuffer::padded(&[&MAGIC[..], &checksum, &checked].concat()))
     }
 
     /// Returns the length of the padded header that begins with these bytes; none if they are no
@@ -78,11 +72,8 @@ impl SegmentHeader {
         is_header.then(|| bytes.next_multiple_of(BLOCK_BYTES))
     }
 
-    pub(super) fn parse(bytes: &[u8]) -> ParsedHeader {
-        Self::try_parse(bytes).unwrap_or(ParsedHeader::Corrupt)
-    }
-
-    fn try_parse(bytes: &[u8]) -> Option<ParsedHeader> {
+    /// Returns `None` if the header is corrupt.
+    pub(super) fn parse(bytes: &[u8]) -> Option<ParsedHeader> {
         let (magic, rest) = bytes.split_first_chunk()?;
         let (checksum, checked) = rest.split_first_chunk()?;
         let (format, rest) = checked.split_first_chunk()?;
@@ -129,12 +120,12 @@ mod tests {
     fn every_flipped_bit_is_detected() {
         let bytes = header().encode().unwrap().bytes().to_vec();
         assert_eq!(bytes.len(), BLOCK_BYTES);
-        assert_eq!(SegmentHeader::parse(&bytes), ParsedHeader::Valid(header()));
+        assert_eq!(SegmentHeader::parse(&bytes), Some(ParsedHeader::Valid(header())));
         let length = u32::from_le_bytes(bytes[16..20].try_into().unwrap()) as usize;
         for bit in 0..(FIXED_BYTES + length) * 8 {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(SegmentHeader::parse(&flipped), ParsedHeader::Corrupt, "bit {bit}");
+            assert_eq!(SegmentHeader::parse(&flipped), None, "bit {bit}");
         }
     }
 
@@ -142,7 +133,7 @@ mod tests {
         #[test]
         fn random_bytes_are_parsed_without_panic(bytes: Vec<u8>) {
             let bytes = [&MAGIC[..], &bytes].concat();
-            prop_assert_eq!(SegmentHeader::parse(&bytes), ParsedHeader::Corrupt);
+            prop_assert_eq!(SegmentHeader::parse(&bytes), None);
             let _ = SegmentHeader::padded_bytes(&bytes);
         }
     }

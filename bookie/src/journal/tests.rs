@@ -206,3 +206,10 @@ fn a_record_with_unknown_flags_is_refused() {
     let error = try_open(&disk, SEGMENT_BYTES_MAX).err().unwrap().to_string();
     assert!(error.contains("flags 0x81 of a newer format"), "{error}");
 }
+
+impl Reader {
+    /// Reads the payload of one record.
+    pub(crate) async fn read(&self, location: RecordLocation) -> Result<Bytes, ReadError> {
+        Ok(self.read_many(vec![location], 0).await.remove(0)?.freeze())
+    }
+}

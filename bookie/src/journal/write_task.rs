@@ -30,7 +30,7 @@ impl SegmentWriter {
         let queue = Arc::new(Queue::default());
         let (completions, batches) = mpsc::channel(COMPLETIONS_MAX);
         tokio::spawn(write(completions, Arc::clone(&queue), self, executor));
-        (Appender::new(Arc::clone(&queue)), Completions::new(batches, queue))
+        queue.ends(batches)
     }
 }
 

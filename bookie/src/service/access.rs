@@ -169,11 +169,10 @@ impl Rules {
         })
     }
 
+    /// Publishes rules that have changed. Only one task calls this.
     fn set(&self, rules: AccessRules) {
-        self.current.send_if_modified(|current| {
-            let is_changed = *current != rules;
-            *current = rules;
-            is_changed
-        });
+        if *self.current.borrow() != rules {
+            self.current.send_replace(rules);
+        }
     }
 }

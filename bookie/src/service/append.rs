@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::access::LedgerAccess;
 use super::outcomes::send_outcomes;
 use super::writers::Writers;
-use super::{BookieService, Served, bad_request, refuse};
+use super::{BookieService, Served, bad_request, decode, finish};
 use crate::cluster::history::HistoryCheck;
 use crate::directories::{BY_OPERATOR, LedgerDirectories};
 use crate::store::{AddRequest, Outcome, Outcomes, Share};
@@ -62,13 +62,7 @@ impl BookieService {
             ended = adds.receive(open, &mut receiver) => ended,
             failed = send_outcomes(received, &mut sender) => return failed,
         };
-        match ended {
-            Ok(()) => {
-                sender.finish();
-                Ok(())
-            }
-            Err(refusal) => refuse(&mut sender, refusal).await,
-        }
+        finish(&mut sender, ended).await
     }
 }
 
@@ -213,10 +207,7 @@ impl AddStream {
                 self.gather();
                 self.current = session_number(&frame)?;
             }
-            kind::OPEN_SESSION => {
-                let open = frame.decode().map_err(|error| bad_request(error.to_string()))?;
-                self.open(&open).await?;
-            }
+            kind::OPEN_SESSION => self.open(&decode(&frame)?).await?,
             kind::CLOSE_SESSION => {
                 self.gather();
                 let number = session_number(&frame)?;
@@ -477,7 +468,7 @@ impl AddStream {
         let permit = Arc::clone(&self.refusals).try_acquire_owned();
         let permit = permit.map_err(|_| bad_request("refusals of add sessions must be read"))?;
         // The sending side may have ended.
-        let _ = self.outcomes.send(Outcome::refused(number, refusal, Arc::new(permit)));
+        let _ = self.outcomes.send(Outcome::new(number, Err(refusal), Arc::new(permit)));
         Ok(())
     }
 }

@@ -12,7 +12,7 @@ use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch, FrameSender};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::{Duration, sleep};
 
-use super::{Served, refuse, send};
+use super::{Served, finish, send};
 use crate::store::{LocatedRun, ReadOptions, ReadPart, Store, next_read};
 
 /// About how many bytes of entries are read at once.
@@ -89,13 +89,7 @@ pub(super) async fn serve<'a, F: Future<Output = Ended>>(
         () = abandoned => return Ok(()),
         both = async { tokio::try_join!(biased; responding, sending) } => both?,
     };
-    match ended {
-        Ok(()) => {
-            sender.finish();
-            Ok(())
-        }
-        Err(refusal) => refuse(&mut sender, refusal).await,
-    }
+    finish(&mut sender, ended).await
 }
 
 impl Outbox<'_> {

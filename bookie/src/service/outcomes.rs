@@ -109,7 +109,7 @@ mod tests {
     fn an_acknowledgement_covers_no_entry_without_an_outcome() {
         let budget = Arc::new(Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap());
         let written = |id: u64| {
-            let mut outcome = Outcome::refused(3, Refusal::Absent, budget.clone());
+            let mut outcome = Outcome::new(3, Err(Refusal::Absent), budget.clone());
             let entry = EntryId::new(id);
             outcome.result = Ok(Written {
                 first: entry,

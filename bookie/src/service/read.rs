@@ -1,12 +1,13 @@
 //! Read streams, on which a client asks for entries by their ids.
 
+use inkfast_catalog::access::Right;
 use inkfast_protocol::messages::{Read, kind};
 use inkfast_protocol::{EntryId, LedgerIdentity, Refusal};
 use inkfast_wire::{Frame, FrameBatch, FrameReceiver, Stream};
 use prost::Message;
 
 use super::outbox::{self, Ended, Outbox, push_entries};
-use super::{BookieService, Served, bad_request};
+use super::{BookieService, Served, bad_request, decode};
 use crate::directories::LedgerStore;
 use crate::store::{LocatedRun, ReadOptions, ReadPart, into_runs};
 
@@ -63,7 +64,10 @@ impl BookieService {
     }
 
     async fn locate(&self, ledger: LedgerIdentity, request: Read) -> Result<LocatedRead, Refusal> {
-        let store = self.store_to_read(ledger, request.fence).await?;
+        let store = match request.fence {
+            true => self.fenced_store(ledger, &[Right::Write]).await?,
+            false => self.store_for(ledger, &[Right::Read]).await?,
+        };
         let entries = request.entries.into_iter().map(EntryId::new).collect();
         let runs = into_runs(store.locate(ledger.id, entries).await?);
         // A read that fences comes from a recovery. A takeover may be waiting for it, so it is urgent.
@@ -76,7 +80,7 @@ fn parse(request: &Frame) -> Result<(LedgerIdentity, Read), Refusal> {
     if request.kind != kind::READ {
         return Err(bad_request("a read stream accepts only read requests"));
     }
-    let request: Read = request.decode().map_err(|error| bad_request(error.to_string()))?;
+    let request: Read = decode(request)?;
     Ok((request.parse()?, request))
 }
 

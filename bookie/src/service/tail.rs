@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::Duration;
 
 use super::outbox::{self, Ended, Outbox, push_entries};
-use super::{BookieService, Served, bad_request, refuse};
+use super::{BookieService, Served, bad_request, decode, finish};
 use crate::directories::LedgerStore;
 use crate::store::{Progress, RangeSearch, ReadOptions, ReadPart, Store};
 
@@ -48,7 +48,7 @@ impl BookieService {
                 let push = |outbox| self.push_all(tail, receiver, outbox);
                 outbox::serve(&self.unsent, sender, push).await
             }
-            Err(refusal) => refuse(&mut sender, refusal).await,
+            Err(refusal) => finish(&mut sender, Err(refusal)).await,
         }
     }
 
@@ -116,7 +116,7 @@ async fn changed(progress: &mut Option<watch::Receiver<Progress>>) -> Result<(),
 
 impl Tail {
     fn new(request: &Frame) -> Result<Self, Refusal> {
-        let request: OpenTail = request.decode().map_err(|error| bad_request(error.to_string()))?;
+        let request: OpenTail = decode(request)?;
         let ledger = request.parse()?;
         let OpenTail { from, to, stripes, stripe, credit, accepts_runs, .. } = request;
         let stripes = u64::from(stripes);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use inkfast_catalog::Catalog;
 use inkfast_protocol::admission::{Admission, Applicant, Decision};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::connected::{Connected, Connection};
@@ -65,7 +65,7 @@ impl Writers {
 
     /// Refuses a writer whose fence the disks may have lost.
     pub(super) async fn admit(&self, applicant: Applicant) -> Result<(), Refusal> {
-        let decision = self.admission().decide(applicant);
+        let decision = self.admission.lock().decide(applicant);
         let (catalog, ledger) = match (decision, &self.catalog) {
             (Decision::Accept, _) => return Ok(()),
             (Decision::ReadState, Some(catalog)) => (catalog, applicant.ledger),
@@ -80,7 +80,7 @@ impl Writers {
             Ok(Err(error)) => return Err(unknown(&error)),
             Err(_) => return Err(unknown(&"the metastore timed out")),
         };
-        if self.admission().on_state(ledger, state) { Ok(()) } else { Err(Refusal::Fenced) }
+        if self.admission.lock().on_state(ledger, state) { Ok(()) } else { Err(Refusal::Fenced) }
     }
 
     /// Refuses new sessions of repairs and recoveries for a ledger, until the result is dropped. Bookies and commands of
@@ -131,10 +131,6 @@ impl Writers {
 
     fn latest_session(&self, ledger: LedgerId) -> Option<SessionKey> {
         self.sessions.last_in((ledger, None)..=(ledger, Some(EntryId::MAX)))
-    }
-
-    fn admission(&self) -> MutexGuard<'_, Admission> {
-        self.admission.lock()
     }
 }
 

@@ -53,6 +53,8 @@ pub(super) enum Command {
     Locate {
         ledger: LedgerId,
         entries: Vec<EntryId>,
+        /// Whether the caller will read the entries.
+        is_read: bool,
         reply: oneshot::Sender<Located>,
     },
     /// Continues a search with the entries in memory. The reply has the index of the same moment.
@@ -60,12 +62,6 @@ pub(super) enum Command {
         ledger: LedgerId,
         search: Box<RangeSearch>,
         reply: oneshot::Sender<(Box<RangeSearch>, Refusal, Index)>,
-    },
-    /// As `Locate`, for a caller that will not read the entries.
-    Find {
-        ledger: LedgerId,
-        entries: Vec<EntryId>,
-        reply: oneshot::Sender<Located>,
     },
     Follow {
         ledger: LedgerId,
@@ -89,7 +85,7 @@ impl Command {
             for add in adds.into_iter().filter(|add| add.entries.is_some()) {
                 let refusal = Refusal::Unknown(REOPENING.to_owned());
                 // The client's stream may have ended.
-                let _ = outcomes.send(Outcome::refused(add.session, refusal, Arc::clone(&budget)));
+                let _ = outcomes.send(Outcome::new(add.session, Err(refusal), Arc::clone(&budget)));
             }
         }
     }
@@ -150,17 +146,12 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
-    pub(super) const fn new(
+    pub(crate) const fn new(
         session: u32,
         result: Result<Written, Refusal>,
         budget: BudgetPermit,
     ) -> Self {
         Self { session, result, _budget: budget }
-    }
-
-    /// Refuses an add session before its entries came to a store.
-    pub(crate) const fn refused(session: u32, refusal: Refusal, budget: BudgetPermit) -> Self {
-        Self::new(session, Err(refusal), budget)
     }
 }
 

@@ -14,7 +14,7 @@ impl Store {
     /// Returns what the store has of the ledgers that follow `after`, at most [`HOLDINGS_MAX`].
     pub(crate) async fn holdings(&self, after: Option<LedgerId>) -> Result<Vec<Holding>, Refusal> {
         if let Some(omission) = *self.omission().borrow()
-            && omission.unread_before.is_some()
+            && omission.is_rebuilding()
         {
             return Err(Refusal::Unknown(format!("{omission}; try again later")));
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use inkfast_protocol::replica::{Progress, Replica};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Store;
@@ -18,8 +18,7 @@ const PREFIXES_MAX: usize = 100_000;
 
 /// For the spans that were compared, the entry below which they are complete. So a ledger that grows is
 /// compared only from where the last comparison stopped.
-#[derive(Default)]
-pub(super) struct Prefixes(Mutex<BTreeMap<SpanKey, EntryId>>);
+pub(super) type Prefixes = Mutex<BTreeMap<SpanKey, EntryId>>;
 
 /// A span's ledger and first entry, then its place, ensemble size and write quorum.
 type SpanKey = (LedgerId, EntryId, [usize; 3]);
@@ -55,7 +54,7 @@ impl Store {
                 let step: Vec<_> = stored.take(STEP_ENTRIES).collect();
                 let end = EntryId::after(step.last().copied());
                 let missing = self.missing(ledger, step).await?.first().copied();
-                self.prefixes.insert(key, missing.unwrap_or(end));
+                self.remember_prefix(key, missing.unwrap_or(end));
                 if let Some(complete_below) = missing {
                     return Ok(Progress { complete_below, is_missing: true, last });
                 }
@@ -71,7 +70,8 @@ impl Store {
         mut entries: Vec<EntryId>,
     ) -> Result<Vec<EntryId>, Refusal> {
         self.check_index()?;
-        let find = |reply| Command::Find { ledger, entries: entries.clone(), reply };
+        let find =
+            |reply| Command::Locate { ledger, entries: entries.clone(), is_read: false, reply };
         let Located { locations, missing, index } = self.ask(find).await?;
         let mut in_memory = locations.iter().map(Option::is_some);
         entries.retain(|_| in_memory.next() == Some(false));
@@ -101,7 +101,7 @@ impl Store {
     /// Fails while the index is being rebuilt: it may still find entries that seem to be missing.
     fn check_index(&self) -> Result<(), Refusal> {
         match *self.omission.borrow() {
-            Some(omission) if omission.unread_before.is_some() => {
+            Some(omission) if omission.is_rebuilding() => {
                 // We forget the earlier comparisons, because the rebuilt index may have fewer entries than the old one.
                 self.prefixes.lock().clear();
                 Err(Refusal::Unknown(omission.to_string()))
@@ -109,18 +109,12 @@ impl Store {
             _ => Ok(()),
         }
     }
-}
 
-impl Prefixes {
-    fn insert(&self, span: SpanKey, complete_below: EntryId) {
-        let mut prefixes = self.lock();
+    fn remember_prefix(&self, span: SpanKey, complete_below: EntryId) {
+        let mut prefixes = self.prefixes.lock();
         if prefixes.len() >= PREFIXES_MAX {
             prefixes.clear();
         }
         prefixes.insert(span, complete_below);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<SpanKey, EntryId>> {
-        self.0.lock()
     }
 }

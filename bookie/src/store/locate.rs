@@ -18,8 +18,8 @@ impl Store {
         entries: Vec<EntryId>,
     ) -> Result<Vec<LocatedEntry>, Refusal> {
         let wanted = entries.clone();
-        let located = self.ask(|reply| Command::Locate { ledger, entries, reply }).await?;
-        let Located { locations, mut missing, index } = located;
+        let locate = |reply| Command::Locate { ledger, entries, is_read: true, reply };
+        let Located { locations, mut missing, index } = self.ask(locate).await?;
         // The index has every entry that was not in memory when the task looked.
         let indexed = wanted.iter().zip(&locations).filter(|(_, location)| location.is_none());
         let mut indexed: Vec<EntryId> = indexed.map(|(entry, _)| *entry).collect();

@@ -89,7 +89,7 @@ impl Store {
 
     /// Returns a number that grows while the disk completes reads.
     pub(crate) fn completed_reads(&self) -> u64 {
-        self.reader.completed_reads()
+        self.reader.throttle().completed_reads()
     }
 
     /// Reads some runs, whose records these are.

@@ -30,13 +30,6 @@ pub(super) struct OpenedStore {
     pub(super) report: ReplayReport,
 }
 
-impl OpenedStore {
-    /// Returns the part of the journal that the index lacks.
-    pub(super) const fn omission(&self) -> Option<IndexOmission> {
-        self.durable.omission
-    }
-}
-
 /// Opens the index and the journal of a directory, and replays the journal from the index's last
 /// checkpoint. Blocks.
 ///
@@ -99,7 +92,8 @@ fn open_with_index(
         Some(IndexOmission { complete_from: None, unread_before, corrupt: true })
     };
     let position = position.max(writer.position());
-    let durable = DurableJournal::new(writer.segments().clone(), position, omission, corrupt);
+    let durable =
+        DurableJournal { segments: writer.segments().clone(), position, omission, corrupt };
     let mut ledgers = Ledgers::default();
     for (id, ledger) in replay.ledgers {
         ledgers.insert(id, ledger);

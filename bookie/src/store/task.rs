@@ -205,17 +205,16 @@ impl StoreTask {
                 };
                 let _ = reply.send((!is_present).then(|| (self.index.handle(), unindexed)));
             }
-            Command::Locate { ledger, entries, reply } => {
-                self.read_at = Some(Instant::now());
+            Command::Locate { ledger, entries, is_read, reply } => {
+                if is_read {
+                    self.read_at = Some(Instant::now());
+                }
                 let _ = reply.send(self.locate(ledger, entries));
             }
             Command::LocateRange { ledger, mut search, reply } => {
                 self.read_at = Some(Instant::now());
                 self.ledgers.get(ledger).into_iter().for_each(|known| search.in_memory(known));
                 let _ = reply.send((search, self.missing_entry(ledger), self.index.handle()));
-            }
-            Command::Find { ledger, entries, reply } => {
-                let _ = reply.send(self.locate(ledger, entries));
             }
             Command::Follow { ledger, reply } => {
                 let loaded = self.load(ledger).await;
@@ -288,7 +287,7 @@ impl StoreTask {
         // We cache the batch before we notify the followers, so that they find the new entries in memory. A batch that
         // has only copies of old entries is not cached, because it would evict new ones.
         if appends.iter().any(|append| matches!(append.token, PendingWrite::Record(..))) {
-            self.reader.on_written(bytes.len());
+            self.reader.throttle().on_written(bytes.len());
             if bytes.len() <= ALWAYS_CACHED_BYTES || self.has_readers() {
                 self.reader.cache_batch(position, &bytes);
             }

@@ -50,41 +50,36 @@ impl Pace {
     }
 
     pub(super) fn set(&self, bytes_per_second: u64) {
-        self.with(|state| state.bytes_per_second = bytes_per_second.max(1));
+        self.0.lock().bytes_per_second = bytes_per_second.max(1);
     }
 
     /// Notes how long a bookie has taken to write a copy.
     pub(super) fn on_written(&self, took: Duration) {
-        self.with(|state| {
-            state.fastest = state.fastest.min(took);
-            state.fastest_lately = state.fastest_lately.min(took);
-            if state.adapted_at.elapsed() >= ADAPT_INTERVAL {
-                let is_slow = state.fastest_lately > (state.fastest * SLOWNESS).max(SLOW_MIN);
-                state.parts =
-                    if is_slow { state.parts / 2 } else { state.parts + 1 }.clamp(1, PARTS);
-                state.fastest += state.fastest / 64;
-                state.fastest_lately = Duration::MAX;
-                state.adapted_at = Instant::now();
-            }
-        });
+        let mut state = self.0.lock();
+        state.fastest = state.fastest.min(took);
+        state.fastest_lately = state.fastest_lately.min(took);
+        if state.adapted_at.elapsed() >= ADAPT_INTERVAL {
+            let is_slow = state.fastest_lately > (state.fastest * SLOWNESS).max(SLOW_MIN);
+            state.parts = if is_slow { state.parts / 2 } else { state.parts + 1 }.clamp(1, PARTS);
+            state.fastest = state.fastest + state.fastest / 64;
+            state.fastest_lately = Duration::MAX;
+            state.adapted_at = Instant::now();
+        }
     }
 
     /// Takes this many bytes of the budget, and waits until it has room again.
     pub(super) async fn take(&self, bytes: usize) {
         let now = Instant::now();
-        let free_at = self.with(|state| {
+        let free_at = {
+            let mut state = self.0.lock();
             let nanoseconds = (bytes as u64).saturating_mul(1_000_000_000) / state.bytes_per_second;
             let nanoseconds = nanoseconds.saturating_mul(PARTS) / state.parts;
             state.free_at = state.free_at.max(now) + Duration::from_nanos(nanoseconds);
             state.free_at
-        });
+        };
         if free_at >= now + DELAY_MIN {
             sleep_until(free_at).await;
         }
-    }
-
-    fn with<T>(&self, work: impl FnOnce(&mut State) -> T) -> T {
-        work(&mut self.0.lock())
     }
 }
 

@@ -50,7 +50,7 @@ async fn unread_acknowledgements_are_bounded() {
     let (outcomes, received) = mpsc::unbounded_channel();
     let budget: Arc<dyn Send + Sync> = Arc::new(());
     for _ in 0..2 * UNREAD_MAX {
-        let outcome = Outcome::refused(0, Refusal::Absent, Arc::clone(&budget));
+        let outcome = Outcome::new(0, Err(Refusal::Absent), Arc::clone(&budget));
         outcomes.send(outcome).ok().unwrap();
     }
     let error = send_outcomes(received, &mut server.sender).await.unwrap_err().to_string();

@@ -34,29 +34,15 @@ const SEGMENT_ENTRIES_MAX: u64 = if cfg!(test) { 5000 } else { 3_000_000 };
 /// The journal as far as it is durable.
 pub(crate) struct DurableJournal {
     /// Where each segment ends.
-    segments: BTreeMap<SegmentNumber, u32>,
-    position: JournalPosition,
+    pub(crate) segments: BTreeMap<SegmentNumber, u32>,
+    pub(crate) position: JournalPosition,
     /// The part that the index lacks, apart from the records in memory.
     pub(crate) omission: Option<IndexOmission>,
     /// The segments with damage that was found since the last checkpoint.
-    corrupt: BTreeSet<SegmentNumber>,
+    pub(crate) corrupt: BTreeSet<SegmentNumber>,
 }
 
 impl DurableJournal {
-    pub(crate) const fn new(
-        segments: BTreeMap<SegmentNumber, u32>,
-        position: JournalPosition,
-        omission: Option<IndexOmission>,
-        corrupt: BTreeSet<SegmentNumber>,
-    ) -> Self {
-        Self { segments, position, omission, corrupt }
-    }
-
-    /// Returns the sequence number of the last batch.
-    pub(crate) const fn last_batch(&self) -> u64 {
-        self.position.sequence
-    }
-
     /// Advances to the position after a batch, and returns how many bytes the batch has.
     fn advance(&mut self, position: JournalPosition) -> u64 {
         self.position = self.position.max(position);
@@ -155,7 +141,7 @@ impl StoreIndex {
 
     /// Returns whether the index is being rebuilt: there are segments that it lacks.
     pub(crate) fn is_rebuilding(&self) -> bool {
-        is_rebuilding(self.journal.omission)
+        self.journal.omission.is_some_and(IndexOmission::is_rebuilding)
     }
 
     /// Sets the omission. The next checkpoint writes it together with the changes up to then.
@@ -262,9 +248,4 @@ impl StoreIndex {
         }
         checkpoint
     }
-}
-
-/// Returns whether an index with this omission lacks whole segments.
-pub(crate) fn is_rebuilding(omission: Option<IndexOmission>) -> bool {
-    omission.is_some_and(|omission| omission.unread_before.is_some())
 }

@@ -98,8 +98,7 @@ pub(crate) async fn end_growing_segment(store: &Store, free: FreeSpace) -> Resul
     let is_worth = |info: &SegmentInfo| info.bytes >= END_EARLY_BYTES_MIN && is_worth(info, free);
     if free.is_low && segments.get(&growing).is_some_and(is_worth) {
         tracing::info!(segment = %growing, "free disk space low: sealing a journal segment early");
-        store.end_segment().await?;
-        store.checkpoint().await?;
+        store.leave_segment().await?;
     }
     Ok(())
 }
@@ -157,8 +156,7 @@ impl Reclaim {
         }
         let Some((segments, _)) = store.segments().await? else { return Ok(()) };
         if moved_bytes > segments.values().map(|it| u64::from(it.bytes)).sum::<u64>() / MOVED_PART {
-            store.end_segment().await?;
-            store.checkpoint().await?;
+            store.leave_segment().await?;
             store.moved_bytes.fetch_sub(moved_bytes, Ordering::Relaxed);
             self.segments = segments.into_keys().collect();
         }

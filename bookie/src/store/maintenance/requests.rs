@@ -7,9 +7,8 @@ use futures::future::try_join_all;
 use inkfast_protocol::{LedgerId, Refusal};
 use tokio::sync::oneshot;
 
-use super::checkpoint::is_rebuilding;
 use super::commands::{EntryCopies, MaintenanceCommand};
-use crate::index::{Index, SegmentInfo};
+use crate::index::{Index, IndexOmission, SegmentInfo};
 use crate::journal::SegmentNumber;
 use crate::store::commands::Command;
 use crate::store::{Store, stopped};
@@ -102,18 +101,12 @@ impl Store {
         self.maintain(|done| MaintenanceCommand::CopyState { ledgers, segment, done }).await
     }
 
-    /// Ends the segment that is being written, so that it can be compacted after the next
-    /// checkpoint.
-    pub(super) async fn end_segment(&self) -> Result<(), Refusal> {
-        self.maintain(|done| MaintenanceCommand::EndSegment { done }).await
-    }
-
-    /// Ends the segment that is being written, and makes a checkpoint beyond it.
+    /// Ends the segment that is being written, and makes a checkpoint beyond it. Then the segment can be compacted.
     ///
     /// After damage was found in the segment, this keeps the next start from finding it again
     /// behind the checkpoint, where it could concern ledgers that are created from now on.
     pub(crate) async fn leave_segment(&self) -> Result<(), Refusal> {
-        self.end_segment().await?;
+        self.maintain(|done| MaintenanceCommand::EndSegment { done }).await?;
         self.checkpoint().await
     }
 
@@ -137,8 +130,8 @@ impl Store {
             // We read the position before the segments. If a checkpoint comes in between, we only report a segment as
             // still being written although it has ended, which is harmless.
             let start = index.replay_start()?;
-            let omission = index.omission()?;
-            let Some(start) = start.filter(|_| !is_rebuilding(omission)) else { return Ok(None) };
+            let is_rebuilding = index.omission()?.is_some_and(IndexOmission::is_rebuilding);
+            let Some(start) = start.filter(|_| !is_rebuilding) else { return Ok(None) };
             Ok(Some((index.segments()?, start.position.segment)))
         };
         self.query(self.index()?, read).await

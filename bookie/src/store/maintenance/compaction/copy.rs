@@ -42,7 +42,7 @@ pub(super) async fn run(
             let began = Instant::now();
             (live, from) = scan_part(store, segment, (offset, info.bytes), live).await?;
             if !is_urgent {
-                store.reader.yield_to_writes(began, from.unwrap_or(info.bytes) - offset).await;
+                store.reader.throttle().pace_scan(began, from.unwrap_or(info.bytes) - offset).await;
             }
         }
         // So that the entries of a ledger are neighbours from now on.
