@@ -8,7 +8,7 @@ use inkfast::{Client, Error};
 use inkfast_catalog::CatalogError;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::{
-    CheckReplicas, Probe, ReplicaProgress, ReplicaSpans, ReplicasProgress, kind,
+    CheckReplicas, ReplicaProgress, ReplicaSpans, ReplicasProgress, kind,
 };
 use inkfast_protocol::replica::Progress;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Refusal};
@@ -123,14 +123,7 @@ async fn probe(connections: &Connections, bookie: &mut Bookie) {
     let began = Instant::now();
     let mut backoff = RECHECK_BACKOFF;
     while let Some(registration) = bookie.registration() {
-        match crate::probe::run(
-            connections,
-            bookie.id,
-            registration,
-            Probe { verifies_history: true },
-        )
-        .await
-        {
+        match crate::probe::run(connections, bookie.id, registration).await {
             Ok(result) => {
                 bookie.faults = result.faults;
                 bookie.is_only_corrupt = result.is_only_corrupt;
@@ -153,10 +146,9 @@ impl<'a> Audit<'a> {
     ) -> Self {
         let ledgers = replicas.into_iter().map(|(metadata, pending)| {
             let (progress, in_limbo) = Default::default();
-            (
-                metadata.ledger,
-                AuditedLedger { metadata, end: EntryId::MAX, progress, pending, in_limbo },
-            )
+            let audited =
+                AuditedLedger { metadata, end: EntryId::MAX, progress, pending, in_limbo };
+            (metadata.ledger, audited)
         });
         let mut audit = Self { connections, ledgers: ledgers.collect(), bookies: BTreeMap::new() };
         let (began, mut backoff) = (Instant::now(), RECHECK_BACKOFF);
@@ -211,15 +203,10 @@ impl<'a> Audit<'a> {
                 request.replicas.push(replica);
             }
             let request = Frame::message(kind::CHECK_REPLICAS, &request);
-            match self
-                .connections
-                .call::<ReplicasProgress>(bookie, request, kind::REPLICAS_PROGRESS)
-                .await
-            {
-                Ok(response) => {
-                    progress.extend(response.replicas);
+            match self.connections.call(bookie, request, kind::REPLICAS_PROGRESS).await {
+                Ok(ReplicasProgress { replicas: reported, is_refilling }) => {
+                    progress.extend(reported);
                     if replicas.peek().is_none() {
-                        let is_refilling = response.is_refilling;
                         return (Response::Checked { is_refilling }, progress);
                     }
                 }

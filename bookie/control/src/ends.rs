@@ -66,8 +66,7 @@ impl OpenLedger {
     fn end(&self, responses: &Responses) -> Option<End> {
         let of_place =
             |place: usize| responses.get(&(self.id.get(), self.fragment.ensemble[place]));
-        let places: Places =
-            (0..self.fragment.ensemble.len()).filter(|it| of_place(*it).is_some()).collect();
+        let places = places(&self.fragment, |it| responses.contains_key(&(self.id.get(), it)));
         let ends = || places.iter().filter_map(of_place);
         let (entries, bytes) = ends().filter_map(|end| Some((end.stored, end.length?))).max()?;
         let confirmed = ends().map(|end| end.confirmed.min(entries)).max()?;
@@ -126,6 +125,11 @@ impl<'a> EndQuery<'a> {
         }
         ends
     }
+}
+
+/// Returns the places of a fragment whose bookies meet a condition.
+pub(crate) fn places(fragment: &Fragment, is_included: impl Fn(BookieId) -> bool) -> Places {
+    (0..fragment.ensemble.len()).filter(|place| is_included(fragment.ensemble[*place])).collect()
 }
 
 /// Returns the smallest n for which every ack quorum includes one of the first n places of the ensemble.

@@ -20,7 +20,7 @@ use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_protocol::log::SEGMENTS_MAX;
 use inkfast_protocol::{BookieId, Placement, Places, Replication};
 
-use crate::ends::OpenLedger;
+use crate::ends::{OpenLedger, places};
 
 /// What the takeover of a log needs.
 #[derive(Clone, Copy, Debug)]
@@ -125,10 +125,7 @@ impl Failover {
     }
 
     fn places(&self, open: &OpenLedger, is_included: fn(&RosterEntry) -> bool) -> Places {
-        let ensemble = open.fragment.ensemble.iter().enumerate();
-        let included =
-            ensemble.filter(|(_, id)| self.roster.bookies.get(id).is_some_and(is_included));
-        included.map(|(place, _)| place).collect()
+        places(&open.fragment, |id| self.roster.bookies.get(&id).is_some_and(is_included))
     }
 }
 

@@ -88,7 +88,8 @@ impl Runner {
     fn withdraw(&self, command: &Command) -> Vec<String> {
         let cluster = &self.cluster;
         let roster = cluster.bookies().roster();
-        let mut assessment = Assessment::new(&roster, cluster.id(first(command)), cluster.logs());
+        let leaving = [cluster.id(first(command))];
+        let mut assessment = Assessment::new(&roster, leaving[0], &leaving, cluster.logs());
         cluster.ledgers.iter().for_each(|ledger| assessment.observe(ledger));
         let found = assessment.finish();
         let flags = [

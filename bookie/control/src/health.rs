@@ -192,7 +192,7 @@ impl Health {
             archived_logs,
             archive_lag,
             open_ends,
-            misplaced: misplaced.ledgers(),
+            misplaced: misplaced.ledgers,
             blocked_logs,
             missing_since_restore,
             first_ledger: history.point().first_ledger,

@@ -1,12 +1,13 @@
 //! Summarizes all logs at once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use futures::future::try_join;
-use futures::stream::TryStreamExt;
+use futures::future::try_join4;
+use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast::internal::LedgerSummary;
 use inkfast::{Client, Error, LogInfo};
 use inkfast_catalog::access::{Right, Subject};
+use inkfast_catalog::{CatalogError, Kind};
 use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::{LogMetadata, VersionedLedger};
 use inkfast_wire::Role;
@@ -25,41 +26,45 @@ pub async fn scan_logs(
     client: &Client,
     with_announcements: bool,
 ) -> Result<BTreeMap<String, Option<LogInfo>>, Error> {
-    let rules = client.catalog().access_rules().await?;
+    let catalog = client.catalog();
+    let rules = catalog.access_rules().await?;
     let caller = client.certificate_name();
     let may_read = |name: &String| {
         caller.role != Role::Client
             || rules.check(&caller.name, Right::Read, &Subject::Log(name.clone())).is_ok()
     };
-    let (scan, ledgers) = try_join(
-        async { Ok(client.catalog().scan_logs(with_announcements).await?) },
+    let announcements =
+        if with_announcements { catalog.scan_announcements() } else { stream::empty().boxed() };
+    let (logs, announcements, with_policy, ledgers) = try_join4(
+        catalog.scan_logs().try_collect::<Vec<_>>(),
+        announcements.try_collect::<HashMap<_, _>>(),
+        catalog.logs_with(Kind::Retention),
         summarize(client, &may_read),
     )
     .await?;
     let has_policy = |name: &String, log: &LogMetadata| {
-        !scan.with_policy.is_empty() && scan.with_policy.contains(&(name.clone(), log.id))
+        !with_policy.is_empty() && with_policy.contains(&(name.clone(), log.id))
     };
     let summarize = |(name, log): &(String, Option<LogMetadata>)| {
         let log = log.as_ref().filter(|log| may_read(name) && !has_policy(name, log));
         let info = log.and_then(|log| {
             let ledgers = segments(log, &ledgers)?;
             let end = log.last().first + ledgers.last().copied().flatten()?.count;
-            Some(LogInfo::new(log, &ledgers, scan.announcements.get(name), end))
+            Some(LogInfo::new(log, &ledgers, announcements.get(name), end))
         });
         (name.clone(), info)
     };
-    let logs = scan.logs.iter().filter(|(_, log)| log.as_ref().is_none_or(|it| !it.deleting));
-    let logs = logs.map(summarize).collect();
-    // Freeing the scan takes as long as the summaries did.
-    tokio::spawn(async move { drop((scan, ledgers)) });
-    Ok(logs)
+    let summaries = logs.iter().map(summarize).collect();
+    // Freeing the scans takes as long as the summaries did.
+    tokio::spawn(async move { drop((logs, announcements, with_policy, ledgers)) });
+    Ok(summaries)
 }
 
 /// Summarizes the ledgers of logs while they are scanned.
 async fn summarize(
     client: &Client,
     may_read: &impl Fn(&String) -> bool,
-) -> Result<Summaries, Error> {
+) -> Result<Summaries, CatalogError> {
     let query = &EndQuery::new(client, BTreeSet::new());
     let summarize = |(mut page, _): (Vec<VersionedLedger>, _)| async move {
         page.retain(|known| known.value.log.as_ref().is_some_and(may_read));
@@ -73,7 +78,7 @@ async fn summarize(
         Ok(page.iter().filter_map(summary).collect::<Summaries>())
     };
     let pages = client.catalog().scan_ledgers().map_ok(summarize);
-    Ok(pages.try_buffered(PAGES_MAX).try_concat().await?)
+    pages.try_buffered(PAGES_MAX).try_concat().await
 }
 
 /// Returns the ledger of each segment, unless one is unknown, or the log was rolled or sealed between the scans.

@@ -60,36 +60,31 @@ impl Logs {
     /// Scans the logs, their options and their cursors. Afterwards, [`observe`](Self::observe) must see all ledgers in the order of
     /// their ids.
     pub(crate) async fn read(catalog: &Catalog) -> Result<Self, Error> {
-        let logs = catalog.live_logs().try_collect::<Vec<_>>();
+        let logs = catalog.scan_logs().try_collect::<Vec<_>>();
         let options = catalog.scan_options().try_collect::<HashMap<LedgerId, StoredOptions>>();
         let (logs, options, mut cursors) = try_join3(logs, options, catalog.all_cursors()).await?;
-        let with_rule = |(name, log): (String, LogMetadata)| {
+        let mut all = Self::default();
+        for (name, log) in logs {
+            let Some(log) = log else { continue };
             let stored = options.get(&log.id).filter(|it| it.log == name).and_then(Rule::of_stored);
-            (name, log, stored)
-        };
-        let mut logs = Self::new(logs.into_iter().map(with_rule));
-        logs.0
-            .values_mut()
-            .for_each(|log| log.cursors = cursors.remove(&log.metadata.id).unwrap_or_default());
-        Ok(logs)
+            let cursors = cursors.remove(&log.id).unwrap_or_default();
+            all.insert(name, log, stored, cursors);
+        }
+        Ok(all)
     }
 
-    /// Collects logs, each with its name and the rule of its stored options.
-    pub(crate) fn new(logs: impl Iterator<Item = (String, LogMetadata, Option<Rule>)>) -> Self {
-        let live = |(name, metadata, stored): (_, LogMetadata, _)| {
-            let (counts, cursors) = (vec![None; metadata.segments.len()], Vec::new());
-            let log = LiveLog {
-                metadata,
-                stored,
-                last: None,
-                open: None,
-                last_count: None,
-                counts,
-                cursors,
-            };
-            (name, log)
-        };
-        Self(logs.map(live).collect())
+    /// Adds a log, with the rule of its stored options and its cursors.
+    pub(crate) fn insert(
+        &mut self,
+        name: String,
+        metadata: LogMetadata,
+        stored: Option<Rule>,
+        cursors: Vec<(String, u64)>,
+    ) {
+        let counts = vec![None; metadata.segments.len()];
+        let log =
+            LiveLog { metadata, stored, last: None, open: None, last_count: None, counts, cursors };
+        self.0.insert(name, log);
     }
 
     /// Records what a scanned ledger says about its log. The ledger may be a segment that began after the log was read.
@@ -143,10 +138,8 @@ impl Logs {
     /// Returns the positions of a log whose last segment has this many records.
     pub(crate) fn positions(&self, log: &str, last_count: u64) -> Option<Positions> {
         let LiveLog { metadata, counts, .. } = self.0.get(log)?;
-        Some(
-            metadata
-                .positions(metadata.last().first.saturating_add(last_count), |index| counts[index]),
-        )
+        let end = metadata.last().first.saturating_add(last_count);
+        Some(metadata.positions(end, |index| counts[index]))
     }
 
     /// Returns the name and the position of each cursor of a log.

@@ -10,7 +10,7 @@ use tokio::time::{Duration, timeout};
 /// How long a bookie that is not registered has to accept a connection. It is usually down.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Has a bookie test its disks, and returns why its replicas may be unavailable.
+/// Has a bookie test its disks and verify the metastore's history, and returns why its replicas may be unavailable.
 ///
 /// Makes a new connection, as a new client would: an existing one proves nothing about the bookie's present
 /// address and certificate.
@@ -18,9 +18,9 @@ pub(crate) async fn run(
     connections: &Connections,
     bookie: BookieId,
     registration: &Registration,
-    probe: Probe,
 ) -> Result<ProbeResult, Refusal> {
-    ask(connections, connections.connect_anew(bookie, registration).await?, probe).await
+    let connection = connections.connect_anew(bookie, registration).await?;
+    ask(connections, connection, Probe { verifies_history: true }).await
 }
 
 async fn ask(
@@ -43,7 +43,8 @@ pub(crate) async fn registered(
     connections: &Connections,
     bookie: BookieId,
 ) -> Result<ProbeResult, Refusal> {
-    run(connections, bookie, &connections.registration(bookie).await?, Probe::default()).await
+    let registration = connections.registration(bookie).await?;
+    ask(connections, connections.connect_anew(bookie, &registration).await?, Probe::default()).await
 }
 
 /// Asks a bookie that is not registered why. Returns none unless it responds at its last address.

@@ -36,7 +36,7 @@ pub(crate) struct Assessment<'a> {
     roster: &'a Roster,
     bookie: BookieId,
     /// All bookies that are drained together with this one, including itself.
-    leaving: Vec<BookieId>,
+    leaving: &'a [BookieId],
     logs: Logs,
     topology: Topology,
     misplaced: BTreeMap<Misplacement, Sample>,
@@ -52,26 +52,29 @@ impl Withdrawal {
         bookie: BookieId,
         leaving: &[BookieId],
     ) -> Result<Self, Error> {
-        let mut assessment = Assessment::new(roster, bookie, Logs::read(catalog).await?);
-        assessment.leaving = leaving.to_vec();
-        catalog
-            .for_each_ledger(&mut |known: VersionedLedger| assessment.observe(&known.value))
-            .await?;
+        let mut assessment = Assessment::new(roster, bookie, leaving, Logs::read(catalog).await?);
+        let mut observe = |known: VersionedLedger| assessment.observe(&known.value);
+        catalog.for_each_ledger(&mut observe).await?;
         Ok(assessment.finish())
     }
 }
 
 impl<'a> Assessment<'a> {
-    pub(crate) fn new(roster: &'a Roster, bookie: BookieId, logs: Logs) -> Self {
-        let topology = Topology::writable(roster);
+    pub(crate) fn new(
+        roster: &'a Roster,
+        bookie: BookieId,
+        leaving: &'a [BookieId],
+        logs: Logs,
+    ) -> Self {
+        let (misplaced, found) = Default::default();
         Self {
             roster,
             bookie,
-            leaving: vec![bookie],
+            leaving,
             logs,
-            topology,
-            misplaced: BTreeMap::new(),
-            found: Withdrawal::default(),
+            topology: Topology::writable(roster),
+            misplaced,
+            found,
         }
     }
 
@@ -79,7 +82,7 @@ impl<'a> Assessment<'a> {
         self.logs.observe(ledger);
         let regrouped = self.logs.regrouped(ledger, &self.topology);
         let ledger = regrouped.as_ref().unwrap_or(ledger);
-        self.found.has_no_target |= self.topology.has_no_target(ledger, &self.leaving);
+        self.found.has_no_target |= self.topology.has_no_target(ledger, self.leaving);
         let Some(harm) = self.topology.without(ledger, self.bookie) else { return };
         let placement = ledger.placement();
         self.found.violates_rule |= harm == Misplacement::Violation;
@@ -95,10 +98,8 @@ impl<'a> Assessment<'a> {
                 Misplacement::Violation => "violate the placement rule",
                 Misplacement::Improvable => "worsen the spread over racks",
             };
-            Some(format!(
-                "draining bookie {bookie} would {effect} of {}",
-                ledgers.describe("ledger")?
-            ))
+            let ledgers = ledgers.describe("ledger")?;
+            Some(format!("draining bookie {bookie} would {effect} of {ledgers}"))
         });
         if let Some(entry) = self.roster.bookies.get(&bookie).filter(|it| !it.is_withdrawn()) {
             self.judge_takeovers(&Site::of(&entry.registration));

@@ -77,34 +77,20 @@ impl Backup {
         let formatted = snapshot.of_kind(Kind::Cookie).filter_map(|(_, it)| decode::<Cookie>(it));
         let created = logs.values().map(|log| log.metadata.last().created_at_ms);
         let time_ms = formatted.map(|it| it.formatted_at_ms).chain(created).max().unwrap_or(0);
-        let access = snapshot.of_kind(Kind::Access).filter_map(|(key, value)| match key {
-            Key::Access(client) => Some((client, decode(value)?)),
+        let archives = snapshot.of_kind(Kind::AllRestored).filter_map(|(key, _)| match key {
+            Key::AllRestored(archive) => Some(archive),
             _ => None,
         });
-        let restored_archives =
-            snapshot.of_kind(Kind::AllRestored).filter_map(|(key, _)| match key {
-                Key::AllRestored(archive) => Some(archive),
-                _ => None,
-            });
-        let restored_archives = restored_archives.collect();
-        Ok(Self {
-            cluster,
-            next_ledger,
-            time_ms,
-            restored_archives,
-            logs,
-            access: access.collect(),
-        })
+        let restored_archives = archives.collect();
+        Ok(Self { cluster, next_ledger, time_ms, restored_archives, logs, access: snapshot.acls() })
     }
 }
 
 impl SavedLog {
     fn new(name: &str, metadata: LogMetadata, snapshot: &Snapshot) -> Self {
         let id = metadata.id;
-        let own = |key: Key| {
-            let value = snapshot.keys.get(&key.to_string());
-            value.filter(|value| log_of(&key, value).as_deref() == Some(name))
-        };
+        let own =
+            |key: Key| snapshot.get(&key).filter(|it| log_of(&key, it).as_deref() == Some(name));
         let by_cursor = |kind: Kind| {
             let prefix = kind.within(&id);
             let keys = snapshot.keys.range(prefix.clone()..);
@@ -116,10 +102,7 @@ impl SavedLog {
         let archives = cursors.extract_if(.., |name, _| is_archive_cursor(name));
         let archives = archives.filter(|(_, at)| *at > 0).map(|(name, _)| name).collect();
         Self {
-            last: snapshot
-                .keys
-                .get(&Key::Ledger(metadata.last().ledger).to_string())
-                .and_then(decode),
+            last: snapshot.get(&Key::Ledger(metadata.last().ledger)).and_then(decode),
             options: own(Key::Options(id)).and_then(decode),
             origin: own(Key::Origin(id)).and_then(decode),
             cursors,

@@ -87,13 +87,9 @@ impl Catalog {
     ) -> Result<(Vec<(BookieId, Registration)>, Version), CatalogError> {
         let (mut found, revision) = self.all_under(Kind::Registration.prefix()).await?;
         found.sort_by_key(|found| found.version);
-        Ok((found.iter().map(of_bookie).collect::<Result<_, _>>()?, revision))
+        let parse = |found: &KeyValue| Ok((bookie_in(&found.key)?, Registration::of(found)?));
+        Ok((found.iter().map(parse).collect::<Result<_, CatalogError>>()?, revision))
     }
-}
-
-/// Decodes an entry whose key names a bookie.
-fn of_bookie<V: Value>(found: &KeyValue) -> Result<(BookieId, V), CatalogError> {
-    Ok((bookie_in(&found.key)?, V::of(found)?))
 }
 
 #[cfg(test)]

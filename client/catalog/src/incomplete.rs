@@ -60,13 +60,9 @@ impl Catalog {
         &self,
         bookie: BookieId,
     ) -> Result<BTreeMap<LedgerId, ReplicaRecord>, CatalogError> {
-        let mut records = BTreeMap::new();
-        let mut insert = |found: &KeyValue| {
-            records.insert(ledger_in(&found.key)?, ReplicaRecord::parse(found)?);
-            Ok(())
-        };
-        self.for_each_under(&Kind::Replica.within(&bookie), &mut insert).await?;
-        Ok(records)
+        let parse = |found: KeyValue| Ok((ledger_in(&found.key)?, ReplicaRecord::parse(&found)?));
+        let entries = self.entries(Kind::Replica.within(&bookie));
+        entries.map(move |found| parse(found?)).try_collect().await
     }
 
     /// Returns the record of a replica; none if the ledger does not name the bookie.
@@ -75,12 +71,8 @@ impl Catalog {
         bookie: BookieId,
         ledger: LedgerId,
     ) -> Result<Option<ReplicaRecord>, CatalogError> {
-        self.store
-            .get(&Key::Replica(bookie, ledger).to_string())
-            .await?
-            .as_ref()
-            .map(ReplicaRecord::parse)
-            .transpose()
+        let found = self.store.get(&Key::Replica(bookie, ledger).to_string()).await?;
+        found.as_ref().map(ReplicaRecord::parse).transpose()
     }
 
     /// Subscribes to the replicas that a bookie has to check. Other processes set marks only together with a

@@ -94,22 +94,14 @@ impl Catalog {
         first: LedgerId,
         last: LedgerId,
     ) -> Result<BTreeMap<LedgerId, LedgerMetadata>, CatalogError> {
-        let after = first
-            .get()
-            .checked_sub(1)
-            .and_then(LedgerId::new)
-            .map(|before| Key::Ledger(before).into());
-        let limit = usize::try_from(last.get() - first.get() + 1)
-            .unwrap_or(usize::MAX)
-            .min(PAGE_ENTRIES_MAX);
+        let before = first.get().checked_sub(1).and_then(LedgerId::new);
+        let after = before.map(|before| Key::Ledger(before).into());
+        let count = usize::try_from(last.get() - first.get() + 1).unwrap_or(usize::MAX);
+        let limit = count.min(PAGE_ENTRIES_MAX);
         let page =
             self.store.scan(Scan { after, limit, ..Scan::new(Kind::Ledger.prefix()) }).await?;
-        Ok(page
-            .entries
-            .iter()
-            .filter_map(|found| LedgerMetadata::of(found).ok())
-            .map(|it| (it.ledger, it))
-            .collect())
+        let readable = page.entries.iter().filter_map(|found| LedgerMetadata::of(found).ok());
+        Ok(readable.map(|it| (it.ledger, it)).collect())
     }
 
     /// Returns the error for a ledger without metadata: it was deleted, or never existed.

@@ -3,11 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use futures::stream::{StreamExt, TryStreamExt};
-use inkfast_metastore::{Condition, KeyValue, Transaction, Version};
-use inkfast_protocol::log::{
-    LedgerChange, LogMetadata, LogTransaction, VersionedLedger, VersionedLog,
-};
+use inkfast_metastore::{Condition, Transaction, Version};
+use inkfast_protocol::log::{LedgerChange, LogTransaction, VersionedLedger, VersionedLog};
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId};
 use prost::Message;
@@ -22,7 +19,7 @@ use crate::store::{
 use crate::subscription::Subscription;
 use crate::unwritable::{self, UnwritableBookie};
 use crate::value::Value;
-use crate::{Catalog, CatalogError, Key, Kind, Listing};
+use crate::{Catalog, CatalogError, Key, Kind};
 
 /// With this many segments, a writer starts the next one only if its ledger has failed.
 pub const ROLLED_SEGMENTS_MAX: usize = 10_000;
@@ -91,24 +88,6 @@ impl Catalog {
             async move { catalog.log_at(&name).await }
         };
         self.subscribe(vec![key], read, |_| None)
-    }
-
-    /// Lists the names of all logs in the order of their keys, including those that are being deleted.
-    pub fn log_names(&self) -> Listing<String> {
-        let name = async |found: KeyValue| match Key::parse(&found.key) {
-            Some(Key::Log(name)) => Ok(Some(name)),
-            _ => Ok(None),
-        };
-        self.entries(Kind::Log.prefix()).try_filter_map(name).boxed()
-    }
-
-    /// Lists all logs in the order of their keys, except those that are being deleted or cannot be decoded.
-    pub fn live_logs(&self) -> Listing<(String, LogMetadata)> {
-        let live = async |found: KeyValue| {
-            let Some(Key::Log(name)) = Key::parse(&found.key) else { return Ok(None) };
-            Ok(LogMetadata::of(&found).ok().filter(|log| !log.deleting).map(|log| (name, log)))
-        };
-        self.entries(Kind::Log.prefix()).try_filter_map(live).boxed()
     }
 
     /// Changes a log and its ledgers.

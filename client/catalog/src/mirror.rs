@@ -13,7 +13,7 @@ use tokio::time::{Duration, timeout};
 
 use crate::history::{self, History, with_start};
 pub use crate::proto::MirrorBatch;
-use crate::proto::MirrorRow;
+use crate::proto::{ClientAccess, MirrorRow};
 use crate::subscription::{Subscription, Update};
 use crate::value::Value;
 use crate::{Catalog, CatalogError, Key, Kind, Listing, Registration};
@@ -175,9 +175,23 @@ impl Snapshot {
         history
     }
 
+    /// Returns the value of a key.
+    pub fn get(&self, key: &Key) -> Option<&Bytes> {
+        self.keys.get(&key.to_string())
+    }
+
+    /// Returns the ACL of each client that has one. Skips those that cannot be decoded.
+    pub fn acls(&self) -> BTreeMap<String, ClientAccess> {
+        let acls = self.of_kind(Kind::Access).filter_map(|(key, value)| match key {
+            Key::Access(client) => Some((client, ClientAccess::decode_value(value).ok()?)),
+            _ => None,
+        });
+        acls.collect()
+    }
+
     /// Returns the last registration of a bookie.
     pub fn last_registration(&self, bookie: BookieId) -> Option<Registration> {
-        Registration::decode_value(self.keys.get(&Key::LastRegistration(bookie).to_string())?).ok()
+        Registration::decode_value(self.get(&Key::LastRegistration(bookie))?).ok()
     }
 
     /// Returns the last known addresses of each bookie.
@@ -194,7 +208,7 @@ impl Snapshot {
 
     /// Returns the lowest ledger id since the last restore, if there was one.
     pub fn first_ledger_since_restore(&self) -> Option<LedgerId> {
-        LedgerId::decode_value(self.keys.get(&Key::FirstLedger.to_string())?).ok()
+        LedgerId::decode_value(self.get(&Key::FirstLedger)?).ok()
     }
 
     /// Returns the last known address of a bookie.

@@ -37,10 +37,8 @@ pub fn fence_writers(rows: &mut impl RowsMut) -> Result<(), StateError> {
     // The last records of a log may be missing, so its next writer leaves a gap. A sealed log cannot have had more.
     rewrite(rows, Kind::Log, |found| {
         let log = LogMetadata::of(found)?;
-        Ok(Some(
-            LogMetadata { restored: (!log.sealed).then_some(RestoreCause::BackupAlone), ..log }
-                .encode()?,
-        ))
+        let restored = (!log.sealed).then_some(RestoreCause::BackupAlone);
+        Ok(Some(LogMetadata { restored, ..log }.encode()?))
     })
 }
 
@@ -61,10 +59,8 @@ pub(crate) fn begin_generation(rows: &mut impl RowsMut) -> Result<(), StateError
     let history = [Key::Eras, Key::RolledBack, Key::BackupRevision];
     let record = history.into_iter().fold(Transaction::new(), Transaction::delete);
     let mut record = record.put(Key::FirstLedger, encode_number(first.get()));
-    if !state::scan(rows, &Scan { limit: 1, ..Scan::new(Kind::Retention.prefix()) })?
-        .entries
-        .is_empty()
-    {
+    let policies = state::scan(rows, &Scan { limit: 1, ..Scan::new(Kind::Retention.prefix()) })?;
+    if !policies.entries.is_empty() {
         record = record.put(Key::RetentionPaused, Vec::new());
     }
     apply(rows, Operation::Commit(record)).map(drop)

@@ -193,11 +193,10 @@ impl Catalog {
     pub async fn logs_to_visit(&self) -> Result<BTreeSet<String>, CatalogError> {
         let mut logs = BTreeSet::new();
         for kind in WATCHED {
-            let mut visit = |found: &KeyValue| {
-                logs.extend(log_to_visit(found));
-                Ok(())
-            };
-            self.for_each_under(kind.prefix(), &mut visit).await?;
+            let mut pages = self.pages(kind.prefix());
+            while let Some(page) = pages.try_next().await? {
+                logs.extend(page.entries.iter().filter_map(log_to_visit));
+            }
         }
         Ok(logs)
     }

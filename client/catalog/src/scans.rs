@@ -3,9 +3,8 @@
 //! The scans are not atomic, so a ledger may be missing or newer than its log. The metastore checks no permission for
 //! scans.
 
-use std::collections::{BTreeSet, HashMap};
+use std::future::ready;
 
-use futures::future::{FutureExt, OptionFuture, try_join3};
 use futures::stream::{StreamExt, TryStreamExt};
 use inkfast_metastore::{KeyValue, Page, Version};
 use inkfast_protocol::LedgerId;
@@ -14,16 +13,6 @@ use inkfast_protocol::log::{LogMetadata, VersionedLedger};
 use crate::proto::{AnnouncedLeader, StoredOptions};
 use crate::value::Value;
 use crate::{Catalog, CatalogError, Key, Kind, Listing};
-
-/// The logs of a cluster.
-pub struct LogScan {
-    /// The logs and their names. A log is `None` if its metadata cannot be decoded.
-    pub logs: Vec<(String, Option<LogMetadata>)>,
-    /// The announcements, by the name of their log.
-    pub announcements: HashMap<String, AnnouncedLeader>,
-    /// The names and ids of the logs that have a retention policy.
-    pub with_policy: BTreeSet<(String, LedgerId)>,
-}
 
 /// What a scan has found besides the ledgers.
 pub struct LedgerScan {
@@ -34,32 +23,31 @@ pub struct LedgerScan {
 }
 
 impl Catalog {
-    /// Scans all logs, and optionally their announcements.
-    pub async fn scan_logs(&self, with_announcements: bool) -> Result<LogScan, CatalogError> {
-        let (mut logs, mut announcements) = (Vec::new(), HashMap::new());
-        let mut on_log = |found: &KeyValue| {
-            if let Some(Key::Log(name)) = Key::parse(&found.key) {
-                logs.push((name, LogMetadata::of(found).ok()));
+    /// Lists the names of all logs in the order of their keys, including those that are being deleted.
+    pub fn log_names(&self) -> Listing<String> {
+        self.scan(Kind::Log, |key, _| match key {
+            Key::Log(name) => Some(name),
+            _ => None,
+        })
+    }
+
+    /// Scans the logs in the order of their keys, except those that are being deleted. A log is `None` if its metadata
+    /// cannot be decoded.
+    pub fn scan_logs(&self) -> Listing<(String, Option<LogMetadata>)> {
+        self.scan(Kind::Log, |key, found| match (key, LogMetadata::of(found).ok()) {
+            (Key::Log(name), log) if log.as_ref().is_none_or(|it| !it.deleting) => {
+                Some((name, log))
             }
-            Ok(())
-        };
-        let mut on_leader = |found: &KeyValue| {
-            if let (Some(Key::Leader(name)), Ok(leader)) =
-                (Key::parse(&found.key), AnnouncedLeader::of(found))
-            {
-                announcements.insert(name, leader);
-            }
-            Ok(())
-        };
-        let leaders =
-            with_announcements.then(|| self.for_each_under(Kind::Leader.prefix(), &mut on_leader));
-        let (_, _, with_policy) = try_join3(
-            self.for_each_under(Kind::Log.prefix(), &mut on_log),
-            OptionFuture::from(leaders).map(Option::transpose),
-            self.logs_with(Kind::Retention),
-        )
-        .await?;
-        Ok(LogScan { logs, announcements, with_policy })
+            _ => None,
+        })
+    }
+
+    /// Scans the announcements, each with the name of its log. Skips those that cannot be decoded.
+    pub fn scan_announcements(&self) -> Listing<(String, AnnouncedLeader)> {
+        self.scan(Kind::Leader, |key, found| match key {
+            Key::Leader(name) => Some((name, AnnouncedLeader::of(found).ok()?)),
+            _ => None,
+        })
     }
 
     /// Scans all ledgers, page by page, in the order of their ids.
@@ -98,10 +86,16 @@ impl Catalog {
 
     /// Scans the stored options of all logs, each with the id of its log. Skips those that cannot be decoded.
     pub fn scan_options(&self) -> Listing<(LedgerId, StoredOptions)> {
-        let decode = async |found: KeyValue| {
-            let log = Key::parse(&found.key).and_then(|key| key.log_id());
-            Ok(log.zip(StoredOptions::of(&found).ok()))
-        };
-        self.entries(Kind::Options.prefix()).try_filter_map(decode).boxed()
+        self.scan(Kind::Options, |key, found| key.log_id().zip(StoredOptions::of(found).ok()))
+    }
+
+    /// Returns what `pick` makes of each key of a kind. Skips the keys that cannot be parsed.
+    fn scan<T: Send + 'static>(
+        &self,
+        kind: Kind,
+        pick: fn(Key, &KeyValue) -> Option<T>,
+    ) -> Listing<T> {
+        let parse = move |found: KeyValue| Key::parse(&found.key).and_then(|key| pick(key, &found));
+        self.entries(kind.prefix()).try_filter_map(move |found| ready(Ok(parse(found)))).boxed()
     }
 }

@@ -58,24 +58,18 @@ impl Catalog {
         skipped: &'static [Kind],
     ) -> Listing<Page> {
         let skip = move |scan: Scan| {
-            let kind = skipped
-                .iter()
-                .find(|it| scan.after.as_ref().is_some_and(|key| key.starts_with(it.prefix())));
-            Scan {
-                after: kind.map(|it| format!("{}{}", it.prefix(), char::MAX)).or(scan.after),
-                ..scan
-            }
+            let last = scan.after.as_deref().unwrap_or_default();
+            let kind = skipped.iter().find(|it| last.starts_with(it.prefix()));
+            let past_kind = kind.map(|it| format!("{}{}", it.prefix(), char::MAX));
+            Scan { after: past_kind.or(scan.after), ..scan }
         };
-        let pages = stream::try_unfold(
-            (self.clone(), Some(Scan::new(prefix))),
-            move |(catalog, scan)| async move {
-                let Some(scan) = scan else { return Ok(None) };
-                let page = catalog.store.scan(scan.clone()).await?;
-                let next = next_scan(scan, &page).map(skip);
-                Ok(Some((page, (catalog, next))))
-            },
-        );
-        pages.boxed()
+        let read = move |(catalog, scan): (Self, Option<Scan>)| async move {
+            let Some(scan) = scan else { return Ok(None) };
+            let page = catalog.store.scan(scan.clone()).await?;
+            let next = next_scan(scan, &page).map(skip);
+            Ok(Some((page, (catalog, next))))
+        };
+        stream::try_unfold((self.clone(), Some(Scan::new(prefix))), read).boxed()
     }
 
     /// Returns all keys with a prefix, in byte order.

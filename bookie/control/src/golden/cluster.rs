@@ -189,9 +189,10 @@ impl Cluster {
     pub(super) fn logs(&self) -> Logs {
         let names: BTreeSet<_> =
             self.ledgers.iter().filter_map(|ledger| ledger.log.as_ref()).collect();
-        let mut logs = Logs::new(
-            names.into_iter().map(|it| (it.clone(), self.log(it), self.options.get(it).copied())),
-        );
+        let mut logs = Logs::default();
+        for name in names {
+            logs.insert(name.clone(), self.log(name), self.options.get(name).copied(), Vec::new());
+        }
         self.ledgers.iter().for_each(|ledger| logs.observe(ledger));
         logs
     }

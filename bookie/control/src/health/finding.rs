@@ -42,11 +42,8 @@ impl Finding {
     pub(super) fn of_certificate(daemon: &str, state: &CertificateState, now_ms: u64) -> Vec<Self> {
         let is_expired = state.is_expired(now_ms);
         let severity = if is_expired { Severity::Unhealthy } else { Severity::Certificate };
-        let finding = |what| Self {
-            severity,
-            text: format!("the certificate of {daemon} {what}"),
-            logs: Vec::new(),
-        };
-        state.warnings(now_ms).into_iter().map(finding).collect()
+        let texts = state.warnings(now_ms).into_iter();
+        let texts = texts.map(|what| format!("the certificate of {daemon} {what}"));
+        texts.map(|text| Self { severity, text, logs: Vec::new() }).collect()
     }
 }

@@ -10,15 +10,19 @@ use crate::bookies::{Bookie, Bookies};
 use crate::logs::Logs;
 use crate::text::{NAMED_MAX, counted};
 
-/// The ledgers without a complete replica, each with its log and the entries of the affected fragments.
-pub(crate) type Losses = BTreeMap<LedgerId, (Option<String>, RangeInclusive<u64>)>;
+/// The ledgers without a complete replica.
+pub(crate) type Losses = BTreeMap<LedgerId, Loss>;
+
+pub(crate) struct Loss {
+    log: Option<String>,
+    /// The entries of the affected fragments.
+    entries: RangeInclusive<u64>,
+}
 
 /// Returns the ledgers that [`find`] needs to see.
 pub(crate) fn candidates(bookies: &Bookies) -> BTreeSet<LedgerId> {
-    let of = |bookie: &Bookie| {
-        Vec::from_iter(bookie.ledgers.iter().copied().filter(|ledger| is_suspect(bookie, *ledger)))
-    };
-    bookies.iter().flat_map(of).collect()
+    let replicas = bookies.iter().flat_map(|it| it.ledgers.iter().map(move |ledger| (it, *ledger)));
+    replicas.filter(|(bookie, ledger)| is_suspect(bookie, *ledger)).map(|(_, it)| it).collect()
 }
 
 /// Returns the closed ledgers with an entry whose replicas are all incomplete, or not expected back.
@@ -30,26 +34,20 @@ pub(crate) fn find(ledgers: &[LedgerMetadata], bookies: &Bookies) -> Losses {
             affected.filter(|it| ledger.places_without_source(*it, may_have) != Places::default());
         let affected: Vec<_> = affected.collect();
         let entries = affected.first()?.0.first.get()..=affected.last()?.1?.get();
-        Some((ledger.ledger, (ledger.log.clone(), entries)))
+        Some((ledger.ledger, Loss { log: ledger.log.clone(), entries }))
     };
     ledgers.iter().filter(|ledger| ledger.entry_count().is_some()).filter_map(loss).collect()
 }
 
 /// Describes the first losses, each with its positions and its command.
 pub(crate) fn findings(losses: &Losses, logs: &Logs) -> Vec<Finding> {
-    let describe = |(ledger, (log, entries)): (
-        &LedgerId,
-        &(Option<String>, RangeInclusive<u64>),
-    )| {
+    let describe = |(ledger, Loss { log, entries }): (&LedgerId, &Loss)| {
         let (first, last) = (entries.start(), entries.end());
         let place = log.as_ref().and_then(|log| Some((log, logs.first_position(log, *ledger)?)));
         let what = match place {
             Some((log, offset)) => {
-                format!(
-                    "positions {} to {} of log {log} (ledger {ledger})",
-                    offset + first,
-                    offset + last
-                )
+                let (first, last) = (offset + first, offset + last);
+                format!("positions {first} to {last} of log {log} (ledger {ledger})")
             }
             None => format!("entries {first} to {last} of ledger {ledger}"),
         };

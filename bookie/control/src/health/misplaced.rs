@@ -11,37 +11,31 @@ use crate::topology::{Misplacement, Topology};
 /// The misplaced ledgers among those seen so far.
 pub(super) struct Search {
     topology: Topology,
+    pub(super) ledgers: BTreeMap<LedgerId, Misplacement>,
     found: BTreeMap<Misplacement, Found>,
 }
 
 #[derive(Default)]
 struct Found {
-    ledgers: Vec<LedgerId>,
     sample: Sample,
     has_open: bool,
 }
 
 impl Search {
     pub(super) const fn new(topology: Topology) -> Self {
-        Self { topology, found: BTreeMap::new() }
+        Self { topology, ledgers: BTreeMap::new(), found: BTreeMap::new() }
     }
 
     pub(super) fn observe(&mut self, ledger: &LedgerMetadata) {
         let Some(misplacement) = self.topology.misplacement(ledger) else { return };
+        self.ledgers.insert(ledger.ledger, misplacement);
         let found = self.found.entry(misplacement).or_default();
-        found.ledgers.push(ledger.ledger);
         found.has_open |= ledger.entry_count().is_none();
         found.sample.add_ledger(ledger.ledger, ledger.log.as_deref());
     }
 
-    pub(super) fn ledgers(&self) -> BTreeMap<LedgerId, Misplacement> {
-        let all =
-            self.found.iter().flat_map(|(kind, found)| found.ledgers.iter().map(|it| (*it, *kind)));
-        all.collect()
-    }
-
     pub(super) fn findings(&self) -> impl Iterator<Item = Finding> {
-        self.found.iter().filter_map(|(kind, Found { sample, has_open, .. })| {
+        self.found.iter().filter_map(|(kind, Found { sample, has_open })| {
             let ledgers = sample.describe("ledger")?;
             let open = match has_open {
                 true => "; if an open ledger stays listed, run `inkfast log roll LOG`, or close the ledger",

@@ -28,15 +28,11 @@ impl<'a> Outage<'a> {
         let is_silent = |it: &&Bookie| it.is_down() && it.why_unregistered.is_none();
         let up = || all.iter().filter(move |bookie| !is_silent(bookie));
         let down = || all.iter().filter(is_silent).filter(|bookie| !bookie.entry.is_replaced);
-        let racks: BTreeSet<_> = down()
-            .filter_map(rack)
-            .filter(|it| up().all(|bookie| rack(bookie) != Some(it)))
-            .collect();
-        let racks_in_use: BTreeSet<_> = down()
-            .filter(|it| it.is_in_use())
-            .filter_map(rack)
-            .filter(|it| racks.contains(it))
-            .collect();
+        let mut racks = BTreeSet::from_iter(down().filter_map(rack));
+        racks.retain(|it| up().all(|bookie| rack(bookie) != Some(it)));
+        let mut racks_in_use =
+            BTreeSet::from_iter(down().filter(|it| it.is_in_use()).filter_map(rack));
+        racks_in_use.retain(|it| racks.contains(it));
         let is_in_lost_rack =
             |bookie: &Bookie| rack(bookie).is_some_and(|it| racks_in_use.contains(it));
         let blocks_logs = blocked.describe().is_some();
@@ -74,18 +70,14 @@ impl<'a> Outage<'a> {
             );
         }
         symptoms.extend(self.blocked.describe());
-        let mut unresponsive = self
-            .bookies
-            .iter()
-            .filter_map(|bookie| {
-                let why = bookie.unresponsive.as_ref()?;
-                Some(format!("bookie {} is registered but does not respond ({why})", bookie.name()))
-            })
-            .peekable();
-        if unresponsive.peek().is_some() {
+        let unresponsive = Vec::from_iter(self.bookies.iter().filter_map(|bookie| {
+            let why = bookie.unresponsive.as_ref()?;
+            Some(format!("bookie {} is registered but does not respond ({why})", bookie.name()))
+        }));
+        if !unresponsive.is_empty() {
             advice += "; if one is running, check its certificate and that it is reachable at its address";
         }
-        symptoms.extend(unresponsive.take(NAMED_MAX));
+        symptoms.extend(unresponsive.into_iter().take(NAMED_MAX));
         for Member { id, address, .. } in &self.members {
             advice += &format!(
                 "; if member {address} will not return, run `inkfast metastore remove-member {id}`"

@@ -17,15 +17,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use inkfast::{Client, Error};
 use inkfast_catalog::roster::RosterEntry;
 use inkfast_metastore::RemoteMetastore;
-use inkfast_protocol::{
-    BookieId, Fragment, LedgerId, LedgerMetadata, Placement, Places, Replication,
-};
+use inkfast_protocol::{BookieId, Fragment, LedgerId, LedgerMetadata, Placement, Replication};
 use uuid::Uuid;
 
 use super::Health;
 use super::members::Members;
 use crate::bookies::{Bookie, Bookies};
-use crate::ends::OpenLedger;
+use crate::ends::{OpenLedger, places};
 use crate::failover::{Failover, Takeover, restart};
 use crate::logs::Logs;
 use crate::text::{Sample, counted};
@@ -222,16 +220,10 @@ impl Remaining<'_> {
 
     fn has_complete_replica(&self, bookie: BookieId, ledger: LedgerId) -> bool {
         let holder = self.holder(bookie, ledger).filter(|_| !self.stopped.contains(&bookie));
-        holder.is_some_and(|it| {
-            // A bookie of an earlier release does not report which ledgers it still refills.
-            let is_unsure = it.is_refilling && it.entry.registration.room_bytes.is_none();
-            it.is_available() && !is_unsure && !it.incomplete.contains_key(&ledger)
-        })
+        // A bookie of 0.1.3, which registers no room, does not report which ledgers it still refills.
+        let holder = holder.filter(|it| it.entry.registration.room_bytes.is_some());
+        holder.is_some_and(|it| it.is_available() && !it.incomplete.contains_key(&ledger))
     }
-}
-
-fn places(fragment: &Fragment, is_included: impl Fn(BookieId) -> bool) -> Places {
-    (0..fragment.ensemble.len()).filter(|place| is_included(fragment.ensemble[*place])).collect()
 }
 
 fn describe(risk: Risk, AtRisk { ledgers, waited_for }: &AtRisk) -> Option<String> {

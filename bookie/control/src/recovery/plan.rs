@@ -146,7 +146,7 @@ impl Plan {
     fn forget_other_histories(&mut self) -> BTreeSet<String> {
         let mut forked = BTreeSet::new();
         for (&id, holdings) in &mut self.stored {
-            let value = |key: Key| self.snapshot.keys.get(&key.to_string());
+            let value = |key: Key| self.snapshot.get(&key);
             let known = value(Key::Ledger(id)).and_then(|it| LedgerMetadata::decode(it).ok());
             let is_foreign = self.bookies.all_followed(Followed::Other, holdings.keys());
             // The snapshot may be too old to know the ledger. Then the bookies of this history tell us its writer.
@@ -201,7 +201,7 @@ impl Plan {
     /// move.
     fn relocation(&self, metadata: &LedgerMetadata, mirrors: &[&Snapshot]) -> Option<Relocation> {
         let (key, holdings) = (Key::Ledger(metadata.ledger), self.holdings(metadata.ledger));
-        let versions = mirrors.iter().filter_map(|it| it.keys.get(&key.to_string()));
+        let versions = mirrors.iter().filter_map(|it| it.get(&key));
         let versions = versions.filter_map(|it| LedgerMetadata::decode(it).ok()).collect();
         let last = holdings.values().filter_map(|it| it.last).max().map(EntryId::new);
         let end = match (metadata.entry_count(), self.ends.get(&metadata.ledger)) {
@@ -336,7 +336,7 @@ impl Plan {
     ) -> Result<(), CatalogError> {
         let last = self.ledgers.get(&log.last().ledger);
         // Even after a closed segment, there may be another one that only the unsure bookies know.
-        let stored = self.snapshot.keys.get(&Key::Options(log.id).to_string());
+        let stored = self.snapshot.get(&Key::Options(log.id));
         let stored = stored.and_then(|it| Rule::of_stored(&StoredOptions::decode(&it[..]).ok()?));
         let mut rules = last.map(Rule::of).into_iter().chain(stored);
         let may_miss_entries = !log.sealed

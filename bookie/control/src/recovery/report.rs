@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use inkfast_catalog::Kind;
 use inkfast_catalog::access::ClientAccess;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::retention::LogRetention;
-use inkfast_catalog::{Key, Kind};
 use inkfast_protocol::{BookieId, LedgerId};
 use prost::Message;
 
@@ -72,12 +72,8 @@ impl Report {
 impl InForce {
     /// Reads the rules of a snapshot.
     pub fn of(snapshot: &Snapshot) -> Self {
-        let access = snapshot.of_kind(Kind::Access).filter_map(|(key, value)| match key {
-            Key::Access(client) => Some((client, ClientAccess::decode(&value[..]).ok()?)),
-            _ => None,
-        });
         let policies = snapshot.of_kind(Kind::Retention);
         let policies = policies.filter_map(|(_, value)| LogRetention::decode(&value[..]).ok());
-        Self { access: access.collect(), policies: policies.collect() }
+        Self { access: snapshot.acls(), policies: policies.collect() }
     }
 }

@@ -16,7 +16,6 @@ use inkfast_protocol::rebuild::label;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use prost::Message;
 
-use super::InForce;
 use super::facts::{Facts, Listing, Response};
 use super::sources::Sources;
 
@@ -88,7 +87,7 @@ impl<'a> Undo<'a> {
             snapshot.keys.entry(Key::Cookie(returning).into()).or_default();
         }
         earlier.iter().for_each(|mirror| add_bookies(snapshot, mirror));
-        let (before, now) = (InForce::of(newest).access, InForce::of(snapshot).access);
+        let (before, now) = (newest.acls(), snapshot.acls());
         let clients = before.keys().chain(now.keys());
         undo.changed_acls = clients.filter(|it| before.get(*it) != now.get(*it)).cloned().collect();
         undo.catalogs = earlier.iter().copied().chain([sources.catalog]).collect();
@@ -112,7 +111,7 @@ fn merge(
     for (key, value) in earlier.of_kind(Kind::Log) {
         let Some(log) = LogMetadata::decode(value).ok().filter(|it| !it.deleting) else { continue };
         let ledgers = || log.segments.iter().map(|segment| segment.ledger);
-        let now = snapshot.keys.get(&key.to_string()).map(|it| LogMetadata::decode(it));
+        let now = snapshot.get(&key).map(|it| LogMetadata::decode(it));
         let is_untouched = match &now {
             Some(Ok(now)) => {
                 now.restored.is_some() && !now.deleting && now.last().ledger <= log.last().ledger
@@ -142,7 +141,7 @@ fn merge(
     copy(snapshot, earlier, keys);
     // The records that return must be as protected as before, so a client without an ACL gets its old restrictions
     // back. It does not get its old grants back, because they may have been revoked since.
-    for (client, acl) in InForce::of(earlier).access {
+    for (client, acl) in earlier.acls() {
         if acl.is_blocked || acl.needs_grants {
             let restriction = ClientAccess { grants: Vec::new(), ..acl }.encode_to_vec();
             snapshot.keys.entry(Key::Access(client).into()).or_insert_with(|| restriction.into());
@@ -154,8 +153,7 @@ fn merge(
 /// Gives a snapshot the bookies of an earlier mirror that it lacks, unless either has decommissioned them.
 fn add_bookies(snapshot: &mut Snapshot, earlier: &Snapshot) {
     for id in known_bookies(earlier) {
-        let is_lacking =
-            snapshot.keys.get(&Key::Cookie(id).to_string()).is_none_or(|it| it.is_empty());
+        let is_lacking = snapshot.get(&Key::Cookie(id)).is_none_or(|it| it.is_empty());
         if is_lacking && !snapshot.is_decommissioned(id) && !earlier.is_decommissioned(id) {
             copy(snapshot, earlier, [Key::Cookie(id), Key::LastRegistration(id)]);
         }

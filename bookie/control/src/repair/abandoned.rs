@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::{INTERVAL, LEDGERS_MAX, Repairs};
+use crate::ends::places;
 use crate::writers::{self, Writer};
 
 /// How long a ledger must be without its writer before it is recovered.
@@ -61,12 +62,8 @@ impl Repairs {
         let client = &self.planner.client;
         let metadata = client.catalog().ledger(ledger).await?.value;
         let roster = self.planner.roster.current().await?;
-        let ensemble = &metadata.last_fragment().ensemble;
-        let running = (0..ensemble.len()).filter(|place| roster.is_running(ensemble[*place]));
-        Ok(metadata.replication.is_fenced_by(running.collect())
-            && matches!(
-                writers::find(client, &metadata, |bookie| roster.is_running(bookie)).await,
-                Writer::Gone { .. }
-            ))
+        let is_running = |bookie| roster.is_running(bookie);
+        Ok(metadata.replication.is_fenced_by(places(metadata.last_fragment(), is_running))
+            && matches!(writers::find(client, &metadata, is_running).await, Writer::Gone { .. }))
     }
 }

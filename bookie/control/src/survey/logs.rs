@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 
-use inkfast::LedgerState;
+use inkfast::{LedgerId, LedgerState};
 use inkfast_protocol::log::{LogMetadata, Positions};
 use serde::Serialize;
 
@@ -112,14 +112,18 @@ pub(super) fn summarize(logs: &Logs, ledgers: &Ledgers, health: &Health) -> Vec<
     }
     let down: HashSet<_> =
         health.bookies.iter().filter(|it| it.is_down()).map(|it| it.id).collect();
-    let is_unavailable = |ledger: &&Ledger| ledger.bookies().all(|bookie| down.contains(&bookie));
+    let is_unavailable = |id: &LedgerId| {
+        ledgers.get(id).is_some_and(|it| it.bookies().all(|bookie| down.contains(&bookie)))
+    };
     let stats = |(name, log): (&str, &LogMetadata)| {
         let ids = || log.segments.iter().map(|segment| segment.ledger);
         let add = |sum: u64, ledger: &Ledger| Some(sum.saturating_add(ledger.size?.bytes));
+        let under_replicated = || ids().filter(|id| health.under_replicated.contains_key(id));
         let last = ledgers.get(&log.last().ledger);
         let (positions, rate) =
             (positions(logs, (name, log), ledgers), rates.get(name).copied().flatten());
         let next = positions.as_ref().map(|it| it.end);
+        let lag = |position: Option<u64>| Some(next?.saturating_sub(position?));
         let records_from =
             |position: Option<u64>| Some(positions.as_ref()?.records_from(position?));
         let (cursor, archived) =
@@ -135,23 +139,15 @@ pub(super) fn summarize(logs: &Logs, ledgers: &Ledgers, health: &Health) -> Vec<
             records_per_second: rate.map(|rate| rate.records),
             bytes_per_second: rate.map(|rate| rate.bytes),
             slowest_cursor: cursor,
-            lag: next.zip(cursor).map(|(next, cursor)| next.saturating_sub(cursor)),
+            lag: lag(cursor),
             archived_before: archived,
-            archive_lag: next
-                .zip(archived)
-                .map(|(next, at)| next.saturating_sub(at.max(log.first()))),
+            archive_lag: lag(archived.map(|position| position.max(log.first()))),
             epoch: log.epoch.get(),
             writer: last.map(|last| last.owner.to_string()),
             open: last.is_some_and(|last| last.state == LedgerState::Open),
             sealed: log.sealed,
-            unavailable_segments: ids()
-                .filter(|id| health.under_replicated.contains_key(id))
-                .filter_map(|id| ledgers.get(&id))
-                .filter(is_unavailable)
-                .count(),
-            under_replicated_segments: ids()
-                .filter(|id| health.under_replicated.contains_key(id))
-                .count(),
+            unavailable_segments: under_replicated().filter(is_unavailable).count(),
+            under_replicated_segments: under_replicated().count(),
             misplaced_segments: ids().filter(|id| health.misplaced.contains_key(id)).count(),
             takeover_obstacle: health.blocked_logs.get(name).map(ToString::to_string),
             log: name.to_owned(),

@@ -146,10 +146,7 @@ impl Value for Intent {
         };
         let proto::Intent { moves, urgency, rebalance_bytes } =
             Message::decode(bytes).map_err(Undecodable::corrupt)?;
-        Ok(Self {
-            moves: moves.into_iter().map(parse).collect::<Result<_, _>>()?,
-            urgency,
-            rebalance_bytes,
-        })
+        let moves = moves.into_iter().map(parse).collect::<Result<_, _>>()?;
+        Ok(Self { moves, urgency, rebalance_bytes })
     }
 }
