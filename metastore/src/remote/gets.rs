@@ -86,7 +86,9 @@ impl Gets {
                     let take = |key: &String| Ok(found.next_if(|it| it.key == *key));
                     outcomes.extend(keys[..count].iter().map(take));
                 }
-                Err(error) => return vec![Err(advise_upgrade(error)); keys.len()],
+                // A member of an earlier release does not know the request.
+                Err(Error::BadRequest { .. }) => {}
+                Err(error) => return vec![Err(error); keys.len()],
             }
         }
         let single = async |key: &String| {
@@ -97,15 +99,5 @@ impl Gets {
         };
         outcomes.extend(join_all(keys[outcomes.len()..].iter().map(single)).await);
         outcomes
-    }
-}
-
-/// Explains the response of a leader of release 0.1.3, which cannot read several keys at once.
-fn advise_upgrade(error: Error) -> Error {
-    match error {
-        Error::BadRequest { why } if why.starts_with("unknown frame kind") => {
-            Error::unavailable("the leader runs release 0.1.3: upgrade all servers to 0.1.4 first")
-        }
-        error => error,
     }
 }

@@ -292,12 +292,7 @@ impl Member {
 
     async fn serve_requests(&self, stream: &mut Stream) -> Result<(), WireError> {
         while let Some(frame) = stream.receiver.next().await? {
-            let request = match decode_request(&frame) {
-                Ok(request) => request,
-                // Like a member of release 0.1.3, it cannot read several keys at once.
-                Err(error) => return stream.sender.send(&answer_frame(&Err(error))).await,
-            };
-            let answer = match request {
+            let answer = match decode_request(&frame).unwrap() {
                 Request::Watch { prefix, after } => {
                     return self.serve_watch(&prefix, after, stream).await;
                 }

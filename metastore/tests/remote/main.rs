@@ -36,17 +36,6 @@ async fn request_is_redirected_to_the_leader() {
 }
 
 #[tokio::test]
-async fn leader_that_cannot_share_reads_is_reported_as_outdated() {
-    let cluster = Cluster::start(1).await;
-    cluster.elect(0, 1);
-    let store = cluster.client_of_all(LONG);
-    let (one, other) = tokio::join!(store.get("one"), store.get("other"));
-    for error in [one.unwrap_err(), other.unwrap_err()] {
-        assert!(matches!(&error, Error::Unavailable { why } if why.contains("upgrade")), "{error}");
-    }
-}
-
-#[tokio::test]
 async fn leader_that_is_not_configured_is_found() {
     let cluster = Cluster::start(2).await;
     cluster.elect(1, 1);
