@@ -89,7 +89,7 @@ impl TakeOver {
     /// Sets the lease of the announcement: how long it outlives a crashed writer. The minimum is 500 ms. A
     /// shorter lease speeds up failover, but is also more likely to expire when the writer is only slow.
     pub fn with_lease(mut self, lease: Duration) -> Self {
-        self.request.lease = Some(lease.max(LEASE_MIN));
+        self.request.lease = Some(lease);
         self
     }
 }
@@ -159,8 +159,8 @@ impl Request {
                 log.name
             ),
         })?;
-        let announcer =
-            announcement.map(|bytes| Announcer::new(log.clone(), bytes, lease.unwrap_or(LEASE)));
+        let announcer = announcement
+            .map(|bytes| Announcer::new(log.clone(), bytes, lease.unwrap_or(LEASE).max(LEASE_MIN)));
         let waited = turn.waited;
         let mut writer = NewWriter::new(turn, announcer, is_campaign);
         let taken =
