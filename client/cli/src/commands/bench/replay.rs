@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{StreamExt, TryStreamExt, iter};
-use inkfast::{Client, Error, Log, LogOptions, LogWriter};
+use inkfast::{Client, Error, Log, LogWriter};
 use serde::Serialize;
 use tokio::time::{MissedTickBehavior, interval};
 use uuid::Uuid;
@@ -39,8 +39,7 @@ impl ReplayArgs {
     ) -> Result<Measurement, CommandError> {
         check_range("logs", count, 1..=LEDGERS_MAX)?;
         check_range("replayed", self.replayed.unwrap_or(count), 1..=count)?;
-        let mut options =
-            LogOptions::default().with_replication(read.load.replication.replication()?);
+        let mut options = read.load.replication.log_options()?;
         if let Some(bytes) = self.segment_bytes {
             options = options.with_segment_bytes(bytes);
         }
