@@ -67,10 +67,13 @@ impl Lineage {
     fn oldest_first(
         &self,
         log: &LogIdentity,
-        branch: Option<Branch>,
+        mut branch: Option<Branch>,
     ) -> impl Iterator<Item = (LogIdentity, Option<Branch>, u64)> + use<> {
         let mut chain = vec![(log.clone(), branch, u64::MAX)];
-        chain.extend(self.origins(log).map(|it| (it.log, it.branch.or(branch), it.end)));
+        for origin in self.origins(log) {
+            branch = origin.branch.or(branch);
+            chain.push((origin.log, branch, origin.end));
+        }
         chain.into_iter().rev()
     }
 }
