@@ -62,6 +62,8 @@ pub enum BucketError {
     Unavailable(String),
     /// The server has asked for a retry.
     Busy(String),
+    /// The server has rejected the request for an unknown reason. A command does not wait, but a program may retry.
+    Rejected(String),
     /// The configuration or the permissions are wrong, or the bucket is full.
     Refused(String),
 }

@@ -8,7 +8,7 @@ use inkfast::internal::LogIdentity;
 use crate::Archive;
 use crate::bucket::Entry;
 use crate::listing::{LARGE_PAGE, Pages, SAMPLES};
-use crate::names::{self, LOGS};
+use crate::names::{self, LOGS, ObjectName};
 use crate::object;
 
 /// How many names are listed at once.
@@ -22,7 +22,7 @@ pub struct Contents {
     /// The paths of the folders that may be logs, but cannot be read. The error is [`Error::Metadata`] if their names are
     /// not understood.
     pub unreadable: Vec<(String, Error)>,
-    /// The paths of the files among them, except hidden ones.
+    /// The paths of the files and the foreign folders among them, except hidden ones.
     pub ignored: Vec<String>,
 }
 
@@ -62,13 +62,9 @@ impl Archive {
 
     async fn contents_of(&self, escaped: &str, name: Option<String>) -> Result<Contents, Error> {
         let (folder, mut contents) = (format!("{LOGS}/{escaped}"), Contents::default());
-        let unknown = |path: &str| {
-            Error::Metadata(format!(
-                "no archiver gives a folder the name {path}: undo its renaming, or move it out of the archive"
-            ))
-        };
         if name.is_none() && !names::is_cut(escaped) {
-            return Err(unknown(&folder));
+            self.note_unknown(folder, &mut contents).await?;
+            return Ok(contents);
         }
         let ids = self.folders(&folder, &mut contents.ignored).await?;
         let name = match name {
@@ -81,10 +77,35 @@ impl Archive {
                 Some((cluster, id)) => {
                     contents.logs.extend(name.clone().map(|name| LogIdentity { name, cluster, id }))
                 }
-                None => contents.unreadable.push((path.clone(), unknown(&path))),
+                None => self.note_unknown(path, &mut contents).await?,
             }
         }
         Ok(contents)
+    }
+
+    /// Notes a folder that no archiver has named. It was renamed if objects are in it or one level below. Otherwise it
+    /// belongs to another program, or to the file system.
+    async fn note_unknown(&self, path: String, contents: &mut Contents) -> Result<(), Error> {
+        let mut folders = vec![path.clone()];
+        while let Some(folder) = folders.pop() {
+            let entries = match Pages::new(self, folder.clone(), SAMPLES).next().await {
+                Err(Error::Invalid(_)) => continue,
+                page => page?.unwrap_or_default(),
+            };
+            for Entry { name, bytes } in entries {
+                if bytes.is_some() && ObjectName::parse(&name).is_some() {
+                    let error = Error::Metadata(format!(
+                        "no archiver gives a folder the name {path}: undo its renaming, or move it out of the archive"
+                    ));
+                    contents.unreadable.push((path, error));
+                    return Ok(());
+                }
+                folders
+                    .extend((bytes.is_none() && folder == path).then(|| format!("{path}/{name}")));
+            }
+        }
+        contents.ignored.push(path);
+        Ok(())
     }
 
     /// Returns the name of a log from one of its objects. Returns none if it has no object.

@@ -34,7 +34,8 @@
 //! declares its contents, and `names` has the encoding of `<name>`. The hashes detect corruption, but not forgery by
 //! someone who may write the bucket. In a directory, only the archiver's user and group can read the files.
 //!
-//! An S3 server needs only PUT, GET and `ListObjectsV2` with `start-after`. A listing must show every acknowledged PUT.
+//! An S3 server needs only PUT, GET and `ListObjectsV2`, and is slow without `start-after`. A listing must show every
+//! acknowledged PUT.
 //!
 //! # Costs and limits
 //! - Each pass writes an object for each log with new records: 105,000 a year at `--every 5m`. Objects are never
@@ -43,8 +44,8 @@
 //! - `list`, `check`, `restore` and reads by time or of a chosen history list all objects of a log, with a request for
 //!   each 1,000. A directory is read in full for each page. `check` also fetches every object.
 //! - Times are those of the writers' clocks. A search by time assumes that they never go back.
-//! - A request to S3 fails when no byte has moved for 20 s, and an upload gets up to 128 s more. A request to a
-//!   directory fails after a minute, or after five for a listing.
+//! - A request fails after a minute, or after five for a listing. For S3, only the time counts in which no byte moves,
+//!   and an upload gets up to 128 s more.
 //! - A log whose bookies do not respond for 2 s counts as failed, and delays no other log.
 //!
 //! # Errors of a read
@@ -58,8 +59,8 @@
 //! | the end of a log that is being restored | `Restoring`, which is retryable; a tail waits |
 //! | two histories | `Diverged`, with the positions and the two epochs |
 //!
-//! Lost entries inside a segment are read from the archive too. A gap between two writers stays `Lost`, because the
-//! later writer never saw those records.
+//! Lost entries inside a segment are read from the archive too, and stay `Lost` if it fails. A gap between two writers
+//! stays `Lost`, because the later writer never saw those records.
 //!
 //! # Restored logs
 //! A restored log is a new log, which the archiver copies to a folder of its own once the restore has ended. Reads from

@@ -32,6 +32,8 @@ pub struct Lineage {
     folders: BTreeMap<LogIdentity, Folder>,
     /// Whether only the beginning of each folder is listed.
     is_skimmed: bool,
+    /// The origins whose folders the bucket has refused to list. They count as empty, like those in another archive.
+    unlisted: BTreeMap<LogIdentity, Error>,
 }
 
 #[derive(Debug)]
@@ -42,6 +44,13 @@ struct Folder {
     time_ms: u64,
     /// The error with which the bucket has refused the log's last objects. The origin and the time are then unknown.
     refusal: Option<Error>,
+}
+
+impl Folder {
+    fn empty(log: &LogIdentity, origin: Option<Origin>) -> Self {
+        let outline = Outline::of(Index::new(log.clone(), Vec::new(), Vec::new()));
+        Self { outline, origin, time_ms: 0, refusal: None }
+    }
 }
 
 impl Lineage {
@@ -61,10 +70,10 @@ impl Lineage {
         log: &LogIdentity,
         origin: Option<Origin>,
     ) -> Result<Vec<Origin>, Error> {
-        let mut lineage = Self::skim(archive, origin.clone().map(|it| it.log).as_slice()).await?;
-        let outline = Outline::of(Index::new(log.clone(), Vec::new(), Vec::new()));
-        lineage.folders.insert(log.clone(), Folder { outline, origin, time_ms: 0, refusal: None });
-        lineage.check_links().map(|()| lineage.origins(log).collect())
+        let mut lineage = Self { is_skimmed: true, ..Self::default() };
+        lineage.folders.insert(log.clone(), Folder::empty(log, origin));
+        lineage.read_origins(archive, log).await?;
+        lineage.check_links().map(|()| lineage.source(log, None).origins)
     }
 
     /// Reads a log, unless it is known, and its origins. `origin` comes from a backup, and is used only if the log's
@@ -75,44 +84,58 @@ impl Lineage {
         log: &LogIdentity,
         origin: Option<Origin>,
     ) -> Result<(), Error> {
-        self.read_chain(archive, Some(log.clone())).await?;
+        self.read_folder(archive, log).await?;
         let known = &mut self.folders.get_mut(log).expect("the log was just read").origin;
         *known = known.take().or(origin);
-        let next = known.as_ref().map(|origin| origin.log.clone());
-        self.read_chain(archive, next).await
+        self.read_origins(archive, log).await
     }
 
     async fn with(mut self, archive: &Archive, logs: &[LogIdentity]) -> Result<Self, Error> {
         for log in logs {
-            self.read_chain(archive, Some(log.clone())).await?;
+            self.add(archive, log, None).await?;
         }
         Ok(self)
     }
 
-    async fn read_chain(
-        &mut self,
-        archive: &Archive,
-        mut next: Option<LogIdentity>,
-    ) -> Result<(), Error> {
-        while let Some(log) = next.filter(|log| !self.folders.contains_key(log)) {
-            let mut outline = match self.is_skimmed {
-                true => Listing::open(archive, &log).await?.into_outline(),
-                false => archive.outline(&log).await?,
-            };
-            let mut last = first_usable(archive, &log, outline.last.clone().into()).await?;
-            // A skim lists only the oldest objects, which a lifecycle rule moves to cold storage first. If the bucket
-            // refuses them, list the whole folder and try the newest objects.
-            if last.is_err() && self.is_skimmed {
-                outline = archive.outline(&log).await?;
-                last = first_usable(archive, &log, outline.last.clone().into()).await?;
+    /// Reads the origins of a known log. A reader may have the permission for the log's own folder alone.
+    async fn read_origins(&mut self, archive: &Archive, log: &LogIdentity) -> Result<(), Error> {
+        let mut near = log.clone();
+        while let Some(Origin { log, .. }) = self.folders[&near].origin.clone()
+            && !self.folders.contains_key(&log)
+        {
+            match self.read_folder(archive, &log).await {
+                Err(refusal @ Error::Invalid(_)) => {
+                    self.folders.insert(log.clone(), Folder::empty(&log, None));
+                    self.unlisted.insert(log.clone(), refusal);
+                }
+                read => read?,
             }
-            let refusal = last.as_ref().err().cloned();
-            let last = last.ok().flatten();
-            let origin = last.as_ref().and_then(ObjectRecords::origin);
-            next = origin.as_ref().map(|origin| origin.log.clone());
-            let time_ms = last.map_or(0, |last| last.last_time_ms());
-            self.folders.insert(log, Folder { outline, origin, time_ms, refusal });
+            near = log;
         }
+        Ok(())
+    }
+
+    /// Reads the folder of a log, unless it is known.
+    async fn read_folder(&mut self, archive: &Archive, log: &LogIdentity) -> Result<(), Error> {
+        if self.folders.contains_key(log) {
+            return self.unlisted.get(log).cloned().map_or(Ok(()), Err);
+        }
+        let mut outline = match self.is_skimmed {
+            true => Listing::open(archive, log).await?.into_outline(),
+            false => archive.outline(log).await?,
+        };
+        let mut last = first_usable(archive, log, outline.last.clone().into()).await?;
+        // A skim lists only the oldest objects, which a lifecycle rule moves to cold storage first. If the bucket
+        // refuses them, list the whole folder and try the newest objects.
+        if last.is_err() && self.is_skimmed {
+            outline = archive.outline(log).await?;
+            last = first_usable(archive, log, outline.last.clone().into()).await?;
+        }
+        let refusal = last.as_ref().err().cloned();
+        let last = last.ok().flatten();
+        let origin = last.as_ref().and_then(ObjectRecords::origin);
+        let time_ms = last.map_or(0, |last| last.last_time_ms());
+        self.folders.insert(log.clone(), Folder { outline, origin, time_ms, refusal });
         Ok(())
     }
 
@@ -132,7 +155,10 @@ impl Lineage {
             });
             refusal.into_iter().chain(ignored)
         };
-        self.folders.iter().flat_map(of_folder).collect()
+        let unlisted = self.unlisted.iter().map(|(log, why)| {
+            format!("the records of the origin {} are left out: {why}", log.name)
+        });
+        self.folders.iter().flat_map(of_folder).chain(unlisted).collect()
     }
 
     /// Returns the outline of one of the logs, without its origins.
@@ -142,7 +168,8 @@ impl Lineage {
 
     /// Returns where the records of one of the logs are. `branch` chooses among two histories.
     pub fn source(&self, log: &LogIdentity, branch: Option<Branch>) -> Source {
-        Source { log: log.clone(), branch, origins: self.origins(log).collect() }
+        let origins = self.origins(log).filter(|it| !self.unlisted.contains_key(&it.log)).collect();
+        Source { log: log.clone(), branch, origins }
     }
 
     /// Returns the time of the first record in a log's own folder, if that is known.
@@ -252,7 +279,7 @@ pub(crate) mod tests {
             let origin = origin.map(|(id, end)| Origin { log: log(id), end, branch: None });
             (log(id), Folder { outline: Outline::of(index), origin, time_ms: id, refusal: None })
         };
-        Lineage { folders: logs.iter().map(folder).collect(), is_skimmed: false }
+        Lineage { folders: logs.iter().map(folder).collect(), ..Lineage::default() }
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub struct Outline {
     pub objects: usize,
     /// Their size.
     pub bytes: u64,
-    /// The number of entries that are neither objects nor hidden, and the name of the first one.
+    /// The number of entries that are neither objects nor hidden, and the name of one.
     pub ignored: Option<(usize, String)>,
     pub(crate) first: Vec<ObjectName>,
     pub(crate) last: VecDeque<ObjectName>,
@@ -209,6 +209,12 @@ impl Outline {
         }
     }
 
+    /// Returns the name of a file that was probably an object, if the folder has no object left.
+    pub fn renamed_object(&self) -> Option<&str> {
+        let (_, name) = self.ignored.as_ref().filter(|_| self.objects == 0)?;
+        names::resembles_object(name).then_some(name)
+    }
+
     pub(crate) fn count(&mut self, object: &ObjectName, bytes: u64) {
         (self.objects, self.bytes) = (self.objects + 1, self.bytes.saturating_add(bytes));
         self.first.extend((self.first.len() < SAMPLES).then(|| object.clone()));
@@ -257,7 +263,13 @@ fn sort(
         (Some(object), _) => return Some(object),
         (None, Some(start)) => starts.push(start),
         _ if entry.is_hidden() => {}
-        _ => ignored.get_or_insert((0, entry.name)).0 += 1,
+        _ => {
+            let (count, example) = ignored.get_or_insert_with(|| (0, entry.name.clone()));
+            *count += 1;
+            if !names::resembles_object(example) {
+                *example = entry.name;
+            }
+        }
     }
     None
 }

@@ -84,6 +84,11 @@ impl fmt::Display for ObjectName {
     }
 }
 
+/// Returns whether a name has a number of 20 digits, so that it may be that of an object that was renamed.
+pub(crate) fn resembles_object(name: &str) -> bool {
+    name.split(|it: char| !it.is_ascii_digit()).any(|digits| digits.len() >= 20)
+}
+
 /// Returns the BLAKE3 hash in hexadecimal digits.
 pub(crate) fn hash(bytes: &[u8]) -> String {
     blake3::hash(bytes).to_string()

@@ -134,6 +134,9 @@ impl Requests {
                     return Ok(response);
                 }
                 Err(BucketError::Refused(why)) => return Err(Error::Invalid(text(why))),
+                Err(BucketError::Rejected(why)) => {
+                    return Err(Error::ArchiveUnavailable(text(why)));
+                }
                 Err(BucketError::Unavailable(why)) => (why, false),
                 Err(BucketError::Busy(why)) => (why, true),
             };

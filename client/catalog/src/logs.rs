@@ -150,13 +150,14 @@ impl Catalog {
     /// policy, origin, settings, close times and roll request. Does nothing while the log with this name and id exists.
     pub async fn delete_dependents(&self, name: &str, id: LedgerId) -> Result<(), CatalogError> {
         let singles = [
-            Key::Origin,
             Key::Options,
             Key::Properties,
             Key::Retention,
             Key::CloseTimes,
             Key::Roll,
+            Key::Origin,
         ];
+        let origin = Key::Origin(id).to_string();
         let singles = singles.map(|key| key(id).to_string());
         let prefixes = [Kind::Cursor.within(&id), Kind::CursorOwner.within(&id)];
         // Delete the cursors first. If this call is interrupted, the other keys are needed to find the remaining
@@ -175,7 +176,13 @@ impl Catalog {
                 let version = log.map(|log| store_version(log.version));
                 let transaction = provided([at(Key::Log(name.to_owned()), version)]);
                 let keys = found.into_iter().take(CURSORS_MAX).map(|found| found.key);
-                unless_conflict(self.commit(keys.fold(transaction, Transaction::delete)).await)?;
+                match unless_conflict(
+                    self.commit(keys.fold(transaction, Transaction::delete)).await,
+                ) {
+                    // A metastore of 0.1.4 lets only admins delete an origin. Upgraded bookies delete it later.
+                    Err(CatalogError::PermissionDenied(_)) if prefix == origin => return Ok(()),
+                    committed => committed?,
+                };
             }
         }
         Ok(())

@@ -165,8 +165,8 @@ impl ArchivedRecords {
 }
 
 impl GivenUp {
-    /// Returns a batch from the archive if its records belong to the segment. If the archive has no records, or those
-    /// of another epoch, fails with [`Error::Lost`] for a range that ends at `end` at the latest.
+    /// Returns a batch from the archive if its records belong to the segment. If the archive fails, or has no records or
+    /// those of another epoch, fails with [`Error::Lost`] for a range that ends at `end` at the latest.
     fn check(
         &mut self,
         batch: Result<Option<Vec<Record>>, Error>,
@@ -185,7 +185,11 @@ impl GivenUp {
                 | Error::Lost { to, .. }
                 | Error::Diverged { to, .. },
             ) => to,
-            other => return other,
+            Ok(None) => return Ok(None),
+            Err(error) => {
+                tracing::warn!(log = self.log, %error, "lost records cannot be read from the archive");
+                end
+            }
         };
         Err(Error::Lost { log: self.log.clone(), from: self.next, to })
     }
@@ -205,5 +209,7 @@ mod tests {
         assert!(matches!(other, Err(Error::Lost { from: 6, to: 9, .. })), "{other:?}");
         let absent = given_up.check(Err(Error::Trimmed { log: String::new(), first: 8 }), 9);
         assert!(matches!(absent, Err(Error::Lost { from: 6, to: 8, .. })), "{absent:?}");
+        let down = given_up.check(Err(Error::ArchiveUnavailable(String::new())), 9);
+        assert!(matches!(down, Err(Error::Lost { from: 6, to: 9, .. })), "{down:?}");
     }
 }

@@ -170,3 +170,23 @@ fn commands_outlast_the_faults_of_a_bucket_and_find_all_of_a_listing_that_is_cut
         assert!(String::from_utf8(outcome.expect_success()).unwrap().contains(expected), "{line}");
     }
 }
+
+#[test]
+fn a_restored_log_is_read_without_the_permission_for_its_origin() {
+    let Some((cluster, server)) = archived_in(Server::garage) else { return };
+    for line in [
+        "archive restore s3://logs/prod orders --as shop --from 100 --no-gap",
+        "archive copy s3://logs/prod shop",
+    ] {
+        run_with(&cluster, &server.address, "", line).expect_success();
+    }
+    let address = proxy(&server.address, |head, original| match head.contains("orders") {
+        true => rejection(403, "AccessDenied", "Access Denied"),
+        false => original,
+    });
+    let read = run_with(&cluster, &address, "", "archive read s3://logs/prod shop");
+    assert!(read.stderr.contains("the records of the origin orders are left out"), "{read}");
+    assert!(read.expect_success() == lines(100..300));
+    let read = run_with(&cluster, &address, "", "log read shop --from 0 --archive s3://logs/prod");
+    assert!(read.expect_failure(1).contains("position 100"));
+}

@@ -52,6 +52,11 @@ fn what_is_not_understood_is_reported_and_ends_no_listing() {
     assert_notes(&cluster, "archive copy ./bucket orders *-eu", "a * counts only at the end");
     assert_notes(&cluster, "archive copy ./bucket orders --rate 64", "64 bytes per second");
     let logs = cluster.home().join("bucket/logs");
+    for foreign in ["lost+found", "orders/@eaDir"] {
+        fs::create_dir(logs.join(foreign)).unwrap();
+        fs::write(logs.join(foreign).join("Thumbs.db"), "").unwrap();
+    }
+    assert_notes(&cluster, "archive check ./bucket", "2 files in logs not understood");
     let cut = logs.join(format!("{}=-{}", "a".repeat(180), "0".repeat(64)));
     let cut = cut.join(objects[0].parent().unwrap().file_name().unwrap());
     fs::create_dir_all(&cut).unwrap();
@@ -60,12 +65,13 @@ fn what_is_not_understood_is_reported_and_ends_no_listing() {
     assert!(String::from_utf8_lossy(&listed.stdout).contains("orders"), "{listed}");
     assert!(listed.expect_failure(1).contains("lacks the name of its log"));
 
-    fs::create_dir(logs.join("%3D41")).unwrap();
+    fs::create_dir_all(logs.join("%3D41/id")).unwrap();
+    fs::copy(&objects[0], logs.join("%3D41/id").join(objects[0].file_name().unwrap())).unwrap();
     objects.iter().for_each(|object| fs::rename(object, object.with_extension("gz")).unwrap());
     let checked = json(&cluster, "archive check ./bucket");
     let kinds =
         Vec::from_iter(checked["problems"].as_array().unwrap().iter().map(|it| &it["kind"]));
-    assert_eq!((kinds, &checked["ignored"]), (vec![&json!("unreadable"); 3], &json!(3)));
+    assert_eq!((kinds, &checked["ignored"]), (vec![&json!("unreadable"); 3], &json!(5)));
     assert_fails(&cluster, "archive read ./bucket orders", "undo their renaming");
 }
 

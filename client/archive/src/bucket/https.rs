@@ -35,7 +35,9 @@ use crate::object::OBJECT_BYTES_MAX;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a transfer may make no progress before it fails.
-const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a server may take to prepare a page of a listing.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(300);
 /// Socket buffers hide the progress of up to this many bytes of an upload. The timeout is extended by the time that
 /// these bytes take at the following rate, in bytes per second.
 const BUFFERED_BYTES_MAX: usize = 4 << 20;
@@ -103,9 +105,11 @@ impl HttpService for Service {
             head.headers.insert("content-md5", checksum.parse().expect("Base64 is a valid value"));
         }
         let token = head.headers.get("x-amz-security-token").cloned();
-        let is_listing = head.uri.query().is_some_and(|query| query.contains("list-type="));
+        let [is_listing, has_offset] = ["list-type=", "start-after="]
+            .map(|name| head.uri.query().is_some_and(|query| query.contains(name)));
         let extra_seconds = rest.len().min(BUFFERED_BYTES_MAX) / BUFFERED_RATE;
-        let limit = STALL_TIMEOUT + Duration::from_secs(extra_seconds as u64);
+        let limit = if is_listing { LISTING_TIMEOUT } else { STALL_TIMEOUT };
+        let limit = limit + Duration::from_secs(extra_seconds as u64);
         let moved_at = Arc::new(Mutex::new(Instant::now()));
         let upload = Upload { rest, moved_at: Arc::clone(&moved_at) };
         let request = HttpRequest::from_parts(head, Bytes::new().into()).map(|_| upload);
@@ -125,11 +129,12 @@ impl HttpService for Service {
             let token = token.as_ref().and_then(|token| token.to_str().ok());
             return Err(failure(Rejection::new(head.status.as_u16(), &body, token)));
         }
-        let continues = ["<NextContinuationToken>", "<Contents>", "<CommonPrefixes>"];
-        if is_listing && !continues.into_iter().any(has) && has("<IsTruncated>true") {
-            return Err(failure(std::io::Error::other(
-                "the server has cut a listing short, and does not say how it continues",
-            )));
+        // Without a token, a listing can continue only after its last key, and only if the server supports that.
+        let continues = has("<NextContinuationToken>")
+            || (has("<Contents>") || has("<CommonPrefixes>"))
+                && (!has_offset || has("<StartAfter>"));
+        if is_listing && has("<IsTruncated>true") && !continues {
+            return Err(failure(Rejection::cut_short()));
         }
         // Set the length, because the header is missing if a proxy has sent the body in chunks.
         head.headers.insert("content-length", body.len().into());

@@ -33,6 +33,12 @@ impl Rejection {
         Self { status, code, message }
     }
 
+    /// Returns the error for a listing that can be continued in no way.
+    pub(super) fn cut_short() -> Self {
+        let message = "the listing is incomplete, and the server must support ListObjectsV2";
+        Self { status: 200, code: "IsTruncated".to_owned(), message: message.to_owned() }
+    }
+
     /// Decides whether a retry can help, and adds advice where the code or the message tells the cause.
     pub(super) fn classify(&self) -> BucketError {
         let message = self.message.to_lowercase();
@@ -72,7 +78,11 @@ impl Rejection {
             }
             _ => "the server has refused the request",
         };
-        BucketError::Refused(format!("{advice} ({self})"))
+        let is_permanent = matches!(self.status, 301 | 401 | 403)
+            || ["NoSuchBucket", "AuthorizationHeaderMalformed", "ExpiredToken", "InvalidToken"]
+                .contains(&self.code.as_str());
+        let kind = if is_permanent { BucketError::Refused } else { BucketError::Rejected };
+        kind(format!("{advice} ({self})"))
     }
 }
 
@@ -102,7 +112,9 @@ mod tests {
                 "Refused(\"the server has refused",
             ),
             (403, "RequestTimeTooSkewed", "too large", "Refused(\"the clocks"),
-            (400, "InvalidRequest", "Bad request: Date is too old", "Refused(\"the clocks"),
+            (400, "InvalidRequest", "Bad request: Date is too old", "Rejected(\"the clocks"),
+            (400, "ThrottlingException", "rate exceeded", "Rejected("),
+            (400, "ExpiredToken", "expired", "Refused("),
             (403, "InvalidObjectState", "not valid", "must be thawed"),
             (403, "AccessDenied", "Access Denied", "their permissions"),
             (301, "PermanentRedirect", "use another endpoint", "Refused(\"the region is wrong"),

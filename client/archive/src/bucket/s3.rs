@@ -118,12 +118,9 @@ impl Bucket for S3 {
                 Some(Entry { name: path.filename().filter(|_| path != folder)?.to_owned(), bytes })
             };
             let mut entries = Vec::from_iter(folders.chain(objects).filter_map(entry));
-            entries.retain(|entry| entry.key() != after);
+            // A server that ignores the offset repeats the earlier entries.
+            entries.retain(|entry| entry.key().as_str() > after);
             entries.sort_by_cached_key(Entry::key);
-            if entries.first().is_some_and(|first| first.key().as_str() < after) {
-                let why = "the server ignores start-after, so its listings may be incomplete: it must support ListObjectsV2";
-                return Err(BucketError::Refused(why.to_owned()));
-            }
             if !entries.is_empty() || page_token.is_none() {
                 return Ok(entries);
             }

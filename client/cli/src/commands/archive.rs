@@ -64,7 +64,7 @@ pub(crate) enum ArchiveCommand {
     ///
     /// Without --from, a single restore begins with the log's own records, and leaves those of its origin in the
     /// archive. If several logs have had the name, it takes the one that descends from all others, or else needs --id.
-    /// After Ctrl-C, a writer can take the log over as it is, with a gap; --all keeps its unfinished logs locked. Of
+    /// After Ctrl-C or a failure, a writer can take the log over, with a gap; --all keeps its unfinished logs locked. Of
     /// two restores of one log at once, one is fenced. `inkfast status` and `log show` print the progress.
     Restore(restore::RestoreArgs),
 }

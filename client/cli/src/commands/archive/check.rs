@@ -200,14 +200,14 @@ impl Problem {
         Self { log: path, id: String::new(), kind: "unreadable", from: 0, to: 0, message }
     }
 
-    fn of_listing(Outline { index, objects, ignored, .. }: &Outline) -> impl Iterator<Item = Self> {
-        let log = &index.log;
+    fn of_listing(outline: &Outline) -> impl Iterator<Item = Self> {
+        let (index, log) = (&outline.index, &outline.index.log);
         let hole = |hole| Self::new(log, "hole", hole, "no object has these records".to_owned());
         let divergence = |Divergence { positions, epochs: [lower, higher] }: &Divergence| {
             let why = format!("the epochs {lower} and {higher} have different histories");
             Self::new(log, "divergence", positions.clone(), why)
         };
-        let renamed = ignored.as_ref().filter(|_| *objects == 0).map(|(_, name)| {
+        let renamed = outline.renamed_object().map(|name| {
             let why = format!(
                 "its folder has no object, but other files such as {name}: undo their renaming"
             );

@@ -4,7 +4,7 @@ use futures::stream::TryStreamExt;
 use inkfast::Error;
 use inkfast::internal::{Branch, LogIdentity};
 use inkfast_archive::Archive;
-use inkfast_archive::internal::{Lineage, Outline};
+use inkfast_archive::internal::Lineage;
 
 use super::period::PeriodArgs;
 use super::{HistoryArgs, UrlArg, with_advice};
@@ -68,7 +68,7 @@ impl ReadArgs {
     }
 }
 
-/// Says what the archive has of a log. Fails if that is only files which are no objects.
+/// Says what the archive has of a log. Fails if that is only renamed objects.
 async fn explain_nothing(
     archive: &Archive,
     log: &LogIdentity,
@@ -76,8 +76,8 @@ async fn explain_nothing(
 ) -> Result<(), CommandError> {
     let lineage = Lineage::read(archive, std::slice::from_ref(log)).await?;
     let (name, all) = (&log.name, lineage.index(log, branch).positions());
-    match lineage.outline(log) {
-        Outline { objects: 0, ignored: Some((_, file)), .. } => {
+    match lineage.outline(log).renamed_object() {
+        Some(file) => {
             return Err(CommandError::Failed(format!(
                 "the folder of log {name} has no object, but other files such as {file}: undo their renaming"
             )));

@@ -125,9 +125,26 @@ impl RestoreArgs {
             return Err(exists(&client, name).await?);
         };
         let newest = warn_of_hole(&restore.plan, name, before);
-        let filled = fill(&mut restore, &archive, &mut signals).await;
-        if !filled.map_err(|error| failure(name, &error))? {
-            return Err(unlock(&mut restore).await);
+        match fill(&mut restore, &archive, &mut signals).await {
+            Ok(true) => {}
+            Ok(false) => {
+                let advice = unlock(&mut restore).await;
+                return Err(CommandError::Interrupted(format!("interrupted; {advice}")));
+            }
+            Err(Error::Fenced(_)) => {
+                return Err(CommandError::Failed(format!(
+                    "fenced: another process has continued the restore of log {name}, taken the log over or \
+                     deleted it; `inkfast log show {name}` has its state"
+                )));
+            }
+            Err(error) => {
+                let hint = match error {
+                    Error::Invalid(_) => "; --before and --from can avoid an unusable object",
+                    _ => "",
+                };
+                let advice = unlock(&mut restore).await;
+                return Err(CommandError::Failed(format!("{error}; {advice}{hint}")));
+            }
         }
         let (log, gap) = (name.to_owned(), !self.no_gap);
         self.output.print(&RestoreView { log, first, next, records, gap, hole_end })?;
@@ -171,35 +188,18 @@ async fn exists(client: &Client, name: &str) -> Result<CommandError, Error> {
     }))
 }
 
-/// Says how to go on after a failure, which leaves the log locked.
-fn failure(name: &str, error: &Error) -> CommandError {
-    CommandError::Failed(match error {
-        Error::Fenced(_) => format!(
-            "fenced: another process has continued the restore of log {name}, taken the log over or deleted it; \
-             `inkfast log show {name}` has its state"
-        ),
-        Error::Invalid(_) => format!(
-            "{error}; log {name} is incomplete, and accepts no writer: resolve that and repeat the command, or delete \
-             the log; --before and --from can avoid an unusable object"
-        ),
-        _ => format!(
-            "{error}; log {name} is incomplete, and accepts no writer: repeat the command to continue, or delete it"
-        ),
-    })
-}
-
-/// Lets writers take an interrupted log over, and returns the command's error.
-async fn unlock(restore: &mut Restore) -> CommandError {
+/// Lets writers take an incomplete log over, and says how to go on.
+async fn unlock(restore: &mut Restore) -> String {
     let unlocked = timeout(ABANDON_TIMEOUT, restore.unlock()).await;
     let timed_out = |_| Err(Error::TimedOut { what: "unlocking it".to_owned() });
     let writers = match unlocked.unwrap_or_else(timed_out) {
         Ok(()) => "a takeover ends the restore, and leaves a gap".to_owned(),
         Err(error) => format!("it may accept no writer until then ({error})"),
     };
-    CommandError::Interrupted(format!(
-        "interrupted; log {} is incomplete: repeat the command to continue, or delete the log; {writers}",
+    format!(
+        "log {} is incomplete: repeat the command to continue, or delete the log; {writers}",
         restore.name()
-    ))
+    )
 }
 
 /// Warns if the restore will end at a hole. Returns the position after the last hole then.

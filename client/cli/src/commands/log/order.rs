@@ -15,6 +15,8 @@ pub(crate) enum StatsOrder {
     Rate,
     /// Largest lag of a cursor first
     Lag,
+    /// The same, in records: gaps and trimmed positions do not count
+    RecordsBehind,
 }
 
 impl StatsOrder {
@@ -25,7 +27,8 @@ impl StatsOrder {
             Self::Name => Ordering::Equal,
             Self::Size => other.bytes.cmp(&one.bytes),
             Self::Rate => rate(other).total_cmp(&rate(one)),
-            Self::Lag => other.records_behind.cmp(&one.records_behind),
+            Self::Lag => other.lag.cmp(&one.lag),
+            Self::RecordsBehind => other.records_behind.cmp(&one.records_behind),
         };
         by_figure.then_with(|| one.log.cmp(&other.log))
     }
@@ -60,7 +63,7 @@ mod tests {
         };
         let logs = [("a", None), ("d", Some(0)), ("c", Some(7)), ("b", Some(0))].map(log);
         let page = |from, count| {
-            let page = StatsOrder::Lag.page(logs.iter().collect(), from, count);
+            let page = StatsOrder::RecordsBehind.page(logs.iter().collect(), from, count);
             page.into_iter().map(|it| it.log.as_str()).collect::<String>()
         };
         assert_eq!(

@@ -77,7 +77,7 @@ struct ShownRecord<'a> {
 pub(super) async fn stats(monitor: &Monitor, parameters: &Parameters) -> Json {
     let sort = parameters.text("sort").unwrap_or("name");
     let order = StatsOrder::from_str(sort, false)
-        .map_err(|_| invalid("sort", sort, "name, size, rate or lag"))?;
+        .map_err(|_| invalid("sort", sort, "name, size, rate, lag or records-behind"))?;
     let is_wanted: fn(&LogStats) -> bool = match parameters.text("only").unwrap_or_default() {
         "" => |_| true,
         "under-replicated" => |log| log.under_replicated_segments > 0,
