@@ -220,9 +220,11 @@ impl Remaining<'_> {
 
     fn has_complete_replica(&self, bookie: BookieId, ledger: LedgerId) -> bool {
         let holder = self.holder(bookie, ledger).filter(|_| !self.stopped.contains(&bookie));
-        // A bookie of 0.1.3, which registers no room, does not report which ledgers it still refills.
-        let holder = holder.filter(|it| it.entry.registration.room_bytes.is_some());
-        holder.is_some_and(|it| it.is_available() && !it.incomplete.contains_key(&ledger))
+        holder.is_some_and(|it| {
+            // A bookie of an earlier release does not report which ledgers it still refills.
+            let is_unsure = it.is_refilling && it.entry.registration.room_bytes.is_none();
+            it.is_available() && !is_unsure && !it.incomplete.contains_key(&ledger)
+        })
     }
 }
 
