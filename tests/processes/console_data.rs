@@ -97,7 +97,7 @@ fn the_command_prints_the_figures_of_the_console_as_far_as_it_may_read() {
     assert_eq!(stats(&shop, &[]), json!([printed[1]]));
 
     for (path, status, advice) in [
-        ("/log-stats?sort=age", 400, "name, size, rate or lag"),
+        ("/log-stats?sort=age", 400, "name, size, rate, lag or records-behind"),
         ("/history?since_ms=-1", 400, "Unix time"),
         ("/bookie?id=7", 400, "the id of a bookie"),
         ("/bookie?id=00000000-0000-0000-0000-000000000007", 404, "has no bookie"),

@@ -8,7 +8,7 @@ use inkfast::internal::LogIdentity;
 use crate::Archive;
 use crate::bucket::Entry;
 use crate::listing::{LARGE_PAGE, Pages, SAMPLES};
-use crate::names::{self, LOGS, ObjectName};
+use crate::names::{self, LOGS};
 use crate::object;
 
 /// How many names are listed at once.
@@ -83,8 +83,8 @@ impl Archive {
         Ok(contents)
     }
 
-    /// Notes a folder that no archiver has named. It was renamed if objects are in it or one level below. Otherwise it
-    /// belongs to another program, or to the file system.
+    /// Notes a folder that no archiver has named. It was renamed if names of the archive are in it or one level below.
+    /// Otherwise it belongs to another program, or to the file system.
     async fn note_unknown(&self, path: String, contents: &mut Contents) -> Result<(), Error> {
         let mut folders = vec![path.clone()];
         while let Some(folder) = folders.pop() {
@@ -93,7 +93,7 @@ impl Archive {
                 page => page?.unwrap_or_default(),
             };
             for Entry { name, bytes } in entries {
-                if bytes.is_some() && ObjectName::parse(&name).is_some() {
+                if names::resembles_object(&name) {
                     let error = Error::Metadata(format!(
                         "no archiver gives a folder the name {path}: undo its renaming, or move it out of the archive"
                     ));

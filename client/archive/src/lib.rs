@@ -34,8 +34,8 @@
 //! declares its contents, and `names` has the encoding of `<name>`. The hashes detect corruption, but not forgery by
 //! someone who may write the bucket. In a directory, only the archiver's user and group can read the files.
 //!
-//! An S3 server needs only PUT, GET and `ListObjectsV2`, and is slow without `start-after`. A listing must show every
-//! acknowledged PUT.
+//! An S3 server needs only PUT, GET and `ListObjectsV2`, and is slow without `start-after`. A listing must be sorted, show
+//! every acknowledged PUT, and set `IsTruncated` if it is incomplete.
 //!
 //! # Costs and limits
 //! - Each pass writes an object for each log with new records: 105,000 a year at `--every 5m`. Objects are never
@@ -65,7 +65,8 @@
 //! # Restored logs
 //! A restored log is a new log, which the archiver copies to a folder of its own once the restore has ended. Reads from
 //! a position and later restores take earlier records from its origin, with their original epochs and timestamps. They
-//! take none after the last record that the restore has copied.
+//! take none after the last record that the restore has copied. If the bucket refuses to list the origin, they warn and
+//! leave its records out, but a search by time and `restore --all` fail.
 //!
 //! Until the next writer has left its gap, a read that reaches the end fails with `Lost`, and the log's policy deletes
 //! nothing. The gap ends beyond every position that the archive or the backup knows under the old or the new name.

@@ -73,6 +73,9 @@ impl Lineage {
         let mut lineage = Self { is_skimmed: true, ..Self::default() };
         lineage.folders.insert(log.clone(), Folder::empty(log, origin));
         lineage.read_origins(archive, log).await?;
+        if let Err(error) = lineage.check_origins() {
+            tracing::warn!(log = log.name, %error, "the records of the log's origin are left out");
+        }
         lineage.check_links().map(|()| lineage.source(log, None).origins)
     }
 
@@ -142,6 +145,11 @@ impl Lineage {
     /// Fails if the bucket has refused the objects that say where one of the logs came from.
     pub(crate) fn check_links(&self) -> Result<(), Error> {
         self.folders.values().find_map(|it| it.refusal.clone()).map_or(Ok(()), Err)
+    }
+
+    /// Fails if the bucket has refused to list an origin.
+    pub(crate) fn check_origins(&self) -> Result<(), Error> {
+        self.unlisted.values().next().cloned().map_or(Ok(()), Err)
     }
 
     /// Says what the folders have that could not be used.

@@ -37,6 +37,7 @@ impl Lineage {
         (log, branch): (&LogIdentity, Option<Branch>),
         time: SystemTime,
     ) -> Result<u64, Error> {
+        self.check_origins()?;
         let mut low = 0;
         for (log, branch, end) in self.oldest_first(log, branch) {
             let (index, source) = (self.index(&log, branch), self.source(&log, branch));

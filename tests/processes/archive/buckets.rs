@@ -189,4 +189,6 @@ fn a_restored_log_is_read_without_the_permission_for_its_origin() {
     assert!(read.expect_success() == lines(100..300));
     let read = run_with(&cluster, &address, "", "log read shop --from 0 --archive s3://logs/prod");
     assert!(read.expect_failure(1).contains("position 100"));
+    let search = run_with(&cluster, &address, "", "archive read s3://logs/prod shop --since 1h");
+    assert!(search.expect_failure(1).contains("AccessDenied"));
 }

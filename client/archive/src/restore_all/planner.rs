@@ -87,6 +87,7 @@ impl Planner<'_> {
             let lack = self.compare(live, &candidates, chosen).await?;
             return Ok(Some((Outcome::Present(lack), None)));
         }
+        lineage.check_origins()?;
         if self.selection.id.is_none() && folders.len() > 1 {
             lineage.check_links()?;
         }

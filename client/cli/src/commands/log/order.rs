@@ -13,9 +13,9 @@ pub(crate) enum StatsOrder {
     Size,
     /// Most records per second first
     Rate,
-    /// Largest lag of a cursor first
+    /// Largest lag of a cursor first, in positions
     Lag,
-    /// The same, in records: gaps and trimmed positions do not count
+    /// The same in records, as in the table: gaps and trimmed positions do not count
     RecordsBehind,
 }
 
