@@ -294,11 +294,11 @@ async def main_concurrent():
 
     async def run(number, session, command):
         respond(f"{number} {await sessions[session].execute(command)}")
-        tasks.remove(asyncio.current_task())
 
     respond(await Driver(client).execute(await read()))
     while line := await read():
-        tasks.add(asyncio.create_task(run(*line.split(" ", 2))))
+        tasks.add(task := asyncio.create_task(run(*line.split(" ", 2))))
+        task.add_done_callback(tasks.remove)
 
 
 if __name__ == "__main__":

@@ -113,7 +113,7 @@ class Soak:
         if self.archiver.process:
             await self.archiver.process.stop()
         report("reading the archive")
-        await self.archiver.verify_all(self.logs)
+        await for_each(self.logs, self.archiver.verify)
         await self._verify_replicas()
         await self._restore(sealed)
         self.supervisor.end()
@@ -161,15 +161,15 @@ class Soak:
             first, end = max(log.trims, default=0), max(log.records) + 1
             if first < end:
                 await self._read(log, "the restored log", first, end, "--to", end - 1)
-            output, problem = await cluster.attempt("log", "write", log.name)
             if any(log is it for it in sealed):
-                log.require("sealed" in problem, f"a takeover after the restore: {output} {problem}")
+                log.require((await cluster.query("log", "show", log.name))["sealed"], "the restore has lost the seal")
             else:
-                note_takeover(restored := History(log.name), output or problem)
-                log.require(min(restored.takeovers.values()) >= end, f"a position is used again: {output}")
+                note_takeover(restored := History(log.name), output := await cluster.run("log", "write", log.name))
+                log.require(min(restored.takeovers.values()) > end, f"the restore has left no gap: {output}")
 
         await for_each(self.logs, verify)
-        output, problem = await cluster.attempt("--config", cluster.config("stranger"), "log", "read", "archive")
+        await cluster.run("--config", cluster.config("reader"), "log", "read", "lines")
+        output, problem = await cluster.attempt("--config", cluster.config("stranger"), "log", "read", "lines")
         require(output is None and "stranger" in problem, f"the restore has lost the ACLs: {problem}")
 
     def _summarise(self) -> None:

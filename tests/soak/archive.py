@@ -4,7 +4,7 @@ import asyncio
 
 from .checker import History
 from .cluster import Cluster
-from .processes import Process, for_each, require, within
+from .processes import Process, require, within
 from .workloads import note_json
 
 
@@ -40,11 +40,8 @@ class Archiver:
         position = self.firsts.get(log.name, 0)
         command = [self.cluster.inkfast, "archive", "read", self.directory, log.name, "--from", position, "--json"]
         process = await self.cluster.supervisor.start("command-archive", command, {})
-        while line := await process.receive():
+        while line := await within(f"reading {log.name} from the archive", process.receive()):
             note_json(log, "the archive", position, line)
             position += 1
         log.require(await process.wait() == 0, process.describe_exit())
         log.require(position == max(log.records) + 1, f"the archive ends at {position}, before {max(log.records)}")
-
-    async def verify_all(self, logs: list[History]) -> None:
-        await for_each(logs, lambda log: within(f"reading {log.name} from the archive", self.verify(log)))

@@ -49,8 +49,7 @@ class Tenant(Session, Writer):
             is_writing = await self._replay(int(response.words[0])) and await self._wave()
             while is_writing and not await is_set_within(self.context.ending, self.random.uniform(0, 2 * self.period)):
                 is_writing = await self._wave()
-            await self.close()
-            if is_writing:
+            if await self.close() and is_writing:
                 return
 
     async def _replay(self, end: int) -> bool:

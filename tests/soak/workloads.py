@@ -69,8 +69,8 @@ class Writer(Driver):
             case ["not_in_log"]:
                 self.log.refuse(record)
 
-    async def close(self) -> None:
-        await self.call("close w", Code.FENCED, Code.UNKNOWN, Code.WRITER_ENDED, Code.SEALED)
+    async def close(self) -> bool:
+        return (await self.call("close w", Code.FENCED, Code.UNKNOWN, Code.WRITER_ENDED, Code.SEALED)).is_ok
 
 
 class BusyWriter(Writer):
