@@ -160,7 +160,8 @@ fn a_corrupt_or_missing_object_is_an_error_and_never_a_silent_hole() {
         "archive restore ./bucket orders --as broken",
         "log broken is incomplete",
     );
-    assert_fails(&cluster, "log read broken", "log broken is being restored");
+    assert_prints(&cluster, "log read broken --to 99", 0..100);
+    assert_fails(&cluster, "log read broken", "lost records starting at position 100");
     // The records are copied again, with other boundaries.
     let cursor = json(&cluster, "log cursors orders")[0]["cursor"].as_str().unwrap().to_owned();
     run(&cluster, &format!("log cursors orders --set {cursor} 110")).expect_success();

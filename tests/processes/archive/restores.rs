@@ -130,19 +130,6 @@ fn after_ctrl_c_a_restore_is_continued_or_ends_with_the_next_takeover() {
 }
 
 #[test]
-fn a_failed_restore_leaves_its_records_readable_and_a_gap() {
-    let (cluster, objects) = archived();
-    fs::write(&objects[1], "corrupt").unwrap();
-    assert_fails(
-        &cluster,
-        "archive restore ./bucket orders --as copy",
-        "a takeover ends the restore",
-    );
-    assert_eq!(append(&cluster, "copy", 1), 101 + GAP);
-    assert_prints(&cluster, "log read copy --to 99", 0..100);
-}
-
-#[test]
 fn a_restored_log_keeps_its_history_through_a_second_restore() {
     let (cluster, _) = archived();
     for (from, end) in [(200, 310), (305, 320)] {
