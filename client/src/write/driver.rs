@@ -169,7 +169,7 @@ impl WriterDriver {
         self.run_actions();
     }
 
-    /// Returns the protocol's writer. Only [`on_event`](Self::on_event) lets a caller change it.
+    /// Returns the protocol's writer.
     pub(crate) const fn writer(&self) -> &Writer {
         &self.writer
     }
