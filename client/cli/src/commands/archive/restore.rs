@@ -197,7 +197,7 @@ async fn unlock(restore: &mut Restore) -> String {
         Err(error) => format!("it may accept no writer until then ({error})"),
     };
     format!(
-        "log {} is incomplete: repeat the command to continue, or delete the log; {writers}",
+        "log {} is incomplete: repeat the command to continue, or delete it; {writers}",
         restore.name()
     )
 }
