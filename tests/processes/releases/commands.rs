@@ -68,6 +68,9 @@ pub(super) fn assert_data_opens(home: &Path) {
     release.assert_logs();
     release.assert_access();
     release.assert_retention_is_enforced();
+    if home.join("archive/logs/returned").exists() {
+        release.assert_restores();
+    }
     if home.join("archive").exists() {
         release.assert_archive();
     }
@@ -221,6 +224,22 @@ impl<'a> Release<'a> {
     fn assert_retention_is_enforced(&self) {
         wait_until("the log is trimmed", || self.json(&["log", "show", "expiring"])["first"] != 0);
         self.assert_log(&["expiring"], 41..=80);
+    }
+
+    /// Checks the link to an origin, a policy without a limit, and the lock of an unfinished restore.
+    fn assert_restores(&self) {
+        self.assert_log(
+            &["returned", "--from", "0", "--to", "39", "--archive", "./archive"],
+            1..=40,
+        );
+        assert_eq!(
+            self.text(&["archive", "read", "./archive", "returned", "--from", "0"]),
+            seq(1..=40)
+        );
+        assert_eq!(self.json(&["log", "show", "returned"])["retention"]["archived_by"], "client");
+        assert!(append(&self.cli, "unfinished", 21).expect_failure(1).contains("being restored"));
+        self.text(&["archive", "restore", "./archive", "archived", "--as", "unfinished"]);
+        self.assert_log(&["unfinished", "--to", "39"], 1..=40);
     }
 
     /// Checks that the archive is readable and can be continued, and that the policy waits for it.
