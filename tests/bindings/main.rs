@@ -18,11 +18,13 @@ mod failover;
 mod rust_driver;
 #[path = "../releases/0c6f473/tests/bindings/rust_driver.rs"]
 mod rust_driver_0c6f473;
+#[path = "../releases/6d3af7e/tests/bindings/rust_driver.rs"]
+mod rust_driver_6d3af7e;
 #[path = "../releases/dfa58ec/tests/bindings/rust_driver.rs"]
 mod rust_driver_dfa58ec;
 
 /// The current drivers and scripts, and those of each release that has them.
-const RELEASES: [Option<&str>; 3] = [None, Some("dfa58ec"), Some("0c6f473")];
+const RELEASES: [Option<&str>; 4] = [None, Some("dfa58ec"), Some("0c6f473"), Some("6d3af7e")];
 
 /// Starts three bookies in a runtime of their own.
 fn start() -> (Runtime, Cluster) {
