@@ -37,7 +37,7 @@ pub trait Bucket: Send + Sync {
     async fn get(&self, path: &str, bytes_max: usize) -> Result<Option<Bytes>, BucketError>;
 
     /// Returns the first objects and folders directly in a folder whose [keys](Entry::key) follow `after`, in order. It
-    /// skips none whose `put` has returned. It returns about `limit` at most, and none only at the end.
+    /// skips none whose `put` has returned. It returns none only at the end, and `limit` is only a hint.
     async fn list(
         &self,
         folder: &str,

@@ -83,16 +83,16 @@ impl Archive {
         Ok(contents)
     }
 
-    /// Notes a folder that no archiver has named. It was renamed if names of the archive are in it or one level below.
+    /// Notes a folder that no archiver has named. It was renamed if objects are in it, or up to two levels below.
     /// Otherwise it belongs to another program, or to the file system.
     async fn note_unknown(&self, path: String, contents: &mut Contents) -> Result<(), Error> {
-        let mut folders = vec![path.clone()];
-        while let Some(folder) = folders.pop() {
+        let mut folders = vec![(path.clone(), 0)];
+        while let Some((folder, depth)) = folders.pop() {
             let entries = match Pages::new(self, folder.clone(), SAMPLES).next().await {
                 Err(Error::Invalid(_)) => continue,
                 page => page?.unwrap_or_default(),
             };
-            for Entry { name, bytes } in entries {
+            for Entry { name, bytes } in entries.into_iter().take(SAMPLES) {
                 if names::resembles_object(&name) {
                     let error = Error::Metadata(format!(
                         "no archiver gives a folder the name {path}: undo its renaming, or move it out of the archive"
@@ -100,8 +100,9 @@ impl Archive {
                     contents.unreadable.push((path, error));
                     return Ok(());
                 }
-                folders
-                    .extend((bytes.is_none() && folder == path).then(|| format!("{path}/{name}")));
+                if bytes.is_none() && depth < 2 {
+                    folders.push((format!("{folder}/{name}"), depth + 1));
+                }
             }
         }
         contents.ignored.push(path);

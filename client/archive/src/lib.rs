@@ -34,8 +34,8 @@
 //! declares its contents, and `names` has the encoding of `<name>`. The hashes detect corruption, but not forgery by
 //! someone who may write the bucket. In a directory, only the archiver's user and group can read the files.
 //!
-//! An S3 server needs only PUT, GET and `ListObjectsV2`, and is slow without `start-after`. A listing must be sorted, show
-//! every acknowledged PUT, and set `IsTruncated` if it is incomplete.
+//! An S3 server needs only PUT, GET and `ListObjectsV2`, and is slow without `start-after`. A listing must be sorted,
+//! show every acknowledged PUT, and set `IsTruncated` if it is incomplete. One with an unsorted page is read in full.
 //!
 //! # Costs and limits
 //! - Each pass writes an object for each log with new records: 105,000 a year at `--every 5m`. Objects are never
@@ -66,7 +66,8 @@
 //! A restored log is a new log, which the archiver copies to a folder of its own once the restore has ended. Reads from
 //! a position and later restores take earlier records from its origin, with their original epochs and timestamps. They
 //! take none after the last record that the restore has copied. If the bucket refuses to list the origin, they warn and
-//! leave its records out, but a search by time and `restore --all` fail.
+//! leave its records out, but a search by time and `restore --all` fail. A client's read does the same if the bucket
+//! refuses the origin's objects, so it reports `Trimmed` for them.
 //!
 //! Until the next writer has left its gap, a read that reaches the end fails with `Lost`, and the log's policy deletes
 //! nothing. The gap ends beyond every position that the archive or the backup knows under the old or the new name.

@@ -64,7 +64,7 @@ impl Lineage {
         Self { is_skimmed: true, ..Self::default() }.with(archive, logs).await
     }
 
-    /// Returns the origins of a log whose own link is known.
+    /// Returns the origins of a log whose own link is known, except one whose listing or objects the bucket refuses.
     pub(crate) async fn origins_of(
         archive: &Archive,
         log: &LogIdentity,
@@ -73,10 +73,12 @@ impl Lineage {
         let mut lineage = Self { is_skimmed: true, ..Self::default() };
         lineage.folders.insert(log.clone(), Folder::empty(log, origin));
         lineage.read_origins(archive, log).await?;
-        if let Err(error) = lineage.check_origins() {
+        if let Err(error) = lineage.check_origins().and_then(|()| lineage.check_links()) {
             tracing::warn!(log = log.name, %error, "the records of the log's origin are left out");
         }
-        lineage.check_links().map(|()| lineage.source(log, None).origins)
+        let mut origins = lineage.source(log, None).origins;
+        origins.retain(|origin| lineage.folders[&origin.log].refusal.is_none());
+        Ok(origins)
     }
 
     /// Reads a log, unless it is known, and its origins. `origin` comes from a backup, and is used only if the log's

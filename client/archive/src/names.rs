@@ -84,9 +84,9 @@ impl fmt::Display for ObjectName {
     }
 }
 
-/// Returns whether a name has a number of 20 digits, so that it may be that of an object that was renamed.
+/// Returns whether a name may be that of a renamed object: it has two numbers of 20 digits, and a folder's id has one.
 pub(crate) fn resembles_object(name: &str) -> bool {
-    name.split(|it: char| !it.is_ascii_digit()).any(|digits| digits.len() >= 20)
+    name.split(|it: char| !it.is_ascii_digit()).filter(|digits| digits.len() >= 20).count() > 1
 }
 
 /// Returns the BLAKE3 hash in hexadecimal digits.

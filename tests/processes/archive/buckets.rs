@@ -180,15 +180,54 @@ fn a_restored_log_is_read_without_the_permission_for_its_origin() {
     ] {
         run_with(&cluster, &server.address, "", line).expect_success();
     }
-    let address = proxy(&server.address, |head, original| match head.contains("orders") {
-        true => rejection(403, "AccessDenied", "Access Denied"),
-        false => original,
-    });
-    let read = run_with(&cluster, &address, "", "archive read s3://logs/prod shop");
-    assert!(read.stderr.contains("the records of the origin orders are left out"), "{read}");
-    assert!(read.expect_success() == lines(100..300));
-    let read = run_with(&cluster, &address, "", "log read shop --from 0 --archive s3://logs/prod");
-    assert!(read.expect_failure(1).contains("position 100"));
-    let search = run_with(&cluster, &address, "", "archive read s3://logs/prod shop --since 1h");
-    assert!(search.expect_failure(1).contains("AccessDenied"));
+    // A listing has the folder in its query, where slashes are escaped.
+    for (denied, warning) in
+        [("orders", "origin orders are left out"), ("/orders/", "times of log orders are unknown")]
+    {
+        let address = proxy(&server.address, move |head, original| match head.contains(denied) {
+            true => rejection(403, "AccessDenied", "Access Denied"),
+            false => original,
+        });
+        let run = |line| run_with(&cluster, &address, "", line);
+        let read = run("archive read s3://logs/prod shop");
+        assert!(read.stderr.contains(warning), "{read}");
+        assert!(read.expect_success() == lines(100..300));
+        let error = run("log read shop --from 0 --archive s3://logs/prod").expect_failure(1);
+        assert!(error.contains("position 100"), "{error}");
+        let search = run("archive read s3://logs/prod shop --since 1h");
+        assert!(search.expect_failure(1).contains("AccessDenied"));
+    }
+}
+
+#[test]
+fn a_listing_is_complete_although_the_server_ignores_its_offset_or_does_not_sort_it() {
+    let home = TempDir::new().unwrap();
+    let Some(server) = Server::garage(home.path()) else { return };
+    for pages in [[[0, 1], [2, 3]], [[3, 1], [2, 0]]] {
+        let address = proxy(&server.address, move |head, _| {
+            let is_last = head.contains("continuation-token=");
+            let objects = pages[usize::from(is_last)].map(|n| {
+                let time = "<LastModified>2026-01-01T00:00:00Z</LastModified>";
+                format!("<Contents><Key>a/{n}</Key><Size>2</Size>{time}</Contents>")
+            });
+            let token = match is_last {
+                true => "",
+                false => {
+                    "<IsTruncated>true</IsTruncated><NextContinuationToken>t</NextContinuationToken>"
+                }
+            };
+            response(
+                200,
+                &format!("<ListBucketResult>{token}{}</ListBucketResult>", objects.concat()),
+            )
+        });
+        let listed = Runtime::new().unwrap().block_on(async {
+            list(&*open_bucket("s3://logs", &variables(&address)).unwrap(), "a").await
+        });
+        assert_eq!(
+            Vec::from_iter(listed.iter().map(Entry::key)),
+            ["0", "1", "2", "3"],
+            "{pages:?}"
+        );
+    }
 }

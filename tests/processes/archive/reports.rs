@@ -52,21 +52,22 @@ fn what_is_not_understood_is_reported_and_ends_no_listing() {
     assert_notes(&cluster, "archive copy ./bucket orders *-eu", "a * counts only at the end");
     assert_notes(&cluster, "archive copy ./bucket orders --rate 64", "64 bytes per second");
     let logs = cluster.home().join("bucket/logs");
+    let id = objects[0].parent().unwrap().file_name().unwrap();
     for foreign in ["lost+found", "orders/@eaDir"] {
         fs::create_dir(logs.join(foreign)).unwrap();
-        fs::write(logs.join(foreign).join("Thumbs.db"), "").unwrap();
+        fs::write(logs.join(foreign).join(id).with_extension("attributes"), "").unwrap();
     }
     assert_notes(&cluster, "archive check ./bucket", "2 files in logs not understood");
-    let cut = logs.join(format!("{}=-{}", "a".repeat(180), "0".repeat(64)));
-    let cut = cut.join(objects[0].parent().unwrap().file_name().unwrap());
+    let cut = logs.join(format!("{}=-{}", "a".repeat(180), "0".repeat(64))).join(id);
     fs::create_dir_all(&cut).unwrap();
     fs::write(cut.join(objects[0].file_name().unwrap()), "truncated").unwrap();
     let listed = run(&cluster, "archive list ./bucket");
     assert!(String::from_utf8_lossy(&listed.stdout).contains("orders"), "{listed}");
     assert!(listed.expect_failure(1).contains("lacks the name of its log"));
 
-    fs::create_dir_all(logs.join("%3D41/id")).unwrap();
-    fs::copy(&objects[0], logs.join("%3D41/id").join(objects[0].file_name().unwrap())).unwrap();
+    let moved = logs.join("%3D41/orders").join(id);
+    fs::create_dir_all(&moved).unwrap();
+    fs::copy(&objects[0], moved.join(objects[0].file_name().unwrap())).unwrap();
     objects.iter().for_each(|object| fs::rename(object, object.with_extension("gz")).unwrap());
     let checked = json(&cluster, "archive check ./bucket");
     let kinds =

@@ -23,10 +23,9 @@ const CREDENTIALS: [&[&str]; 4] = [
     &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
     &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
 ];
-/// The most entries on a page, and the most empty pages in a row. S3 returns empty pages while it skips deleted
-/// versions.
+/// The most entries on a page, and the most pages for one call. S3 returns empty pages while it skips deleted versions.
 const PAGE_MAX: usize = 1000;
-const EMPTY_PAGES_MAX: usize = 100_000;
+const PAGES_MAX: usize = 100_000;
 
 pub(super) struct S3 {
     store: AmazonS3,
@@ -107,7 +106,8 @@ impl Bucket for S3 {
             max_keys: Some(limit.min(PAGE_MAX)),
             ..PaginatedListOptions::default()
         };
-        for _ in 0..EMPTY_PAGES_MAX {
+        let (mut entries, mut is_sorted) = (Vec::new(), true);
+        for _ in 0..PAGES_MAX {
             let listed =
                 self.store.list_paginated(Some(&format!("{folder}/")), options.clone()).await;
             let PaginatedListResult { result, page_token } = listed?;
@@ -117,16 +117,24 @@ impl Bucket for S3 {
                 // Some tools store an empty object for the folder itself.
                 Some(Entry { name: path.filename().filter(|_| path != folder)?.to_owned(), bytes })
             };
-            let mut entries = Vec::from_iter(folders.chain(objects).filter_map(entry));
-            // A server that ignores the offset repeats the earlier entries.
-            entries.retain(|entry| entry.key().as_str() > after);
-            entries.sort_by_cached_key(Entry::key);
-            if !entries.is_empty() || page_token.is_none() {
+            let folders = Vec::from_iter(folders.filter_map(entry));
+            for page in [folders, Vec::from_iter(objects.filter_map(entry))] {
+                is_sorted &= page.is_sorted_by_key(Entry::key);
+                // A server that ignores the offset repeats the earlier entries.
+                entries.extend(page.into_iter().filter(|entry| entry.key().as_str() > after));
+            }
+            // If the server does not sort, any later page may have the first entries.
+            if page_token.is_none() || is_sorted && !entries.is_empty() {
+                entries.sort_by_cached_key(Entry::key);
+                entries.dedup();
                 return Ok(entries);
             }
-            options.page_token = page_token;
+            if page_token == options.page_token {
+                break;
+            }
+            (options.page_token, options.max_keys) = (page_token, Some(PAGE_MAX));
         }
-        Err(BucketError::Busy("the server returns only empty pages".to_owned()))
+        Err(BucketError::Busy("the server does not end a listing".to_owned()))
     }
 }
 
