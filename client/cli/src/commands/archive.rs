@@ -64,8 +64,9 @@ pub(crate) enum ArchiveCommand {
     ///
     /// Without --from, a single restore begins with the log's own records, and leaves those of its origin in the
     /// archive. If several logs have had the name, it takes the one that descends from all others, or else needs --id.
-    /// After Ctrl-C or a failure, a writer can take the log over, with a gap; --all keeps its unfinished logs locked. Of
-    /// two restores of one log at once, one is fenced. `inkfast status` and `log show` print the progress.
+    /// After Ctrl-C or a failure, a writer can take the log over, with a gap; --all keeps its unfinished logs locked.
+    /// If a reader has skipped that gap, delete the log before you repeat the command. Of two restores of one log at
+    /// once, one is fenced. `inkfast status` and `log show` print the progress.
     Restore(restore::RestoreArgs),
 }
 
