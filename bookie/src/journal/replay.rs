@@ -80,9 +80,10 @@ pub fn open(
         segments: expected_segments(start, newest.as_ref(), last),
         position: start.map_or(JournalPosition::BEGINNING, |start| start.position),
     };
-    if replay.segments.keys().any(|number| !present.contains(number)) {
-        let since = newest.as_ref().map_or(first, |newest| newest.number);
-        replay.exclude_dropped(&*disk, settings.journal, present.range(since..))?;
+    if let Some(newest) = &newest
+        && replay.segments.keys().any(|number| !present.contains(number))
+    {
+        replay.exclude_dropped(newest)?;
     }
     // The number of a missing segment is not used again: its file may come back.
     let next = replay.segments.last_key_value().map_or(last, |(highest, _)| *highest).next();
@@ -160,31 +161,27 @@ struct Replay<'a, 'v> {
 }
 
 impl Replay<'_, '_> {
-    /// Excludes the segments that were dropped according to the records of `segments`. This comes
-    /// before the replay, so that a dropped segment does not count as missing.
-    fn exclude_dropped<'s>(
-        &mut self,
-        disk: &dyn Disk,
-        journal: Uuid,
-        segments: impl Iterator<Item = &'s SegmentNumber>,
-    ) -> Result<(), JournalError> {
-        for number in segments {
-            let Some(segment) = Segment::open(disk, journal, *number)? else { continue };
-            let mut scan = SegmentScan::new(&segment, None)?;
-            let mut offset = segment.start;
-            while offset < scan.len {
-                offset = match scan.record_at(offset)? {
-                    Some(record) => {
-                        if record.header.kind == KIND_DROPPED
-                            && let Some(dropped) = SegmentNumber::decode(record.payload)
-                        {
-                            self.segments.remove(&dropped);
-                        }
-                        record.end
-                    }
-                    None => scan.next_record(offset)?.unwrap_or(scan.len),
-                };
-            }
+    /// Excludes the segments that were dropped according to the records of the newest segment. This
+    /// comes before the replay, so that a dropped segment does not count as missing.
+    fn exclude_dropped(&mut self, newest: &Segment) -> Result<(), JournalError> {
+        let mut scan = SegmentScan::new(newest, None)?;
+        let mut offset = newest.start;
+        let indexed_end =
+            if self.position.segment == newest.number { self.position.offset } else { 0 };
+        while offset < scan.len {
+            offset = if let Some(record) = scan.record_at(offset)? {
+                if record.header.kind == KIND_DROPPED
+                    && let Some(dropped) = SegmentNumber::decode(record.payload)
+                {
+                    self.segments.remove(&dropped);
+                }
+                record.end
+            } else if offset < indexed_end || scan.later_batch_follows(offset)? {
+                scan.next_record(offset)?.unwrap_or(scan.len)
+            } else {
+                // The replay ends here too: the rest is a torn batch, or former contents of the file.
+                break;
+            };
         }
         Ok(())
     }

@@ -128,8 +128,15 @@ impl<'a> SegmentScan<'a> {
 
     /// Returns the offset of the first valid record after an invalid one.
     pub(super) fn next_record(&mut self, invalid: u32) -> Result<Option<u32>, JournalError> {
+        // Many bytes look like the header of a long record. Nearly all of those name an impossible start of their
+        // batch, which saves reading the record for its checksum.
+        let first = self.segment.start;
+        let is_possible =
+            |start: u32| start >= first && (start as usize).is_multiple_of(BLOCK_BYTES);
         for offset in (invalid..self.len).step_by(ALIGNMENT).skip(1) {
-            if self.record_at(offset)?.is_some() {
+            if self.header_at(offset)?.is_some_and(|header| is_possible(header.batch.start))
+                && self.record_at(offset)?.is_some()
+            {
                 return Ok(Some(offset));
             }
         }
@@ -141,7 +148,9 @@ impl<'a> SegmentScan<'a> {
         // Only the first record of a batch counts. Other valid records may belong to the invalid
         // record's own batch: a power loss can lose any part of it.
         for start in (0..self.len).step_by(BLOCK_BYTES).skip_while(|start| *start <= invalid) {
-            if self.record_at(start)?.is_some_and(|record| record.header.batch.start == start) {
+            if self.header_at(start)?.is_some_and(|header| header.batch.start == start)
+                && self.record_at(start)?.is_some()
+            {
                 return Ok(true);
             }
         }

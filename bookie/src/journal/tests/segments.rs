@@ -90,6 +90,48 @@ fn a_reused_file_shows_no_record_of_the_dropped_segment() {
     }
 }
 
+/// Returns a journal that has dropped a segment, and whose last file has former contents. These look like the headers
+/// of 100 long records, each of which takes a read to disprove. `skew` is added to the starts of their batches.
+fn false_headers(skew: u32) -> MemoryDisk {
+    let (disk, _) = three_segments();
+    written(reopen(&disk).0.commit(vec![dropping(2)])).unwrap();
+    let words = (0..100).flat_map(|n| [0, (1 << 20) + n * BLOCK + skew]);
+    let mut former = Vec::from_iter(words.flat_map(u32::to_le_bytes));
+    former.resize(2 << 20, 0);
+    disk.open(&name(3)).unwrap().write_at(2 << 20, &former).unwrap();
+    disk
+}
+
+#[test]
+fn a_start_does_not_search_the_former_contents_of_a_file_for_dropped_segments() {
+    let disk = false_headers(0);
+    let reads = disk.reads();
+    assert_eq!(reopen(&disk).2, ReplayReport::default());
+    assert!(disk.reads() - reads < 50, "{} reads", disk.reads() - reads);
+}
+
+#[test]
+fn a_search_reads_no_record_whose_batch_cannot_exist() {
+    let disk = false_headers(8);
+    let reader = Reader::new(Arc::new(disk.clone()), JOURNAL, Executor::Inline, 0);
+    let reads = disk.reads();
+    assert_eq!(reader.scan(SegmentNumber(3), 0..4 << 20, u32::MAX, &mut |_| {}).unwrap(), None);
+    assert!(disk.reads() - reads < 50, "{} reads", disk.reads() - reads);
+}
+
+#[test]
+fn a_segment_stays_dropped_after_damage_in_its_durable_batch() {
+    let (disk, _) = three_segments();
+    let (mut writer, ..) = reopen(&disk);
+    let (before, damaged) = (replay_start(&writer), writer.position().offset);
+    written(writer.commit(vec![append(b"", Vec::new()), dropping(2)])).unwrap();
+    disk.flip_bit(&name(3), damaged as usize, 0);
+    // Either the index or a later batch proves that the batch was durable.
+    assert_eq!(open_from(&disk.copy(), &replay_start(&writer)).2.corruptions, []);
+    commit(&mut writer, &payloads(&["later"])).unwrap();
+    assert_eq!(open_from(&disk, &before).2.corruptions, [range(3, damaged, damaged + 24)]);
+}
+
 #[test]
 fn a_segment_is_not_dropped_before_its_record_is_durable() {
     let (disk, all) = three_segments();
