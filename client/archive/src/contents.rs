@@ -26,6 +26,27 @@ pub struct Contents {
     pub ignored: Vec<String>,
 }
 
+impl Contents {
+    /// Returns the logs that have had a name. Fails if the name's folder, or one in it, is unreadable.
+    pub(crate) fn all_named(&self, name: &str) -> Result<&[LogIdentity], Error> {
+        self.check_readable(|folder| folder == names::escape(name))?;
+        let later = &self.logs[self.logs.partition_point(|log| log.name.as_str() < name)..];
+        Ok(&later[..later.partition_point(|log| log.name == name)])
+    }
+
+    /// Fails if an unreadable folder stands for no name, and so may have the records of any log.
+    pub(crate) fn check_nameless(&self) -> Result<(), Error> {
+        self.check_readable(|folder| names::unescape(folder).is_none() && !names::is_cut(folder))
+    }
+
+    /// Fails if one of some folders directly in `logs` is unreadable, or has a folder that is.
+    fn check_readable(&self, is_wanted: impl Fn(&str) -> bool) -> Result<(), Error> {
+        let mut all = self.unreadable.iter();
+        let found = all.find(|(path, _)| path.split('/').nth(1).is_some_and(&is_wanted));
+        found.map_or(Ok(()), |(_, error)| Err(error.clone()))
+    }
+}
+
 #[doc(hidden)]
 impl Archive {
     /// Returns the logs that have had a name. They are sorted.

@@ -209,10 +209,17 @@ impl Outline {
         }
     }
 
-    /// Returns the name of a file that was probably an object, if the folder has no object left.
-    pub fn renamed_object(&self) -> Option<&str> {
-        let (_, name) = self.ignored.as_ref().filter(|_| self.objects == 0)?;
-        names::resembles_object(name).then_some(name)
+    /// Fails if the folder has no object left, but a file that was probably one.
+    pub fn check_names(&self) -> Result<(), Error> {
+        match &self.ignored {
+            Some((_, file)) if self.objects == 0 && names::resembles_object(file) => {
+                Err(Error::Invalid(format!(
+                    "the folder of log {} has no object, but other files such as {file}: undo their renaming",
+                    self.index.log.name
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn count(&mut self, object: &ObjectName, bytes: u64) {

@@ -7,7 +7,7 @@
 //!
 //! A log that fails does not stop the others. A later run continues the unfinished logs, and leaves the rest alone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::mem;
 use std::ops::Range;
@@ -22,7 +22,6 @@ use inkfast_catalog::backup::Backup;
 
 use crate::Archive;
 use crate::archiver::Pattern;
-use crate::contents::Contents;
 use crate::restore::Restore;
 
 pub use choice::has_id;
@@ -114,23 +113,19 @@ impl<'a> RestoreAll<'a> {
         selection: &Selection,
         report: impl Fn(usize, usize),
     ) -> Result<Self, Error> {
-        let mut names = BTreeMap::<_, Vec<_>>::new();
-        names
-            .extend(backup.iter().flat_map(|it| it.logs.keys()).map(|it| (it.clone(), Vec::new())));
-        let Contents { logs, unreadable, .. } = archive.contents(None).await?;
-        for log in logs {
-            names.entry(log.name.clone()).or_default().push(log);
-        }
+        let contents = &archive.contents(None).await?;
+        let mut names = BTreeSet::from_iter(contents.logs.iter().map(|log| log.name.clone()));
+        names.extend(backup.iter().flat_map(|it| it.logs.keys()).cloned());
         let patterns = &selection.patterns;
-        names.retain(|name, _| patterns.is_empty() || patterns.iter().any(|it| it.matches(name)));
+        names.retain(|name| patterns.is_empty() || patterns.iter().any(|it| it.matches(name)));
         let (mut outcomes, mut jobs, total) = (BTreeMap::new(), Vec::new(), names.len());
         // Report every unreadable folder as a failure, whatever the patterns are: it may belong to a selected log.
-        outcomes.extend(unreadable.into_iter().map(|(path, error)| (path, Outcome::Failed(error))));
+        let unreadable = contents.unreadable.iter().cloned();
+        outcomes.extend(unreadable.map(|(path, error)| (path, Outcome::Failed(error))));
         let planner =
             Planner { client, archive, archive_id: archive.id().await?, backup, selection };
-        let plan = |(name, logs): (String, Vec<_>)| {
-            async move { (planner.plan(&name, &logs).await, name) }.boxed()
-        };
+        let plan =
+            |name: String| async move { (planner.plan(&name, contents).await, name) }.boxed();
         let plans = stream::iter(Vec::from_iter(names.into_iter().map(plan)));
         let mut plans = plans.buffer_unordered(LOGS_MAX).enumerate();
         while let Some((done, (planned, name))) = plans.next().await {

@@ -1,6 +1,7 @@
 //! Restores that are interrupted, that follow a log's origins, and that bring a whole cluster back.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -201,6 +202,48 @@ fn a_restore_warns_if_the_snapshot_behind_a_trim_is_not_archived() {
     }
     let restore = "archive restore ./bucket --all --settings saved.backup --dry-run";
     assert_notes(&cluster, restore, "may begin after its last complete snapshot");
+}
+
+#[test]
+fn a_log_whose_folder_cannot_be_read_does_not_come_back_empty() {
+    let (cluster, objects) = archived();
+    for line in [
+        "archive restore ./bucket orders --as copy",
+        "metastore backup saved.backup",
+        "log delete orders --yes",
+        "log delete copy --yes",
+    ] {
+        run(&cluster, line).expect_success();
+    }
+    let restore = "archive restore ./bucket --all --settings saved.backup";
+    let assert_refused = || {
+        assert_fails(&cluster, restore, "error: log orders: ");
+        // The records of the copy are only in the folder of its origin.
+        assert_fails(&cluster, &format!("{restore} copy"), "error: log copy: ");
+        assert_eq!(json(&cluster, "log list"), json!([]));
+    };
+    let (own, home) = (objects[0].parent().unwrap(), cluster.home());
+    let named = own.parent().unwrap();
+    for paths in [vec![own], vec![named], objects.iter().map(PathBuf::as_path).collect()] {
+        paths.iter().for_each(|path| fs::rename(path, path.with_extension("old")).unwrap());
+        assert_refused();
+        paths.iter().for_each(|path| fs::rename(path.with_extension("old"), path).unwrap());
+    }
+    fs::rename(named, home.join("unmounted")).unwrap();
+    symlink(home.join("mounted"), named).unwrap();
+    assert_refused();
+    fs::rename(home.join("unmounted"), home.join("mounted")).unwrap();
+
+    run(&cluster, restore).expect_success();
+    for name in ["orders", "copy"] {
+        assert_prints(&cluster, &format!("log read {name} --to 299"), 0..300);
+    }
+
+    let (renamed, read) = (own.with_extension("old"), "archive read ./bucket orders");
+    fs::rename(own, &renamed).unwrap();
+    assert_fails(&cluster, read, "undo its renaming");
+    symlink(&renamed, own).unwrap();
+    assert_notes(&cluster, read, "undo its renaming");
 }
 
 #[test]

@@ -13,6 +13,7 @@ use tokio::task::spawn_blocking;
 use uuid::Uuid;
 
 use super::{Bucket, BucketError, Entry};
+use crate::names::LOGS;
 
 /// Users outside the group must not read the records. The umask applies too.
 const FOLDER_MODE: u32 = 0o770;
@@ -62,7 +63,20 @@ impl Bucket for Directory {
         limit: usize,
     ) -> Result<Vec<Entry>, BucketError> {
         let after = after.to_owned();
-        self.run(folder, move |root, folder| page(&root.join(folder), &after, limit)).await
+        self.run(folder, move |root, folder| {
+            let path = root.join(folder);
+            // A dangling link here hides all logs with one name. One level down, an error would stop the reads of the
+            // name's other logs.
+            if folder.parent() == Some(Path::new(LOGS))
+                && path.is_symlink()
+                && !path.try_exists()?
+            {
+                let why = "it is a symbolic link without a target: mount that, or remove the link";
+                return Err(io::Error::new(ErrorKind::NotADirectory, why));
+            }
+            page(&path, &after, limit)
+        })
+        .await
     }
 }
 

@@ -14,6 +14,7 @@ use uuid::Uuid;
 use super::choice::Candidates;
 use super::{Outcome, Selection, Summary};
 use crate::Archive;
+use crate::contents::Contents;
 use crate::lineage::Lineage;
 use crate::restore::{Ending, Restore, RestorePlan};
 
@@ -66,16 +67,21 @@ impl Live {
 }
 
 impl Planner<'_> {
-    /// Plans the restore of one name. `folders` are the archived logs with that name. Returns `None` if all are empty.
+    /// Plans the restore of one name. Returns `None` if all logs with that name are empty.
     pub(super) async fn plan(
         self,
         name: &str,
-        folders: &[LogIdentity],
+        contents: &Contents,
     ) -> Result<Option<(Outcome, Option<Job>)>, Error> {
-        let log = self.client.log(name);
+        let (log, folders) = (self.client.log(name), contents.all_named(name)?);
         let (live, mut lineage) =
             (Live::read(self.client, &log).await?, Lineage::read(self.archive, folders).await?);
         let saved = self.add_saved(&mut lineage, name).await?;
+        // An id says that the operator accepts a log without the records that a renaming may hide.
+        let is_cautious = live.is_none() && self.selection.id.is_none();
+        if is_cautious {
+            folders.iter().try_for_each(|log| lineage.outline(log).check_names())?;
+        }
         let archived = self.sources(&lineage, folders, live.as_ref(), saved.is_some());
         if archived.is_empty() && saved.is_none() {
             return Ok(live.map(|_| (Outcome::Present(None), None)));
@@ -92,6 +98,9 @@ impl Planner<'_> {
             lineage.check_links()?;
         }
         let Some(source) = chosen? else { return Ok(Some((Outcome::Deleted, None))) };
+        if is_cautious {
+            check_nothing_is_hidden(contents, &lineage, &source)?;
+        }
         let (plan, saved) = self.plan_source(&candidates, &source).await?;
         let mut adds_policy = saved.as_ref().is_some_and(SavedLog::has_policy);
         if let Some(Live { metadata, .. }) = &live {
@@ -242,6 +251,19 @@ impl Planner<'_> {
         let until = OptionFuture::from(until.map(position_at)).await.transpose()?;
         candidates.plan(source, before.or(until), branch)
     }
+}
+
+/// Fails if records of a log may be under a name that no archiver gives, or in an unreadable folder of an origin.
+fn check_nothing_is_hidden(
+    contents: &Contents,
+    lineage: &Lineage,
+    log: &LogIdentity,
+) -> Result<(), Error> {
+    for origin in lineage.origins(log) {
+        contents.all_named(&origin.log.name)?;
+        lineage.outline(&origin.log).check_names()?;
+    }
+    if lineage.has_objects(log) { Ok(()) } else { contents.check_nameless() }
 }
 
 /// Returns the error for a log that was not restored.

@@ -198,7 +198,8 @@ impl HistoryArgs {
         name: &str,
         needs_all: bool,
     ) -> Result<(Lineage, LogIdentity), CommandError> {
-        let all = find(archive, Some(name)).await?.logs;
+        let Contents { logs: all, unreadable, .. } = find(archive, Some(name)).await?;
+        unreadable.iter().for_each(|(_, why)| note(format_args!("warning: {why}")));
         let has_given_id = |log: &&LogIdentity| self.id.as_ref().is_none_or(|id| has_id(log, id));
         let mut chosen = Vec::from_iter(all.iter().filter(has_given_id).cloned());
         let lineage = if needs_all {
@@ -230,6 +231,9 @@ async fn find(archive: &Archive, name: Option<&str>) -> Result<Contents, Command
     name.map(inkfast_protocol::log::check_name).transpose().map_err(CommandError::Usage)?;
     let contents = archive.contents(name).await?;
     let Some(name) = name.filter(|_| contents.logs.is_empty()) else { return Ok(contents) };
+    if let Some((_, why)) = contents.unreadable.first() {
+        return Err(CommandError::Failed(why.to_string()));
+    }
     let advice =
         if name.ends_with('*') { ", and `restore` takes a pattern only with --all" } else { "" };
     Err(CommandError::Failed(format!(

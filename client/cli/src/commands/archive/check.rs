@@ -207,12 +207,10 @@ impl Problem {
             let why = format!("the epochs {lower} and {higher} have different histories");
             Self::new(log, "divergence", positions.clone(), why)
         };
-        let renamed = outline.renamed_object().map(|name| {
-            let why = format!(
-                "its folder has no object, but other files such as {name}: undo their renaming"
-            );
-            Self::new(log, "unreadable", 0..0, why)
-        });
+        let renamed = outline
+            .check_names()
+            .err()
+            .map(|why| Self::new(log, "unreadable", 0..0, why.to_string()));
         let holes = index.holes().into_iter().map(hole);
         holes.chain(index.divergences().iter().map(divergence)).chain(renamed)
     }

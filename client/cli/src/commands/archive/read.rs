@@ -76,19 +76,14 @@ async fn explain_nothing(
 ) -> Result<(), CommandError> {
     let lineage = Lineage::read(archive, std::slice::from_ref(log)).await?;
     let (name, all) = (&log.name, lineage.index(log, branch).positions());
-    match lineage.outline(log).renamed_object() {
-        Some(file) => {
-            return Err(CommandError::Failed(format!(
-                "the folder of log {name} has no object, but other files such as {file}: undo their renaming"
-            )));
-        }
-        _ if all.is_empty() => {
-            note(format_args!("warning: the archive has no object of log {name}"))
-        }
-        _ => note(format_args!(
+    lineage.outline(log).check_names().map_err(with_advice)?;
+    if all.is_empty() {
+        note(format_args!("warning: the archive has no object of log {name}"));
+    } else {
+        note(format_args!(
             "the archive has log {name} from position {} and before {}",
             all.start, all.end
-        )),
+        ));
     }
     Ok(())
 }
