@@ -245,12 +245,15 @@ impl Process {
 
     async fn restore(&self) {
         while !self.world.has_single() && !attempt(self.restore_single()).await {}
-        while !self.world.is_restored() && !attempt(self.restore_all()).await {}
+        while !self.world.is_restored() {
+            let is_done = attempt(self.restore_all(&["all-*", UNARCHIVED])).await;
+            self.world.state.lock().lacks_others = !is_done;
+        }
     }
 
-    async fn restore_all(&self) -> Result<(), Error> {
+    async fn restore_all(&self, patterns: &[&str]) -> Result<(), Error> {
         let backup = self.world.state.lock().backup.clone();
-        let patterns = ["all-*", UNARCHIVED].map(|it| it.parse().unwrap()).into();
+        let patterns = patterns.iter().map(|it| it.parse().unwrap()).collect();
         let selection = Selection { patterns, ..Selection::default() };
         let sources = (&self.admin, &self.archive, backup.as_deref());
         let mut restore_all = RestoreAll::plan(sources, &selection, |_, _| {}).await?;
@@ -277,7 +280,6 @@ impl Process {
                 _ => {}
             }
         }
-        self.world.state.lock().lacks_others = false;
         Ok(())
     }
 
@@ -324,6 +326,9 @@ impl Process {
             let end = read_all(&log).await?.last_key_value().map_or(from, |(last, _)| last + 1);
             let state = &mut *self.world.state.lock();
             state.left_out = state.owed.get_mut(SINGLE).unwrap().split_off(&end);
+        } else {
+            // The archive has no record of the log, so only the backup can bring it back.
+            self.restore_all(&[SINGLE]).await?;
         }
         self.world.state.lock().lacks_single = false;
         Ok(())
