@@ -207,7 +207,10 @@ fn a_restore_warns_if_the_snapshot_behind_a_trim_is_not_archived() {
 #[test]
 fn a_log_whose_folder_cannot_be_read_does_not_come_back_empty() {
     let (cluster, objects) = archived();
+    // Without an intact log, the command would reject the backup, and create nothing for that reason.
+    append(&cluster, "intact", 1);
     for line in [
+        "archive copy ./bucket intact",
         "archive restore ./bucket orders --as copy",
         "metastore backup saved.backup",
         "log delete orders --yes",
@@ -219,8 +222,8 @@ fn a_log_whose_folder_cannot_be_read_does_not_come_back_empty() {
     let assert_refused = || {
         assert_fails(&cluster, restore, "error: log orders: ");
         // The records of the copy are only in the folder of its origin.
-        assert_fails(&cluster, &format!("{restore} copy"), "error: log copy: ");
-        assert_eq!(json(&cluster, "log list"), json!([]));
+        assert_fails(&cluster, restore, "error: log copy: ");
+        assert_eq!(json(&cluster, "log list").as_array().unwrap().len(), 1);
     };
     let (own, home) = (objects[0].parent().unwrap(), cluster.home());
     let named = own.parent().unwrap();
