@@ -219,10 +219,13 @@ fn a_log_whose_folder_cannot_be_read_does_not_come_back_empty() {
         run(&cluster, line).expect_success();
     }
     let restore = "archive restore ./bucket --all --settings saved.backup";
+    let id = json(&cluster, &format!("{restore} copy --dry-run"))["logs"][0]["id"].clone();
+    let by_id = format!("{restore} copy --dry-run --id {}", id.as_str().unwrap());
     let assert_refused = || {
         assert_fails(&cluster, restore, "error: log orders: ");
         // The records of the copy are only in the folder of its origin.
         assert_fails(&cluster, restore, "error: log copy: ");
+        assert_fails(&cluster, &by_id, "error: log copy: ");
         assert_eq!(json(&cluster, "log list").as_array().unwrap().len(), 1);
     };
     let (own, home) = (objects[0].parent().unwrap(), cluster.home());

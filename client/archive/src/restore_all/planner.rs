@@ -77,9 +77,7 @@ impl Planner<'_> {
         let (live, mut lineage) =
             (Live::read(self.client, &log).await?, Lineage::read(self.archive, folders).await?);
         let saved = self.add_saved(&mut lineage, name).await?;
-        // An id says that the operator accepts a log without the records that a renaming may hide.
-        let is_cautious = live.is_none() && self.selection.id.is_none();
-        if is_cautious {
+        if live.is_none() {
             folders.iter().try_for_each(|log| lineage.outline(log).check_names())?;
         }
         let archived = self.sources(&lineage, folders, live.as_ref(), saved.is_some());
@@ -98,7 +96,7 @@ impl Planner<'_> {
             lineage.check_links()?;
         }
         let Some(source) = chosen? else { return Ok(Some((Outcome::Deleted, None))) };
-        if is_cautious {
+        if live.is_none() {
             check_nothing_is_hidden(contents, &lineage, &source)?;
         }
         let (plan, saved) = self.plan_source(&candidates, &source).await?;
