@@ -34,8 +34,16 @@ impl Contents {
         Ok(&later[..later.partition_point(|log| log.name == name)])
     }
 
-    /// Fails if an unreadable folder stands for no name, and so may have the records of any log.
-    pub(crate) fn check_nameless(&self) -> Result<(), Error> {
+    /// Fails if records of a log may be under another name: one that has the log's id, or one that no log can have.
+    pub(crate) fn check_not_renamed(&self, log: &LogIdentity) -> Result<(), Error> {
+        let is_renamed =
+            |it: &&LogIdentity| (it.id, it.cluster) == (log.id, log.cluster) && it.name != log.name;
+        if let Some(renamed) = self.logs.iter().find(is_renamed) {
+            let (found, name) = (names::folder(renamed), &log.name);
+            return Err(Error::Invalid(format!(
+                "the folder {found} belongs to log {name}: undo its renaming"
+            )));
+        }
         self.check_readable(|folder| names::unescape(folder).is_none() && !names::is_cut(folder))
     }
 
@@ -88,6 +96,16 @@ impl Archive {
             return Ok(contents);
         }
         let ids = self.folders(&folder, &mut contents.ignored).await?;
+        let replaces_folder = |path: &mut String| {
+            let id = &path[folder.len() + 1..];
+            names::parse_folder_id(id).is_some() && !ids.iter().any(|it| it == id)
+        };
+        for path in contents.ignored.extract_if(.., replaces_folder) {
+            let why = format!(
+                "{path} is no folder: if it is a symbolic link, mount its target, or remove it to give its records up"
+            );
+            contents.unreadable.push((path, Error::Metadata(why)));
+        }
         let name = match name {
             None => self.whole_name(escaped, &ids).await?,
             name => name,
@@ -116,7 +134,8 @@ impl Archive {
             for Entry { name, bytes } in entries.into_iter().take(SAMPLES) {
                 if names::resembles_object(&name) {
                     let error = Error::Metadata(format!(
-                        "no archiver gives a folder the name {path}: undo its renaming, or move it out of the archive"
+                        "no archiver gives a folder the name {path}: undo its renaming, or move it out of the archive \
+                         to give its records up"
                     ));
                     contents.unreadable.push((path, error));
                     return Ok(());

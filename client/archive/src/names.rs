@@ -140,7 +140,8 @@ pub(crate) fn unescape(escaped: &str) -> Option<String> {
 
 /// Returns whether an escaped name was truncated. Only the log's objects then have the whole name.
 pub(crate) fn is_cut(escaped: &str) -> bool {
-    escaped.get(NAME_BYTES_MAX..).is_some_and(|rest| rest.starts_with(CUT))
+    let hash = escaped.get(NAME_BYTES_MAX..).and_then(|rest| rest.strip_prefix(CUT));
+    hash.is_some_and(|hash| blake3::Hash::from_hex(hash).is_ok())
 }
 
 #[cfg(test)]
@@ -159,6 +160,7 @@ mod tests {
         }
         let [one, other] = ["a", "b"].map(|last| escape(&("X".repeat(254) + last)));
         assert!(one != other && one.len() <= 255 && is_cut(&one) && unescape(&one).is_none());
+        assert!(!is_cut(&(one + ".old")));
         assert_eq!([unescape("A"), unescape("=61"), unescape("=4")], [None, None, None]);
     }
 

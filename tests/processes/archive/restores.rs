@@ -235,10 +235,32 @@ fn a_log_whose_folder_cannot_be_read_does_not_come_back_empty() {
         assert_refused();
         paths.iter().for_each(|path| fs::rename(path.with_extension("old"), path).unwrap());
     }
-    fs::rename(named, home.join("unmounted")).unwrap();
-    symlink(home.join("mounted"), named).unwrap();
+    // A log could have this name.
+    let other = named.with_file_name("orders-old").join(own.file_name().unwrap());
+    fs::rename(named, other.parent().unwrap()).unwrap();
     assert_refused();
-    fs::rename(home.join("unmounted"), home.join("mounted")).unwrap();
+    // An archiver that goes on after the renaming puts the later objects into a new folder.
+    fs::create_dir_all(own).unwrap();
+    let move_back = |it: &PathBuf| fs::rename(other.join(it.file_name().unwrap()), it).unwrap();
+    objects[1..].iter().for_each(move_back);
+    assert_refused();
+    move_back(&objects[0]);
+    fs::remove_dir_all(other.parent().unwrap()).unwrap();
+    for folder in [own, named, named.parent().unwrap()] {
+        let mounted = home.join(folder.file_name().unwrap());
+        fs::rename(folder, home.join("unmounted")).unwrap();
+        symlink(&mounted, folder).unwrap();
+        if folder.ends_with("logs") {
+            assert_fails(&cluster, restore, "symbolic link without a target");
+        } else {
+            assert_refused();
+        }
+        fs::rename(home.join("unmounted"), mounted).unwrap();
+    }
+    let last = objects[2].with_extension("old");
+    fs::rename(&objects[2], &last).unwrap();
+    assert_notes(&cluster, &format!("{restore} --dry-run"), "so records may be missing");
+    fs::rename(last, &objects[2]).unwrap();
 
     run(&cluster, restore).expect_success();
     for name in ["orders", "copy"] {

@@ -64,36 +64,38 @@ impl Bucket for Directory {
     ) -> Result<Vec<Entry>, BucketError> {
         let after = after.to_owned();
         self.run(folder, move |root, folder| {
-            let path = root.join(folder);
-            // A dangling link here hides all logs with one name. One level down, an error would stop the reads of the
-            // name's other logs.
-            if folder.parent() == Some(Path::new(LOGS))
-                && path.is_symlink()
-                && !path.try_exists()?
-            {
-                let why = "it is a symbolic link without a target: mount that, or remove the link";
+            let (path, is_of_name) = (root.join(folder), folder.parent() == Some(Path::new(LOGS)));
+            // A dangling link here hides all logs, or those with one name. One level down, an error would stop the
+            // reads of the name's other logs, so the link is listed as a file.
+            if (is_of_name || folder == Path::new(LOGS)) && path.is_symlink() && !path.try_exists()? {
+                let why = "it is a symbolic link without a target: mount that, or remove the link to give \
+                           its records up";
                 return Err(io::Error::new(ErrorKind::NotADirectory, why));
             }
-            page(&path, &after, limit)
+            page(&path, &after, limit, |link| if is_of_name { link.is_dir() } else { !link.is_file() })
         })
         .await
     }
 }
 
-/// Reads a whole directory, and keeps the first entries that follow a key.
-fn page(folder: &Path, after: &str, limit: usize) -> io::Result<Vec<Entry>> {
+/// Reads a whole directory, and keeps the first entries that follow a key. `is_folder` decides about symbolic links.
+fn page(
+    folder: &Path,
+    after: &str,
+    limit: usize,
+    is_folder: impl Fn(&Path) -> bool,
+) -> io::Result<Vec<Entry>> {
     let mut first = BinaryHeap::new();
     for entry in unless_missing(fs::read_dir(folder))?.into_iter().flatten() {
         let entry = entry?;
         let name = entry.file_name();
         let mut key = name.to_string_lossy().into_owned();
-        // Skip hidden files and files that have vanished: a partial file may be renamed at any moment. A dangling
-        // symbolic link is listed as a folder.
+        // Skip hidden files and files that have vanished: a partial file may be renamed at any moment.
         let Some(kind) = unless_missing(entry.file_type())?.filter(|_| !key.starts_with('.'))
         else {
             continue;
         };
-        if kind.is_dir() || kind.is_symlink() && !entry.path().is_file() {
+        if kind.is_dir() || kind.is_symlink() && is_folder(&entry.path()) {
             key.push('/');
         }
         if key.as_str() > after {

@@ -96,10 +96,12 @@ impl Planner<'_> {
             lineage.check_links()?;
         }
         let Some(source) = chosen? else { return Ok(Some((Outcome::Deleted, None))) };
-        if live.is_none() {
-            check_nothing_is_hidden(contents, &lineage, &source)?;
-        }
         let (plan, saved) = self.plan_source(&candidates, &source).await?;
+        if live.is_none() {
+            let begins_late =
+                saved.as_ref().is_some_and(|it| it.metadata.first() < plan.positions().start);
+            check_nothing_is_hidden(contents, &lineage, &source, begins_late)?;
+        }
         let mut adds_policy = saved.as_ref().is_some_and(SavedLog::has_policy);
         if let Some(Live { metadata, .. }) = &live {
             plan.check_continues(&log, metadata).await?;
@@ -116,8 +118,10 @@ impl Planner<'_> {
                 source.id
             )));
         }
-        let is_cut =
-            |origin: &Origin| origin.end < lineage.outline(&origin.log).index.positions().end;
+        let is_cut = |origin: &Origin| {
+            origin.log.name == name
+                && origin.end < lineage.outline(&origin.log).index.positions().end
+        };
         let longer_origin = lineage.origins(&source).next().filter(is_cut).map(|it| it.log);
         let may_lack_snapshot = saved.as_ref().is_some_and(|saved| {
             let (first, end) = (saved.metadata.first(), plan.positions().end);
@@ -135,6 +139,7 @@ impl Planner<'_> {
             longer_origin,
             may_lack_snapshot,
             is_cut_by_hole,
+            warnings: lineage.warnings(),
             source,
             positions: plan.positions(),
             records: plan.records(),
@@ -251,17 +256,23 @@ impl Planner<'_> {
     }
 }
 
-/// Fails if records of a log may be under a name that no archiver gives, or in an unreadable folder of an origin.
+/// Fails if records of a log or of its origins may be renamed, or in an unreadable folder. `begins_late` says that the
+/// archive lacks the first records that the backup knows.
 fn check_nothing_is_hidden(
     contents: &Contents,
     lineage: &Lineage,
     log: &LogIdentity,
+    begins_late: bool,
 ) -> Result<(), Error> {
-    for origin in lineage.origins(log) {
-        contents.all_named(&origin.log.name)?;
-        lineage.outline(&origin.log).check_names()?;
+    let may_lack_records = begins_late || !lineage.has_objects(log);
+    for log in lineage.origins(log).map(|origin| origin.log).chain([log.clone()]) {
+        contents.all_named(&log.name)?;
+        lineage.outline(&log).check_names()?;
+        if may_lack_records {
+            contents.check_not_renamed(&log)?;
+        }
     }
-    if lineage.has_objects(log) { Ok(()) } else { contents.check_nameless() }
+    Ok(())
 }
 
 /// Returns the error for a log that was not restored.

@@ -91,6 +91,9 @@ impl RestoreArgs {
             note(format_args!("warning: no log matches {name:?}"));
         }
         for (name, outcome) in &restore_all.outcomes {
+            if let Outcome::Planned(Summary { warnings, .. }) = outcome {
+                warnings.iter().for_each(|warning| note(format_args!("warning: {warning}")));
+            }
             if let Outcome::Planned(Summary { longer_origin: Some(origin), .. }) = outcome {
                 note(format_args!(
                     "warning: log {name} was restored earlier without the last records of its origin, and comes back \
