@@ -41,7 +41,8 @@ impl Contents {
         if let Some(renamed) = self.logs.iter().find(is_renamed) {
             let (found, name) = (names::folder(renamed), &log.name);
             return Err(Error::Invalid(format!(
-                "the folder {found} belongs to log {name}: undo its renaming"
+                "the folder {found} has the id of log {name}: if it was renamed, undo that; otherwise move it out \
+                 of the archive while you restore {name}"
             )));
         }
         self.check_readable(|folder| names::unescape(folder).is_none() && !names::is_cut(folder))
