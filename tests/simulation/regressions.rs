@@ -1,6 +1,7 @@
 //! Orders of events that are rare among random seeds, each as a scenario. A deliberate mistake shows that
 //! nothing else notices them.
 
+mod busy_metastore;
 mod clocks;
 mod contracts;
 mod control_plane;

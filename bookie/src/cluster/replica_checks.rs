@@ -90,11 +90,17 @@ impl Checks {
         loop {
             let begun_at = Instant::now();
             self.round().await;
-            sleep((begun_at.elapsed() * PAUSE_FACTOR).clamp(ROUND_INTERVAL_MIN, PAUSE_MAX)).await;
-            let mut wait = ROUND_INTERVAL_MAX;
-            while let Ok(update) = timeout(wait, updates.next()).await {
-                self.on_update(update);
-                wait = Duration::ZERO;
+            let pause = (begun_at.elapsed() * PAUSE_FACTOR).clamp(ROUND_INTERVAL_MIN, PAUSE_MAX);
+            let resume_at = Instant::now() + pause;
+            // Each request of a watch returns a limited number of changes. With one request per pause, the checks would
+            // fall further and further behind a busy metastore.
+            while Instant::now() < resume_at {
+                sleep(ROUND_INTERVAL_MIN).await;
+                let mut wait = ROUND_INTERVAL_MAX;
+                while let Ok(update) = timeout(wait, updates.next()).await {
+                    self.on_update(update);
+                    wait = Duration::ZERO;
+                }
             }
         }
     }
