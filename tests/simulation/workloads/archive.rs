@@ -164,7 +164,9 @@ impl User {
         for _ in 0..fastrand::usize(..30) {
             let content = Bytes::from(format!("record {}", fastrand::u64(..)));
             let append = writer.append(content.clone()).await?;
-            self.world.history().submitted.insert((writer.epoch(), append.position()), content);
+            // A metastore that was rolled back gives an epoch out again. The bookies must refuse that writer's records.
+            let place = (writer.epoch(), append.position());
+            self.world.history().submitted.entry(place).or_insert(content);
             let position = append.await?;
             self.world.history().confirmed.insert((known.value.id.get(), position), writer.epoch());
             self.session.pause(300).await;
