@@ -239,7 +239,7 @@ fn a_log_whose_folder_cannot_be_read_does_not_come_back_empty() {
     let other = named.with_file_name("orders-old").join(own.file_name().unwrap());
     fs::rename(named, other.parent().unwrap()).unwrap();
     assert_refused();
-    // An archiver that goes on after the renaming puts the later objects into a new folder.
+    // An archiver that continues after the renaming puts the later objects into a new folder.
     fs::create_dir_all(own).unwrap();
     let move_back = |it: &PathBuf| fs::rename(other.join(it.file_name().unwrap()), it).unwrap();
     objects[1..].iter().for_each(move_back);
