@@ -10,6 +10,7 @@ use crate::harness::{Cluster, Outcome, Signal, lines, wait_until};
 use crate::metric_names::metric_names;
 use crate::monitoring::{get, value};
 
+mod amazon;
 mod buckets;
 mod reports;
 mod restores;

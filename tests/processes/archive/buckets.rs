@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-use super::servers::{SECRET, Server, proxy, run_with, variables};
+use super::amazon::{self, SECRET};
+use super::servers::{Server, proxy, rejection, response, run_with, strict_proxy, variables};
 use super::write;
 use crate::harness::{Cluster, lines};
 
@@ -80,18 +81,21 @@ fn archived_in(start: fn(&Path) -> Option<Server>) -> Option<(Cluster, Server)> 
         "archive copy s3://logs/prod/ orders",
         "log trim orders --before 200",
     ] {
-        run_with(&cluster, &server.address, "", line).expect_success();
+        run_with(&cluster, &strict_proxy(&server.address), "", line).expect_success();
     }
     Some((cluster, server))
 }
 
 fn check_server(start: fn(&Path) -> Option<Server>) {
     let Some((cluster, mut server)) = archived_in(start) else { return };
-    let address = server.address.clone();
-    check_bucket("s3://logs", &variables(&address));
+    let strict = strict_proxy(&server.address);
+    check_bucket("s3://logs", &variables(&strict));
+    check_bucket("s3://logs/a%20b+c&%C3%A4", &variables(&strict));
     let read =
-        run_with(&cluster, &address, "INKFAST_ARCHIVE=s3://logs/prod", "log read orders --from 0");
+        run_with(&cluster, &strict, "INKFAST_ARCHIVE=s3://logs/prod", "log read orders --from 0");
     assert!(read.expect_success() == lines(0..300));
+    // These requests go to the server directly, to get its own errors.
+    let address = server.address.clone();
     let assert_fails = |changed, url, expected| {
         let error = run_with(&cluster, &address, changed, &format!("archive check {url}"))
             .expect_failure(1);
@@ -118,12 +122,30 @@ fn minio_with_object_lock_is_a_bucket_and_its_errors_name_the_cause() {
     check_server(Server::minio);
 }
 
-fn response(status: u16, body: &str) -> Vec<u8> {
-    format!("HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n{body}").into_bytes()
-}
-
-fn rejection(status: u16, code: &str, message: &str) -> Vec<u8> {
-    response(status, &format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>"))
+#[test]
+fn the_proxy_refuses_an_upload_that_was_changed_after_it_was_signed() {
+    let home = TempDir::new().unwrap();
+    let Some(server) = Server::garage(home.path()) else { return };
+    let (sender, heads) = mpsc::channel();
+    let address = proxy(&server.address, move |head, original| {
+        sender.send(head.to_owned()).unwrap();
+        original
+    });
+    Runtime::new().unwrap().block_on(async {
+        let bucket = open_bucket("s3://logs", &variables(&address)).unwrap();
+        bucket.put("a", "xy".into()).await.unwrap();
+    });
+    let head = heads.try_recv().unwrap();
+    for (part, changed, code) in [
+        ("SignedHeaders=content-md5;", "SignedHeaders=", "AccessDenied"),
+        ("host: ", "x-amz-acl: private\r\nhost: ", "AccessDenied"),
+        ("/logs/a ", "/logs/b ", "SignatureDoesNotMatch"),
+        ("x-amz-date: 2", "x-amz-date: 1", "RequestTimeTooSkewed"),
+        ("content-length: 2\r\n", "", "MissingContentLength"),
+    ] {
+        assert_eq!(amazon::check(&head.replace(part, changed), b"xy").unwrap_err().code, code);
+    }
+    assert_eq!(amazon::check(&head, b"xz").unwrap_err().code, "BadDigest");
 }
 
 #[test]
@@ -132,9 +154,6 @@ fn commands_outlast_the_faults_of_a_bucket_and_find_all_of_a_listing_that_is_cut
     let failures = Arc::new(Mutex::new(0));
     let counted = Arc::clone(&failures);
     let address = proxy(&server.address, move |head, mut original| {
-        if head.starts_with("PUT") && !head.contains("content-md5: ") {
-            return rejection(400, "InvalidRequest", "Object Lock needs a checksum");
-        }
         let mut failures = counted.lock();
         *failures += usize::from(!head.contains("/prod/archive "));
         let text = String::from_utf8_lossy(&original).into_owned();
@@ -178,7 +197,7 @@ fn a_restored_log_is_read_without_the_permission_for_its_origin() {
         "archive restore s3://logs/prod orders --as shop --from 100 --no-gap",
         "archive copy s3://logs/prod shop",
     ] {
-        run_with(&cluster, &server.address, "", line).expect_success();
+        run_with(&cluster, &strict_proxy(&server.address), "", line).expect_success();
     }
     // A listing has the folder in its query, where slashes are escaped.
     for (denied, warning) in

@@ -1,4 +1,5 @@
-//! Two servers with the API of S3, and a proxy that injects faults. All of them listen on loopback.
+//! Two servers with the API of S3, and a proxy that enforces Amazon's rules and injects faults. All of them listen on
+//! loopback.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -9,11 +10,8 @@ use std::process::{Child, Command};
 use std::sync::Arc;
 use std::thread;
 
+use super::amazon::{self, KEY, REGION, SECRET};
 use crate::harness::{Cluster, Outcome, wait_until};
-
-const KEY: &str = "GK000000000000000000000001";
-pub(super) const SECRET: &str = "1111111111111111111111111111111111111111111111111111111111111111";
-const REGION: &str = "home";
 
 /// A server with the bucket `logs`.
 pub(super) struct Server {
@@ -143,7 +141,7 @@ pub(super) fn run_with(cluster: &Cluster, address: &str, changed: &str, line: &s
 }
 
 /// Starts a proxy, and returns its address. `edit` gets the head of each request and the server's response, and returns
-/// the response to send.
+/// the response to send. A request that Amazon would refuse reaches neither the server nor `edit`.
 pub(super) fn proxy(
     server: &str,
     edit: impl Fn(&str, Vec<u8>) -> Vec<u8> + Send + Sync + 'static,
@@ -155,23 +153,52 @@ pub(super) fn proxy(
         for mut client in listener.incoming().flatten() {
             let (server, edit) = (server.clone(), Arc::clone(&edit));
             thread::spawn(move || {
-                let (head, response) = forward(&client, &server)?;
-                client.write_all(&edit(&head, response))
+                let (head, body) = receive(&client)?;
+                let response = match amazon::check(&head, &body) {
+                    Ok(()) => edit(&head, forward(&head, &body, &server)?),
+                    Err(violation) => rejection(violation.status, violation.code, "Amazon's rules"),
+                };
+                client.write_all(&response)
             });
         }
     });
     address
 }
 
-/// Passes one request on, and returns its head and the response.
-fn forward(client: &TcpStream, server: &str) -> io::Result<(String, Vec<u8>)> {
-    let (mut client, mut head) = (BufReader::new(client), String::new());
-    while client.read_line(&mut head)? > 2 {}
+/// Starts a proxy without faults, and returns its address.
+pub(super) fn strict_proxy(server: &str) -> String {
+    proxy(server, |_, response| response)
+}
+
+pub(super) fn response(status: u16, body: &str) -> Vec<u8> {
+    format!("HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n{body}").into_bytes()
+}
+
+pub(super) fn rejection(status: u16, code: &str, message: &str) -> Vec<u8> {
+    response(status, &format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>"))
+}
+
+/// Returns the head and the body of a request.
+fn receive(client: &TcpStream) -> io::Result<(String, Vec<u8>)> {
+    let mut client = BufReader::new(client);
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        if client.read_line(&mut head)? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    let mut body = vec![0; length.unwrap_or(0)];
+    client.read_exact(&mut body)?;
+    Ok((head, body))
+}
+
+/// Passes a request on, and returns the response.
+fn forward(head: &str, body: &[u8], server: &str) -> io::Result<Vec<u8>> {
     let mut server = TcpStream::connect(server)?;
     write!(server, "{}\r\nconnection: close\r\n\r\n", head.trim_end())?;
-    io::copy(&mut client.take(length.unwrap_or(0)), &mut server)?;
+    server.write_all(body)?;
     let mut response = Vec::new();
     server.read_to_end(&mut response)?;
-    Ok((head, response))
+    Ok(response)
 }

@@ -2,6 +2,8 @@
 //!
 //! The one that comes with it limits the total time of an upload, which a slow link always exceeds. This one ends a
 //! request only when no byte moves. It also keeps the reason of a [rejection](super::rejection).
+//!
+//! Requests arrive here with their signature, so they are sent unchanged.
 
 use std::convert::Infallible;
 use std::pin::{Pin, pin};
@@ -10,7 +12,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
@@ -20,7 +21,6 @@ use hyper_util::client::legacy::connect::HttpConnector as TcpConnector;
 use hyper_util::rt::TokioExecutor;
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::text_file::{normalise_pem, read_bytes};
-use md5::{Digest, Md5};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
@@ -47,6 +47,10 @@ const FRAME_BYTES: usize = 16 << 10;
 /// Creates clients that trust certain CAs.
 #[derive(Debug)]
 pub(super) struct Https(ClientConfig);
+
+/// Hands out an existing client, so that several stores share its connections.
+#[derive(Debug)]
+pub(super) struct SharedClient(pub(super) HttpClient);
 
 #[derive(Debug)]
 struct Service(Client<HttpsConnector<TcpConnector>, Upload>);
@@ -95,15 +99,17 @@ impl HttpConnector for Https {
     }
 }
 
+impl HttpConnector for SharedClient {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(self.0.clone())
+    }
+}
+
 #[async_trait]
 impl HttpService for Service {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (mut head, body) = request.into_parts();
+        let (head, body) = request.into_parts();
         let rest = body.collect().await?.to_bytes();
-        if head.method == "PUT" {
-            let checksum = BASE64_STANDARD.encode(Md5::digest(&rest));
-            head.headers.insert("content-md5", checksum.parse().expect("Base64 is a valid value"));
-        }
         let token = head.headers.get("x-amz-security-token").cloned();
         let [is_listing, has_offset] = ["list-type=", "start-after="]
             .map(|name| head.uri.query().is_some_and(|query| query.contains(name)));

@@ -3,14 +3,17 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use object_store::ObjectStoreExt;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use md5::{Digest, Md5};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::client::HttpConnector;
 use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
 use object_store::path::Path;
+use object_store::{ClientOptions, HeaderMap, ObjectStoreExt};
 use url::Url;
 
-use super::https::Https;
+use super::https::{Https, SharedClient};
 use super::rejection::Rejection;
 use super::{Bucket, BucketError, Entry};
 
@@ -29,6 +32,9 @@ const PAGES_MAX: usize = 100_000;
 
 pub(super) struct S3 {
     store: AmazonS3,
+    /// Builds the store of an upload. These stores share their connections, and have the credentials of `store`.
+    uploads: AmazonS3Builder,
+    options: ClientOptions,
     prefix: Path,
 }
 
@@ -51,20 +57,45 @@ impl S3 {
             ));
         }
         check_label("the bucket's name", bucket)?;
-        let (mut builder, allows_http) = (AmazonS3Builder::new(), is_on("AWS_ALLOW_HTTP"));
+        let allows_http = is_on("AWS_ALLOW_HTTP");
+        let mut builder = AmazonS3Builder::new();
+        let mut options = ClientOptions::new();
         for name in variables.keys().filter(|name| name.starts_with("AWS_")) {
             if let (Ok(key), Some(value)) = (name.to_lowercase().parse(), get(name)) {
                 check_variable(name, value, allows_http)?;
-                builder = builder.with_config(key, value);
+                match key {
+                    AmazonS3ConfigKey::Client(key) => options = options.with_config(key, value),
+                    key => builder = builder.with_config(key, value),
+                }
             }
         }
         let bundle = get("AWS_CA_BUNDLE");
         let https = Https::new(bundle)
             .map_err(|error| format!("AWS_CA_BUNDLE={}: {error}", bundle.unwrap_or_default()))?;
-        let builder = builder.with_bucket_name(bucket).with_allow_http(allows_http);
-        let store =
-            builder.with_http_connector(https).build().map_err(|error| error.to_string())?;
-        Ok(Self { store, prefix: Path::from_url_path(prefix).map_err(|error| error.to_string())? })
+        let options = options.with_allow_http(allows_http);
+        let upload_client = https.connect(&options).map_err(|error| error.to_string())?;
+        let builder = builder
+            .with_bucket_name(bucket)
+            .with_client_options(options.clone())
+            .with_http_connector(https);
+        let store = builder.clone().build().map_err(|error| error.to_string())?;
+        let uploads = builder
+            .with_credentials(store.credentials().clone())
+            .with_http_connector(SharedClient(upload_client));
+        let prefix = Path::from_url_path(prefix).map_err(|error| error.to_string())?;
+        Ok(Self { store, uploads, options, prefix })
+    }
+
+    /// Returns a store that sends the `Content-MD5` of an object.
+    ///
+    /// A bucket with Object Lock requires a checksum, and this is the one that all servers know. Amazon refuses the
+    /// header unless it is signed. `object_store` takes extra headers to sign only for a whole store.
+    fn store_for_upload(&self, object: &[u8]) -> object_store::Result<AmazonS3> {
+        let checksum = BASE64_STANDARD.encode(Md5::digest(object));
+        let mut headers = HeaderMap::new();
+        headers.insert("content-md5", checksum.parse().expect("Base64 is a valid value"));
+        let options = self.options.clone().with_default_headers(headers);
+        self.uploads.clone().with_client_options(options).build()
     }
 
     fn path(&self, path: &str) -> Result<Path, BucketError> {
@@ -80,7 +111,9 @@ impl Bucket for S3 {
     }
 
     async fn put(&self, path: &str, bytes: Bytes) -> Result<(), BucketError> {
-        Ok(self.store.put(&self.path(path)?, bytes.into()).await.map(drop)?)
+        let store = self.store_for_upload(&bytes)?;
+        store.put(&self.path(path)?, bytes.into()).await?;
+        Ok(())
     }
 
     async fn get(&self, path: &str, bytes_max: usize) -> Result<Option<Bytes>, BucketError> {
