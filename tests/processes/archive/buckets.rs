@@ -250,3 +250,21 @@ fn a_listing_is_complete_although_the_server_ignores_its_offset_or_does_not_sort
         );
     }
 }
+
+#[test]
+fn an_empty_token_ends_a_listing_unless_that_is_truncated() {
+    let home = TempDir::new().unwrap();
+    let Some(server) = Server::garage(home.path()) else { return };
+    for token in ["<NextContinuationToken/>", "<NextContinuationToken></NextContinuationToken>"] {
+        for is_truncated in [false, true] {
+            let page = format!(
+                "<ListBucketResult><IsTruncated>{is_truncated}</IsTruncated>{token}</ListBucketResult>"
+            );
+            let address = proxy(&server.address, move |_, _| response(200, &page));
+            let listed = Runtime::new().unwrap().block_on(async {
+                open_bucket("s3://logs", &variables(&address)).unwrap().list("a", "", 10).await
+            });
+            assert_eq!(listed.is_err(), is_truncated, "{token}: {listed:?}");
+        }
+    }
+}

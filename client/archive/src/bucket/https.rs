@@ -136,7 +136,8 @@ impl HttpService for Service {
             return Err(failure(Rejection::new(head.status.as_u16(), &body, token)));
         }
         // Without a token, a listing can continue only after its last key, and only if the server supports that.
-        let continues = has("<NextContinuationToken>")
+        let has_token = has("<NextContinuationToken>") && !has("<NextContinuationToken></");
+        let continues = has_token
             || (has("<Contents>") || has("<CommonPrefixes>"))
                 && (!has_offset || has("<StartAfter>"));
         if is_listing && has("<IsTruncated>true") && !continues {

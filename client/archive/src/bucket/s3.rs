@@ -144,6 +144,8 @@ impl Bucket for S3 {
             let listed =
                 self.store.list_paginated(Some(&format!("{folder}/")), options.clone()).await;
             let PaginatedListResult { result, page_token } = listed?;
+            // Some servers end a listing with an empty token.
+            let page_token = page_token.filter(|token| !token.is_empty());
             let folders = result.common_prefixes.into_iter().map(|path| (path, None));
             let objects = result.objects.into_iter().map(|it| (it.location, Some(it.size)));
             let entry = |(path, bytes): (Path, _)| {
