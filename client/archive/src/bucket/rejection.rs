@@ -5,6 +5,19 @@ use std::fmt;
 use super::BucketError;
 
 const MESSAGE_CHARS_MAX: usize = 300;
+/// The codes with which Ceph and MinIO report that a quota is reached.
+const FULL_CODES: [&str; 2] = ["QuotaExceeded", "XMinioAdminBucketQuotaExceeded"];
+/// The codes after which a retry can succeed, whatever their status is.
+const TEMPORARY_CODES: [&str; 8] = [
+    "BadDigest",
+    "IDPCommunicationError",
+    "IncompleteBody",
+    "InternalError",
+    "RequestLimitExceeded",
+    "RequestTimeout",
+    "SlowDown",
+    "TooManyRequestsException",
+];
 
 /// The body of a response may quote the request with its session token, so only its code and its message are kept.
 #[derive(Debug)]
@@ -41,16 +54,17 @@ impl Rejection {
 
     /// Decides whether a retry can help, and adds advice where the code or the message tells the cause.
     pub(super) fn classify(&self) -> BucketError {
+        if self.is_full() {
+            return BucketError::Refused(format!(
+                "the bucket is full: free some space, or raise its quota ({self})"
+            ));
+        }
+        if self.is_temporary() {
+            return BucketError::Busy(self.to_string());
+        }
         let message = self.message.to_lowercase();
         let says = |words: &[&str]| words.iter().any(|it| message.contains(it));
         let advice = match (self.status, self.code.as_str()) {
-            (
-                _,
-                "RequestTimeout" | "IncompleteBody" | "BadDigest" | "SlowDown" | "InternalError",
-            )
-            | (307 | 408 | 409 | 429 | 500 | 502.., _) => {
-                return BucketError::Busy(self.to_string());
-            }
             (200..=299 | 404, "") => {
                 return BucketError::Unavailable(format!(
                     "the response is not one of S3 ({self}); check AWS_ENDPOINT_URL"
@@ -84,6 +98,18 @@ impl Rejection {
         let kind = if is_permanent { BucketError::Refused } else { BucketError::Rejected };
         kind(format!("{advice} ({self})"))
     }
+
+    fn is_full(&self) -> bool {
+        self.status == 507 || FULL_CODES.contains(&self.code.as_str())
+    }
+
+    fn is_temporary(&self) -> bool {
+        // KMS and STS throttle with the status 400, and with codes such as `KMS.ThrottlingException`.
+        let is_throttled = self.code.contains("Throttl");
+        is_throttled
+            || TEMPORARY_CODES.contains(&self.code.as_str())
+            || matches!(self.status, 307 | 408 | 409 | 429 | 500 | 502..)
+    }
 }
 
 impl fmt::Display for Rejection {
@@ -113,7 +139,11 @@ mod tests {
             ),
             (403, "RequestTimeTooSkewed", "too large", "Refused(\"the clocks"),
             (400, "InvalidRequest", "Bad request: Date is too old", "Rejected(\"the clocks"),
-            (400, "ThrottlingException", "rate exceeded", "Rejected("),
+            (400, "ThrottlingException", "rate exceeded", "Busy("),
+            (400, "KMS.ThrottlingException", "rate exceeded", "Busy("),
+            (400, "KMS.DisabledException", "the key is disabled", "Rejected("),
+            (507, "XMinioStorageFull", "no free space", "Refused(\"the bucket is full"),
+            (403, "QuotaExceeded", "", "Refused(\"the bucket is full"),
             (400, "ExpiredToken", "expired", "Refused("),
             (403, "InvalidObjectState", "not valid", "must be thawed"),
             (403, "AccessDenied", "Access Denied", "their permissions"),
