@@ -6,8 +6,8 @@ use std::num::NonZeroU8;
 use std::sync::{Arc, Weak};
 
 use inkfast_catalog::{Catalog, CatalogError, Registration};
-use inkfast_protocol::messages::{Fence, FenceStatus, Refused, kind};
-use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerIdentity, Refusal};
+use inkfast_protocol::messages::{Ends, Fence, FenceStatus, GetEnds, Refused, kind};
+use inkfast_protocol::{BookieId, EntryId, LedgerIdentity, Refusal};
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Backoff, Connection, Endpoint, Frame, Remote, Role, Stream, Target, denied};
 use prost::Message;
@@ -277,6 +277,18 @@ impl Connections {
         }
     }
 
+    /// Returns whether a bookie serves requests. The request names no ledger, so the bookie needs neither a permission
+    /// nor the metastore to respond.
+    async fn is_serving(&self, bookie: BookieId) -> bool {
+        let request = Frame::message(kind::GET_ENDS, &GetEnds::default());
+        match self.call::<Ends>(bookie, request, kind::ENDS).await {
+            // The bookie is unreachable, or says that it is still starting.
+            Err(Refusal::Unknown(_)) => false,
+            // A refusal is a response too. For example, an early release does not know this request.
+            Ok(_) | Err(_) => true,
+        }
+    }
+
     /// Returns the connections to a bookie that a kind of traffic has used.
     fn remotes(&self, bookie: BookieId, traffic: fn(Lane) -> Traffic) -> Vec<Remote> {
         let lanes = (bookie, traffic(Lane(0)))..=(bookie, traffic(Lane(u64::MAX)));
@@ -411,19 +423,15 @@ async fn leave_replaced(connections: Weak<Shared>, mut changes: watch::Receiver<
     }
 }
 
-/// Probes a failed bookie with status requests until it responds. The probe also ends if the bookie is not registered,
-/// because its next registration shows that it is back.
+/// Probes a failed bookie until it serves requests. The probe also ends if the bookie is not registered, because its
+/// next registration shows that it is back.
 async fn probe(connections: Weak<Shared>, bookie: BookieId) {
-    // Any ledger will do, whether it exists or not.
-    let Some(ledger) = LedgerId::new(0) else { return };
     let mut backoff = PROBE_BACKOFF;
     loop {
         let Some(connections) = connections.upgrade().map(Connections) else { return };
         let registry = connections.registry().clone();
-        let is_over = registry.registration(bookie).is_none() || {
-            let response = connections.end_on(bookie, ledger.into()).await;
-            matches!(response, Ok(_) | Err(Refusal::Deleted))
-        };
+        let is_over =
+            registry.registration(bookie).is_none() || connections.is_serving(bookie).await;
         // Drop the strong reference before the backoff, so that dropping the client stops the probe.
         drop(connections);
         if is_over {
