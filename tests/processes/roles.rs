@@ -35,6 +35,7 @@ fn operators_need_the_certificate_of_an_admin() {
 
     fs::rename(&elsewhere, &certificate).unwrap();
     cluster.cli.run(&["bookie", "drain", &address]).expect_success();
+    cluster.metastore.process().wait_for_log("inkfast_audit");
     let log = cluster.metastore.process().log();
     let audited = log.lines().find(|line| line.contains("inkfast_audit")).expect("an audit line");
     for expected in [&format!("write 'drains/{id}'")[..], "role=admin", "address=127.0.0.1"] {

@@ -1,9 +1,12 @@
-//! Commands whose output is not read, or that are stopped as the first process of a container.
+//! Commands and daemons whose output is not read, or that are stopped as the first process of a container.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::Write;
 use std::process::Command;
 
-use crate::harness::{Cluster, lines};
+use rustix::fs::{Mode, OFlags};
+
+use crate::harness::{Cluster, Process, Signal, lines, wait_until};
 
 /// Ends the reader of the output at once, and exits with the status of the command.
 const UNREAD: &str = r#""$0" "$@" | true; exit "${PIPESTATUS[0]}""#;
@@ -30,6 +33,38 @@ fn work_and_answers_do_not_depend_on_a_reader_of_the_output() {
     // These only print.
     cluster.cli.start_by(UNREAD, &["log", "read", "orders"]).wait().expect_success();
     cluster.cli.start_by(UNREAD, &["status", "--watch"]).wait().expect_success();
+}
+
+#[test]
+fn daemons_start_serve_and_stop_while_their_output_is_blocked() {
+    let mut cluster = Cluster::start(2);
+    cluster.metastore.kill();
+    let path = cluster.home().join("pipe");
+    assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
+    let flags = OFlags::RDWR | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let mut pipe = File::from(rustix::fs::open(&path, flags, Mode::empty()).unwrap());
+    while pipe.write(b"x").is_ok() {}
+
+    let start = |options: String| {
+        // The harness notices the exit by the end of its own pipe, which the daemon therefore keeps open.
+        let script = format!(r#"exec "$0" start {options} --certs certs 3>&1 >pipe 2>&1"#);
+        Process::start_by(&script, cluster.home(), None, &[])
+    };
+    let address = cluster.metastore.address;
+    let member = start(format!("metastore --dir metastore --listen {address}"));
+    let bookie = start(format!(
+        "bookie --dir third --min-free 0 --listen 127.0.0.1:0 --metastore {address}"
+    ));
+    wait_until("all three bookies store a record", || {
+        let mut write = cluster.cli.start(&["log", "write", "orders", "--ack-quorum", "3"]);
+        write.send(lines(0..1));
+        write.end_input();
+        write.wait().status == Some(0)
+    });
+    for daemon in [bookie, member] {
+        daemon.signal(Signal::Terminate);
+        daemon.wait().expect_success();
+    }
 }
 
 #[test]

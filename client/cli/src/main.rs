@@ -34,6 +34,7 @@ use clap::Parser;
 use inkfast_wire::check_no_key;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
+use tracing::Level;
 use tracing_subscriber::Layer;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::Targets;
@@ -60,6 +61,12 @@ const SERVER_LEVELS: &str = "info,openraft=error,openraft::raft=off";
 const COMMAND_LEVELS: &str = "error,inkfast_wire::text_file=warn";
 
 fn main() -> ExitCode {
+    let status = run();
+    output::daemon::flush();
+    status
+}
+
+fn run() -> ExitCode {
     if let Err(error) = std::env::args_os().try_for_each(|it| check_no_key("an argument", it)) {
         return fail(&CommandError::Usage(error.to_string()));
     }
@@ -84,6 +91,11 @@ fn main() -> ExitCode {
         }
         Err(error) => error.exit(),
     };
+    if arguments.starts_servers()
+        && let Err(error) = output::daemon::start()
+    {
+        return fail(&CommandError::Failed(format!("cannot start a thread: {error}")));
+    }
     let levels = if arguments.starts_servers() { SERVER_LEVELS } else { COMMAND_LEVELS };
     log_to_stderr(levels, &arguments);
     if arguments.starts_one_member() {
@@ -143,6 +155,8 @@ fn server_threads() -> usize {
 fn log_to_stderr(default_levels: &str, arguments: &Arguments) {
     let levels = std::env::var("RUST_LOG").ok().and_then(|levels| levels.parse::<Targets>().ok());
     let levels = levels.unwrap_or_else(|| default_levels.parse().unwrap_or_default());
+    // Whatever a reader has selected, it must learn that some of it is missing.
+    let levels = levels.with_target(output::daemon::DROPPED_LINES, Level::WARN);
     let fields = debug_fn(|writer, field, value| {
         let value = format!("{value:?}");
         match field.name() {

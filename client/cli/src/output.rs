@@ -13,8 +13,10 @@ use time::OffsetDateTime;
 use tokio::time::{Duration, sleep};
 
 pub(crate) use inkfast_control::text::counted;
-pub(crate) use progress::{Progress, Stderr};
+pub(crate) use progress::Progress;
 
+pub(crate) mod daemon;
+mod line_queue;
 mod progress;
 
 /// How long a command waits before it reports what it is waiting for.
@@ -179,11 +181,36 @@ pub(crate) fn print_line(line: impl fmt::Display) -> io::Result<()> {
 
 /// Writes and flushes a line. For commands that only print, and therefore exit on a broken pipe.
 pub(crate) fn write_line(line: impl fmt::Display) -> io::Result<()> {
+    let line = escaped_lines(line);
+    if let Some(queue) = daemon::stdout_queue() {
+        // A script that has seen the line `ready` expects the log to have the events before it.
+        daemon::flush();
+        queue.push(line.as_bytes());
+        return Ok(());
+    }
     progress::suspend(|| {
         let mut stdout = io::stdout().lock();
-        stdout.write_all(escaped_lines(line).as_bytes())?;
+        stdout.write_all(line.as_bytes())?;
         stdout.flush()
     })
+}
+
+/// Standard error, for whole lines. They neither garble a progress bar nor block a daemon.
+pub(crate) struct Stderr;
+
+impl Write for Stderr {
+    fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
+        match daemon::stderr_queue() {
+            Some(queue) => queue.push(lines),
+            None => progress::suspend(|| io::stderr().write_all(lines))?,
+        }
+        Ok(lines.len())
+    }
+
+    /// Does nothing, because each line is passed on at once.
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 #[cfg(test)]

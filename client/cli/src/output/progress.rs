@@ -1,6 +1,6 @@
 //! Progress bars and spinners for long commands, shown only if standard error is a terminal.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -88,18 +88,5 @@ pub(super) fn suspend<T>(print: impl FnOnce() -> T) -> T {
     match BARS.get() {
         Some(bars) => bars.suspend(print),
         None => print(),
-    }
-}
-
-/// Standard error, for whole lines that must not garble the bars.
-pub(crate) struct Stderr;
-
-impl Write for Stderr {
-    fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
-        suspend(|| io::stderr().write_all(lines)).map(|()| lines.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
     }
 }
