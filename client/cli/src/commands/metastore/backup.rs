@@ -1,6 +1,8 @@
 //! A backup of a running metastore.
 
+use std::fs::Permissions;
 use std::io::ErrorKind;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use inkfast_metastore::state::LEAP;
@@ -13,6 +15,34 @@ use uuid::Uuid;
 use super::request_error;
 use crate::error::CommandError;
 use crate::output::print_line;
+
+/// Who may read a new backup, which holds all metadata of the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Readers {
+    Owner,
+    OwnerAndGroup,
+}
+
+/// The file name of a scheduled backup, `CLUSTER-REVISION.backup`. The order of these names does not depend on a clock.
+#[derive(Clone, Copy)]
+pub(crate) struct ScheduledName {
+    pub(crate) cluster: Uuid,
+    pub(crate) revision: u64,
+}
+
+impl ScheduledName {
+    /// Returns none for a file that no member has named.
+    pub(crate) fn of(file: &Path) -> Option<Self> {
+        let text = file.file_name()?.to_str()?;
+        let (cluster, revision) = text.strip_suffix(".backup")?.rsplit_once('-')?;
+        let name = Self { cluster: cluster.parse().ok()?, revision: revision.parse().ok()? };
+        (name.file_name() == text).then_some(name)
+    }
+
+    fn file_name(self) -> String {
+        format!("{}-{:020}.backup", self.cluster, self.revision)
+    }
+}
 
 /// Returns the backup at a path, if there is one. Fails if anything else is there.
 pub(super) async fn existing(file: &Path) -> Result<Option<BackupSummary>, CommandError> {
@@ -33,7 +63,7 @@ pub(super) async fn existing(file: &Path) -> Result<Option<BackupSummary>, Comma
 pub(super) async fn run(store: &RemoteMetastore, file: &Path) -> Result<(), CommandError> {
     let mut backup = store.backup().await.map_err(request_error)?;
     let part = part_of(file);
-    let written = match receive(&mut backup, &part).await {
+    let written = match receive(&mut backup, &part, Readers::Owner).await {
         Ok(bytes) => put_in_place(&part, file).await.map(|()| bytes),
         Err(error) => Err(error),
     };
@@ -44,16 +74,18 @@ pub(super) async fn run(store: &RemoteMetastore, file: &Path) -> Result<(), Comm
     Ok(print_line(format_args!("backup {} {} bytes", file.display(), written?))?)
 }
 
-/// Writes a backup to `part`, which it replaces, and renames it to the name that its summary gets. Returns its path.
-pub(crate) async fn write_named(
+/// Writes a backup to `part`, which it replaces, and gives it its [`ScheduledName`]. Returns its path.
+pub(crate) async fn write_scheduled(
     store: &RemoteMetastore,
     part: &Path,
-    name: impl FnOnce(&BackupSummary) -> String,
+    readers: Readers,
 ) -> Result<PathBuf, CommandError> {
     // If it stays, creating it fails.
     let _ = fs::remove_file(part).await;
-    receive(&mut store.backup().await.map_err(request_error)?, part).await?;
-    let file = part.with_file_name(name(&check_backup(part).await?));
+    receive(&mut store.backup().await.map_err(request_error)?, part, readers).await?;
+    let summary = check_backup(part).await?;
+    let name = ScheduledName { cluster: summary.cluster, revision: summary.revision.get() };
+    let file = part.with_file_name(name.file_name());
     rename_durably(part, &file).await.map(|()| file)
 }
 
@@ -65,12 +97,15 @@ pub(super) async fn of_directory(dir: &Path, file: &Path) -> Result<(), CommandE
 }
 
 /// Writes the whole backup to disk and returns its size in bytes.
-async fn receive(backup: &mut Backup, part: &Path) -> Result<u64, CommandError> {
+async fn receive(backup: &mut Backup, part: &Path, readers: Readers) -> Result<u64, CommandError> {
     let unwritable = |error| CommandError::unwritable(part, &error);
     let mut options = File::options();
-    // Only for the owner: the backup holds all metadata of the cluster.
     options.write(true).create_new(true).mode(0o600);
     let mut file = options.open(part).await.map_err(unwritable)?;
+    if readers == Readers::OwnerAndGroup {
+        // Unlike the mode at the creation, this one does not depend on the umask.
+        file.set_permissions(Permissions::from_mode(0o640)).await.map_err(unwritable)?;
+    }
     let mut bytes = 0;
     while let Some(piece) = backup.next().await.map_err(request_error)? {
         file.write_all(&piece).await.map_err(unwritable)?;

@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
-use crate::commands::metastore::backup::write_named;
+use crate::commands::metastore::backup::{Readers, ScheduledName, write_scheduled};
 use crate::error::CommandError;
 use crate::output::to_unix_ms;
 
@@ -21,21 +21,21 @@ pub(super) const DEFAULT_KEPT: usize = 24;
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(600);
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
-const SUFFIX: &str = ".backup";
 
-/// Writes backups named `CLUSTER-REVISION.backup`. Their order does not depend on a clock.
+/// Writes backups at an interval, and deletes the oldest ones.
 pub(super) struct Schedule {
     dir: PathBuf,
     interval: Duration,
     kept: usize,
+    readers: Readers,
     started: SystemTime,
     /// When the newest backup was written.
     newest: Mutex<Option<SystemTime>>,
 }
 
 impl Schedule {
-    pub(super) fn new(dir: PathBuf, interval: Duration, kept: usize) -> Self {
-        Self { dir, interval, kept, started: SystemTime::now(), newest: Mutex::default() }
+    pub(super) fn new(dir: PathBuf, interval: Duration, kept: usize, readers: Readers) -> Self {
+        Self { dir, interval, kept, readers, started: SystemTime::now(), newest: Mutex::default() }
     }
 
     /// Writes backups and exports the age of the newest, until it is dropped. Calls `report` after each try.
@@ -91,10 +91,7 @@ impl Schedule {
             }
         }
         let began = Instant::now();
-        let file = write_named(store, part, |it| {
-            format!("{}-{:020}{SUFFIX}", it.cluster, it.revision.get())
-        })
-        .await?;
+        let file = write_scheduled(store, part, self.readers).await?;
         *self.newest.lock() = Some(SystemTime::now());
         tracing::info!(file = %file.display(), "backup written");
         for (old, _) in
@@ -107,14 +104,12 @@ impl Schedule {
 
     /// Returns the backups of a cluster by ascending revision, each with the time of its writing.
     async fn list(&self, cluster: Uuid) -> Result<Vec<(PathBuf, SystemTime)>, CommandError> {
-        let (dir, prefix) = (self.dir.clone(), format!("{cluster}-"));
+        let dir = self.dir.clone();
         let list = move || {
             let mut backups = Vec::new();
             for entry in fs::read_dir(dir)? {
                 let entry = entry?;
-                let name = entry.file_name().to_string_lossy().into_owned();
-                let revision = name.strip_prefix(&prefix).and_then(|it| it.strip_suffix(SUFFIX));
-                if revision.is_some_and(|it| it.len() == 20 && it.parse::<u64>().is_ok()) {
+                if ScheduledName::of(&entry.path()).is_some_and(|name| name.cluster == cluster) {
                     backups.push((entry.path(), entry.metadata()?.modified()?));
                 }
             }

@@ -21,6 +21,7 @@ use super::bookie::bytes_or_percent;
 use super::{
     StopSignals, http_config, name_or_names, or_list, or_path, print_ready, required, serve_http,
 };
+use crate::commands::metastore::backup::Readers;
 use crate::commands::{addresses, rack};
 use crate::config::{load_identity, read};
 use crate::error::CommandError;
@@ -95,6 +96,10 @@ pub(crate) struct MetastoreSettings {
     /// How many scheduled backups are kept [default: 24]
     #[arg(long, value_name = "N")]
     backup_keep: Option<NonZeroUsize>,
+    /// Lets the group of each new scheduled backup read it, with mode 0640 instead of 0600. A backup has all metadata,
+    /// and the keys that programs store in the metastore
+    #[arg(long)]
+    backup_group_readable: bool,
 }
 
 impl MetastoreSettings {
@@ -120,6 +125,7 @@ impl MetastoreSettings {
             backup_dir: or_path(self.backup_dir, file.backup_dir, path),
             backup_interval: self.backup_interval.or(file.backup_interval),
             backup_keep: self.backup_keep.or(file.backup_keep),
+            backup_group_readable: self.backup_group_readable || file.backup_group_readable,
         })
     }
 
@@ -178,7 +184,12 @@ impl MetastoreSettings {
         let usage = |why: &str| Err(CommandError::Usage(why.to_owned()));
         let interval = self.backup_interval.unwrap_or(backups::DEFAULT_INTERVAL);
         let kept = self.backup_keep.map_or(backups::DEFAULT_KEPT, NonZeroUsize::get);
+        let readers =
+            if self.backup_group_readable { Readers::OwnerAndGroup } else { Readers::Owner };
         match &self.backup_dir {
+            None if self.backup_group_readable => {
+                usage("--backup-group-readable needs --backup-dir")
+            }
             None if self.backup_interval.is_none() && self.backup_keep.is_none() => Ok(None),
             None => usage("--backup-interval and --backup-keep need --backup-dir"),
             Some(_) if interval < Duration::from_secs(1) => {
@@ -187,7 +198,7 @@ impl MetastoreSettings {
             Some(dir) if self.dir.as_ref().is_some_and(|data| dir.starts_with(data)) => usage(
                 "--backup-dir must be outside the data directory, with which it would be lost",
             ),
-            Some(dir) => Ok(Some(Schedule::new(dir.clone(), interval, kept))),
+            Some(dir) => Ok(Some(Schedule::new(dir.clone(), interval, kept, readers))),
         }
     }
 
