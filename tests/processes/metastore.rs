@@ -1,6 +1,7 @@
 //! A metastore of several members, which are killed, paused, cut off, added, removed and restored.
 
 mod backup;
+mod backup_permissions;
 mod full_disk;
 mod invalid_calls;
 mod leader_failures;

@@ -19,6 +19,7 @@ pub(super) mod backup;
 mod inspect;
 mod restore;
 pub(super) mod sources;
+mod unreadable;
 mod view;
 
 /// How often a transfer of the leadership is tried.

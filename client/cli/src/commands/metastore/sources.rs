@@ -12,6 +12,7 @@ use inkfast_metastore_server::{BackupContents, BackupSummary, read_backup};
 use tokio::task::spawn_blocking;
 use uuid::Uuid;
 
+use super::unreadable::{Chosen, Unreadable, check_superseded};
 use crate::error::CommandError;
 use crate::output::note;
 
@@ -32,12 +33,17 @@ impl Backup {
         Ok(Self { path, snapshot, summary, next_ledger: next_number })
     }
 
-    /// Like [`read`](Self::read), but names the source in the error. One of a directory's backups is skipped if it
-    /// cannot be read.
+    /// Like [`read`](Self::read), but names the source in the error. One of a directory's backups is skipped if it is
+    /// corrupt, and added to `unreadable` if it may not be read.
     async fn read_source(
         path: PathBuf,
         is_one_of_many: bool,
+        unreadable: &mut Vec<Unreadable>,
     ) -> Result<Option<Self>, CommandError> {
+        if is_one_of_many && let Some(file) = Unreadable::examine(&path) {
+            unreadable.push(file);
+            return Ok(None);
+        }
         let name = path.display().to_string();
         match Self::read(path).await {
             Ok(backup) => Ok(Some(backup)),
@@ -56,6 +62,15 @@ impl Backup {
     /// Decodes the logs and their settings.
     pub(super) fn settings(&self) -> Result<Settings, CommandError> {
         Ok(Settings::new(self.summary.cluster, self.next_ledger, &self.snapshot)?)
+    }
+
+    fn as_chosen(&self) -> Chosen {
+        Chosen {
+            cluster: self.summary.cluster,
+            revision: self.summary.revision.get(),
+            changed_ms: self.settings().map_or(0, |settings| settings.time_ms),
+            is_last_resort: false,
+        }
     }
 
     /// Orders the sources of one cluster. The latest restore wins, then a source that was not rolled back, and then the
@@ -77,8 +92,11 @@ pub(super) async fn best_of(
     outlines: &mut Vec<Outline>,
 ) -> Result<Option<Backup>, CommandError> {
     let mut best = None::<Backup>;
+    let mut unreadable = Vec::new();
     for (path, is_one_of_many) in sources.into_iter().flat_map(expand) {
-        let Some(next) = Backup::read_source(path, is_one_of_many).await? else { continue };
+        let Some(next) = Backup::read_source(path, is_one_of_many, &mut unreadable).await? else {
+            continue;
+        };
         if let Some(other) = best.as_ref().filter(|it| it.summary.cluster != next.summary.cluster) {
             return Err(CommandError::Failed(format!(
                 "{} and {} belong to different clusters: pass only the sources of the lost one",
@@ -91,6 +109,9 @@ pub(super) async fn best_of(
             best = Some(next);
         }
     }
+    if !unreadable.is_empty() {
+        check_superseded(&unreadable, best.as_ref().map(Backup::as_chosen))?;
+    }
     Ok(best)
 }
 
@@ -101,19 +122,32 @@ pub(crate) async fn settings_in(
     current: Option<Uuid>,
 ) -> Result<(PathBuf, Settings), CommandError> {
     let mut best = BTreeMap::<Uuid, Backup>::new();
+    let mut unreadable = Vec::new();
     for (path, is_one_of_many) in expand(source.clone()) {
-        let Some(next) = Backup::read_source(path, is_one_of_many).await? else { continue };
+        let Some(next) = Backup::read_source(path, is_one_of_many, &mut unreadable).await? else {
+            continue;
+        };
         if best.get(&next.summary.cluster).is_none_or(|best| next.rank() > best.rank()) {
             best.insert(next.summary.cluster, next);
         }
     }
-    let decode = |it: Backup| it.settings().map(|settings| (it.path, settings));
+    let decode = |backup: Backup| backup.settings().map(|settings| (backup, settings));
     let all = best.into_values().map(decode).collect::<Result<Vec<_>, _>>()?;
     // Prefer a backup with logs. A newer cluster may have been started for a restore, and lost while still empty.
     let rank = |it: &Settings| (Some(it.cluster) != current, !it.logs.is_empty(), it.time_ms);
-    all.into_iter().max_by_key(|(_, settings)| rank(settings)).ok_or_else(|| {
-        CommandError::Failed(format!("no backup in {} can be read", source.display()))
-    })
+    let Some((backup, settings)) = all.into_iter().max_by_key(|(_, settings)| rank(settings))
+    else {
+        check_superseded(&unreadable, None)?;
+        return Err(CommandError::Failed(format!("no backup in {} can be read", source.display())));
+    };
+    let is_of_current = Some(settings.cluster) == current;
+    if current.is_some() && !is_of_current {
+        // No backup of the current cluster would have been chosen, however new it is.
+        unreadable.retain(|file| file.cluster() != current);
+    }
+    let is_last_resort = is_of_current || settings.logs.is_empty();
+    check_superseded(&unreadable, Some(Chosen { is_last_resort, ..backup.as_chosen() }))?;
+    Ok((backup.path, settings))
 }
 
 /// Returns the backups in a directory, or else the path itself. Each says whether it is one of a directory's.

@@ -1,0 +1,66 @@
+//! Who may read the scheduled backups, and commands that may not.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::PathBuf;
+
+use crate::harness::{Cluster, Outcome, wait_until};
+
+/// Restarts the member with a new directory of backups, and returns its first one.
+fn schedule_backup(cluster: &mut Cluster, options: &[&str]) -> PathBuf {
+    let dir = cluster.home().join("backups");
+    fs::create_dir(&dir).unwrap();
+    cluster.metastore.restart_with(options);
+    let find = || {
+        let mut files = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path());
+        files.find(|file| file.extension().unwrap() == "backup")
+    };
+    wait_until("there is a backup", || find().is_some());
+    find().unwrap()
+}
+
+/// Runs a command line to which the modes of files apply, also if the tests run as root.
+fn run_unprivileged(cluster: &Cluster, line: &str) -> Outcome {
+    let script = r#"[ "$EUID" = 0 ] && exec setpriv --inh-caps=-all --bounding-set=-all "$0" "$@"; exec "$0" "$@""#;
+    cluster.cli.start_by(script, &Vec::from_iter(line.split(' '))).wait()
+}
+
+#[test]
+fn the_group_may_read_backups_only_with_the_option() {
+    let mut cluster = Cluster::start(0);
+    let private = schedule_backup(&mut cluster, &["--backup-dir", "backups"]);
+    assert_eq!(private.metadata().unwrap().mode() & 0o777, 0o600);
+    cluster.metastore.kill();
+    fs::remove_dir_all(cluster.home().join("backups")).unwrap();
+    let shared = schedule_backup(&mut cluster, &["--backup-group-readable"]);
+    assert_eq!(shared.metadata().unwrap().mode() & 0o777, 0o640);
+}
+
+#[test]
+fn a_restore_stops_if_it_may_not_read_the_newest_backup() {
+    let mut cluster = Cluster::start(3);
+    for line in [
+        "log write orders",
+        "archive init ./archive",
+        "metastore backup old.backup",
+        "log cursors orders --set billing 0",
+    ] {
+        cluster.cli.run(&Vec::from_iter(line.split(' '))).expect_success();
+    }
+    let newest = schedule_backup(&mut cluster, &["--backup-dir", "backups"]);
+    fs::set_permissions(&newest, Permissions::from_mode(0o000)).unwrap();
+    fs::rename(cluster.home().join("old.backup"), cluster.home().join("backups/old.backup"))
+        .unwrap();
+
+    let restore = "archive restore ./archive --all --dry-run --settings backups";
+    for line in
+        [restore, "metastore recover --dry-run backups", "metastore backup --inspect backups"]
+    {
+        let error = run_unprivileged(&cluster, line).expect_failure(1);
+        assert!(error.contains(newest.file_name().unwrap().to_str().unwrap()), "{error}");
+        assert!(error.contains("pass the file of another backup"), "{error}");
+    }
+    run_unprivileged(&cluster, &format!("{restore}/old.backup")).expect_success();
+    run_unprivileged(&cluster, "metastore backup backups/new.backup").expect_success();
+    run_unprivileged(&cluster, restore).expect_success();
+}
