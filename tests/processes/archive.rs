@@ -15,6 +15,7 @@ mod buckets;
 mod reports;
 mod restores;
 mod servers;
+mod warnings;
 
 /// Runs a command line without quotes.
 pub(crate) fn run(cluster: &Cluster, line: &str) -> Outcome {

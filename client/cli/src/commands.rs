@@ -13,6 +13,7 @@ use crate::error::{CommandError, ignore_closed_output};
 pub(crate) use bench::stage_layer;
 
 mod access;
+mod advice;
 mod archive;
 mod bench;
 pub(crate) mod bookie;

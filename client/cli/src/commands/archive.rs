@@ -11,6 +11,7 @@ use inkfast_archive::internal::{Contents, Lineage, PATIENCE, folder_id, has_id};
 use serde::Serialize;
 use tokio::time::sleep;
 
+use crate::commands::advice::for_advice;
 use crate::error::{CommandError, ignore_closed_output};
 use crate::output::{Output, Progress, note};
 
@@ -123,13 +124,10 @@ impl ArchiveCommand {
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         match self {
             Self::Init { archive, output } => {
-                let archive = archive.open()?;
-                let (id, created) = archive.init().await?;
-                if created && !archive.contents(None).await.unwrap_or_default().logs.is_empty() {
-                    note(
-                        "warning: the archive has logs already, and has got a new id: delete the cursor of the earlier \
-                         id from each log with `inkfast log cursors`, or it holds retention back",
-                    );
+                let archive = archive.open_without_patience()?;
+                let (id, created) = patient(&archive).init().await?;
+                if created {
+                    warn_of_existing_logs(&archive).await;
                 }
                 let others = std::fs::read_dir(archive.to_string().trim_start_matches("file://"));
                 if created && others.is_ok_and(|entries| entries.count() > 2) {
@@ -151,10 +149,10 @@ impl ArchiveCommand {
 
 impl UrlArg {
     fn open(&self) -> Result<Archive, CommandError> {
-        Ok(patient(&self.open_for_daemon()?))
+        Ok(patient(&self.open_without_patience()?))
     }
 
-    fn open_for_daemon(&self) -> Result<Archive, CommandError> {
+    fn open_without_patience(&self) -> Result<Archive, CommandError> {
         Archive::open(&self.url).map_err(|error| CommandError::Usage(error.to_string()))
     }
 }
@@ -174,14 +172,18 @@ impl ArchiveOption {
         Ok(self.open()?.into_iter().fold(client.clone(), Client::with_archive))
     }
 
-    pub(crate) fn open(&self) -> Result<Option<Archive>, CommandError> {
+    fn open(&self) -> Result<Option<Archive>, CommandError> {
+        Ok(self.open_without_patience()?.as_ref().map(patient))
+    }
+
+    /// Returns an archive that does not wait for a failing bucket to recover.
+    pub(crate) fn open_without_patience(&self) -> Result<Option<Archive>, CommandError> {
         let archive = match self.archive.as_deref() {
             Some("") => Ok(None),
             Some(url) => Archive::open(url).map(Some),
             None => Archive::from_env(),
         };
-        let archive = archive.map_err(|error| CommandError::Usage(error.to_string()))?;
-        Ok(archive.as_ref().map(patient))
+        archive.map_err(|error| CommandError::Usage(error.to_string()))
     }
 }
 
@@ -224,6 +226,20 @@ impl HistoryArgs {
         };
         Ok((lineage, log.clone()))
     }
+}
+
+/// Warns if an archive that has just got a new id is not empty.
+async fn warn_of_existing_logs(archive: &Archive) {
+    let has = match for_advice(archive.contents(None)).await {
+        Some(contents) if contents.logs.is_empty() => return,
+        Some(_) => "has",
+        // The listing of an archive with many logs can time out too.
+        None => "may have",
+    };
+    note(format_args!(
+        "warning: the archive {has} logs already, and has got a new id: delete the cursor of the earlier id from each \
+         log with `inkfast log cursors`, or it holds retention back"
+    ));
 }
 
 /// Returns the logs that have had a name, or all logs. Fails if the name is unknown.

@@ -1,10 +1,12 @@
 //! `inkfast log`: commands for named logs.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use inkfast::config::parse_duration;
+use inkfast::internal::LogIdentity;
 use inkfast::{Client, Error, Log};
+use inkfast_archive::Archive;
 use inkfast_archive::internal::{folder, folder_id};
 use inkfast_catalog::access::Right;
 use inkfast_protocol::log::Positions;
@@ -12,6 +14,7 @@ use tokio::time::timeout;
 
 use super::archive::ArchiveOption;
 use super::records::{FormatArgs, Printer, check_range};
+use crate::commands::advice::for_advice;
 use crate::error::CommandError;
 use crate::input::{confirm, time_before};
 use crate::output::{Format, Output, exact_date, note, print_line, quoted, records, say_if_long};
@@ -244,11 +247,13 @@ impl ReadArgs {
             printed += 1;
         }
         printer.flush()?;
-        if printed == 0 && self.limit != Some(0) {
-            let end = log.end().await?;
-            if from.is_some_and(|from| from > end) {
-                note(format_args!("log {} ends before position {end}", self.name));
-            }
+        if printed == 0
+            && self.limit != Some(0)
+            && let Some(from) = from
+            && let Some(end) = for_advice(log.end()).await
+            && from > end
+        {
+            note(format_args!("log {} ends before position {end}", self.name));
         }
         Ok(())
     }
@@ -277,31 +282,62 @@ impl SourceArgs {
         let Some(since) = self.since else { return Ok(from) };
         let time = time_before(since);
         let first = log.position_at(time).await?;
-        let known = client.catalog().log(log.name()).await?.map(|known| known.value);
-        let known = known.filter(|known| 0 < first && first <= known.first());
-        if let Some((archive, known)) = self.archive.open()?.zip(known) {
-            let earlier = log.read(first - 1..first).next().await;
-            // Warn if the record before `first` is within the period. If that record cannot be read, because of a hole
-            // or a failure, the archive may still have records of the period.
-            let has = match earlier {
-                Some(Ok(record)) if record.time < time => return Ok(Some(first)),
-                Some(Err(Error::Trimmed { .. })) | None => return Ok(Some(first)),
-                Some(Ok(_)) => "has",
-                Some(Err(_)) => "may have",
-            };
-            // A restored log may have no folder in the archive yet, so point to its origin if that has the records.
-            let origin = log.origin(known.id).await?.filter(|origin| first <= origin.end);
-            let source = origin.map_or_else(|| log.identity(known.id), |origin| Ok(origin.log))?;
-            note(format_args!(
-                "warning: --since sees only the bookies, and the archive {has} earlier records of this period: read them \
-                 with `inkfast archive read --since {} --to {} --id {} -- {archive} {}`",
-                exact_date(time),
-                first - 1,
-                folder_id(&source),
-                quoted(&source.name)
-            ));
+        if let Some(archive) = self.archive.open_without_patience()? {
+            warn_of_archived_records(client, &archive, log.name(), time, first).await;
         }
         Ok(Some(first))
+    }
+}
+
+/// Warns if the period from `since` on has records before `first`, which only the archive has.
+async fn warn_of_archived_records(
+    client: &Client,
+    archive: &Archive,
+    name: &str,
+    since: SystemTime,
+    first: u64,
+) {
+    let Some(previous) = first.checked_sub(1) else { return };
+    let log = client.clone().with_archive(archive.clone()).log(name);
+    let Some(source) = for_advice(archived_as(client, &log, previous)).await.flatten() else {
+        return;
+    };
+    let is_in_period = async {
+        match log.read(previous..first).next().await {
+            Some(Ok(record)) => Ok(record.time >= since),
+            Some(Err(Error::Trimmed { .. })) | None => Ok(false),
+            Some(Err(error)) => Err(error),
+        }
+    };
+    let has = match for_advice(is_in_period).await {
+        Some(false) => return,
+        Some(true) => "has",
+        // The archive has a hole there, fails or is slow. It may still have records of the period.
+        None => "may have",
+    };
+    note(format_args!(
+        "warning: --since sees only the bookies, and the archive {has} earlier records of this period: read them \
+         with `inkfast archive read --since {} --to {previous} --id {} -- {archive} {}`",
+        exact_date(since),
+        folder_id(&source),
+        quoted(&source.name)
+    ));
+}
+
+/// Returns the log under which an archive would have a position. Returns `None` unless the position is trimmed.
+async fn archived_as(
+    client: &Client,
+    log: &Log,
+    position: u64,
+) -> Result<Option<LogIdentity>, Error> {
+    let Some(known) = client.catalog().log(log.name()).await? else { return Ok(None) };
+    if position >= known.value.first() {
+        return Ok(None);
+    }
+    // A restored log may have no folder in the archive yet, so point to its origin if that has the record.
+    match log.origin(known.value.id).await? {
+        Some(origin) if position < origin.end => Ok(Some(origin.log)),
+        _ => Ok(Some(log.identity(known.value.id)?)),
     }
 }
 

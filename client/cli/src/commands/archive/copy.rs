@@ -95,7 +95,8 @@ impl CopyArgs {
         let http = futures::future::OptionFuture::from(self.http.map(serve)).await.transpose()?;
         archive.id().await?;
         // A daemon does not wait for a failing bucket. It continues with the other logs, and retries in its next pass.
-        let archive = if self.every.is_some() { self.archive.open_for_daemon()? } else { archive };
+        let archive =
+            if self.every.is_some() { self.archive.open_without_patience()? } else { archive };
         let (identity, client) = (config.identity.clone(), Client::connect(config.clone()).await?);
         let cluster = client.cluster_id();
         let archiver = Archiver::new(client, archive.clone(), self.patterns, self.rate)?;

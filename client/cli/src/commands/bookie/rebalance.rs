@@ -18,6 +18,7 @@ use tokio::signal::ctrl_c;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::commands::advice::for_advice;
 use crate::error::CommandError;
 use crate::output::{Output, Progress, note, print_line};
 
@@ -83,7 +84,8 @@ impl RebalanceArgs {
         if bookies.iter().filter_map(|it| it.registration()).any(|it| it.room_bytes.is_none()) {
             note("warning: bookies of an earlier release receive no ledgers: upgrade them first");
         }
-        if !client.catalog().rebalances().await?.is_empty() {
+        let others = for_advice(client.catalog().rebalances()).await;
+        if others.is_some_and(|others| !others.is_empty()) {
             note(
                 "warning: another rebalance is in progress: the plan assumes that its moves succeed",
             );

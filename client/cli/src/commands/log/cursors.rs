@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::stats::{readable, survey};
 use super::view::figure;
+use crate::commands::advice::for_advice;
 use crate::error::CommandError;
 use crate::input::parse_time;
 use crate::output::{Output, note, table};
@@ -131,9 +132,7 @@ impl CursorsArgs {
         };
         let log = client.log(name);
         let before = log.cursors().await?;
-        let positions = (log.positions().await)
-            .inspect_err(|error| note(format_args!("warning: the lag is unknown: {error}")))
-            .ok();
+        let mut moved_to = None;
         if let Some((name, target)) = self.target()? {
             check_owner(client, &log, name).await?;
             let position = target.position(&log, name).await?;
@@ -144,17 +143,14 @@ impl CursorsArgs {
                 }
                 None => note(format_args!("cursor {name:?} created at {position}")),
             }
-            let first = log.first().await?;
-            if position < first {
+            if let Some(first) = for_advice(log.first()).await
+                && position < first
+            {
                 note(format_args!(
                     "warning: the log begins at {first}, and earlier records are deleted"
                 ));
             }
-            if let Some(end) = positions.as_ref().map(|it| it.end).filter(|end| position > *end) {
-                note(format_args!(
-                    "warning: the log ends at {end}, so the consumer will skip future records"
-                ));
-            }
+            moved_to = Some(position);
         }
         if let Some(name) = &self.delete {
             let Some(position) = before.get(name) else {
@@ -165,6 +161,18 @@ impl CursorsArgs {
             };
             log.cursor(name).delete().await?;
             note(format_args!("cursor {name:?} deleted at {position}"));
+        }
+        // The lag is read after the change, which must not wait for bookies that are down.
+        let positions = (log.positions().await)
+            .inspect_err(|error| note(format_args!("warning: the lag is unknown: {error}")))
+            .ok();
+        if let Some(position) = moved_to
+            && let Some(Positions { end, .. }) = positions
+            && position > end
+        {
+            note(format_args!(
+                "warning: the log ends at {end}, so the consumer will skip future records"
+            ));
         }
         let held_by = log.retention_status(log.retention().await?).await?.held_by;
         let view = CursorsView::read(client, &log, positions.as_ref(), held_by.as_deref()).await?;
@@ -191,7 +199,10 @@ impl Target {
             }
             Self::Time(time) => {
                 let position = log.position_at(time).await?;
-                if position > 0 && position <= log.first().await? {
+                if position > 0
+                    && let Some(first) = for_advice(log.first()).await
+                    && position <= first
+                {
                     note(
                         "warning: the log is trimmed, and may have had earlier records of that period",
                     );

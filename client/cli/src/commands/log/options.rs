@@ -13,6 +13,7 @@ use serde::Serialize;
 
 use super::properties::{PropertiesView, PropertyChanges};
 use super::selection::{Batch, Selection};
+use crate::commands::advice::for_advice;
 use crate::error::CommandError;
 use crate::output::{Output, note};
 
@@ -151,10 +152,12 @@ impl OptionsArgs {
             }
             None => None,
         };
-        let mut failover = Failover::new(Arc::unwrap_or_clone(catalog.roster().await?));
         let takeover = Takeover { rule: options.rule(), open: None, is_full: false };
         let is_sealed = known.is_some_and(|it| it.value.sealed);
-        if let Some(why) = failover.obstacle(takeover).filter(|_| !is_sealed) {
+        if !is_sealed
+            && let Some(roster) = for_advice(catalog.roster()).await
+            && let Some(why) = Failover::new(Arc::unwrap_or_clone(roster)).obstacle(takeover)
+        {
             note(format_args!(
                 "warning: the cluster cannot meet these options, so the next takeover of log {name} would fail: {why}"
             ));

@@ -10,16 +10,13 @@ use inkfast_catalog::access::Right;
 use inkfast_catalog::cursors::is_archive_cursor;
 use inkfast_disk::parse_bytes;
 use serde::Serialize;
-use tokio::time::timeout;
 
 use super::policy::{PolicyView, duration, size};
 use super::selection::{Batch, Selection};
+use crate::commands::advice::for_advice;
 use crate::error::CommandError;
 use crate::input::confirm;
 use crate::output::{Output, counted, note};
-
-/// How long to wait for the size of the log, whose bookies may be down.
-const SIZE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
 pub(crate) struct RetainArgs {
@@ -143,7 +140,9 @@ impl RetainArgs {
         let is_paused = client.catalog().is_retention_paused().await?;
         warn_of_large_segments(&log, &status).await;
         match status.retention.archived_by {
-            Some(archiver) => warn_of_archiver(client, name, archiver).await?,
+            Some(archiver) => {
+                for_advice(warn_of_archiver(client, name, archiver)).await;
+            }
             None if new.is_some_and(|new| !self.forever && !new.ignores_cursors) => {
                 note_archive_cursors(&log).await;
             }
@@ -216,7 +215,7 @@ fn removal_warnings(old: Retention, new: Retention) -> impl Iterator<Item = Stri
 /// Warns if segments from before the policy keep a log far above its size limit.
 async fn warn_of_large_segments(log: &Log, status: &RetentionStatus) {
     let Some(limit) = status.retention.bytes.filter(|_| status.held_by.is_none()) else { return };
-    let Ok(Ok(info)) = timeout(SIZE_TIMEOUT, log.info()).await else { return };
+    let Some(info) = for_advice(log.info()).await else { return };
     let kept = info.bytes.saturating_sub(status.bytes);
     if kept / 2 > limit.max(1 << 20) {
         note(format_args!(
@@ -229,7 +228,8 @@ async fn warn_of_large_segments(log: &Log, status: &RetentionStatus) {
 
 /// Says that the policy waits for an archive. A single `archive copy` leaves a cursor that nothing moves afterwards.
 async fn note_archive_cursors(log: &Log) {
-    let (cursors, log) = (log.cursors().await.unwrap_or_default(), log.name());
+    let Some(cursors) = for_advice(log.cursors()).await else { return };
+    let log = log.name();
     for (cursor, position) in cursors.iter().filter(|(cursor, _)| is_archive_cursor(cursor)) {
         note(format_args!(
             "records from position {position} on are kept until `inkfast archive copy` has copied them; if that \

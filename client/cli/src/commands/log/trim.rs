@@ -8,15 +8,12 @@ use inkfast::{Client, Error, Log};
 use inkfast_catalog::access::Right;
 use inkfast_catalog::cursors::{ANY_ARCHIVE, is_archive_cursor};
 use inkfast_protocol::log::{LogMetadata, Positions};
-use tokio::time::timeout;
 
 use super::cursors::archived_before;
+use crate::commands::advice::for_advice;
 use crate::error::CommandError;
 use crate::input::time_before;
 use crate::output::{note, print_line};
-
-/// How long the warning waits for the end of the log.
-const END_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
 pub(crate) struct TrimArgs {
@@ -63,8 +60,8 @@ impl TrimArgs {
             None => None,
         };
         if !self.consumed {
-            // Ignore errors and timeouts. Only this warning needs the bookies and the permission to read, not the trim.
-            drop(timeout(END_TIMEOUT, self.before.warn_if_total(&log, &known)).await);
+            // Only this warning needs the bookies and the permission to read, not the trim.
+            for_advice(self.before.warn_if_total(&log, &known)).await;
         }
         let (first, holder) = match self.before {
             _ if self.consumed || self.dry_run => self.trim_to_position(&log, known).await?,

@@ -9,6 +9,7 @@ use inkfast_catalog::access::Right;
 use tokio::sync::mpsc;
 
 use super::options::OptionChanges;
+use crate::commands::advice::for_advice;
 use crate::error::CommandError;
 use crate::input::{append_stdin, check_chunk_bytes, parse_size};
 use crate::output::{note, print_line, records_at, say_if_long};
@@ -48,9 +49,11 @@ impl WriteArgs {
         let what = format!("waiting to take over log {}", self.name);
         let writer = say_if_long(&what, log.take_over()).await?;
         let (position, warning) =
-            tokio::join!(writer.ensure_linearizable(), log.replication_warning());
+            tokio::join!(writer.ensure_linearizable(), for_advice(log.replication_warning()));
         let (epoch, position) = (writer.epoch(), position?);
-        if let (false, Ok(Some(warning))) = (self.options.has_replication(), warning) {
+        if !self.options.has_replication()
+            && let Some(warning) = warning.flatten()
+        {
             note(format_args!("warning: {warning}"));
         }
         print_line(format_args!("log {} epoch {epoch} position {position}", self.name))?;
