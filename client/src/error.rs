@@ -6,6 +6,7 @@ use inkfast_protocol::reader::UnreadableEntry;
 use inkfast_protocol::recovery::RecoveryError;
 use inkfast_protocol::writer::WriteError;
 use inkfast_protocol::{EntryId, LedgerId, MetadataError, PAYLOAD_BYTES_MAX};
+use inkfast_wire::shell::CommandLine;
 use uuid::Uuid;
 
 use crate::bookies::denial;
@@ -469,7 +470,10 @@ impl Error {
 
 fn recovery_advice(ledger: LedgerId, why: &RecoveryError) -> String {
     match why.is_permanent() {
-        true => format!("until an admin runs `inkfast ledger recover {ledger} --accept-loss`"),
+        true => format!(
+            "until an admin runs `{command}`",
+            command = CommandLine::new("ledger recover").arg(ledger).flag("--accept-loss")
+        ),
         false => "try again".to_owned(),
     }
 }

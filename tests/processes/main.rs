@@ -16,6 +16,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod access;
+mod advice;
 mod alerts;
 mod archive;
 mod bench;

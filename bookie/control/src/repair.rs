@@ -16,6 +16,7 @@ use inkfast_catalog::roster::Roster;
 use inkfast_protocol::BookieId;
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_wire::Backoff;
+use inkfast_wire::shell::CommandLine;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -92,7 +93,8 @@ pub async fn obstacle(
             format!(
                 "ledger {ledger} is open: waiting for its writer to replace the bookie, or for \
              recovery if the writer has crashed; if this persists, start a bookie in the same rack \
-             and group, restart the writer, or run `inkfast ledger recover {ledger}`"
+             and group, restart the writer, or run `{command}`",
+                command = CommandLine::new("ledger recover").arg(ledger)
             )
         }),
         Err(Error::NotEnoughBookies(why)) => {

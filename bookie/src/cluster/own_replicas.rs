@@ -16,6 +16,7 @@ use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::READ_ENTRIES_MAX;
 use inkfast_protocol::replica::{Span, is_verified};
 use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
+use inkfast_wire::shell::CommandLine;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
@@ -212,8 +213,9 @@ impl OwnReplicas {
         let others = if others.is_empty() { "" } else { " and of others" };
         Some(format!(
             "corrupt entries of ledger {ledger} (among {place}){others} could not be repaired from other replicas yet: \
-             start the bookies that are down; if no replica is intact, `inkfast ledger recover {ledger} --accept-loss` \
-             fences any writer, and offers to give the entries up"
+             start the bookies that are down; if no replica is intact, `{command}` \
+             fences any writer, and offers to give the entries up",
+            command = CommandLine::new("ledger recover").arg(ledger).flag("--accept-loss")
         ))
     }
 

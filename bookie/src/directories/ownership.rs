@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use inkfast_disk::{Disk, Disks};
 use inkfast_protocol::BookieId;
+use inkfast_wire::shell::CommandLine;
 use uuid::Uuid;
 
 use super::identity::{self, BookieIdentity, DirectoryIdentity};
@@ -94,8 +95,9 @@ impl CheckedDirectories {
         };
         let why = format!(
             "the directory belongs to the bookie named '{}', but the certificate is for '{name}'; \
-             if the bookie was renamed, run `inkfast bookie accept {} {name}`",
-            bookie.name, bookie.id
+             if the bookie was renamed, run `{command}`",
+            bookie.name,
+            command = CommandLine::new("bookie accept").arg(bookie.id).arg(name)
         );
         Error::directory(&dir.path, why)
     }

@@ -22,6 +22,7 @@ use inkfast_protocol::log::{
     LogMetadata, LogTransaction, Restoring, VersionedLedger, VersionedLog,
 };
 use inkfast_protocol::writer::CasOutcome;
+use inkfast_wire::shell::CommandLine;
 use tokio::time::timeout;
 
 use crate::Archive;
@@ -300,20 +301,24 @@ impl RestorePlan {
                 log.name()
             )));
         }
-        self.continues(first, state, &origin).then_some(()).ok_or_else(|| {
-            Error::Invalid(format!(
-                "log {} exists, as an unfinished restore of other records: continue that with `inkfast archive restore \
-                 URL {} --as {0} --id {} --from {first}{}`, or delete the log",
-                log.name(),
-                origin.log.name,
-                folder_id(&origin.log),
-                match origin.branch {
-                    None => String::new(),
-                    Some(Branch::Newest) => " --newest".to_owned(),
-                    Some(Branch::Of(epoch)) => format!(" --epoch {epoch}"),
-                }
-            ))
-        })
+        if self.continues(first, state, &origin) {
+            return Ok(());
+        }
+        let command = CommandLine::new("archive restore")
+            .arg("URL")
+            .arg(&origin.log.name)
+            .option("--as", log.name())
+            .option("--id", folder_id(&origin.log))
+            .option("--from", first);
+        let command = match origin.branch {
+            None => command,
+            Some(Branch::Newest) => command.flag("--newest"),
+            Some(Branch::Of(epoch)) => command.option("--epoch", epoch),
+        };
+        Err(Error::Invalid(format!(
+            "log {} exists, as an unfinished restore of other records: continue that with `{command}`, or delete the log",
+            log.name()
+        )))
     }
 }
 

@@ -9,6 +9,7 @@ use std::fmt;
 use inkfast_metastore::{KeyValue, Version};
 use inkfast_protocol::LedgerMetadata;
 use inkfast_protocol::log::check_name;
+use inkfast_wire::shell::CommandLine;
 use prost::Message;
 
 pub use crate::proto::{ClientAccess, Grant};
@@ -198,8 +199,15 @@ impl AccessRules {
             return Ok(());
         }
         let (right, command) = (rights[0], self.grant_command(client, &rights[..1], subject));
+        // The client chooses the name. If it asks for the log `*`, the advised grant is one for all logs.
+        let (Subject::Log(name) | Subject::Namespace(name)) = subject;
+        let caveat = if name.ends_with('*') {
+            ", but the final * makes that a grant for all names with this prefix"
+        } else {
+            ""
+        };
         Err(format!(
-            "the client '{client}' may not {right} {subject}: an admin can allow it with `{command}`"
+            "the client '{client}' may not {right} {subject}: an admin can allow it with `{command}`{caveat}"
         ))
     }
 
@@ -214,14 +222,14 @@ impl AccessRules {
         let replaced = own.filter(|it| it.pattern == *name && it.is_namespace == is_namespace);
         let rights: BTreeSet<_> =
             replaced.flat_map(Grant::rights).chain(added.iter().copied()).collect();
-        let mut options = if is_namespace { " --namespace" } else { "" }.to_owned();
-        options.extend(rights.iter().map(|right| format!(" --{right}")));
-        let client = if client == ALL_CLIENTS { "'*'" } else { client };
-        let quoted = name.replace('\'', r"'\''");
-        match name.starts_with('-') {
-            true => format!("inkfast access grant {client}{options} -- '{quoted}'"),
-            false => format!("inkfast access grant {client} '{quoted}'{options}"),
+        let mut command = CommandLine::new("access grant").arg(client).pattern(name);
+        if is_namespace {
+            command = command.flag("--namespace");
         }
+        for right in rights {
+            command = command.flag(&format!("--{right}"));
+        }
+        command.to_string()
     }
 
     /// Returns the names and patterns of the logs for which a client is granted one of these rights.
@@ -305,7 +313,8 @@ impl Catalog {
 /// Returns the error message for a blocked client.
 pub fn blocked(client: &str) -> String {
     format!(
-        "the certificate '{client}' is blocked: an admin can unblock it with `inkfast access unblock {client}`"
+        "the certificate '{client}' is blocked: an admin can unblock it with `{command}`",
+        command = CommandLine::new("access unblock").arg(client)
     )
 }
 
@@ -363,5 +372,7 @@ mod tests {
             let why = rules.check("shop", Right::Delete, &Subject::Log(log.into())).unwrap_err();
             assert!(why.ends_with(&format!("`inkfast access grant shop {arguments}`")), "{why}");
         }
+        let why = rules.check("shop", Right::Read, &Subject::Log("*".into())).unwrap_err();
+        assert!(why.ends_with("a grant for all names with this prefix"), "{why}");
     }
 }

@@ -20,6 +20,7 @@ use inkfast_metastore::state::StateError;
 use inkfast_metastore::{Condition, KeyValue, Transaction, Write};
 use inkfast_protocol::log::LogMetadata;
 use inkfast_protocol::{LedgerId, LedgerMetadata};
+use inkfast_wire::shell::CommandLine;
 use inkfast_wire::{PeerName, Role};
 
 pub use crate::access::blocked;
@@ -257,7 +258,8 @@ impl<'a> Change<'a> {
         if let Some(Cookie { name, .. }) = cookie.filter(|cookie| cookie.name != *own) {
             return Err(Objection::Refused(format!(
                 "bookie {id} has the certificate '{name}', but the caller has '{own}': if it was renamed, \
-                 accept it with `inkfast bookie accept {id} {own}`"
+                 accept it with `{command}`",
+                command = CommandLine::new("bookie accept").arg(id).arg(own)
             )));
         }
         // A new cookie or a registration contains a certificate name, which must be the caller's.

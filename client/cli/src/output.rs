@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::pin::pin;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use inkfast_wire::shell::is_unprintable;
 use serde::Serialize;
 use time::OffsetDateTime;
 use tokio::time::{Duration, sleep};
@@ -86,13 +87,11 @@ pub(crate) fn table<const N: usize>(
 
 /// Escapes the characters that could alter a terminal, break a line or reorder it. The escapes are those of JSON.
 pub(crate) fn escaped(text: &str) -> Cow<'_, str> {
-    let is_unsafe = |it: char| {
-        it.is_control() || matches!(it, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
-    if !text.contains(is_unsafe) {
+    if !text.contains(is_unprintable) {
         return text.into();
     }
-    let escape = |it| if is_unsafe(it) { format!("\\u{:04x}", u32::from(it)) } else { it.into() };
+    let escape =
+        |it| if is_unprintable(it) { format!("\\u{:04x}", u32::from(it)) } else { it.into() };
     text.chars().map(escape).collect()
 }
 
@@ -119,14 +118,6 @@ pub(crate) fn exact_date(time: SystemTime) -> String {
 /// Formats a value, or a dash if there is none.
 pub(crate) fn or_dash(value: Option<impl fmt::Display>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
-}
-
-/// Quotes a word for a shell, if it needs that.
-pub(crate) fn quoted(word: &str) -> String {
-    match word.chars().all(|it| it.is_alphanumeric() || "-_./:".contains(it)) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', "'\\''")),
-    }
 }
 
 /// Formats a number of records, such as `1 record` or `2 records`.

@@ -7,6 +7,7 @@ use crate::{
     credentials::{Credentials, Part, VerifiedChain},
     names::{IdentityError, PeerName, Role, check_label},
     renewal::{CredentialFiles, CurrentCredentials},
+    shell,
 };
 
 /// Authenticates this process to its peers, and verifies their certificates.
@@ -98,8 +99,9 @@ fn check_unnamed(dir: &Path, role: Role, missing: &Path) -> Result<(), IdentityE
         missing,
         format!(
             "no such file, but there are certificates with these names: {}; choose one with \
-             --identity {first}, or with `identity` in the configuration file",
-            names.join(", ")
+             {option}, or with `identity` in the configuration file",
+            names.join(", "),
+            option = shell::option("--identity", first)
         ),
     ))
 }

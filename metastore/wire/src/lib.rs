@@ -175,6 +175,7 @@ mod remote;
 mod renewal;
 mod resolver;
 mod serve;
+pub mod shell;
 mod silence;
 mod stored_certificate;
 mod stream;

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use crate::{
     Net,
     resolver::{Resolver, host_name},
+    shell,
 };
 
 /// How long a start waits for advertised names. `/etc/hosts` responds at once.
@@ -26,9 +27,10 @@ pub async fn loopback_warning(net: &Net, listen: &str, advertised: &[String]) ->
     }
     let advice = |name: &str, address: &str| {
         format!(
-            "use `--listen 0.0.0.0:{} --advertise {address}`, or give {name} this machine's network \
+            "use `--listen 0.0.0.0:{} {advertise}`, or give {name} this machine's network \
              address in /etc/hosts",
-            bound.port()
+            bound.port(),
+            advertise = shell::option("--advertise", address)
         )
     };
     if let Some(name) = public_name(listen).filter(|_| is_loopback(&bound)) {

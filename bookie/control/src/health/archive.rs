@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use inkfast::{Client, Error, Role};
+use inkfast_wire::shell::CommandLine;
 use tokio::time::timeout;
 
 use super::finding::Finding;
@@ -68,8 +69,9 @@ impl ArchiveLag {
         let Self { log, .. } = self;
         let text = format!(
             "log {log} has not been archived for {}: check that `inkfast archive copy` runs; if the archive is no \
-             longer used, delete its cursor, which `inkfast log cursors {log}` shows",
-            age(self.age)
+             longer used, delete its cursor, which `{command}` shows",
+            age(self.age),
+            command = CommandLine::new("log cursors").arg(log)
         );
         (self.age >= WARNING_LAG)
             .then(|| Finding { logs: vec![log.clone()], ..Finding::warning(text) })

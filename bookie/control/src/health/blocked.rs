@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast_catalog::roster::Roster;
 use inkfast_protocol::Group;
+use inkfast_wire::shell::CommandLine;
 
 use super::finding::Finding;
 use crate::bookies::{Bookie, Bookies};
@@ -92,11 +93,13 @@ impl Blocked {
         let mut remedies = Vec::new();
         if let Some(first) = drained.first() {
             causes.push(format!("{} being drained", subject("bookie", &drained)));
-            remedies.push(format!("`inkfast bookie stop-drain {first}`"));
+            let command = CommandLine::new("bookie stop-drain").arg(first);
+            remedies.push(format!("`{command}`"));
         }
         if let Some(first) = read_only.first() {
             causes.push(format!("{} read-only", subject("bookie", &read_only)));
-            remedies.push(format!("`inkfast bookie read-only {first} off`"));
+            let command = CommandLine::new("bookie read-only").arg(first).arg("off");
+            remedies.push(format!("`{command}`"));
         }
         let text = format!(
             "{}, so {effects}: start another bookie with the same rack and group, or run {}",

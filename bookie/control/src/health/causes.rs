@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast_catalog::rack_label;
 use inkfast_wire::CertificateState;
+use inkfast_wire::shell::CommandLine;
 
 use super::blocked::Blocked;
 use super::finding::Finding;
@@ -87,7 +88,10 @@ fn of_certificate(bookie: &Bookie, now_ms: u64) -> Vec<Finding> {
 fn of_replacement(bookie: &Bookie) -> Option<Finding> {
     let id = bookie.entry.is_replaced.then_some(bookie.id)?;
     let cause = format!("bookie {id} was replaced by another one at {}", bookie.name());
-    let advice = format!("run `inkfast bookie decommission {id}`, or start it at another address");
+    let advice = format!(
+        "run `{command}`, or start it at another address",
+        command = CommandLine::new("bookie decommission").arg(id)
+    );
     Some(match bookie.ledgers.len() {
         0 => Finding::warning(format!("{cause}: {advice}")),
         count => {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use inkfast_protocol::{LedgerId, LedgerMetadata, Places};
+use inkfast_wire::shell::CommandLine;
 
 use super::finding::Finding;
 use crate::bookies::{Bookie, Bookies};
@@ -60,9 +61,9 @@ pub(crate) fn findings(losses: &Losses, logs: &Logs) -> Vec<Finding> {
             false => "",
         };
         let text = format!(
-            "{what} have no complete replica: if this persists and no lost disk can return, run `inkfast ledger \
-             recover {ledger} --accept-loss`, which shows the entries that no bookie has, and gives them up with \
-             --yes{archive}"
+            "{what} have no complete replica: if this persists and no lost disk can return, run `{command}`, which \
+             shows the entries that no bookie has, and gives them up with --yes{archive}",
+            command = CommandLine::new("ledger recover").arg(ledger).flag("--accept-loss")
         );
         Finding { logs: log.iter().cloned().collect(), ..Finding::unhealthy(text) }
     };

@@ -7,6 +7,7 @@ use inkfast::Error;
 use inkfast::internal::unix_time_ms;
 use inkfast_metastore::{MemberInfo, MemberReport, Metastore, RemoteMetastore, Version};
 use inkfast_wire::Backoff;
+use inkfast_wire::shell::CommandLine;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -143,9 +144,8 @@ impl Members {
                      majority will not return"
                 )),
                 Err(why) => Some(format!(
-                    "{name} is unreachable: {why}; start it, or run `inkfast metastore remove-member {}` \
-                     if it will not return",
-                    member.id
+                    "{name} is unreachable: {why}; start it, or run `{command}` if it will not return",
+                    command = CommandLine::new("metastore remove-member").arg(member.id)
                 )),
                 Ok(report) => report.not_ready.as_ref().map(|why| {
                     format!("{name} is not ready: {why}; see `inkfast metastore status`")

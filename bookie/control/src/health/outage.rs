@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use inkfast_wire::shell::CommandLine;
+
 use super::blocked::Affected;
 use super::finding::Finding;
 use super::members::{Member, Members};
@@ -80,7 +82,8 @@ impl<'a> Outage<'a> {
         symptoms.extend(unresponsive.into_iter().take(NAMED_MAX));
         for Member { id, address, .. } in &self.members {
             advice += &format!(
-                "; if member {address} will not return, run `inkfast metastore remove-member {id}`"
+                "; if member {address} will not return, run `{command}`",
+                command = CommandLine::new("metastore remove-member").arg(id)
             );
         }
         let text = format!("{cause}: {}; {advice}", symptoms.join("; "));
@@ -96,7 +99,8 @@ impl<'a> Outage<'a> {
         let ids: Vec<_> = self.idle.iter().map(|bookie| bookie.id.to_string()).collect();
         Some(Finding::warning(match &ids[..] {
             [id] => format!(
-                "{cause}, and has no ledgers: start it, or {replace}run `inkfast bookie decommission {id}`"
+                "{cause}, and has no ledgers: start it, or {replace}run `{command}`",
+                command = CommandLine::new("bookie decommission").arg(id)
             ),
             ids => format!(
                 "{cause}, without any ledgers: start the bookies, or {replace}run `inkfast bookie \

@@ -8,6 +8,7 @@ use inkfast::placement::{self, Candidate, Purpose, Rule, Site, Vacancies};
 use inkfast_catalog::moves::{Intents, Move};
 use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_protocol::{BookieId, EntryId, Fragment, LedgerMetadata, Places};
+use inkfast_wire::shell::CommandLine;
 use parking_lot::Mutex;
 
 /// The most fragments in one plan, so that its moves fit into a transaction. The next plan has the others.
@@ -131,8 +132,9 @@ pub(crate) fn replace(
         (false, _) => Ok(moves),
         (true, false) => Err(Error::Invalid(format!(
             "cannot re-replicate ledger {id}: all bookies of some entries are down; start one of them, or if they \
-             are lost, run `inkfast bookie decommission ID --accept-loss` for each, and then `inkfast ledger recover \
-             {id} --accept-loss --yes`"
+             are lost, run `inkfast bookie decommission ID --accept-loss` for each, and then `{command}`",
+            command =
+                CommandLine::new("ledger recover").arg(id).flag("--accept-loss").flag("--yes")
         ))),
         (true, true) => {
             let group =

@@ -11,6 +11,7 @@ use inkfast_catalog::rolls::RollRequest;
 use inkfast_catalog::roster::Roster;
 use inkfast_metastore::Version;
 use inkfast_protocol::LedgerId;
+use inkfast_wire::shell::CommandLine;
 
 use super::decision::{Action, LogState, decide};
 use crate::writers::{self, Writer};
@@ -195,7 +196,8 @@ fn archive_obstacle(held_by: Option<&str>, archiver: Option<&str>) -> Option<Str
         (Some(cursor), _) => format!(
             "the cursor {cursor} keeps expired records that are not in its archive, so the disks can fill up; check \
              that `inkfast archive copy` runs for that archive, or if a single copy or an earlier `archive init` has \
-             left the cursor, run `inkfast log cursors LOG --delete {cursor}`"
+             left the cursor, run `{command}`",
+            command = CommandLine::new("log cursors").arg("LOG").option("--delete", cursor)
         ),
         (None, archiver) => format!(
             "the client {:?} has not archived the expired records, so the disks can fill up; check that `inkfast \

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use inkfast_wire::shell::CommandLine;
 use inkfast_wire::{CertificateAuthority, Role, StoredCertificate};
 
 use super::checkup::fail_with;
@@ -187,9 +188,10 @@ fn renew(args: RenewArgs) -> Result<(), CommandError> {
     print_line("next: copy the new .pem and .key files to the machines that use them")?;
     let is_rotating = found.iter().filter(|it| it.role.is_none()).count() > 1;
     if is_rotating && names.is_empty() {
-        let dir = dir.display();
         print_line(format_args!(
-            "then, to finish the CA rotation: inkfast certs rotate-ca --dir {dir} --finish"
+            "then, to finish the CA rotation: {command}",
+            command =
+                CommandLine::new("certs rotate-ca").option("--dir", dir.display()).flag("--finish")
         ))?;
     }
     Ok(())
@@ -210,7 +212,10 @@ fn rotate(args: &RotateArgs) -> Result<(), CommandError> {
     print_line(format_args!("{dir}/ca.pem {outcome}"))?;
     print_line(format_args!("next: copy {dir}/ca.pem to all machines, including clients"))?;
     if !args.finish {
-        print_line(format_args!("then: inkfast certs renew --dir {dir}"))?;
+        print_line(format_args!(
+            "then: {command}",
+            command = CommandLine::new("certs renew").option("--dir", dir)
+        ))?;
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use inkfast_archive::Archive;
 use inkfast_archive::internal::{folder, folder_id};
 use inkfast_catalog::access::Right;
 use inkfast_protocol::log::Positions;
+use inkfast_wire::shell::CommandLine;
 use tokio::time::timeout;
 
 use super::archive::ArchiveOption;
@@ -17,7 +18,7 @@ use super::records::{FormatArgs, Printer, check_range};
 use crate::commands::advice::for_advice;
 use crate::error::CommandError;
 use crate::input::{confirm, time_before};
-use crate::output::{Format, Output, exact_date, note, print_line, quoted, records, say_if_long};
+use crate::output::{Format, Output, exact_date, note, print_line, records, say_if_long};
 use cursors::archived_before;
 use takeovers::TakeoversView;
 use view::{LogOrder, LogView, all_logs, log_table};
@@ -315,12 +316,16 @@ async fn warn_of_archived_records(
         // The archive has a hole there, fails or is slow. It may still have records of the period.
         None => "may have",
     };
+    let command = CommandLine::new("archive read")
+        .option("--since", exact_date(since))
+        .option("--to", previous)
+        .option("--id", folder_id(&source))
+        .with_separator()
+        .arg(archive)
+        .arg(&source.name);
     note(format_args!(
         "warning: --since sees only the bookies, and the archive {has} earlier records of this period: read them \
-         with `inkfast archive read --since {} --to {previous} --id {} -- {archive} {}`",
-        exact_date(since),
-        folder_id(&source),
-        quoted(&source.name)
+         with `{command}`"
     ));
 }
 
@@ -376,7 +381,8 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
         if has_unconfirmed == Some(true) {
             note(format_args!(
                 "warning: the bookies have further records, probably of a writer that has crashed; they are neither \
-                 counted nor archived until `inkfast log roll {name}` recovers them"
+                 counted nor archived until `{command}` recovers them",
+                command = CommandLine::new("log roll").arg(name)
             ));
         }
         let mut size = match end {

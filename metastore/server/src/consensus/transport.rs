@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use inkfast_wire::{Connection, Endpoint, Error, Frame, Remote, Role, Target};
+use inkfast_wire::{Connection, Endpoint, Error, Frame, Remote, Role, Target, shell};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -115,7 +115,8 @@ impl WireTransport {
                     own,
                     newer,
                     "this member has data from before a restore of the metastore, which runs at {address}: \
-                     stop this member, empty its directory, and start it with --join {address}"
+                     stop this member, empty its directory, and start it with {join}",
+                    join = shell::option("--join", &address)
                 );
             }
         });

@@ -9,6 +9,7 @@ use inkfast::config::parse_duration;
 use inkfast::{Client, Config};
 use inkfast_archive::internal::{Archiver, Copied, Pass, Pattern};
 use inkfast_disk::parse_bytes;
+use inkfast_wire::shell::CommandLine;
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -167,7 +168,8 @@ async fn run_once(archiver: &Archiver, output: &Output) -> Result<(), CommandErr
     for log in unconfirmed {
         note(format_args!(
             "warning: the bookies have further records of log {log}, probably of a writer that has crashed; they are \
-             copied after `inkfast log roll {log}` or the next takeover"
+             copied after `{command}` or the next takeover",
+            command = CommandLine::new("log roll").arg(&log)
         ));
     }
     let mut problems: Vec<_> =

@@ -10,6 +10,7 @@ use inkfast::internal::Origin;
 use inkfast::{Client, Error};
 use inkfast_archive::Archive;
 use inkfast_archive::internal::{Lineage, Restore, RestorePlan};
+use inkfast_wire::shell::CommandLine;
 use serde::Serialize;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -134,7 +135,8 @@ impl RestoreArgs {
             Err(Error::Fenced(_)) => {
                 return Err(CommandError::Failed(format!(
                     "fenced: another process has continued the restore of log {name}, taken the log over or \
-                     deleted it; `inkfast log show {name}` has its state"
+                     deleted it; `{command}` has its state",
+                    command = CommandLine::new("log show").arg(name)
                 )));
             }
             Err(error) => {

@@ -9,6 +9,7 @@ use inkfast_catalog::repair::decommissioned;
 use inkfast_catalog::{Catalog, Registration};
 use inkfast_control::audit::audited_bookies;
 use inkfast_control::repair;
+use inkfast_wire::shell::CommandLine;
 use tokio::time::{Instant, sleep};
 
 use super::checks::{Force, cancelled, check_drain, is_up};
@@ -79,7 +80,8 @@ pub(super) async fn give_up(
     }
     Ok(print_line(format_args!(
         "bookie {bookie} is decommissioned: `inkfast status` names the ledgers that have lost entries; once you \
-         have accepted their loss, `inkfast bookie decommission {bookie}` removes the bookie"
+         have accepted their loss, `{command}` removes the bookie",
+        command = CommandLine::new("bookie decommission").arg(bookie)
     ))?)
 }
 

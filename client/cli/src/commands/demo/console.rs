@@ -12,6 +12,7 @@ use inkfast_catalog::Catalog;
 use inkfast_control::bookies::Bookies;
 use inkfast_control::health::Readiness;
 use inkfast_testing::{Cluster, Options};
+use inkfast_wire::shell::{self, CommandLine};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -73,11 +74,12 @@ async fn show(cluster: &mut Cluster, http: &mut HttpServer) -> Result<Infallible
         "Web console: http://{}\n\n\
          {BOOKIES} bookies and {MEMBERS} metastore members run in this process, and {} logs are being written.\n\
          To use them from another terminal: export INKFAST_CONFIG={}\n\
-         To read their archive: inkfast archive list {archive}\n\
+         To read their archive: {command}\n\
          Ctrl-C stops the cluster and deletes its data.\n",
         http.address(),
         WORKLOADS.len(),
-        cluster.client_file().display(),
+        shell::word(cluster.client_file().display()),
+        command = CommandLine::new("archive list").arg(&archive)
     ))?;
     let crashes = WORKLOADS.each_ref().map(|_| Notify::new());
     let running = WORKLOADS.iter().zip(&crashes);

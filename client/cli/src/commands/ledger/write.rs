@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use inkfast::{Bytes, Client, EntryId, LedgerWriter};
+use inkfast_wire::shell::CommandLine;
 
 use crate::commands::{ReplicationArgs, check_text};
 use crate::error::CommandError;
@@ -94,7 +95,8 @@ async fn append_input(
         let id = writer.id();
         CommandError::Failed(format!(
             "{reason}; all earlier entries are confirmed, and ledger {id} is still open: close it \
-             with `inkfast ledger recover {id}`"
+             with `{command}`",
+            command = CommandLine::new("ledger recover").arg(id)
         ))
     })
 }

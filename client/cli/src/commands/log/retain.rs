@@ -9,6 +9,7 @@ use inkfast::{Client, ClientName, Error, Log, Retention, RetentionStatus};
 use inkfast_catalog::access::Right;
 use inkfast_catalog::cursors::is_archive_cursor;
 use inkfast_disk::parse_bytes;
+use inkfast_wire::shell::CommandLine;
 use serde::Serialize;
 
 use super::policy::{PolicyView, duration, size};
@@ -229,11 +230,11 @@ async fn warn_of_large_segments(log: &Log, status: &RetentionStatus) {
 /// Says that the policy waits for an archive. A single `archive copy` leaves a cursor that nothing moves afterwards.
 async fn note_archive_cursors(log: &Log) {
     let Some(cursors) = for_advice(log.cursors()).await else { return };
-    let log = log.name();
     for (cursor, position) in cursors.iter().filter(|(cursor, _)| is_archive_cursor(cursor)) {
         note(format_args!(
             "records from position {position} on are kept until `inkfast archive copy` has copied them; if that \
-             archive is no longer used, run `inkfast log cursors {log} --delete {cursor}`"
+             archive is no longer used, run `{command}`",
+            command = CommandLine::new("log cursors").arg(log.name()).option("--delete", cursor)
         ));
     }
 }

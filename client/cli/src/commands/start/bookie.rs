@@ -9,7 +9,7 @@ use inkfast_bookie::{Bookie, Config, MinFree, Options};
 use inkfast_control::health::Readiness;
 use inkfast_disk::{Disks, parse_bytes};
 use inkfast_metastore::limits::LEASE_TTL_MAX;
-use inkfast_wire::{LossLimit, Net, Role};
+use inkfast_wire::{LossLimit, Net, Role, shell};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
@@ -246,8 +246,9 @@ fn check_dir(dir: &Path) -> Result<(), CommandError> {
     }
     if let Some((first, _)) = text.split_once(',') {
         return Err(CommandError::Usage(format!(
-            "--dir does not accept a list: repeat it for each directory, as in `--dir {first} \
-             --dir OTHER`; if the directory really is named '{text}', create it first"
+            "--dir does not accept a list: repeat it for each directory, as in `{option} \
+             --dir OTHER`; if the directory really is named '{text}', create it first",
+            option = shell::option("--dir", first)
         )));
     }
     if dir.iter().any(|part| part == "~") {

@@ -8,6 +8,7 @@ use std::thread;
 use futures::future::OptionFuture;
 use inkfast_control::health::Readiness;
 use inkfast_testing::{Cluster, Options};
+use inkfast_wire::shell;
 use tokio::sync::mpsc::{Receiver, channel};
 
 use super::{StopSignals, print_ready};
@@ -128,10 +129,11 @@ fn print_usage(
     let metastores: Vec<_> = cluster.metastore_addresses().map(|it| it.to_string()).collect();
     let bookies: Vec<_> = cluster.bookies().map(|(_, address)| address.to_string()).collect();
     // The path that this command was started with, so that the examples can be pasted.
-    let inkfast = std::env::args().next().unwrap_or_else(|| "inkfast".to_owned());
+    let inkfast = shell::word(std::env::args().next().as_deref().unwrap_or("inkfast"));
+    let config = shell::word(cluster.client_file().display());
     print_line(format_args!(
         "A cluster of {} and {} bookies is running in {}.\n{}Use it from another terminal:\n\n  \
-         export INKFAST_CONFIG={}\n  seq 100000 | {inkfast} log write numbers\n  \
+         export INKFAST_CONFIG={config}\n  seq 100000 | {inkfast} log write numbers\n  \
          {inkfast} log list\n  {inkfast} log read numbers | tail\n\n\
          Web console: http://{http}\n",
         match metastores.len() {
@@ -144,7 +146,6 @@ fn print_usage(
             true => "The data is deleted when the cluster stops. Use --dir DIR to keep it.\n",
             false => "",
         },
-        cluster.client_file().display(),
     ))?;
     print_ready(format_args!(
         "ready metastore {} bookies {}",

@@ -6,6 +6,7 @@ use std::path::Path;
 use inkfast::Error;
 use inkfast_archive::internal::{Outcome, Pattern, RestoreAll, Selection, Summary, folder_id};
 use inkfast_control::text::REVIEW;
+use inkfast_wire::shell::CommandLine;
 use serde::Serialize;
 
 use super::{RestoreArgs, show};
@@ -83,7 +84,8 @@ impl RestoreArgs {
         warn_of_wildcards(&selection.patterns);
         if restore_all.outcomes.is_empty() {
             return Err(CommandError::Failed(format!(
-                "no log matches; `inkfast archive list {archive}` shows the archived logs"
+                "no log matches; `{command}` shows the archived logs",
+                command = CommandLine::new("archive list").arg(&archive)
             )));
         }
         let has_match = |it: &Pattern| restore_all.outcomes.keys().any(|name| it.matches(name));

@@ -6,6 +6,7 @@ use std::path::Path;
 use inkfast_catalog::guard::{describe_acl, describe_limits};
 use inkfast_control::recovery::{InForce, LOST_AND_FOUND, Prepared, Report};
 use inkfast_control::text::REVIEW;
+use inkfast_wire::shell::CommandLine;
 
 use crate::error::CommandError;
 use crate::output::{note, print_line};
@@ -109,8 +110,9 @@ pub(super) fn print_steps(dir: &Path, report: &Report) -> Result<(), CommandErro
              Then run `inkfast status --wait 10m`."
         }
     };
+    let start = CommandLine::new("start metastore").option("--dir", dir.display());
     let mut steps = vec![
-        format!("Start the new member at the address of an old one: `inkfast start metastore --dir {} ...`", dir.display()),
+        format!("Start the new member at the address of an old one: `{start} ...`"),
         bookies.to_owned(),
         "Start the other members with empty directories and --join. Never start an old directory again.".to_owned(),
         "Let the applications take over their logs, and open their consumers again.".to_owned(),
