@@ -113,6 +113,51 @@ tests:
       - eval_time: 10m
         alertname: InkfastHealthUnknown
         exp_alerts: []
+  - name: a pod that was found by its annotations is down
+    interval: 1m
+    input_series:
+      - series: 'up{job="kubernetes-pods",app="inkfast-bookie",instance="b1"}'
+        values: 0x3
+      - series: 'up{job="kubernetes-pods",app="shop",instance="s1"}'
+        values: 0x3
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="InkfastServerDown",alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{instance="b1"}', value: 1}]
+  - name: two of three clusters lose all their targets, and one returns
+    interval: 1m
+    input_series:
+      - series: 'inkfast_cluster_unhealthy{namespace="test",instance="m1"}'
+        values: 0x20
+      - series: 'inkfast_cluster_unhealthy{namespace="test",instance="m2"}'
+        values: 0 stale
+      - series: 'inkfast_cluster_unhealthy{namespace="prod",instance="m1"}'
+        values: 0 stale _x7 0x11
+      - series: 'inkfast_cluster_problems{namespace="prod",instance="m1"}'
+        values: 0 stale _x7 0x11
+      - series: 'inkfast_cluster_problems{namespace="earlier-release",instance="m1"}'
+        values: 0 stale
+    promql_expr_test:
+      - expr: count by (namespace) (ALERTS{alertname="InkfastHealthUnknown",alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{namespace="prod"}', value: 1}
+          - {labels: '{namespace="earlier-release"}', value: 1}
+      - expr: count by (namespace) (ALERTS{alertname="InkfastHealthUnknown"})
+        eval_time: 20m
+        exp_samples: [{labels: '{namespace="earlier-release"}', value: 1}]
+  - name: the only cluster raises one alert before its first report, and one after its last
+    interval: 1m
+    input_series:
+      - series: 'inkfast_cluster_unhealthy{namespace="prod",instance="m1"}'
+        values: _x10 0 stale
+    promql_expr_test:
+      - expr: count by (namespace) (ALERTS{alertname="InkfastHealthUnknown",alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{}', value: 1}]
+      - expr: count by (namespace) (ALERTS{alertname="InkfastHealthUnknown",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{namespace="prod"}', value: 1}]
   - name: a bookie is not ready for twenty minutes
     interval: 1m
     input_series:

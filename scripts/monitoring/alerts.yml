@@ -5,7 +5,8 @@ groups:
   - name: inkfast
     rules:
       - alert: InkfastServerDown
-        expr: up{job="inkfast"} == 0
+        # Pods that Prometheus finds by their annotations have another job name, and the label app of the manifests.
+        expr: up{job="inkfast"} == 0 or up{app=~"inkfast-(metastore|bookie|archiver)"} == 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -36,7 +37,13 @@ groups:
           summary: The cluster has warnings
           description: Run `inkfast status`, which prints each warning with its remedy.
       - alert: InkfastHealthUnknown
-        expr: absent(inkfast_cluster_unhealthy) and absent(inkfast_cluster_problems)
+        # The first part finds each cluster that has stopped reporting within the last day, so silence it for a day when
+        # you retire a cluster. The second part holds if no cluster has reported in that time.
+        expr: >
+          (count by (cluster, namespace, job)
+          (max_over_time(inkfast_cluster_unhealthy[1d]) or max_over_time(inkfast_cluster_problems[1d]))
+          unless count by (cluster, namespace, job) (inkfast_cluster_unhealthy or inkfast_cluster_problems))
+          or (absent_over_time(inkfast_cluster_unhealthy[1d]) and absent_over_time(inkfast_cluster_problems[1d]))
         for: 5m
         labels: {severity: critical}
         annotations:
