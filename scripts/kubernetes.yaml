@@ -1,6 +1,6 @@
 # Three metastore members, four bookies, and a pod for the `inkfast` command.
 #
-# Follow bookie/docs/deploy.md: you must push an image and enter its name below, create two secrets, and
+# Follow bookie/docs/deploy.md: you must push an image and enter its name below, create the secrets, and
 # bootstrap the metastore once. This file holds no state, so you can apply it again.
 apiVersion: v1
 kind: Service
@@ -71,8 +71,14 @@ spec:
               done
               # The operator creates this file once. A new volume lacks it, and so never bootstraps a second cluster.
               if [ -e /var/lib/inkfast/bootstrap ]; then rm /var/lib/inkfast/bootstrap && join=(); fi
+              # The operator puts this directory here after `metastore recover`: see bookie/docs/disaster-recovery.md.
+              if [ -e /var/lib/inkfast/metastore-recovered ]; then
+                mv -T --backup=numbered /var/lib/inkfast/metastore-recovered /var/lib/inkfast/metastore || exit
+              fi
+              # The backups are on the member's own volume, so copy them out of the cluster regularly.
               exec inkfast start metastore --dir /var/lib/inkfast/metastore --certs /etc/inkfast \
-                --listen 0.0.0.0:7000 --advertise "$address" --http 0.0.0.0:7180 "${join[@]}"
+                --backup-dir /var/lib/inkfast/backups --backup-keep 6 \
+                --listen "0.0.0.0:7000" --advertise "$address" --http "0.0.0.0:7180" "${join[@]}"
           ports:
             - {name: quic, containerPort: 7000, protocol: UDP}
             - {name: http, containerPort: 7180, protocol: TCP}
@@ -172,7 +178,7 @@ spec:
               address=$POD.inkfast-bookie.$NAMESPACE.svc:7001
               # --rejoin-empty has an effect only on a replacement volume, which the bookie then refills.
               exec inkfast start bookie --dir /var/lib/inkfast/bookie --certs /etc/inkfast \
-                --listen 0.0.0.0:7001 --advertise "$address" --http 0.0.0.0:7180 \
+                --listen "0.0.0.0:7001" --advertise "$address" --http "0.0.0.0:7180" \
                 --rack "$NODE" --rejoin-empty "$address" \
                 --metastore=inkfast-metastore-{0,1,2}.inkfast-metastore.$NAMESPACE.svc:7000
           ports:
