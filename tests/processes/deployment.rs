@@ -78,3 +78,15 @@ fn consoles_and_alerts_follow_the_health_of_the_cluster() {
 fn the_kubernetes_manifest_survives_updates_and_lost_volumes() {
     run(0, &["kubernetes"]);
 }
+
+#[test]
+#[ignore = "slow"]
+fn the_manual_brings_back_a_kubernetes_cluster_with_only_ipv6() {
+    run(1, &["kubernetes_disasters"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_grants_of_the_manual_are_enough_and_denials_are_noticed() {
+    run(0, &["grants"]);
+}

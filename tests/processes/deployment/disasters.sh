@@ -9,7 +9,16 @@ expect_records_and_gap() {
     [ "$(inkfast log read orders --last 1)" = next ] || fail "the log does not continue"
 }
 
+is_archived() {
+    [ "$(inkfast archive read /mnt/archive "$1" --from "$2")" = "$3" ]
+}
+
+has_new_backup() {
+    [ -n "$(find /mnt/backups -name '*.backup' -mmin -60 ! -name manual.backup)" ]
+}
+
 deploy_with_archive
+if ssh n1 chown -R inkfast /mnt/archive; then fail "root is not squashed"; fi
 follow disaster-recovery.md Rehearse
 inkfast log delete orders --yes
 follow disaster-recovery.md "A deleted log"
@@ -24,12 +33,32 @@ for machine in n2 n3; do install_machine $machine; done
 follow disaster-recovery.md "Two of three machines" 2
 expect_records_and_gap
 inkfast log read refunds --to 9 | cmp - <(seq 10) || fail "records are missing"
-inkfast --config archiver.toml archive copy /mnt/archive '*'
-inkfast metastore backup /mnt/backups/manual.backup
+
+step "the archiver writes to the operator's directories, and the operator reads its objects"
+ssh n1 systemctl restart inkfast-archiver
+await "orders is archived" is_archived orders "$(inkfast log read orders --last 1 --headers | cut -f 1)" next
+await "refunds is archived" is_archived refunds 9 10
+
+step "only a scheduled backup has the last grant"
+install_shop
+inkfast access grant shop refunds --write
+as_root find /mnt/backups -name '*.backup' -exec touch -d '2 hours ago' {} +
+ssh n1 systemctl restart inkfast-metastore
+await "a member has written a backup" has_new_backup
 
 for machine in n1 n2 n3; do destroy_host $machine; done
+scheduled=(/mnt/backups/*-*.backup)
 deploy
+
+step "a restore stops if it may not read the newest backup"
+as_root chmod g-r "${scheduled[-1]}"
+status=0
+printed=$(inkfast archive restore /mnt/archive --all --settings /mnt/backups 2>&1) || status=$?
+[[ $status = 1 && $printed == *error:*"${scheduled[-1]}"* ]] || fail "the restore has exited with $status: $printed"
+as_root chmod g+r "${scheduled[-1]}"
+
 follow disaster-recovery.md "The whole cluster"
+echo next | as_shop log write refunds
 follow deploy.md "Set up the archive" 2
 inkfast metastore resume-retention
 INKFAST_ARCHIVE=/mnt/archive expect_records_and_gap

@@ -5,9 +5,11 @@ source "$lib/steps.bash"
 steps_run() {
     local directory
     directory=$(mktemp -dp .)
-    (cd "$directory" && mkdir certs && touch steps && failing=$2 bash -c '
+    (cd "$directory" && mkdir certs member && touch steps && failing=$2 bash -c '
         run() { echo step >>steps; (($(wc -l <steps) != failing)); }
         inkfast() { run; }; ssh() { run; }; scp() { run; }; kubectl() { run; }; openssl() { :; }
+        cargo() { run; }; groupadd() { run; }; useradd() { run; }; sysctl() { run; }; install() { run; }
+        tee() { cat >/dev/null; run; }
         eval "$0"
         [[ $- != *e* ]] && cat steps' "$1") || fail "this block closes the shell, or leaves -e set: $1"
 }

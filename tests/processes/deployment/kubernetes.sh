@@ -7,16 +7,18 @@ source "$lib/writers.bash"
 source "$lib/pods.bash"
 source "$lib/kubectl.bash"
 
-cp "$repository/scripts/kubernetes.yaml" .
+cp "$repository"/scripts/kubernetes*.yaml .
 follow deploy.md Kubernetes 1
 for role in metastore bookie; do
     keys=$(exec_in inkfast-$role-0 find /etc/inkfast -name '*.key' -printf '%f %m\n')
     [ "$keys" = "$role.key 440" ] || fail "a $role pod has these keys and modes: $keys"
 done
 follow deploy.md Kubernetes 2
-export INKFAST_CONFIG=$secrets/inkfast-client/client.toml
+follow deploy.md Kubernetes 3
+export INKFAST_CONFIG=$secrets/inkfast-admin/client.toml
 seq 1000 | inkfast log write orders
 start_writers
+inkfast access grant shop 'rolled-*' --write
 
 follow deploy.md "Update the pods"
 expect_progress
@@ -35,7 +37,7 @@ for node in 0 1 2; do
     lost=(inkfast-{metastore,bookie}-$node)
     for pod in "${lost[@]}"; do
         destroy_host "$pod"
-        rm -r "${volumes:?}/$pod"
+        discard_volume "$pod"
     done
     recreate_pods "${lost[@]}"
     await_ready "${lost[@]}"

@@ -54,6 +54,7 @@ for machine in n1 n2 n3; do
     ssh $machine rm -r /var/lib/inkfast/metastore
 done
 for number in 1 2; do follow disaster-recovery.md "The metastore" $number; done
-expect_records busy "$(confirmed busy)"
+INKFAST_CONFIG=shop/client.toml expect_records busy "$(confirmed busy)"
+expect_output "inkfast access check shop orders" "client shop may do nothing with log 'orders'"
 seq 1001 1010 | inkfast log write orders
 expect_records orders 1010

@@ -5,18 +5,22 @@ source "$lib/manual.bash"
 source "$lib/network.bash"
 source "$lib/writers.bash"
 
-for number in 1 2 3 4; do echo "10.0.1.$number n$number"; done >>"$names"
+for number in 1 2 3 4; do echo "$(address_of $((256 + number))) n$number"; done >>"$names"
 
-# All machines inherit this mount, which stands for the file server.
-mount -t tmpfs none /mnt
-install -d -o "$daemon_uid" /mnt/archive /mnt/backups
+# All machines inherit /mnt, which stands for the file server. As with NFS, only numeric ids count there.
+as_root env -C /mnt bash -ec "$(block deploy.md "Set up the file server")"
 
 # Boots a machine with what the page assumes, and nothing else. As on Debian, its own name is 127.0.1.1.
 install_machine() {
     sed "s/.* $1\$/127.0.1.1 $1/" "$names" >"$hosts/$1.names"
-    create_host "$1" "10.0.1.${1#n}" "$hosts/$1.names"
+    create_host "$1" $((256 + ${1#n})) "$hosts/$1.names"
     on "$1" install -Dt /etc/systemd/system "$repository"/scripts/systemd/*
-    on "$1" install "$lib/systemctl" /usr/local/bin
+    on "$1" install "$lib/systemctl" "$lib/sysctl" /usr/local/bin
+    # With root_squash, root can neither read nor change these directories. So root sees empty, read-only ones, and
+    # `systemctl` uncovers the real ones for the daemons.
+    on "$1" mount --no-mtab -t tmpfs -o ro,mode=0 squashed /mnt/archive
+    on "$1" mount --no-mtab -t tmpfs -o ro,mode=0 squashed /mnt/backups
+    ssh "$1" "$(block deploy.md Install 2)"
     ssh "$1" "echo ${stop_signal:-TERM} >/etc/systemd/stop-signal"
 }
 
@@ -35,7 +39,7 @@ scp() {
 
 deploy() {
     for machine in n1 n2 n3; do install_machine $machine; done
-    for number in 1 2 3; do follow deploy.md "Create the cluster" $number; done
+    for number in 1 2 3 4; do follow deploy.md "Create the cluster" $number; done
 }
 
 # Follows the whole runbook.

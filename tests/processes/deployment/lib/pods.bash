@@ -2,19 +2,28 @@
 # script, variables and secret keys that the manifest specifies. The file `names` stands in for the cluster's DNS.
 
 mkdir pods secrets volumes
-mount -t tmpfs none volumes
+as_root mount -t tmpfs -o mode=777 none volumes
 pods=$PWD/pods secrets=$PWD/secrets volumes=$PWD/volumes
-as_pod_user=(setpriv --reuid inkfast --regid inkfast --keep-groups)
 echo 256 >"$pods/last-address"
 
-# Prints the StatefulSet or Deployment of a pod.
+# Prints the StatefulSet, Deployment or Pod of a pod.
 workload() {
-    awk -v RS='---\n' -v name="${1%-[0-9]}" '$0 ~ "kind: (StatefulSet|Deployment)\nmetadata:\n  name: " name "\n"' \
-        "$pods/applied.yaml"
+    awk -v RS='---\n' -v name="${1%-[0-9]}" '$0 ~ "kind: (StatefulSet|Deployment|Pod)\nmetadata:\n  name: " name "\n"' \
+        "$pods"/*.yaml
+}
+
+# field POD NAME: prints the value of a field that occurs once in the pod's workload.
+field() {
+    workload "$1" | sed -n "s/^ *$2: //p"
 }
 
 pods_of() {
-    seq -f "$1-%g" 0 $(($(workload "$1" | sed -n 's/^  replicas: //p') - 1))
+    seq -f "$1-%g" 0 $(($(field "$1" replicas) - 1))
+}
+
+# Prints the words that run a command as the user of a pod.
+as_user_of() {
+    echo "setpriv --reuid $(field "$1" runAsUser) --regid $(field "$1" fsGroup) --clear-groups"
 }
 
 variables_of() {
@@ -31,38 +40,42 @@ mount_path() {
 }
 
 mount_volumes() {
-    local secret mode keys data
-    secret=$(workload "$1" | sed -n 's/ *secretName: //p') mode=$(workload "$1" | sed -n 's/ *defaultMode: //p')
+    local secret mode group keys data
+    secret=$(field "$1" secretName) mode=$(field "$1" defaultMode) group=$(field "$1" fsGroup)
     keys=$(workload "$1" | sed -n 's/.*{key: \(.*\), path: .*/\1/p')
     on "$1" env -C "$secrets/$secret" \
-        install -Dt "$(mount_path "$1" certs)" -g inkfast -m "$mode" ${keys:-$(ls "$secrets/$secret")}
+        install -Dt "$(mount_path "$1" certs)" -g "$group" -m "$mode" ${keys:-$(ls "$secrets/$secret")}
     data=$(mount_path "$1" data)
     [ -n "$data" ] || return 0
-    install -d -g "$daemon_uid" -m 2775 "$volumes/$1"
+    as_root install -d -g "$group" -m 2775 "$volumes/$1"
     on "$1" mount --no-mtab --bind -o X-mount.mkdir "$volumes/$1" "$data"
 }
 
 # exec_in POD COMMAND...
 exec_in() {
-    on "$1" env $(variables_of "$1") "${as_pod_user[@]}" "${@:2}"
+    on "$1" env $(variables_of "$1") $(as_user_of "$1") "${@:2}"
 }
 
 # Starts a pod. DNS keeps its previous address until `publish`.
 create_pod() {
     local number=$(($(<"$pods/last-address") + 1)) script
     echo $number >"$pods/last-address"
-    echo "10.0.$((number / 256)).$((number % 256))" >"$pods/$1.address"
-    create_host "$1" "$(<"$pods/$1.address")" "$names"
+    address_of $number >"$pods/$1.address"
+    create_host "$1" $number "$names"
     mount_volumes "$1"
     script=$(workload "$1" | sed -n '/^ *- |$/,/^ \{10\}[a-z]/s/^ \{14\}//p')
     [ -z "$script" ] || on "$1" env $(variables_of "$1") bash -c 'source "$lib/steps.bash"; supervise /run/pod "$@"' - \
-        "${as_pod_user[@]}" bash -c "$script"
+        $(as_user_of "$1") bash -c "$script"
 }
 
 delete_pod() {
     on "$1" bash -ec 'source "$lib/steps.bash"; terminate /run/pod TERM'
     destroy_host "$1"
-    [ ! -e "$pods/$1.unclaimed" ] || rm -r "${volumes:?}/$1" "$pods/$1.unclaimed"
+    [ ! -e "$pods/$1.unclaimed" ] || discard_volume "$1"
+}
+
+discard_volume() {
+    as_root rm -rf "${volumes:?}/$1" "$pods/$1.unclaimed"
 }
 
 # Updates DNS with the names that resolve in every namespace. Lines keep their lengths, and the file is overwritten in
@@ -76,10 +89,12 @@ publish() {
 
 # The readiness probe, without its initial delay. A container that exits fails the test instead of being restarted.
 is_ready() {
-    local exited
+    local exited address
     exited=/proc/$(<"$hosts/$1")/root/run/pod.exit
-    [ ! -s "$exited" ] || fail "$1 exited with $(<"$exited")"
-    curl -fso /dev/null --max-time 5 "http://$(<"$pods/$1.address"):7180/readyz"
+    as_root test ! -s "$exited" || fail "$1 exited with $(as_root cat "$exited")"
+    address=$(<"$pods/$1.address")
+    if [[ $address == *:* ]]; then address=[$address]; fi
+    curl -fso /dev/null --max-time 5 "http://$address:7180/readyz"
 }
 
 await_ready() {

@@ -11,6 +11,11 @@ fail() {
     exit 1
 }
 
+# Stands for sudo. Only the emulation uses it, and the steps for which the manual asks for root.
+as_root() {
+    setpriv --reuid 0 --regid 0 --clear-groups --inh-caps -all --ambient-caps -all "$@"
+}
+
 # await DESCRIPTION COMMAND...: repeats the command until it succeeds, for at most $patience seconds.
 await() {
     local description=$1 since=$SECONDS
@@ -27,15 +32,20 @@ log_as() {
 }
 
 # supervise PREFIX COMMAND...: starts the command in the background. The files PREFIX.pid, PREFIX.out and, once it has
-# exited, PREFIX.exit have its process id, output and exit status.
+# exited, PREFIX.exit have its process id, output and exit status. Its standard error goes directly to a file in $logs,
+# which outlives the host.
 supervise() {
-    local prefix=$1
+    local prefix=$1 log
     shift
     rm -f "$prefix".{pid,out,exit}
+    log=$(mktemp "$logs/$HOSTNAME-${prefix##*/}.XXXX")
+    chmod 644 "$log"
     (
-        "$@" </dev/null >"$prefix.out" 2> >(log_as "$HOSTNAME ${prefix##*/}") &
-        echo $! >"$prefix.pid"
-        wait $! && echo 0 >"$prefix.exit" || echo $? >"$prefix.exit"
+        "$@" </dev/null >"$prefix.out" 2>>"$log" &
+        pid=$!
+        echo $pid >"$prefix.pid"
+        tail -n +1 -f --pid $pid "$log" | log_as "$HOSTNAME ${prefix##*/}" &
+        wait $pid && echo 0 >"$prefix.exit" || echo $? >"$prefix.exit"
     ) >/dev/null 3>&- &
     await "$prefix has started" test -s "$prefix.pid" -a -e "$prefix.out"
 }

@@ -1,4 +1,6 @@
-# A busy and an idle writer, whose records count from 1, and the closed log `orders` with 1000 records.
+# A busy and an idle writer, whose records count from 1, and the closed log `orders` with 1000 records. The writers
+# belong to the application `shop`, which may not read `orders`, the log of ledger 0.
+source "$lib/access.bash"
 
 declare -A writers
 pause=0.2
@@ -7,7 +9,7 @@ pause=0.2
 # start_writer LOG INPUT...: appends the output of a command.
 start_writer() {
     touch "$1.confirmed"
-    "${@:2}" | inkfast log write "$1" --confirmations >"$1.confirmed" 2> >(log_as "$1 writer") &
+    "${@:2}" | as_shop log write "$1" --confirmations >"$1.confirmed" 2> >(log_as "$1 writer") &
     writers[$1]=$!
     await "the $1 writer has a confirmed record" has_confirmed_more_than "$1" 0
 }
@@ -34,6 +36,11 @@ has_confirmed_more_than() {
 }
 
 start_writers() {
+    expect_output "inkfast access check shop orders" "client shop may do nothing with log 'orders'"
+    [ "$(inkfast log read orders --to 0 --headers | cut -f 2)" = 0 ] || fail "ledger 0 does not belong to orders"
+    install_shop
+    inkfast access grant shop busy --write
+    inkfast access grant shop idle --write
     mkfifo silence
     start_writer busy input_until_end true
     start_writer idle input_until_end false
@@ -56,7 +63,7 @@ verify_writers() {
     for log in busy idle; do
         await "the $log writer has exited" test ! -e "/proc/${writers[$log]}"
         wait "${writers[$log]}" || fail "the $log writer has failed"
-        expect_records $log "$(confirmed $log)"
+        INKFAST_CONFIG=shop/client.toml expect_records $log "$(confirmed $log)"
     done
     expect_records idle 2
     expect_records orders 1000
