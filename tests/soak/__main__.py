@@ -12,6 +12,7 @@ import time
 from pathlib import Path
 
 from . import network
+from .access import Access
 from .archive import Archiver
 from .checker import History
 from .clients import ROOT, Context
@@ -49,9 +50,11 @@ class Soak:
         self.workloads = Workloads(self.context, arguments.rate << 10)
         self.service = Service(self.context, max(2, arguments.tenants))
         self.logs = [*self.workloads.logs, *self.service.logs]
-        self.servers = ServerOperator(self.cluster, self.workloads, self.service, self.seconds)
         # Each pass stores an object for each active log.
         self.archiver = Archiver(self.cluster, interval=max(2, arguments.tenants // 10))
+        programs = [*self.workloads.identities(), self.service.identity, self.archiver.identity]
+        self.access = Access(self.cluster, programs)
+        self.servers = ServerOperator(self.cluster, self.workloads, self.service, self.seconds, self.access)
         self.clients = ClientOperator(self.cluster, self.workloads, self.service, self.seconds, self.archiver)
         self.resources = ResourceWatch(self.cluster, self.logs)
 
@@ -65,13 +68,17 @@ class Soak:
             await self.supervisor.close()
             self._summarise()
         require_no_panics(self.supervisor.logs)
+        self.access.check_audit_logs()
+        self.access.require_intended_denials()
         self.resources.require_no_leaks()
 
     async def _phases(self) -> None:
         workloads, service, spawn = self.workloads, self.service, self.supervisor.spawn
         spawn(self.resources.run())
+        spawn(self.access.watch_audit_logs())
         await self.cluster.slow_down_disks(ROOT / "scripts/bench/slow-reads.c")
-        await self.cluster.deploy()
+        await self.cluster.deploy(list(self.access.identities))
+        await self.access.set_up()
         await workloads.set_up()
         await service.set_up()
         report("deployed")
@@ -108,6 +115,7 @@ class Soak:
             await self.cluster.run("log", "seal", log.name, "--yes")
         await within("the end of the busy writers, consumers and tails", asyncio.gather(*until_seal))
         await self.cluster.run("status", *WAIT)
+        await self.access.verify()
         await self.archiver.finish()
         archiving.cancel()
         if self.archiver.process:
@@ -154,6 +162,8 @@ class Soak:
         await cluster.run("metastore", "backup", backup)
         await cluster.rebuild()
         await cluster.run("archive", "restore", self.archiver.directory, "--all", "--settings", backup)
+        # The restore itself must deny access by default. It gives the logs new ledgers, and deletes ledger 0.
+        await self.access.verify_acls()
         await cluster.run("status", *WAIT)
         report("reading the restored logs")
 
@@ -164,13 +174,18 @@ class Soak:
             if any(log is it for it in sealed):
                 log.require((await cluster.query("log", "show", log.name))["sealed"], "the restore has lost the seal")
             else:
-                note_takeover(restored := History(log.name), output := await cluster.run("log", "write", log.name))
+                # Only logs of tenants are not sealed.
+                output = await cluster.run("--config", cluster.config(self.service.name), "log", "write", log.name)
+                restored = History(log.name)
+                note_takeover(restored, output)
                 log.require(min(restored.takeovers.values()) > end, f"the restore has left no gap: {output}")
 
         await for_each(self.logs, verify)
-        await cluster.run("--config", cluster.config("reader"), "log", "read", "lines")
-        output, problem = await cluster.attempt("--config", cluster.config("stranger"), "log", "read", "lines")
-        require(output is None and "stranger" in problem, f"the restore has lost the ACLs: {problem}")
+        reader = self.workloads.readers[0].name
+        await cluster.run("--config", cluster.config(reader), "log", "read", "archive")
+        stranger = self.workloads.stranger.name
+        output, problem = await cluster.attempt("--config", cluster.config(stranger), "log", "read", "archive")
+        require(output is None and stranger in problem, f"the restore has lost the ACLs: {problem}")
 
     def _summarise(self) -> None:
         groups = {f"log {log.name}": [log] for log in self.workloads.logs} | {"tenants": self.service.logs}
@@ -187,6 +202,7 @@ class Soak:
             report(", ".join(f"{kind} {count}" for kind, count in operator.counts.items()))
         paused = len(self.servers.paused) + len(self.clients.paused)
         report(f"{paused} commands paused, {self.servers.dropped} datagrams dropped by partitions")
+        report(f"{len(self.access.identities)} client certificates, {self.access.denials.total()} intended denials")
         self.resources.report()
         report(
             f"{sum(log.confirmations for log in self.logs)} records confirmed, "

@@ -2,6 +2,7 @@
 
 import asyncio
 
+from .access import Identity
 from .checker import History
 from .cluster import Cluster
 from .processes import Process, require, within
@@ -11,6 +12,7 @@ from .workloads import note_json
 class Archiver:
     def __init__(self, cluster: Cluster, interval: int) -> None:
         self.cluster, self.directory, self.interval = cluster, cluster.home / "archive", interval
+        self.identity = Identity("archiver", {"*": ["read"]})
         self.process: Process | None = None
         # The first position from which a log's policy has waited for the archiver, if it had one before.
         self.firsts: dict[str, int] = {}

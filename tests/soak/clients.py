@@ -8,6 +8,7 @@ from enum import IntEnum
 from pathlib import Path
 from typing import Literal
 
+from .access import Identity, Permissions
 from .cluster import Cluster
 from .processes import Failure, Process, require, within
 
@@ -72,15 +73,43 @@ class Context:
 
 
 class Client:
-    """A workload with a process of its own."""
+    """A workload with a process and a certificate of its own."""
 
-    def __init__(self, context: Context, name: str) -> None:
+    def __init__(self, context: Context, name: str, grants: Permissions) -> None:
         self.context, self.name = context, name
+        self.identity = Identity(name, grants)
         self.random = random.Random(f"{context.seed} {name}")
         self.process: Process | None = None
 
+    def identities(self) -> list[Identity]:
+        """Returns the identities that the deployment must create."""
+        return [self.identity]
+
     async def run(self) -> None:
         raise NotImplementedError
+
+
+class Command(Client):
+    """A workload that runs `inkfast`, which is of the earlier release until the upgrade.
+
+    The earlier release has a certificate of its own, so that the audit log shows which release was denied.
+    """
+
+    def __init__(self, context: Context, name: str, grants: Permissions) -> None:
+        super().__init__(context, name, grants)
+        self.old_identity = Identity(f"old-{name}", grants, is_old=True)
+
+    def identities(self) -> list[Identity]:
+        if self.context.cluster.is_upgraded:
+            return [self.identity]
+        return [self.identity, self.old_identity]
+
+    async def start(self, *words: object) -> Process:
+        cluster = self.context.cluster
+        identity = self.identity if cluster.is_upgraded else self.old_identity
+        variables = {"INKFAST_CONFIG": cluster.config(identity.name)}
+        self.process = await cluster.supervisor.start(self.name, [cluster.installed, *words], variables)
+        return self.process
 
 
 class Driver(Client):
@@ -88,9 +117,9 @@ class Driver(Client):
 
     options: tuple[str, ...] = ()
 
-    def __init__(self, context: Context, role: str, language: Language, identity: str) -> None:
-        super().__init__(context, f"{role}-{language}")
-        self.language, self.identity = language, identity
+    def __init__(self, context: Context, role: str, language: Language, grants: Permissions) -> None:
+        super().__init__(context, f"{role}-{language}", grants)
+        self.language = language
 
     async def work(self) -> None:
         """Runs the workload in a new process, until the end of the run."""
@@ -113,7 +142,7 @@ class Driver(Client):
         """A driver exits if it cannot reach the metastore at its start."""
         self.process, cluster = None, self.context.cluster
         command, variables = self.context.driver(self.language)
-        variables["INKFAST_CONFIG"] = cluster.config(self.identity)
+        variables["INKFAST_CONFIG"] = cluster.config(self.identity.name)
         while True:
             process = await cluster.supervisor.start(self.name, [*command, *self.options], variables)
             process.send("logs")

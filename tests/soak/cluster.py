@@ -2,11 +2,13 @@
 
 import asyncio
 import json
+import os
 import re
 import shutil
 import signal
 import socket
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
@@ -15,7 +17,6 @@ from . import network
 from .processes import DEADLINE, Failure, Process, Supervisor, report, require, within
 
 RACKS = ("r1", "r2", "r3")
-IDENTITIES = ("writer", "reader", "stranger", "archiver", "service")
 # For the commands that wait: they give up, and print the reason, before the deadline.
 WAIT = ("--wait", f"{DEADLINE - 60}s")
 
@@ -51,6 +52,8 @@ class Cluster:
         self.retired: list[Daemon] = []
         self.certs = home / "certs"
         self.backups = home / "backups"
+        # The names in the clients' certificates.
+        self.identities: list[str] = []
         # The variables of the bookies.
         self.variables: dict[str, object] = {}
 
@@ -62,13 +65,20 @@ class Cluster:
     def is_upgraded(self) -> bool:
         return self.installed == self.inkfast
 
+    async def installed_version(self) -> tuple[int, ...]:
+        output = await self.run("--version", command=self.installed)
+        if not (version := re.search(r"(\d+)\.(\d+)\.(\d+)", output)):
+            raise Failure(f"{self.installed} --version printed {output!r}")
+        return tuple(int(number) for number in version.groups())
+
     def config(self, identity: str) -> Path:
         return self.home / f"{identity}.toml"
 
-    async def deploy(self) -> None:
+    async def deploy(self, identities: list[str]) -> None:
         """Follows bookie/docs/deploy.md, with one bookie in the first rack and two in each of the others."""
+        self.identities = identities
         await self.run("certs", "create", "--dir", self.certs, "--cluster", "soak", command=self.installed)
-        await self.run("certs", "create", "--dir", self.certs, "--name", *IDENTITIES, command=self.installed)
+        await self.run("certs", "create", "--dir", self.certs, "--name", *identities, command=self.installed)
         self.distribute("*")
         await self._create()
 
@@ -94,7 +104,7 @@ class Cluster:
             await self.start(member)
         metastore = f"metastore = {json.dumps([member.address for member in self.members])}\n"
         self.config("admin").write_text(f'{metastore}certs = "certs"\n')
-        for identity in IDENTITIES:
+        for identity in self.identities:
             self.config(identity).write_text(f'{metastore}certs = "certs-clients"\nidentity = "{identity}"\n')
         await asyncio.gather(*(self.add_bookie(rack) for rack in (*RACKS, *RACKS[1:])))
         await self.run("status", *WAIT)
@@ -137,7 +147,10 @@ class Cluster:
         if daemon.placeholder:
             daemon.placeholder.close()
         command = [self.installed, "start", daemon.kind, *self._options(daemon, joins), *options]
-        variables = self.variables if daemon.kind == "bookie" else {}
+        variables = dict(self.variables) if daemon.kind == "bookie" else {}
+        if "RUST_LOG" in os.environ:
+            # The caller's levels must not turn the audit log off.
+            variables["RUST_LOG"] = f"{os.environ['RUST_LOG']},inkfast_audit=info"
         daemon.process = process = await self.supervisor.start(daemon.name, command, variables)
         line = await within(f"the start of {daemon.name}", process.receive())
         if not (ready := re.match(r"ready .*?(127\.0\.0\.1:\d+)", line or "")):
@@ -159,14 +172,20 @@ class Cluster:
         daemon.placeholder.bind(("127.0.0.1", daemon.port))
 
     async def attempt(
-        self, *words: object, command: Path | None = None, pause: tuple[float, float] | None = None
+        self,
+        *words: object,
+        command: Path | None = None,
+        pause: tuple[float, float] | None = None,
+        lines: Sequence[str] = (),
     ) -> tuple[str | None, str]:
         """Runs a command as the admin. Returns its output, or None if it exits with 1, and its last lines.
 
-        `pause` says when the command is frozen, and for how long.
+        `pause` says when the command is frozen, and for how long. `lines` are its input.
         """
         variables = {"INKFAST_CONFIG": self.config("admin")} if words[0] != "certs" else {}
         process = await self.supervisor.start(f"command-{words[0]}", [command or self.inkfast, *words], variables)
+        for line in lines:
+            process.send(line)
         process.stdin.close()
         if pause:
             await asyncio.sleep(pause[0])
@@ -177,11 +196,11 @@ class Cluster:
             return output, ""
         return None, f"{output[-1500:]} {process.last_words()}"
 
-    async def run(self, *words: object, command: Path | None = None) -> str:
+    async def run(self, *words: object, command: Path | None = None, lines: Sequence[str] = ()) -> str:
         """Repeats a command until it succeeds, because a request can time out on a busy machine."""
         deadline = time.monotonic() + DEADLINE - 60
         while True:
-            output, problem = await self.attempt(*words, command=command)
+            output, problem = await self.attempt(*words, command=command, lines=lines)
             if output is not None:
                 return output
             require(time.monotonic() < deadline, f"inkfast {spell(words)} keeps failing: {problem}")

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 
 from . import network
+from .access import Access
 from .archive import Archiver
 from .checker import History
 from .clients import Client
@@ -79,7 +80,10 @@ class ServerOperator(Operator):
     A colleague starts some of the same commands, and is paused in them.
     """
 
-    dropped = 0
+    def __init__(self, cluster: Cluster, workloads: Workloads, service: Service, seconds: int, access: Access) -> None:
+        super().__init__(cluster, workloads, service, seconds)
+        self.access = access
+        self.dropped = 0
 
     def operations(self) -> list[Operation]:
         return [
@@ -238,6 +242,7 @@ class ServerOperator(Operator):
         for member in others:
             await cluster.start(member)
         await cluster.run("metastore", "resume-retention")
+        await self.access.verify()
 
     async def upgrade(self) -> None:
         """bookie/docs/upgrades.md, "Rolling upgrade"."""

@@ -132,8 +132,11 @@ class Supervisor:
         self.tasks: set[asyncio.Task[None]] = set()
         self.outcome: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
+    def log_of(self, name: str) -> Path:
+        return self.logs / f"{name}.log"
+
     async def start(self, name: str, command: Sequence[object], variables: Mapping[str, object]) -> Process:
-        log, words = self.logs / f"{name}.log", [str(word) for word in command]
+        log, words = self.log_of(name), [str(word) for word in command]
         # The caller's own cluster must stay out of reach.
         inherited = {key: value for key, value in os.environ.items() if key != "INKFAST_CONFIG"}
         with log.open("a") as errors:

@@ -15,7 +15,7 @@ MOST_TASKS = 16
 
 
 class Session(Driver):
-    """A workload that runs in the service's process, concurrently with all others."""
+    """A workload that runs in the service's process and with its certificate, concurrently with all others."""
 
     service: "Service"
     log: History
@@ -99,7 +99,7 @@ class Service(Driver):
     options = ("--concurrent",)
 
     def __init__(self, context: Context, count: int) -> None:
-        super().__init__(context, "service", "python", "service")
+        super().__init__(context, "service", "python", {"tenant-*": ["write", "delete"]})
         self.logs = [
             History(f"tenant-aged-{n}", max_age=KEPT) if n % 2 else History(f"tenant-state-{n}") for n in range(count)
         ]
@@ -114,7 +114,6 @@ class Service(Driver):
 
     async def set_up(self) -> None:
         run = self.context.cluster.run
-        await run("access", "grant", "service", "tenant-*", "--write", "--delete")
         for consumer in self.consumers:
             await run("log", "write", consumer.log.name)
             await run("log", "cursors", consumer.log.name, "--set", consumer.name, 0)

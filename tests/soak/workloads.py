@@ -5,8 +5,9 @@ import json
 import re
 import time
 
+from .access import Identity, Permissions
 from .checker import Cursor, History, Record
-from .clients import LANGUAGES, Client, Code, Context, Driver, Language
+from .clients import LANGUAGES, Client, Code, Command, Context, Driver, Language
 from .processes import Failure, Process, is_set_within, require, until, within
 
 # The mean time between two bursts of a busy writer, in seconds.
@@ -36,7 +37,7 @@ def note_words(log: History, reader: str, start: int, words: list[str]) -> None:
 
 class Writer(Driver):
     def __init__(self, context: Context, role: str, language: Language, log: History) -> None:
-        super().__init__(context, role, language, "writer")
+        super().__init__(context, role, language, {log.name: ["write"]})
         self.log, self.epoch = log, -1
 
     async def took_over(self, start: str) -> None:
@@ -119,19 +120,16 @@ class IdleWriter(Writer):
             await self.close()
 
 
-class CommandWriter(Client):
-    """Writes with `inkfast log write`, which is of the earlier release until the upgrade."""
+class CommandWriter(Command):
+    """Writes with `inkfast log write`."""
 
     def __init__(self, context: Context, log: History) -> None:
-        super().__init__(context, "write-command")
+        super().__init__(context, "write-command", {log.name: ["write"]})
         self.log = log
 
     async def run(self) -> None:
-        cluster = self.context.cluster
         while not self.context.ending.is_set():
-            command = [cluster.installed, "log", "write", self.log.name, "--confirmations", "--segment-bytes", 10_000]
-            variables = {"INKFAST_CONFIG": cluster.config("writer")}
-            self.process = process = await cluster.supervisor.start(self.name, command, variables)
+            process = await self.start("log", "write", self.log.name, "--confirmations", "--segment-bytes", 10_000)
             if line := await within(f"the takeover by {self.name}", process.receive()):
                 await self._write(process, note_takeover(self.log, line))
             process.stdin.close()
@@ -151,7 +149,7 @@ class Consumer(Driver):
     """Reads a log up to its seal, and commits its cursor from time to time."""
 
     def __init__(self, context: Context, language: Language, log: History) -> None:
-        super().__init__(context, "consumer", language, "reader")
+        super().__init__(context, "consumer", language, {log.name: ["read"]})
         self.log, self.position = log, 0
         self.cursor = log.cursors[self.name] = Cursor()
 
@@ -182,19 +180,17 @@ class Consumer(Driver):
         return True
 
 
-class Tail(Client):
+class Tail(Command):
     """Follows a log up to its seal with `inkfast log tail`."""
 
     def __init__(self, context: Context, log: History) -> None:
-        super().__init__(context, f"tail-{log.name}")
+        super().__init__(context, f"tail-{log.name}", {log.name: ["read"]})
         self.log, self.position = log, 0
 
     async def run(self) -> None:
         cluster = self.context.cluster
         while True:
-            command = [cluster.installed, "log", "tail", self.log.name, "--json", "--from", self.position]
-            variables = {"INKFAST_CONFIG": cluster.config("reader")}
-            self.process = process = await cluster.supervisor.start(self.name, command, variables)
+            process = await self.start("log", "tail", self.log.name, "--json", "--from", self.position)
             while line := await within(f"position {self.position} for {self.name}", process.receive()):
                 note_json(self.log, self.name, self.position, line)
                 self.position += 1
@@ -212,7 +208,7 @@ class Reader(Driver):
     """Reads and tails short ranges of any log, and observes how far retention has trimmed it."""
 
     def __init__(self, context: Context, language: Language, logs: list[History]) -> None:
-        super().__init__(context, "reader", language, "reader")
+        super().__init__(context, "reader", language, {log.name: ["read"] for log in logs})
         self.logs = logs
 
     async def work(self) -> None:
@@ -240,8 +236,18 @@ class Reader(Driver):
 class Intruder(Driver):
     """Keeps trying commands for which its identity has no permission."""
 
-    def __init__(self, context: Context, language: Language, identity: str, commands: list[str]) -> None:
-        super().__init__(context, f"intruder-{identity}", language, identity)
+    def __init__(
+        self,
+        context: Context,
+        language: Language,
+        role: str,
+        *,
+        grants: Permissions,
+        commands: list[str],
+        denials: Permissions,
+    ) -> None:
+        super().__init__(context, f"intruder-{role}", language, grants)
+        self.identity.intended_denials = denials
         self.commands = commands
         self.denied: set[str] = set()
 
@@ -249,7 +255,7 @@ class Intruder(Driver):
         while not self.context.ending.is_set() or len(self.denied) < len(self.commands):
             for command in self.commands:
                 response = await self.call(command, Code.DENIED)
-                require(not response.is_ok, f"`{command}` succeeded for '{self.identity}', which has no permission")
+                require(not response.is_ok, f"`{command}` succeeded for '{self.name}', which has no permission")
                 if response.code == Code.DENIED:
                     self.denied.add(command)
                 await is_set_within(self.context.ending, 3)
@@ -278,21 +284,31 @@ class Workloads:
             *(Tail(context, log) for log in self.busy_logs),
         ]
         self.readers = [Reader(context, language, self.busy_logs) for language in LANGUAGES]
-        reads = ["read archive - -", "tail archive 0 1", "consumer c bulk stolen beginning", "take w archive"]
-        deletions = ["retain archive - 1", "trim archive 999999999", "delete lines"]
-        self.intruders = [
-            Intruder(context, "python", "stranger", reads),
-            Intruder(context, "rust", "writer", deletions),
-        ]
+        self.stranger = Intruder(
+            context,
+            "python",
+            "stranger",
+            grants={"other-*": ["write"]},
+            commands=["read archive - -", "tail archive 0 1", "consumer c bulk stolen beginning", "take w archive"],
+            denials={"archive": ["read", "write"], "bulk": ["read"]},
+        )
+        deleting_writer = Intruder(
+            context,
+            "rust",
+            "writer",
+            grants={"archive": ["write"], "lines": ["write"]},
+            commands=["retain archive - 1", "trim archive 999999999", "delete lines"],
+            denials={"archive": ["delete"], "lines": ["delete"]},
+        )
+        self.intruders = [self.stranger, deleting_writer]
+
+    def identities(self) -> list[Identity]:
+        clients = (*self.busy_writers, *self.quiet_writers, *self.followers, *self.readers, *self.intruders)
+        return [identity for client in clients for identity in client.identities()]
 
     async def set_up(self) -> None:
-        """Creates the logs with their ACLs, cursors and retention policies."""
+        """Creates the logs with their cursors and retention policies."""
         run = self.context.cluster.run
-        await run("access", "grant", "writer", "*", "--write")
-        await run("access", "grant", "reader", "*", "--read")
-        await run("access", "grant", "archiver", "*", "--read")
-        await run("access", "grant", "stranger", "other-*", "--write")
-        await run("access", "close", "--force")
         for log in self.busy_logs:
             note_takeover(log, await run("log", "write", log.name))
             for cursor in log.cursors:
