@@ -4,7 +4,7 @@ use inkfast_catalog::access::Grant;
 use inkfast_catalog::{Catalog, Key};
 use inkfast_metastore::Transaction;
 
-use crate::harness::{Cli, Cluster, Library, Process, lines, write_config};
+use crate::harness::{Cli, Cluster, Library, Process, Signal, lines, write_config};
 
 /// Returns a client with a certificate of its own.
 pub(crate) fn client(cluster: &Cluster, name: &str) -> Cli {
@@ -274,5 +274,31 @@ fn an_undecodable_ledger_is_skipped_with_a_warning() {
         );
         let output = String::from_utf8(outcome.expect_success()).unwrap();
         assert!(output.contains(&expected), "{output}");
+    }
+}
+
+#[test]
+fn overviews_cause_no_denial_for_the_logs_of_others() {
+    let mut cluster = Cluster::start(3);
+    let shop = client(&cluster, "shop");
+    cluster.cli.run(&["access", "close", "--force"]).expect_success();
+    let mut writer = write(&cluster.cli, "bills");
+    writer.wait_for_line("confirmed");
+    let check_impact = format!("bookie check-impact {}", cluster.bookies[0].address);
+    for line in [
+        "status --wait 1m",
+        "log list",
+        "log stats",
+        "log cursors",
+        "ledger list",
+        "bookie list",
+        &check_impact,
+    ] {
+        shop.run(&Vec::from_iter(line.split(' '))).expect_success();
+    }
+    for server in cluster.bookies.iter_mut().chain([&mut cluster.metastore]) {
+        server.process().signal(Signal::Terminate);
+        let log = server.process.take().unwrap().wait().stderr;
+        assert!(!log.contains("may not"), "{log}");
     }
 }

@@ -221,10 +221,13 @@ async fn of_incomplete(catalog: &Catalog, bookies: &Bookies, losses: &Losses) ->
     let mut ledgers = Sample::default();
     let mut has_open = false;
     for ledger in incomplete.keys() {
-        let metadata = match ledgers.count < NAMED_MAX {
-            true => catalog.ledger(*ledger).await.ok().map(|known| known.value),
-            false => None,
-        };
+        let mut metadata = None;
+        // Unlike the read of a single ledger, a scan needs no grant.
+        if ledgers.count < NAMED_MAX
+            && let Ok(mut found) = catalog.ledgers_between(*ledger, *ledger).await
+        {
+            metadata = found.remove(ledger);
+        }
         has_open |= metadata.as_ref().is_some_and(|it| it.entry_count().is_none());
         ledgers.add_ledger(*ledger, metadata.and_then(|it| it.log).as_deref());
     }

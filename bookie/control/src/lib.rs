@@ -64,6 +64,7 @@ mod golden;
 pub mod health;
 pub mod listing;
 pub mod logs;
+pub mod permissions;
 pub mod placement;
 pub mod planner;
 mod probe;

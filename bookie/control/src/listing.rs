@@ -6,13 +6,13 @@ use futures::future::try_join4;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast::internal::LedgerSummary;
 use inkfast::{Client, Error, LogInfo};
-use inkfast_catalog::access::{Right, Subject};
+use inkfast_catalog::access::Subject;
 use inkfast_catalog::{CatalogError, Kind};
 use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::{LogMetadata, VersionedLedger};
-use inkfast_wire::Role;
 
 use crate::ends::{EndQuery, OpenLedger};
+use crate::permissions::Permissions;
 
 /// How many pages of ledgers the bookies are asked about at once.
 const PAGES_MAX: usize = 4;
@@ -27,12 +27,8 @@ pub async fn scan_logs(
     with_announcements: bool,
 ) -> Result<BTreeMap<String, Option<LogInfo>>, Error> {
     let catalog = client.catalog();
-    let rules = catalog.access_rules().await?;
-    let caller = client.certificate_name();
-    let may_read = |name: &String| {
-        caller.role != Role::Client
-            || rules.check(&caller.name, Right::Read, &Subject::Log(name.clone())).is_ok()
-    };
+    let permissions = Permissions::read(client).await?;
+    let may_read = |name: &String| permissions.may_read(&Subject::Log(name.clone()));
     let announcements =
         if with_announcements { catalog.scan_announcements() } else { stream::empty().boxed() };
     let (logs, announcements, with_policy, ledgers) = try_join4(

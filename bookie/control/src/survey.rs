@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use inkfast::internal::unix_time_ms;
 use inkfast::{Client, Error, LedgerMetadata};
+use inkfast_catalog::access::Subject;
 use inkfast_metastore::RemoteMetastore;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -16,6 +17,7 @@ use tokio::time::Instant;
 use crate::ends::OpenLedger;
 use crate::health::Health;
 use crate::logs::Logs;
+use crate::permissions::Permissions;
 
 pub use ledgers::{Ledger, Ledgers, Rate};
 pub use logs::{CursorStats, LogStats};
@@ -56,11 +58,16 @@ pub struct Survey {
 impl Census {
     /// Evaluates the health, and keeps the metadata that it reads.
     pub async fn read(client: &Client, store: &RemoteMetastore) -> Result<Self, Error> {
+        let permissions = Permissions::read(client).await?;
         let mut ledgers = BTreeMap::new();
         let mut open = Vec::new();
         let mut observe = |ledger: &LedgerMetadata| {
             ledgers.insert(ledger.ledger, Ledger::new(ledger));
-            open.extend(OpenLedger::of(ledger));
+            if let Some(open_ledger) = OpenLedger::of(ledger)
+                && permissions.may_read(&Subject::of(ledger))
+            {
+                open.push(open_ledger);
+            }
         };
         let (health, logs) = Health::read_observing(client, store, &mut observe).await?;
         Ok(Self { health, ledgers, open, logs })

@@ -3,17 +3,15 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast::{BookieId, Client, Error, Impact};
 use inkfast_control::audit::audited_bookies;
+use inkfast_protocol::log::VersionedLedger;
 use serde::Serialize;
 
 use crate::output::counted;
 
 /// How many ledgers of each kind are listed.
 const LISTED_MAX: usize = 20;
-/// How many requests to the metastore are in flight.
-const REQUESTS_MAX: usize = 64;
 
 /// The affected ledgers, grouped by their worst effect. The field names are part of the JSON
 /// output.
@@ -42,16 +40,17 @@ impl ImpactView {
         let audited = audited_bookies(client).await?;
         let mut under_replicated = audited.under_replicated();
         let named = bookies.iter().filter_map(|bookie| audited.get(*bookie));
-        let ledgers: BTreeSet<_> = named.flat_map(|bookie| bookie.ledgers.clone()).collect();
-        let read = |ledger| catalog.existing_ledger(ledger);
-        let mut metadata = stream::iter(ledgers).map(read).buffered(REQUESTS_MAX);
+        let mut unseen: BTreeSet<_> = named.flat_map(|bookie| bookie.ledgers.clone()).collect();
         let mut view = Self::default();
-        while let Some(metadata) = metadata.try_next().await? {
-            let Some(metadata) = metadata.map(|found| found.value) else { continue };
+        let mut visit = |known: VersionedLedger| {
+            let metadata = known.value;
+            if !unseen.remove(&metadata.ledger) {
+                return;
+            }
             let mut without = under_replicated.remove(&metadata.ledger).unwrap_or_default();
             without.extend(bookies);
             let affected = match metadata.impact_without(&without) {
-                None => continue,
+                None => return,
                 Some(Impact::Unreadable) => &mut view.unreadable,
                 Some(Impact::Unrecoverable) => &mut view.unrecoverable,
                 Some(Impact::FewerCopies) => &mut view.under_replicated,
@@ -60,6 +59,14 @@ impl ImpactView {
             if affected.ledgers.len() < LISTED_MAX {
                 affected.ledgers.push(metadata.ledger.get());
             }
+        };
+        // Unlike the read of a single ledger, a scan needs no grant.
+        let scan = catalog.for_each_ledger(&mut visit).await?;
+        // A ledger that the scan has left out was deleted, unless it could not be decoded.
+        if let Some(error) = scan.undecodable
+            && !unseen.is_empty()
+        {
+            return Err(error.into());
         }
         Ok(view)
     }

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use inkfast::config::parse_duration;
 use inkfast::{Client, Role};
-use inkfast_catalog::access::{Right, Subject};
+use inkfast_catalog::access::Subject;
+use inkfast_control::permissions::Permissions;
 use inkfast_control::survey::{Census, LogStats, Survey};
 use serde::Serialize;
 use tokio::time::sleep_until;
@@ -75,17 +76,14 @@ pub(super) async fn readable<'a, T: 'a>(
     items: impl Iterator<Item = &'a T>,
     log_of: fn(&T) -> &String,
 ) -> Result<Vec<&'a T>, CommandError> {
-    let (rules, caller) = (client.catalog().access_rules().await?, client.certificate_name());
-    let may_read = |it: &&T| {
-        caller.role != Role::Client
-            || rules.check(&caller.name, Right::Read, &Subject::Log(log_of(it).clone())).is_ok()
-    };
+    let permissions = Permissions::read(client).await?;
+    let may_read = |item: &&T| permissions.may_read(&Subject::Log(log_of(item).clone()));
     let (allowed, denied): (Vec<_>, Vec<_>) = items.partition(may_read);
     if !denied.is_empty() {
         let denied = counted(BTreeSet::from_iter(denied.into_iter().map(log_of)).len(), "log");
         note(format_args!(
             "warning: {denied} omitted: client '{}' has no read permission",
-            caller.name
+            client.certificate_name().name
         ));
     }
     Ok(allowed)

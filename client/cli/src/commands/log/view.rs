@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use inkfast::{Client, Error, Log, LogInfo, Retention};
+use inkfast_catalog::access::{Right, Subject};
 use inkfast_control::listing::scan_logs;
+use inkfast_control::permissions::Permissions;
 use inkfast_protocol::log::Positions;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -103,11 +105,20 @@ pub(crate) enum LogOrder {
 
 /// Reads all logs, as far as a format shows them: a table has no announcements.
 pub(super) async fn all_logs(client: &Client, format: Format) -> Result<Vec<ListedLog>, Error> {
-    let (mut logs, mut others) = (Vec::new(), Vec::new());
+    let permissions = Permissions::read(client).await?;
+    let mut logs = Vec::new();
+    let mut others = Vec::new();
     for (name, info) in scan_logs(client, matches!(format, Format::Json)).await? {
         match info {
             Some(info) => logs.push(ListedLog::Read(Box::new(LogView::new(&name, &info, None)))),
-            None => others.push(name),
+            None => match permissions
+                .check_any(&[Right::Read, Right::Delete], &Subject::Log(name.clone()))
+            {
+                Ok(()) => others.push(name),
+                Err(denial) => {
+                    logs.push(ListedLog::Unreadable { log: name, error: denial.to_string() })
+                }
+            },
         }
     }
     logs.extend(read_logs(client, others).await);
