@@ -46,11 +46,13 @@ pub(crate) async fn connect(user: User, file: Option<&Path>) -> Result<Client, C
         Ok(client) => client.catalog().denies_by_default().await != Ok(false),
         Err(error) => error.is_permission_denied(),
     };
-    if may_be_restricted
-        && let Ok(admin) = Client::connect(with_valid_addresses(admin)).await
-        && admin.catalog().denies_by_default().await?
-    {
-        return Ok(admin);
+    if may_be_restricted {
+        match Client::connect(with_valid_addresses(admin)).await {
+            Ok(admin) if admin.catalog().denies_by_default().await? => return Ok(admin),
+            // An outage says nothing about the admin's certificate. As the client, the command would be denied.
+            Err(error) if error.is_metastore_unavailable() => return Err(error.into()),
+            Ok(_) | Err(_) => {}
+        }
     }
     Ok(connected?)
 }
