@@ -26,13 +26,12 @@ thread_local! {
 
 /// Sends all further output of the process through the queues, including the messages of panics.
 pub(crate) fn start() -> io::Result<()> {
-    // Both threads ignore errors, because a line that cannot be printed must not stop the daemon.
-    thread::Builder::new().name("stdout".to_owned()).spawn(|| {
-        STDOUT.wait().run_writer(|line| drop(io::stdout().write_all(line)), report_dropped)
-    })?;
+    thread::Builder::new()
+        .name("stdout".to_owned())
+        .spawn(|| STDOUT.wait().run_writer(write_stdout, report_dropped))?;
     thread::Builder::new().name("stderr".to_owned()).spawn(|| {
         WRITES_STDERR.set(true);
-        STDERR.wait().run_writer(|line| drop(io::stderr().write_all(line)), report_dropped)
+        STDERR.wait().run_writer(|line| io::stderr().write_all(line), report_dropped)
     })?;
     STDOUT.get_or_init(LineQueue::new);
     let stderr = STDERR.get_or_init(LineQueue::new);
@@ -62,8 +61,18 @@ pub(super) fn stderr_queue() -> Option<&'static LineQueue> {
     if WRITES_STDERR.get() { None } else { STDERR.get() }
 }
 
+fn write_stdout(line: &[u8]) -> io::Result<()> {
+    let written = io::stdout().write_all(line);
+    if let Err(error) = &written
+        && error.kind() != io::ErrorKind::BrokenPipe
+    {
+        tracing::warn!(target: DROPPED_LINES, %error, "cannot write to standard output");
+    }
+    written
+}
+
 fn report_dropped(lines: u64) {
-    tracing::warn!(target: DROPPED_LINES, lines, "lines dropped, because the output was not read");
+    tracing::warn!(target: DROPPED_LINES, lines, "lines dropped, because the output was blocked");
 }
 
 fn describe_panic(panic: &PanicHookInfo<'_>) -> String {
@@ -140,7 +149,7 @@ mod tests {
         let mut dropped = 0;
         while written + dropped < LINES {
             let found = stderr.next().unwrap().unwrap();
-            if let Some((_, count)) = found.split_once("was not read lines=") {
+            if let Some((_, count)) = found.split_once("was blocked lines=") {
                 dropped += count.parse::<usize>().unwrap();
             } else {
                 assert_eq!(found + "\n", line(written + dropped));

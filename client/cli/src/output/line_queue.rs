@@ -1,7 +1,7 @@
 //! A bounded queue of lines between the threads of a daemon and the one thread that writes them.
 
-use std::mem;
 use std::time::{Duration, Instant};
+use std::{io, mem};
 
 use parking_lot::{Condvar, Mutex};
 
@@ -22,7 +22,7 @@ struct State {
     waiting: Batch,
     /// How many lines were ever pushed.
     pushed: u64,
-    /// How many of them were written, or reported as dropped.
+    /// How many of them the writer has dealt with.
     finished: u64,
     /// When the writer last finished a line, or got one while it was idle.
     progressed_at: Instant,
@@ -82,18 +82,32 @@ impl LineQueue {
         }
     }
 
-    /// Writes all lines in order. Where lines are missing, it calls `report_dropped` with their number.
-    pub(super) fn run_writer(&self, write: impl Fn(&[u8]), report_dropped: impl Fn(u64)) -> ! {
+    /// Writes all lines in order. It calls `report_dropped` with the number of missing lines: in the place of those that
+    /// did not fit, and after the first write that succeeds again.
+    pub(super) fn run_writer(
+        &self,
+        write: impl Fn(&[u8]) -> io::Result<()>,
+        report_dropped: impl Fn(u64),
+    ) -> ! {
+        let mut failed = 0;
         loop {
             let batch = self.next_batch();
             for line in batch.lines {
-                write(&line);
+                if write(&line).is_err() {
+                    failed += 1;
+                } else if failed > 0 {
+                    report_dropped(failed);
+                    failed = 0;
+                }
                 self.finish(1);
             }
-            if batch.dropped > 0 {
+            if failed > 0 {
+                // A report would fail too.
+                failed += batch.dropped;
+            } else if batch.dropped > 0 {
                 report_dropped(batch.dropped);
-                self.finish(batch.dropped);
             }
+            self.finish(batch.dropped);
         }
     }
 
@@ -108,5 +122,27 @@ impl LineQueue {
         state.finished += lines;
         state.progressed_at = Instant::now();
         self.line_finished.notify_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::thread;
+
+    use super::*;
+
+    #[test]
+    fn lines_that_cannot_be_written_are_counted() {
+        let queue = LineQueue::new();
+        for line in ["written", "failed", "failed", "written"] {
+            queue.push(line.as_bytes());
+        }
+        let write = |line: &[u8]| {
+            if line == b"failed" { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+        };
+        let (sender, reports) = mpsc::channel();
+        thread::spawn(move || queue.run_writer(write, |lines| sender.send(lines).unwrap()));
+        assert_eq!(reports.recv_timeout(Duration::from_secs(60)), Ok(2));
     }
 }
