@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use rustix::fs::{Access, access};
+use rustix::fs::{Mode, OFlags, open};
 use rustix::io::Errno;
 use uuid::Uuid;
 
@@ -34,8 +34,9 @@ pub(super) struct Chosen {
 impl Unreadable {
     /// Returns none if the file may be read, or no longer exists.
     pub(super) fn examine(path: &Path) -> Option<Self> {
-        let error = match access(path, Access::READ_OK) {
-            Ok(()) | Err(Errno::NOENT) => return None,
+        // Without `NONBLOCK`, opening a named pipe would wait for its writer.
+        let error = match open(path, OFlags::RDONLY | OFlags::NONBLOCK, Mode::empty()) {
+            Ok(_) | Err(Errno::NOENT) => return None,
             Err(error) => error,
         };
         let modified = fs::metadata(path).and_then(|metadata| metadata.modified());
