@@ -76,15 +76,3 @@ fn an_advised_grant_can_be_pasted_for_any_name() {
         assert!(checked.starts_with("client shop may read log"), "{checked}");
     }
 }
-
-#[test]
-fn the_name_of_a_cursor_can_begin_with_a_dash() {
-    let cluster = Cluster::start(3);
-    write(&cluster, "-log", 0..10);
-    cluster.cli.run(&["log", "cursors", "--set", "-x", "5", "--", "-log"]).expect_success();
-    let listed = cursors(&cluster, "-log");
-    assert_eq!(listed[0]["cursor"], "-x");
-    assert_eq!(listed[0]["position"], 5);
-    cluster.cli.run(&["log", "cursors", "--delete=-x", "--", "-log"]).expect_success();
-    assert!(cursors(&cluster, "-log").is_empty());
-}

@@ -24,7 +24,6 @@ pub(crate) struct CursorsArgs {
     /// Moves a cursor, or creates it. POSITION is a number, `start`, `end`, an age such as 2h, or a time in UTC such as
     /// '2026-12-30 21:55'
     #[arg(long, requires = "name", num_args = 2, value_names = ["CURSOR", "POSITION"], action = clap::ArgAction::Set)]
-    #[arg(allow_hyphen_values = true)]
     set: Option<Vec<String>>,
     /// Deletes a cursor, so that it no longer holds back the retention policy
     #[arg(long, value_name = "CURSOR", requires = "name", conflicts_with = "set")]
