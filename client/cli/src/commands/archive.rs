@@ -230,15 +230,16 @@ impl HistoryArgs {
 
 /// Warns if an archive that has just got a new id is not empty.
 async fn warn_of_existing_logs(archive: &Archive) {
-    let has = match for_advice(archive.contents(None)).await {
+    let finding = match for_advice(archive.contents(None)).await {
         Some(contents) if contents.logs.is_empty() => return,
-        Some(_) => "has",
-        // The listing of an archive with many logs can time out too.
-        None => "may have",
+        Some(_) => "the archive has logs already, and has got a new id:",
+        None => {
+            "cannot check in time that the archive is empty; only if `inkfast archive list` shows logs in it,"
+        }
     };
     note(format_args!(
-        "warning: the archive {has} logs already, and has got a new id: delete the cursor of the earlier id from each \
-         log with `inkfast log cursors`, or it holds retention back"
+        "warning: {finding} delete the cursor of the earlier id from each log with `inkfast log cursors`, or it holds \
+         retention back"
     ));
 }
 
