@@ -25,6 +25,7 @@ use crate::world::{LinkFaults, Machine, World, elapsed};
 mod moved_bookie;
 mod operator;
 mod refusals;
+pub(crate) mod security;
 mod servers;
 mod shape;
 

@@ -105,6 +105,15 @@ pub(crate) struct PlannedFault {
     pub(crate) fault: Box<dyn Fault>,
 }
 
+/// Lets a plan begin now, instead of at the start of the simulation.
+pub(crate) fn postpone(plan: &mut [PlannedFault]) {
+    let delay = crate::world::elapsed();
+    for fault in plan {
+        fault.begin += delay;
+        fault.end += delay;
+    }
+}
+
 /// Returns the names of all kinds.
 pub(crate) fn kinds() -> impl Iterator<Item = &'static str> {
     KINDS.into_iter().map(|(name, ..)| name).chain([COPIED_DISKS])

@@ -9,6 +9,7 @@ use crate::oracle::{Event, LedgerHistory};
 mod confirmations_are_in_order;
 mod confirmed_entries_are_kept;
 mod deleted_stays_deleted;
+pub(crate) mod denials_are_intended;
 mod errors_are_true;
 pub(crate) mod healthy_means_failover;
 pub(crate) mod healthy_means_replicated;

@@ -14,7 +14,7 @@ use inkfast_metastore::RemoteMetastore;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::cluster::{Cluster, Shape, Shell};
+use crate::cluster::{Cluster, Configs, Shape, Shell};
 use crate::oracle::Oracle;
 use crate::workloads::idle_writers::IdleWriters;
 use crate::workloads::racks::Confirmed;
@@ -25,7 +25,7 @@ use crate::world::elapsed;
 mod drain;
 pub(crate) mod failover;
 mod lose_rack;
-mod moves;
+pub(crate) mod moves;
 mod replace_disks;
 pub(crate) mod restore;
 mod rolling_restart;
@@ -83,6 +83,8 @@ pub(crate) struct Plan {
 
 struct Operator {
     session: Session,
+    /// A program with the certificate and the grants of the first client. Health checks need no more than that.
+    application: Session,
     /// The metastore, for an admin.
     store: Arc<RemoteMetastore>,
     shell: Shell,
@@ -169,10 +171,19 @@ fn spawn<F: Future<Output = ()> + Send>(
     cluster.run_for(Duration::from_millis(1));
     let (shape, shell) = (cluster.shape, cluster.shell());
     let configs = cluster.configs(shape.operator());
+    let client = cluster.config_beside_operator(shape.clients().start);
+    let application = check::connect(
+        Configs { client, ..configs.clone() },
+        oracle.clone(),
+        shape.operator(),
+        shape,
+    );
     let session = check::connect(configs, oracle.clone(), shape.operator(), shape);
     let run = async move {
         let session = session.await;
-        work(Operator { store: Arc::new(session.metastore()), session, shell, plan }).await;
+        let application = application.await;
+        let store = Arc::new(session.metastore());
+        work(Operator { session, application, store, shell, plan }).await;
     };
     cluster.machine(shape.operator()).spawn(run)
 }
@@ -181,7 +192,7 @@ impl Operator {
     async fn run(mut self) {
         if self.session.shape.is_maintained {
             self.wait_until_healthy().await;
-            let writers = IdleWriters::start(&self.session).await;
+            let writers = IdleWriters::start(&self.application).await;
             for procedure in self.plan.procedures.clone() {
                 tracing::info!(target: "fault", ?procedure, "the operator begins");
                 (procedure.run)(&mut self).await;
@@ -191,7 +202,7 @@ impl Operator {
             }
             self.watch_status().await;
             self.wait_until_healthy().await;
-            writers.append(&self.session).await;
+            writers.append(&self.application).await;
         } else if !self.session.shape.is_about_metastore {
             self.watch_status().await;
         }

@@ -10,8 +10,10 @@ use futures::FutureExt;
 use inkfast::Deadlines;
 use inkfast_metastore::RemoteMetastore;
 
+use crate::cluster::security::is_secured;
 use crate::cluster::{Cluster, Failure, Shape};
 use crate::faults::{self, PlannedFault};
+use crate::invariants::denials_are_intended;
 use crate::operator::{self, Plan};
 use crate::oracle::Oracle;
 use crate::workloads::{self, metastore::operate};
@@ -96,8 +98,12 @@ pub(crate) fn run(seed: u64, only: Option<&[usize]>) -> Report {
         let running = workloads::run(configs, told.clone(), machine, shape);
         Box::pin(running) as std::pin::Pin<Box<dyn Future<Output = ()> + Send>>
     });
-    let cluster = Cluster::new(seed, shape, program);
+    let mut cluster = Cluster::new(seed, shape, program);
     crate::trace::start();
+    if is_secured(seed) {
+        cluster.secure(workloads::grants);
+        faults::postpone(&mut faults);
+    }
     let may_fail = faults.iter().flat_map(|fault| fault.fault.servers_that_may_end());
     // A decommissioned bookie exits at its start.
     let may_fail = may_fail.chain(shape.bookies().filter(|_| plan.drains())).collect();
@@ -117,6 +123,7 @@ struct Run {
 
 impl Run {
     fn report(self) -> Report {
+        self.check_denials();
         self.oracle.add("simulated seconds", usize::try_from(elapsed().as_secs()).unwrap());
         Report {
             counts: self.oracle.counts().into_iter().chain(self.cluster.operations).collect(),
@@ -264,11 +271,18 @@ impl Run {
         }
     }
 
+    fn check_denials(&self) {
+        if let Err(denial) = denials_are_intended::check() {
+            self.oracle.violation(denial);
+        }
+    }
+
     /// Returns whether no promise is broken so far.
     fn is_sound(&mut self) -> bool {
         if !self.oracle.violations().is_empty() {
             return false;
         }
+        self.check_denials();
         for Failure { server, why, refusal } in self.cluster.take_failures() {
             if let Some(refusal) = refusal {
                 self.cluster.follow_advice(server, refusal);

@@ -57,6 +57,19 @@ impl Scenario {
         metastores: usize,
         bookies: usize,
     ) -> (Self, [usize; CLIENTS]) {
+        Self::start_after(metastores, bookies, |cluster| {
+            for machine in &mut cluster.world.machines {
+                machine.pace = pace;
+            }
+        })
+    }
+
+    /// As [`start_with`](Self::start_with), with a step that prepares the cluster before any process runs.
+    pub(crate) fn start_after<const CLIENTS: usize>(
+        metastores: usize,
+        bookies: usize,
+        prepare: impl FnOnce(&mut Cluster),
+    ) -> (Self, [usize; CLIENTS]) {
         let shape = Shape {
             metastores,
             bookies,
@@ -73,8 +86,8 @@ impl Scenario {
             sessions: BTreeMap::new(),
             writers: BTreeMap::new(),
         };
-        scenario.cluster.world.machines.iter_mut().for_each(|machine| machine.pace = pace);
         crate::trace::start();
+        prepare(&mut scenario.cluster);
         scenario.run_for(2);
         for machine in shape.clients() {
             let configs = scenario.cluster.configs(machine);

@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use inkfast::{Client, EntryId, Error, LedgerId, LedgerState, Replication};
+use inkfast_catalog::access::{Grant, Right};
 use inkfast_metastore::RemoteMetastore;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::cluster::security;
 use crate::cluster::{Configs, Shape};
 use crate::oracle::{Event, Oracle};
 
@@ -88,6 +90,28 @@ pub(crate) struct Session {
     /// The client's machine.
     pub(crate) machine: usize,
     pub(crate) shape: Shape,
+}
+
+/// Returns the grants that all workloads of a machine need together.
+pub(crate) fn grants(machine: usize) -> Vec<Grant> {
+    let ledgers = Grant {
+        pattern: "default".to_owned(),
+        is_namespace: true,
+        read: false,
+        write: true,
+        delete: true,
+    };
+    [
+        vec![ledgers],
+        security::grants(
+            &["busy-service", "quiet-service", "killed-writer"],
+            &[Right::Write, Right::Delete],
+        ),
+        security::grants(&logs::NAMES, &[Right::Write, Right::Delete]),
+        security::grants(&[&format!("temporary-{machine}")], &[Right::Write, Right::Delete]),
+        security::grants(&["idle-*"], &[Right::Write]),
+    ]
+    .concat()
 }
 
 /// Runs a client's process until the work is over.

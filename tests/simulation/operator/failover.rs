@@ -7,10 +7,12 @@ use std::time::Duration;
 use fastrand::Rng;
 use inkfast::{LogOptions, LogWriter, Replication};
 use inkfast_catalog::Catalog;
+use inkfast_catalog::access::{Grant, Right};
 use inkfast_control::health::Health;
 use tokio::time::sleep;
 
 use super::{Operator, retry};
+use crate::cluster::security;
 use crate::invariants::healthy_means_failover;
 
 /// The group of the last three bookies.
@@ -28,6 +30,11 @@ enum Change {
     Drain,
 }
 
+/// Returns the grants of the application that takes the logs over.
+pub(crate) fn grants() -> Vec<Grant> {
+    security::grants(&LOGS, &[Right::Write])
+}
+
 pub(super) async fn run(operator: &mut Operator) {
     let mut random = operator.plan.random.fork();
     let operator = &*operator;
@@ -35,7 +42,7 @@ pub(super) async fn run(operator: &mut Operator) {
     for machine in operator.session.shape.bookies() {
         bookies.insert(machine, operator.bookie_on(machine).await);
     }
-    let client = &operator.session.client;
+    let client = &operator.application.client;
     let mut writers = Vec::new();
     for name in LOGS {
         writers.push(client.log(name).take_over().await.unwrap());
@@ -77,7 +84,7 @@ impl Operator {
         let oracle = &self.session.oracle;
         let health = retry(|| Health::read(&self.session.client, &self.store)).await;
         for (name, writer) in LOGS.into_iter().zip(writers) {
-            let outcome = self.session.client.log(name).take_over().await;
+            let outcome = self.application.client.log(name).take_over().await;
             if let Err(violation) = healthy_means_failover::check(&health, name, &outcome) {
                 oracle.violation(violation);
             }

@@ -9,11 +9,13 @@ use inkfast::{
     BookieId, Bytes, Client, EntryId, LedgerId, LedgerMetadata, LedgerState, LogOptions, LogWriter,
     Replication,
 };
+use inkfast_catalog::access::{Grant, Right};
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::health::Health;
 use tokio::time::sleep;
 
 use super::{Operator, POLL_INTERVAL, drain, retry};
+use crate::cluster::security;
 use crate::invariants::losses_are_accepted::{self, History};
 use crate::world::{elapsed, stall};
 
@@ -32,9 +34,15 @@ const REPAIR_DELAY: Duration = Duration::from_secs(3);
 struct Trial<'a> {
     operator: &'a mut Operator,
     admin: Client,
+    application: Client,
     logs: BTreeMap<String, History>,
     /// The ledgers with one replica that was on a wiped disk. No other closed ledger may lose an entry.
     wiped: BTreeSet<LedgerId>,
+}
+
+/// Returns the grants of the application that writes and reads the logs.
+pub(crate) fn grants() -> Vec<Grant> {
+    security::grants(&LOGS.map(|(name, _)| name), &[Right::Write])
 }
 
 pub(super) async fn run(operator: &mut Operator) {
@@ -45,7 +53,9 @@ pub(super) async fn run(operator: &mut Operator) {
     for machine in operator.session.shape.bookies() {
         operator.bookie_on(machine).await;
     }
-    let mut trial = Trial { operator, admin, logs: BTreeMap::new(), wiped: BTreeSet::new() };
+    let application = operator.application.client.clone();
+    let mut trial =
+        Trial { operator, admin, application, logs: BTreeMap::new(), wiped: BTreeSet::new() };
     for log in LOGS.into_iter().chain(LOGS) {
         trial.write(log).await.close().await.unwrap();
     }
@@ -55,7 +65,7 @@ pub(super) async fn run(operator: &mut Operator) {
     trial.settle().await;
     let oracle = &trial.operator.session.oracle;
     for (name, history) in &trial.logs {
-        match losses_are_accepted::check(&trial.admin.log(name), history).await {
+        match losses_are_accepted::check(&trial.application.log(name), history).await {
             Ok(lost) => oracle.add("lost records reported", lost),
             Err(violation) => oracle.violation(violation),
         }
@@ -104,7 +114,7 @@ impl Trial<'_> {
     async fn write(&mut self, (name, [ensemble, write, ack]): (&str, [usize; 3])) -> LogWriter {
         let options =
             LogOptions::default().with_replication(Replication::new(ensemble, write, ack).unwrap());
-        let writer = self.admin.log(name).with_options(options).take_over().await.unwrap();
+        let writer = self.application.log(name).with_options(options).take_over().await.unwrap();
         for _ in 0..20 {
             let record = Bytes::from(vec![self.operator.plan.random.u8(..); 1000]);
             let position = writer.append(record.clone()).await.unwrap().await.unwrap();

@@ -72,7 +72,7 @@ impl Operator {
         let confirmed = self.confirmed_ends().await?;
         let began = self.store.scan(Scan::new("no such key")).await?.revision;
         let before = self.shell.run(|cluster| cluster.processes()).await;
-        let check = StopCheck::read(&self.session.client, &self.store).await?;
+        let check = StopCheck::read(&self.application.client, &self.store).await?;
         let health = &check.health;
         let down = self.shell.run(move |cluster| cluster.down_since(&before)).await;
         let report = Self::ask_about_each(&check);

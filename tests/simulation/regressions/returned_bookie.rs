@@ -2,8 +2,10 @@
 
 use inkfast::Replication;
 
+use crate::invariants::denials_are_intended;
 use crate::process::simulate;
 use crate::scenario::Scenario;
+use crate::workloads;
 
 #[test]
 fn a_writer_that_waits_uses_a_bookie_that_returns() {
@@ -21,6 +23,25 @@ fn a_writer_that_waits_uses_a_bookie_that_returns() {
             scenario.cluster.start(one);
             scenario.finish(appends).unwrap();
             assert_eq!(scenario.recover(new, ledger), 20);
+        },
+    );
+}
+
+#[test]
+fn a_writer_with_grants_takes_a_restarted_bookie_back() {
+    simulate(
+        "regressions::returned_bookie::a_writer_with_grants_takes_a_restarted_bookie_back",
+        || {
+            let (mut scenario, [writer]) =
+                Scenario::start_after(1, 3, |cluster| cluster.secure(workloads::grants));
+            let (ledger, [bookie, _, _]) =
+                scenario.create(writer, Replication::new(3, 3, 3).unwrap());
+            scenario.append(ledger, 10).unwrap();
+            // The bookie is back before its registration expires.
+            scenario.cluster.kill(bookie, None);
+            scenario.cluster.start(bookie);
+            scenario.append(ledger, 10).unwrap();
+            denials_are_intended::check().unwrap();
         },
     );
 }

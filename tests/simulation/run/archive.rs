@@ -8,6 +8,7 @@ use fastrand::Rng;
 use futures::FutureExt;
 
 use super::{END_TIMEOUT, FAULTS_DURATION, Report, Run};
+use crate::cluster::security::is_secured;
 use crate::cluster::{Cluster, Shape};
 use crate::faults::{self, retention::ORDINARY};
 use crate::operator::{self, Plan};
@@ -43,8 +44,12 @@ pub(crate) fn run(seed: u64, only: Option<&[usize]>) -> Report {
     let program = move |configs, machine| {
         archive::run(configs, judge.clone(), shared.clone(), machine, shape).boxed()
     };
-    let cluster = Cluster::new(seed, shape, Box::new(program));
+    let mut cluster = Cluster::new(seed, shape, Box::new(program));
     crate::trace::start();
+    if is_secured(seed) {
+        cluster.secure(|client| archive::grants(client, shape));
+        faults::postpone(&mut faults);
+    }
     let mut run = Run { cluster, oracle, may_fail: BTreeSet::new() };
     let plan = Plan::random(random.fork(), &shape, FAULTS_DURATION, false);
     let operator = world

@@ -7,6 +7,7 @@ use fastrand::Rng;
 use futures::FutureExt;
 
 use super::{END_TIMEOUT, Report, Run};
+use crate::cluster::security::is_secured;
 use crate::cluster::{Cluster, Shape};
 use crate::operator::restore::read_settings;
 use crate::oracle::Oracle;
@@ -37,8 +38,11 @@ pub(crate) fn run(seed: u64, _: Option<&[usize]>) -> Report {
     let program = move |configs, machine| {
         disasters::run(configs, judge.clone(), shared.clone(), machine, shape).boxed()
     };
-    let cluster = Cluster::new(seed, shape, Box::new(program));
+    let mut cluster = Cluster::new(seed, shape, Box::new(program));
     crate::trace::start();
+    if is_secured(seed) {
+        cluster.secure(|client| disasters::grants(client, shape));
+    }
     let mut run = Run { cluster, oracle, may_fail: BTreeSet::new() };
     for disaster in 0..DISASTERS {
         run.work(&mut random);
@@ -53,6 +57,9 @@ pub(crate) fn run(seed: u64, _: Option<&[usize]>) -> Report {
             return run.report();
         }
         run.destroy_cluster(&world);
+        if is_secured(seed) {
+            run.cluster.secure(|client| disasters::grants(client, shape));
+        }
         run.disturb_restore(&world, &mut random);
     }
     run.work(&mut random);

@@ -9,6 +9,7 @@ use fastrand::Rng;
 use futures::FutureExt;
 
 use super::{FAULTS_DURATION, Report, Run};
+use crate::cluster::security::is_secured;
 use crate::cluster::{Cluster, Shape};
 use crate::operator::failover::GROUP;
 use crate::operator::{self, Plan};
@@ -24,7 +25,7 @@ pub(crate) fn run(seed: u64, _: Option<&[usize]>) -> Report {
     let shape = Shape {
         metastores: 1,
         bookies: random.usize(6..=8),
-        clients: 0,
+        clients: 1,
         bookie_dirs: 1,
         is_about_metastore: false,
         may_lose_data: random.bool(),
@@ -37,6 +38,9 @@ pub(crate) fn run(seed: u64, _: Option<&[usize]>) -> Report {
         cluster.label(bookie, Some(rack), (bookie + 3 >= shape.bookies().end).then_some(GROUP));
     }
     crate::trace::start();
+    if is_secured(seed) {
+        cluster.secure(|_| operator::failover::grants());
+    }
     let oracle = Oracle::default();
     let plan = Plan::random(random.fork(), &shape, FAULTS_DURATION, false);
     let operator = operator::start_failovers(&mut cluster, &oracle, plan);

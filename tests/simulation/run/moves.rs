@@ -11,6 +11,7 @@ use inkfast_control::planner::Planner;
 use tokio::time::sleep;
 
 use super::{FAULTS_DURATION, Report, Run};
+use crate::cluster::security::is_secured;
 use crate::cluster::{Cluster, Configs, Shape};
 use crate::operator::{self, Plan};
 use crate::oracle::Oracle;
@@ -37,6 +38,9 @@ pub(crate) fn run(seed: u64, _: Option<&[usize]>) -> Report {
     let program = move |configs, _| plan_at_random(configs, told.clone()).boxed();
     let mut cluster = Cluster::new(seed, shape, Box::new(program));
     crate::trace::start();
+    if is_secured(seed) {
+        cluster.secure(|_| operator::moves::grants());
+    }
     let plan = Plan::random(random.fork(), &shape, FAULTS_DURATION, false);
     let operator = operator::start_moves(&mut cluster, &oracle, plan);
     // A decommissioned bookie exits at its start.

@@ -8,6 +8,7 @@ use fastrand::Rng;
 use futures::FutureExt;
 
 use super::{FAULTS_DURATION, Report, Run};
+use crate::cluster::security::is_secured;
 use crate::cluster::{Cluster, Configs, Shape};
 use crate::faults;
 use crate::operator::{self, Plan};
@@ -46,6 +47,10 @@ pub(crate) fn run(seed: u64, only: Option<&[usize]>) -> Report {
     // The operator adds these later.
     shape.bookies().rev().take(3).for_each(|bookie| cluster.mask(bookie));
     crate::trace::start();
+    if is_secured(seed) {
+        cluster.secure(|_| racks::grants());
+        faults::postpone(&mut faults);
+    }
     let plan = Plan::random(random.fork(), &shape, FAULTS_DURATION, false);
     let operator = operator::start_rack_loss(&mut cluster, &oracle, plan, confirmed);
     let mut run = Run { cluster, oracle, may_fail: BTreeSet::new() };

@@ -10,6 +10,7 @@ use futures::FutureExt;
 use inkfast::{Client, Error};
 
 use super::{Report, Run};
+use crate::cluster::security::is_secured;
 use crate::cluster::{Cluster, Shape};
 use crate::oracle::Oracle;
 use crate::workloads::replay::{self, Logs};
@@ -41,8 +42,11 @@ pub(crate) fn run(seed: u64, _: Option<&[usize]>) -> Report {
     println!(
         "{shape:?}\n{logs:?}\nreads of {latency:?}, appends every {interval:?}, frozen {frozen:?}"
     );
-    let cluster = Cluster::new(seed, shape, Box::new(|_, _| pending().boxed()));
+    let mut cluster = Cluster::new(seed, shape, Box::new(|_, _| pending().boxed()));
     crate::trace::start();
+    if is_secured(seed) {
+        cluster.secure(|client| replay::grants(client == shape.clients().start));
+    }
     let mut run = Run { cluster, oracle: Oracle::default(), may_fail: BTreeSet::new() };
     run.cluster.run_for(Duration::from_secs(2));
     let writer = shape.clients().start;

@@ -1,6 +1,6 @@
 //! The second run of a seed: retention and permissions, with an [auditor](crate::audit) of the metastore.
 //!
-//! It has a cluster of its own, because it denies by default, and because at most one clock may be wrong.
+//! It has a cluster of its own, because its permissions are random, and because at most one clock may be wrong.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use futures::FutureExt;
-use inkfast_catalog::access::{ALL_CLIENTS, Grant};
+use inkfast_catalog::access::Grant;
 use inkfast_catalog::logs::ChangeDetails;
 use inkfast_catalog::retention::LogRetention;
 use inkfast_catalog::{Catalog, CatalogError};
@@ -19,8 +19,10 @@ use tokio::time::sleep;
 use super::{FAULTS_DURATION, Report, Run};
 use crate::audit::guard::{SimulatedGuard, stall_until};
 use crate::audit::{Audit, Removal, Rights};
+use crate::cluster::security::FOREIGN_LOG;
 use crate::cluster::{Cluster, Shape};
 use crate::faults;
+use crate::invariants::denials_are_intended;
 use crate::oracle::Oracle;
 use crate::workloads::RETRY_PAUSE;
 use crate::workloads::retention::{self, NAMES, any_age, check};
@@ -63,11 +65,8 @@ impl Run {
     /// Returns none if a promise is broken.
     fn audit(&mut self, audit: &Audit, random: &mut Rng, only: Option<&[usize]>) -> Option<()> {
         let shape = self.cluster.shape;
-        self.wait("the start of the bookies", ADMIN_TIMEOUT, |cluster| {
-            shape.bookies().all(|bookie| cluster.is_serving(bookie))
-        });
+        self.grant_rights(audit, random);
         let enforcer = self.find_enforcer()?;
-        self.grant_rights(audit, random)?;
         let (mut faults, ahead_until) =
             faults::retention::plan(random, &shape, enforcer, FAULTS_DURATION);
         faults.retain(|fault| only.is_none_or(|only| only.contains(&fault.number)));
@@ -102,7 +101,7 @@ impl Run {
     }
 
     /// Denies by default, and gives each log at least a writer and another client that may delete it.
-    fn grant_rights(&mut self, audit: &Audit, random: &mut Rng) -> Option<()> {
+    fn grant_rights(&mut self, audit: &Audit, random: &mut Rng) {
         let mut clients: Vec<_> = self.cluster.shape.clients().collect();
         for log in NAMES {
             random.shuffle(&mut clients);
@@ -118,23 +117,19 @@ impl Run {
                     .insert((client, log.to_owned()), Rights { read, write, delete });
             }
         }
-        for client in clients {
-            let client = self.cluster.machine(client).name.clone();
+        let names =
+            Vec::from_iter(self.cluster.world.machines.iter().map(|machine| machine.name.clone()));
+        self.cluster.secure(|client| {
             let grants = NAMES.map(|log| {
-                let Rights { read, write, delete } = audit.history().rights(&client, log);
+                let Rights { read, write, delete } = audit.history().rights(&names[client], log);
                 Grant { pattern: log.to_owned(), is_namespace: false, read, write, delete }
             });
-            self.administer(move |catalog| {
-                let (client, grants) = (client.clone(), grants.clone());
-                async move {
-                    catalog.change_access(&client, |it| it.grants = grants.to_vec()).await.map(Some)
-                }
-            })?;
-        }
-        let closed = self.administer(|catalog| async move {
-            catalog.change_access(ALL_CLIENTS, |all| all.needs_grants = true).await.map(Some)
+            grants.into()
         });
-        closed.map(drop)
+        // The clients try everything with the logs of this run, and their workload judges each denial.
+        denials_are_intended::intend(|denial| {
+            denial.contains("role=client") && !denial.contains(FOREIGN_LOG)
+        });
     }
 
     fn wait_for_expiry(&mut self, audit: &Audit, ahead_until: Duration) {
@@ -160,11 +155,8 @@ impl Run {
         let client = &self.cluster.world.machines[deleter].name;
         let calls = [Some(u64::MAX), None].map(|before| Removal::new(client, name, before));
         audit.history().removals.extend(calls);
-        let [writer, deleter] = [writer, deleter].map(|client| {
-            let mut config = self.cluster.client_config(shape.operator());
-            config.identity = self.cluster.client_config(client).identity;
-            config
-        });
+        let [writer, deleter] =
+            [writer, deleter].map(|client| self.cluster.config_beside_operator(client));
         let deletion = self
             .cluster
             .machine(shape.operator())

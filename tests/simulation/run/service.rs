@@ -7,6 +7,7 @@ use fastrand::Rng;
 use futures::FutureExt;
 
 use super::{END_TIMEOUT, FAULTS_DURATION, Report, Run};
+use crate::cluster::security::is_secured;
 use crate::cluster::{Cluster, Configs, Shape};
 use crate::faults::{self, retention::ORDINARY};
 use crate::oracle::Oracle;
@@ -40,8 +41,12 @@ pub(crate) fn run(seed: u64, only: Option<&[usize]>) -> Report {
     let program = move |configs: Configs, machine| {
         service::run(configs.client, told.clone(), noted.clone(), machine).boxed()
     };
-    let cluster = Cluster::new(seed, shape, Box::new(program));
+    let mut cluster = Cluster::new(seed, shape, Box::new(program));
     crate::trace::start();
+    if is_secured(seed) {
+        cluster.secure(service::grants);
+        faults::postpone(&mut faults);
+    }
     let mut run = Run { cluster, oracle, may_fail: BTreeSet::new() };
     run.break_things(&mut faults);
     run.finish_service(histories);

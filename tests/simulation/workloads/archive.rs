@@ -9,12 +9,14 @@ use bytes::Bytes;
 use inkfast::{ClientName, CursorVersion, Error, Log, LogOptions, Record, Replication, Retention};
 use inkfast_archive::Archive;
 use inkfast_archive::internal::Archiver;
+use inkfast_catalog::access::{Grant, Right};
 use inkfast_catalog::cursors::archive_cursor;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{Session, connect};
+use crate::cluster::security;
 use crate::cluster::{Configs, Shape};
 use crate::oracle::Oracle;
 use crate::world::current_machine;
@@ -80,6 +82,15 @@ impl World {
         {
             oracle.violation(format!("a read of position {position} has returned {record:?}"));
         }
+    }
+}
+
+/// Returns the grants of the archiver, or of an application.
+pub(crate) fn grants(machine: usize, shape: Shape) -> Vec<Grant> {
+    if machine == shape.clients().start {
+        security::grants(&["*"], &[Right::Read])
+    } else {
+        security::grants(&NAMES, &[Right::Write, Right::Delete])
     }
 }
 

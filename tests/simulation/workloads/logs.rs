@@ -25,7 +25,7 @@ pub(super) use standbys::stand_by;
 pub(super) use write::write;
 
 /// Few, so that clients meet.
-const NAMES: [&str; 2] = ["orders", "payments"];
+pub(super) const NAMES: [&str; 2] = ["orders", "payments"];
 
 /// Returns one of the logs, whose writers get small segments.
 fn any_log(session: &Session) -> Log {

@@ -8,11 +8,13 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::join_all;
 use inkfast::{BookieId, Client, Config, Fragment, Log, LogOptions, LogWriter, Replication};
+use inkfast_catalog::access::{Grant, Right};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::connect;
 use crate::cluster::Shape;
+use crate::cluster::security;
 use crate::oracle::Oracle;
 
 /// The rack of a server is its index modulo three.
@@ -23,6 +25,11 @@ pub(crate) const STRICT_LOGS: [&str; 2] = ["orders", "payments"];
 /// The confirmed records of each log, by position.
 #[derive(Clone, Default)]
 pub(crate) struct Confirmed(Arc<Mutex<BTreeMap<String, BTreeMap<u64, Bytes>>>>);
+
+/// Returns the grants of a client.
+pub(crate) fn grants() -> Vec<Grant> {
+    security::grants(&STRICT_LOGS, &[Right::Write])
+}
 
 /// Runs a client's process.
 pub(crate) async fn run(

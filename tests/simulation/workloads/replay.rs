@@ -7,7 +7,10 @@ use fastrand::Rng;
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
 use inkfast::{Client, Config, Error, LogOptions, Replication};
+use inkfast_catalog::access::{Grant, Right};
 use tokio::time::sleep;
+
+use crate::cluster::security;
 
 /// One record in this many is large.
 const LARGE_EVERY: u64 = 97;
@@ -88,6 +91,15 @@ pub(crate) async fn keep_appending(config: Config, interval: Duration) -> Result
     loop {
         writer.append(vec![0; 4000]).await?.await?;
         sleep(interval).await;
+    }
+}
+
+/// Returns the grants of the writer, or of a reader.
+pub(crate) fn grants(is_writer: bool) -> Vec<Grant> {
+    if is_writer {
+        security::grants(&["log-*", "other"], &[Right::Write])
+    } else {
+        security::grants(&["log-*"], &[Right::Read])
     }
 }
 

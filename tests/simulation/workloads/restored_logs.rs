@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use inkfast::{Error, Log, LogOptions, LogWriter, Replication, Retention};
+use inkfast_catalog::access::{Grant, Right};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{RETRY_PAUSE, Session, connect};
+use crate::cluster::security;
 use crate::cluster::{Configs, Shape};
 use crate::oracle::Oracle;
 
@@ -50,6 +52,16 @@ impl Told {
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
         self.0.lock()
     }
+}
+
+/// Returns the grants of a client. The last check takes the logs of all clients over.
+pub(crate) fn grants() -> Vec<Grant> {
+    [
+        security::grants(&SHARED, &[Right::Write, Right::Delete]),
+        security::grants(&["new-*"], &[Right::Write, Right::Delete]),
+        security::grants(&["steady-*"], &[Right::Write]),
+    ]
+    .concat()
 }
 
 /// Runs a client's process until the work is over.

@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use inkfast::{Client, Config, Error, Log, LogOptions, Replication};
+use inkfast_catalog::access::{Grant, Right};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{RETRY_PAUSE, connect};
+use crate::cluster::security;
 use crate::oracle::Oracle;
 pub(crate) use history::History;
 
@@ -41,6 +43,15 @@ fn options() -> LogOptions {
     LogOptions::default()
         .with_replication(Replication::new(3, 2, 2).unwrap())
         .with_segment_bytes(300)
+}
+
+/// Returns the grants of an instance. It takes no snapshots, so it needs no permission to delete.
+pub(crate) fn grants(machine: usize) -> Vec<Grant> {
+    [
+        security::grants(&["jobs-*", &format!("own-{machine}")], &[Right::Write]),
+        security::grants(&["never"], &[Right::Read]),
+    ]
+    .concat()
 }
 
 /// Runs a client's process, until all logs are sealed and consumed.

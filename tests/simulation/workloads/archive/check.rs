@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use inkfast::{Error, LedgerId};
+use inkfast::{Client, Error, LedgerId};
 use inkfast_archive::internal::Lineage;
 use inkfast_catalog::cursors::is_archive_cursor;
 use inkfast_catalog::{Catalog, CatalogError};
@@ -12,6 +12,7 @@ use inkfast_metastore::RemoteMetastore;
 use tokio::time::sleep;
 
 use super::{FAR, NAMES, User, World};
+use crate::cluster::security::FOREIGN_LOG;
 use crate::oracle::Oracle;
 use crate::workloads::Session;
 
@@ -79,7 +80,9 @@ impl User {
     async fn finish(&self) -> Result<(), Error> {
         let Session { client, oracle, .. } = &self.session;
         self.archive.init().await?;
-        for log in NAMES.map(|name| client.log(name)) {
+        // The archiver may only read.
+        let admin = Client::connect(self.session.configs.admin.clone()).await?;
+        for log in NAMES.map(|name| admin.log(name)) {
             // The takeover makes the last records of a crashed writer visible.
             log.take_over().await?.close().await?;
             for (cursor, _) in
@@ -100,7 +103,7 @@ impl User {
         }
         let logs = self.archive.contents(None).await?.logs;
         let lineage = Lineage::read(&self.archive, &logs).await?;
-        for log in &logs {
+        for log in logs.iter().filter(|log| log.name != FOREIGN_LOG) {
             let (mut next, end) =
                 (self.world.owed_from(&log.name), lineage.index(log, None).positions().end);
             let mut batches = lineage.source(log, None).read(&self.archive, next..end);

@@ -13,12 +13,14 @@ use inkfast_archive::Archive;
 use inkfast_archive::internal::{
     Archiver, Lineage, Outcome, Restore, RestoreAll, RestorePlan, Selection,
 };
+use inkfast_catalog::access::{Grant, Right};
 use inkfast_catalog::backup::Backup;
 use inkfast_protocol::log::GAP;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::bucket::{FaultyBucket, Objects};
+use crate::cluster::security;
 use crate::cluster::{Configs, Shape};
 use crate::oracle::Oracle;
 use crate::workloads::{RETRY_PAUSE, connect};
@@ -29,6 +31,8 @@ const TRIMMED: &str = "all-trimmed";
 const UNARCHIVED: &str = "unarchived";
 const SINGLE: &str = "single";
 const NAMES: [&str; 4] = ["all-kept", TRIMMED, UNARCHIVED, SINGLE];
+/// The patterns of the archiver.
+const ARCHIVED: [&str; 2] = ["all-*", SINGLE];
 /// Ends a step whose request to the bucket hangs.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -71,6 +75,17 @@ struct Process {
 /// Returns the machine that runs the restores.
 pub(crate) fn restorer(shape: Shape) -> usize {
     shape.clients().start + 2
+}
+
+/// Returns the grants of the archiver, or of the application. The restores use the admin's certificate.
+pub(crate) fn grants(machine: usize, shape: Shape) -> Vec<Grant> {
+    if machine == restorer(shape) {
+        Vec::new()
+    } else if machine == shape.clients().start {
+        security::grants(&ARCHIVED, &[Right::Read])
+    } else {
+        security::grants(&NAMES, &[Right::Write, Right::Delete])
+    }
 }
 
 /// Runs a client's process until the work is over.
@@ -176,7 +191,7 @@ impl Process {
     }
 
     async fn archive(&self) -> Result<(), Error> {
-        let patterns = ["all-*", SINGLE].map(|it| it.parse().unwrap()).into();
+        let patterns = ARCHIVED.map(|it| it.parse().unwrap()).into();
         let archiver = Archiver::new(self.client.clone(), self.archive.clone(), patterns, 0)?;
         let pass = timeout(Duration::from_secs(3), archiver.pass(None, &|_| {})).await;
         let skipped = pass.ok().transpose()?.map(|pass| pass.restoring.len());
@@ -255,7 +270,13 @@ impl Process {
         let backup = self.world.state.lock().backup.clone();
         let patterns = patterns.iter().map(|it| it.parse().unwrap()).collect();
         let selection = Selection { patterns, ..Selection::default() };
-        let sources = (&self.admin, &self.archive, backup.as_deref());
+        // The command repeats a failed request. In the other attempts, a failure stands for an outage that outlasts it.
+        let archive = if fastrand::bool() {
+            self.archive.patient(Arc::new(|_| {}))
+        } else {
+            self.archive.clone()
+        };
+        let sources = (&self.admin, &archive, backup.as_deref());
         let mut restore_all = RestoreAll::plan(sources, &selection, |_, _| {}).await?;
         // The operator may have started the command twice.
         let mut second = match fastrand::bool() {

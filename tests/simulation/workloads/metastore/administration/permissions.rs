@@ -18,6 +18,7 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::{Admin, Violation};
+use crate::invariants::denials_are_intended;
 use crate::workloads::RETRY_PAUSE;
 use crate::workloads::metastore::connect;
 
@@ -122,7 +123,8 @@ impl Baseline {
 
 impl Admin<'_> {
     pub(super) fn change_permissions(&mut self, bookie: usize) -> Result<(), Violation> {
-        let config = self.client_config();
+        denials_are_intended::intend(|denial| denial.contains(CLIENT));
+        let config = self.cluster.client_config(self.cluster.shape.operator());
         let created = self.spawn(async move {
             loop {
                 match Baseline::create(config.clone()).await {
@@ -225,9 +227,7 @@ impl Admin<'_> {
 
     /// Returns the configuration of the client, for the operator's machine.
     fn client_config(&self) -> Config {
-        let shape = self.cluster.shape;
-        let mut config = self.cluster.client_config(shape.all().end);
-        config.identity = self.cluster.client_config(shape.clients().start).identity;
+        let mut config = self.cluster.config_beside_operator(self.cluster.shape.clients().start);
         config.deadlines.metastore = REQUEST_TIMEOUT;
         config
     }
