@@ -39,6 +39,13 @@ ssh n1 systemctl restart inkfast-archiver
 await "orders is archived" is_archived orders "$(inkfast log read orders --last 1 --headers | cut -f 1)" next
 await "refunds is archived" is_archived refunds 9 10
 
+step "the operator writes to the archiver's directories"
+ssh n1 systemctl stop inkfast-archiver
+echo 11 | inkfast log write refunds
+follow deploy.md "Set up the archive" 3
+is_archived refunds "$(inkfast log read refunds --last 1 --headers | cut -f 1)" 11 || fail "the record is not archived"
+[ -z "$(find /mnt/archive -type d ! -perm 2770)" ] || fail "the group cannot write to all directories of the archive"
+
 step "only a scheduled backup has the last grant"
 install_shop
 inkfast access grant shop refunds --write
