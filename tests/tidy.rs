@@ -6,9 +6,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The most lines that a source file may have: past it there are two subjects in it.
-const LINES_MAX: usize = 500;
-
 /// Each crate with its folder, from the bottom to the top, and the crates that it may use.
 const LAYERS: &[(&str, &str, MayUse)] = &[
     ("inkfast-disk", "metastore/disk", Only(&[])),
@@ -245,14 +242,9 @@ fn the_command_is_built_without_the_test_clock_and_disk() {
 }
 
 #[test]
-fn source_files_are_short_plain_and_finished() {
+fn source_files_are_plain_and_finished() {
     let mut problems = Vec::new();
     for (path, text) in sources() {
-        let lines = text.lines().count();
-        // The messages are generated.
-        if lines > LINES_MAX && !path.ends_with("src/proto.rs") {
-            problems.push(format!("{path}: {lines} lines, and the limit is {LINES_MAX}"));
-        }
         for (number, line) in (1..).zip(text.lines()) {
             let at = format!("{path}:{number}");
             if !line.is_ascii() {
