@@ -90,9 +90,13 @@ impl ConnectionLimits {
         if is_health_check && let Ok(slot) = Arc::clone(&self.health_checks).try_acquire_owned() {
             return Ok(Slot { _permit: slot, _name: None });
         }
-        let limit = self.clients.per_name.filter(|_| peer.role == Role::Client);
-        let name = limit.map(|limit| self.count_name(&peer.name, limit)).transpose()?;
-        Ok(Slot { _permit: self.take_permit(peer.role)?, _name: name })
+
+        let name = match self.clients.per_name {
+            Some(limit) if peer.role == Role::Client => Some(self.count_name(&peer.name, limit)?),
+            _ => None,
+        };
+        let permit = self.take_permit(peer.role)?;
+        Ok(Slot { _permit: permit, _name: name })
     }
 
     fn count_name(&self, name: &str, limit: usize) -> Result<Arc<()>, String> {

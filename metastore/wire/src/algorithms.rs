@@ -33,9 +33,13 @@ pub(crate) fn explain_unsupported_chain(
 ) -> Option<String> {
     let issuers = chain.iter().skip(1).chain(authorities).filter_map(|der| parse(der).ok());
     let issuers: Vec<_> = issuers.collect();
-    let chain = chain.iter().filter_map(|der| parse(der).ok());
-    // The signature of a root is never verified.
-    chain.filter(|it| it.issuer() != it.subject()).find_map(|signed| {
+    for der in chain {
+        let Ok(signed) = parse(der) else { continue };
+        // The signature of a root is never verified.
+        if signed.issuer() == signed.subject() {
+            continue;
+        }
+
         let ca = common_name(signed.issuer());
         let mut named = issuers.iter().filter(|issuer| issuer.subject() == signed.issuer());
         if let Some(key) = named.find_map(|issuer| unsupported_key(issuer, CA_RSA_BITS_MAX)) {
@@ -43,12 +47,14 @@ pub(crate) fn explain_unsupported_chain(
                 "depends on the CA {ca:?}, which has an unsupported key ({key}): use {SUPPORTED_KEYS}"
             ));
         }
-        let signature = unsupported_signature(&signed)?;
-        Some(format!(
-            "depends on an unsupported signature ({signature}) by the CA {ca:?}: sign with \
-             {SUPPORTED_SIGNATURES}"
-        ))
-    })
+        if let Some(signature) = unsupported_signature(&signed) {
+            return Some(format!(
+                "depends on an unsupported signature ({signature}) by the CA {ca:?}: sign with \
+                 {SUPPORTED_SIGNATURES}"
+            ));
+        }
+    }
+    None
 }
 
 fn unsupported_key(certificate: &X509Certificate<'_>, rsa_bits_max: usize) -> Option<String> {

@@ -61,7 +61,8 @@ impl CertificateAuthority {
         }
         let authority = Self::open(dir)?;
         if authority.cluster != cluster {
-            let [found, name] = [&authority.cluster, cluster].map(authority_name);
+            let found = authority_name(&authority.cluster);
+            let name = authority_name(cluster);
             let why = format!(
                 "the certificate belongs to the CA {found}, not {name}; choose another directory"
             );
@@ -72,7 +73,8 @@ impl CertificateAuthority {
 
     /// Opens the CA in a directory, regardless of its cluster.
     pub fn open(dir: &Path) -> Result<Self, IdentityError> {
-        let (path, key_path) = (dir.join("ca.pem"), dir.join("ca.key"));
+        let path = dir.join("ca.pem");
+        let key_path = dir.join("ca.key");
         let bad = |error: String| IdentityError::bad(&path, error);
         let certificates = read_certificates(&path)?;
         let key = normalise_pem(&key_path, &read(&key_path)?);
@@ -82,6 +84,8 @@ impl CertificateAuthority {
                 format!("no unencrypted PKCS #8 key in PEM: {PEM_ADVICE}"),
             )
         })?;
+
+        // The file may also contain older CAs. Find the certificate that belongs to the key.
         for certificate in certificates {
             let decoded = webpki::EndEntityCert::try_from(&certificate)
                 .map_err(|error| bad(error.to_string()))?;
@@ -114,18 +118,23 @@ impl CertificateAuthority {
     /// `DIR/<role>-<name>.pem` and `.key` if a name is given. Without a name, the process is named
     /// after its role. Does nothing if the certificate exists.
     pub fn issue(&self, role: Role, name: Option<&str>) -> Result<(), IdentityError> {
-        name.map_or(Ok(()), check_label)?;
-        match self.dir.join(format!("{}.pem", file_stem(role, name))).exists() {
-            true => Ok(()),
-            false => self.renew(role, name),
+        if let Some(name) = name {
+            check_label(name)?;
         }
+        let certificate = self.dir.join(format!("{}.pem", file_stem(role, name)));
+        if certificate.exists() {
+            return Ok(());
+        }
+        self.renew(role, name)
     }
 
     /// Like [`issue`](Self::issue), but replaces the certificate and the key if they exist.
     ///
     /// A process that uses these files continues with the old ones until both are replaced.
     pub fn renew(&self, role: Role, name: Option<&str>) -> Result<(), IdentityError> {
-        name.map_or(Ok(()), check_label)?;
+        if let Some(name) = name {
+            check_label(name)?;
+        }
         let stem = file_stem(role, name);
         let path = self.dir.join(format!("{stem}.pem"));
         let name = name.map_or_else(|| role.to_string(), str::to_string);
@@ -173,12 +182,12 @@ impl CertificateAuthority {
         if read_certificates(&path)?.len() == 1 {
             return Ok(false);
         }
-        let certificates = StoredCertificate::list(dir)?;
-        let mut old =
-            certificates.iter().filter(|it| it.role.is_some() && it.signer != Signer::Current);
-        if let Some(old) = old.next() {
-            let why = "the certificate is not signed by the new CA: renew the certificates first";
-            return Err(IdentityError::bad(&dir.join(&old.file), why));
+        for certificate in StoredCertificate::list(dir)? {
+            if certificate.role.is_some() && certificate.signer != Signer::Current {
+                let why =
+                    "the certificate is not signed by the new CA: renew the certificates first";
+                return Err(IdentityError::bad(&dir.join(&certificate.file), why));
+            }
         }
         write([(&path, pem(&authority.certificate))])?;
         Ok(true)
@@ -192,13 +201,18 @@ fn create(dir: &Path, cluster: &str, older: &[CertificateDer<'_>]) -> Result<(),
     let key = new_key().map_err(bad)?;
     let certificate =
         authority_params(cluster).and_then(|params| params.self_signed(&key)).map_err(bad)?;
-    let certificates = [certificate.pem()].into_iter().chain(older.iter().map(pem)).collect();
-    let (key, certificate) = ((&dir.join("ca.key"), key.serialize_pem()), (&path, certificates));
-    match older {
+    let mut certificates = certificate.pem();
+    certificates.extend(older.iter().map(pem));
+
+    let key_path = dir.join("ca.key");
+    let key_file = (&key_path, key.serialize_pem());
+    let certificate_file = (&path, certificates);
+    if older.is_empty() {
         // The certificate is written last: a key without one has signed nothing and is replaced.
-        [] => write([key, certificate]),
+        write([key_file, certificate_file])
+    } else {
         // The old key is replaced last: until then, the old CA is complete.
-        _ => write([certificate, key]),
+        write([certificate_file, key_file])
     }
 }
 

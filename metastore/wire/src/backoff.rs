@@ -18,7 +18,8 @@ impl Backoff {
     /// Creates a backoff whose bound grows from `first` to `max` milliseconds.
     pub const fn from_millis(first: u64, max: u64) -> Self {
         assert!(0 < first && first <= max, "a backoff needs 0 < first <= max");
-        let (first, max) = (Duration::from_millis(first), Duration::from_millis(max));
+        let first = Duration::from_millis(first);
+        let max = Duration::from_millis(max);
         Self { first, max, bound: first }
     }
 

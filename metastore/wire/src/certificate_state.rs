@@ -45,8 +45,8 @@ impl CertificateState {
     /// Returns the state of one certificate, regardless of its chain.
     pub(crate) fn of_certificate(certificate: &X509Certificate<'_>) -> Self {
         let validity = certificate.validity();
-        let [start_ms, ends_at_ms] =
-            [validity.not_before, validity.not_after].map(|time| unix_seconds(time) * 1000);
+        let start_ms = unix_seconds(validity.not_before) * 1000;
+        let ends_at_ms = unix_seconds(validity.not_after) * 1000;
         let renewal_ms = (ends_at_ms.saturating_sub(start_ms) / 3).min(RENEWAL_MS_MAX);
         Self { ends_at_ms, renew_at_ms: Some(ends_at_ms - renewal_ms), rejected: None }
     }

@@ -88,14 +88,17 @@ impl Chain<'_> {
         let own = EndEntityCert::try_from(&self.certificates[0])?;
         let others = &self.certificates[1..];
         let path = own.verify_for_usage(algorithms, &anchors, others, time, usage, None, None)?;
+
+        // The chain expires with the first of its certificates, which may be an intermediate one.
         let parsed = parse(&self.certificates[0]).map_err(|_| webpki::Error::BadDer)?;
-        let (mut state, mut limited_by) = (CertificateState::of_certificate(&parsed), None);
+        let mut state = CertificateState::of_certificate(&parsed);
+        let mut limited_by = None;
         for intermediate in path.intermediate_certificates().map(Cert::der) {
             let parsed = parse(&intermediate).map_err(|_| webpki::Error::BadDer)?;
-            let its = CertificateState::of_certificate(&parsed);
-            state.renew_at_ms = state.renew_at_ms.min(its.renew_at_ms);
-            if its.ends_at_ms < state.ends_at_ms {
-                state.ends_at_ms = its.ends_at_ms;
+            let issuer = CertificateState::of_certificate(&parsed);
+            state.renew_at_ms = state.renew_at_ms.min(issuer.renew_at_ms);
+            if issuer.ends_at_ms < state.ends_at_ms {
+                state.ends_at_ms = issuer.ends_at_ms;
                 limited_by = Some(common_name(parsed.subject()));
             }
         }

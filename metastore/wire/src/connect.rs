@@ -28,7 +28,8 @@ pub(crate) async fn connect(
     let deadline = Instant::now() + CONNECT_DEADLINE;
     let Target { role, instance, .. } = *target;
     let attempts = target.addresses.iter().cloned().map(|host_port| {
-        let (endpoint, dialer) = (endpoint.clone(), dialer.clone());
+        let endpoint = endpoint.clone();
+        let dialer = dialer.clone();
         async move {
             let addresses = endpoint.resolver().resolve_until(deadline, &host_port).await?;
             first_connection(addresses.into_iter().map(|address| {
@@ -39,7 +40,10 @@ pub(crate) async fn connect(
             .await
         }
     });
-    first_connection(attempts).await.inspect(|_| dialer.clear())
+
+    let connection = first_connection(attempts).await?;
+    dialer.clear();
+    Ok(connection)
 }
 
 /// Starts the attempts a little apart, and returns the first connection.

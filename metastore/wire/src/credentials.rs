@@ -57,8 +57,11 @@ impl<'a> VerifiedChain<'a> {
         for root in &authorities {
             roots.add(root.clone()).map_err(|error| IdentityError::bad(authority.path, error))?;
         }
-        let (path, certificates) = (certificate.path, certificate.certificates()?);
-        let (name, verified) = Chain { certificates: &certificates, authorities: &authorities }
+
+        let path = certificate.path;
+        let certificates = certificate.certificates()?;
+        let chain = Chain { certificates: &certificates, authorities: &authorities };
+        let (name, verified) = chain
             .verify(role, &file_name(authority.path))
             .map_err(|why| IdentityError::bad(path, why))?;
         Ok(Self { path, name, state: verified.state, roots, certificates })
@@ -66,7 +69,8 @@ impl<'a> VerifiedChain<'a> {
 
     /// Fails if TLS cannot sign with the key, or if it is not the certificate's.
     pub(crate) fn with_key(self, key: Part<'_>) -> Result<Credentials, IdentityError> {
-        let (path, own) = (self.path, self.certificates[0].clone());
+        let path = self.path;
+        let own = self.certificates[0].clone();
         self.configure(key.key()?).map_err(|error| {
             if let Some(why) = explain_unsupported_key(&own) {
                 return IdentityError::bad(path, format!("the certificate {why}"));
@@ -153,9 +157,10 @@ impl Part<'_> {
         let pem = self.pem();
         PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| {
             // An encrypted key has "ENCRYPTED" in its PEM label (PKCS #8), or in a header (the older formats).
-            let why = match pem.contains("ENCRYPTED") {
-                true => "the key is encrypted: decrypt it with `openssl pkey`".to_owned(),
-                false => format!("no valid PEM private key: {PEM_ADVICE}"),
+            let why = if pem.contains("ENCRYPTED") {
+                "the key is encrypted: decrypt it with `openssl pkey`".to_owned()
+            } else {
+                format!("no valid PEM private key: {PEM_ADVICE}")
             };
             IdentityError::bad(self.path, why)
         })

@@ -37,7 +37,7 @@ struct Dial {
 }
 
 impl Dialer {
-    /// Returns the outcome of the first handshake with an address that ends. The caller sets the deadline.
+    /// Connects to an address, and returns the outcome of whichever handshake ends first. The caller sets the deadline.
     pub(crate) async fn connect(
         self,
         endpoint: Endpoint,
@@ -49,7 +49,8 @@ impl Dialer {
             let mut dials = self.0.lock();
             dials.retain(|_, dial| dial.is_usable(&endpoint));
             let dial = dials.entry(address).or_insert_with(|| {
-                let (outcome, mut task) = (watch::Sender::new(None), JoinSet::new());
+                let outcome = watch::Sender::new(None);
+                let mut task = JoinSet::new();
                 task.spawn(repeat_handshake(endpoint, address, role, instance, outcome.clone()));
                 Dial { outcome, task }
             });

@@ -31,7 +31,9 @@ impl Identity {
     /// example because they are still being copied, the previous credentials stay in use and a
     /// warning is logged. [`certificate_state`](Self::certificate_state) has the reason.
     pub fn load(dir: &Path, role: Role, name: Option<&str>) -> Result<Self, IdentityError> {
-        name.map_or(Ok(()), check_label)?;
+        if let Some(name) = name {
+            check_label(name)?;
+        }
         let files = CredentialFiles::new(dir, role, name);
         if name.is_none() && !files.certificate.exists() {
             check_unnamed(dir, role, &files.certificate)?;

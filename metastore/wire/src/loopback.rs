@@ -33,7 +33,10 @@ pub async fn loopback_warning(net: &Net, listen: &str, advertised: &[String]) ->
             advertise = shell::option("--advertise", address)
         )
     };
-    if let Some(name) = public_name(listen).filter(|_| is_loopback(&bound)) {
+
+    if let Some(name) = public_name(listen)
+        && is_loopback(&bound)
+    {
         let advice = advice(name, advertised.first().map_or(listen, String::as_str));
         return Some(format!(
             "the listen address {listen} resolves to the loopback address {}, which other machines \
@@ -41,6 +44,7 @@ pub async fn loopback_warning(net: &Net, listen: &str, advertised: &[String]) ->
             bound.ip()
         ));
     }
+
     let deadline = Instant::now() + ADVERTISED_DEADLINE;
     for address in advertised {
         let Some(name) = public_name(address) else { continue };

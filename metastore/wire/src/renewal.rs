@@ -129,7 +129,9 @@ impl CurrentCredentials {
         files: &CredentialFiles,
         read: (Credentials, T),
     ) -> Result<(Credentials, T), IdentityError> {
-        let (found, name) = (&read.0.name, &self.name);
+        let (credentials, _) = &read;
+        let found = &credentials.name;
+        let name = &self.name;
         if found == name {
             return Ok(read);
         }

@@ -72,23 +72,32 @@ impl Resolver {
             let addresses = self.net.resolve_now(host_port);
             return addresses.map_err(|error| failed(error.to_string()));
         };
+
         let (mut host, completed) = self.join_lookup(name, host_port).map_err(failed)?;
-        let deadline = match &*host.borrow() {
-            host if host.addresses.is_empty() => deadline,
-            host => deadline.min(host.started_at + SLOW_LOOKUP),
+        // If an earlier lookup has left addresses, use those rather than wait for a slow lookup.
+        let deadline = {
+            let host = host.borrow();
+            if host.addresses.is_empty() {
+                deadline
+            } else {
+                deadline.min(host.started_at + SLOW_LOOKUP)
+            }
         };
         let lookup = host.wait_for(|host| host.completed > completed);
         let is_complete = timeout_at(deadline, lookup).await.is_ok();
+
         let host = host.borrow();
         if !host.addresses.is_empty() {
             let mut addresses = host.addresses.clone();
-            addresses.iter_mut().for_each(|address| address.set_port(port));
+            for address in &mut addresses {
+                address.set_port(port);
+            }
             return Ok(addresses);
         }
-        Err(match &host.failure {
-            Some(why) if is_complete => failed(why.clone()),
-            _ => timed_out(name),
-        })
+        match &host.failure {
+            Some(why) if is_complete => Err(failed(why.clone())),
+            _ => Err(timed_out(name)),
+        }
     }
 
     /// Returns the error for a wait that has timed out, if the first lookup of a name is still in flight.
@@ -109,22 +118,29 @@ impl Resolver {
         if hosts.len() >= HOSTS_MAX && !hosts.contains_key(name) {
             let idle = hosts.iter().filter(|(_, host)| !host.borrow().is_in_flight);
             let oldest = idle.min_by_key(|(_, host)| host.borrow().started_at);
-            let oldest = oldest.ok_or_else(|| format!("{HOSTS_MAX} DNS lookups are in flight"))?;
-            let oldest = oldest.0.clone();
-            hosts.remove(&oldest);
+            let Some((oldest_name, _)) = oldest else {
+                return Err(format!("{HOSTS_MAX} DNS lookups are in flight"));
+            };
+            let oldest_name = oldest_name.clone();
+            hosts.remove(&oldest_name);
         }
+
         let host = hosts.entry(name.to_owned()).or_insert_with(|| watch::Sender::new(Host::new()));
-        let (mut completed, mut is_new) = (0, false);
+        let mut completed = 0;
+        let mut is_new = false;
         host.send_if_modified(|host| {
-            (completed, is_new) = (host.completed, !host.is_in_flight);
+            completed = host.completed;
+            is_new = !host.is_in_flight;
             if is_new {
-                (host.is_in_flight, host.started_at) = (true, Instant::now());
+                host.is_in_flight = true;
+                host.started_at = Instant::now();
             }
             // Nobody waits for the start of a lookup.
             false
         });
         let host = host.clone();
         drop(hosts);
+
         if is_new {
             let lookup = Lookup { name: name.to_owned(), host: host.clone(), outcome: None };
             self.net.spawn_lookup(host_port.to_owned(), move |outcome| lookup.complete(outcome));
@@ -134,10 +150,14 @@ impl Resolver {
 }
 
 fn os_hosts() -> Arc<Hosts> {
-    let (mut shared, process) = (OS_HOSTS.lock(), process::id());
+    let mut shared = OS_HOSTS.lock();
+    let process = process::id();
     // After `fork`, the parent's table may be locked, and its lookups never complete.
-    mem::forget(shared.take_if(|(owner, _)| *owner != process));
-    Arc::clone(&shared.get_or_insert_with(|| (process, Arc::default())).1)
+    let inherited = shared.take_if(|(owner, _)| *owner != process);
+    mem::forget(inherited);
+
+    let (_, hosts) = shared.get_or_insert_with(|| (process, Arc::default()));
+    Arc::clone(hosts)
 }
 
 impl Host {
@@ -191,5 +211,6 @@ fn timed_out(name: &str) -> Error {
 pub(crate) fn host_name(host_port: &str) -> Option<(&str, u16)> {
     let (host, port) = host_port.rsplit_once(':')?;
     let port = port.parse().ok()?;
-    host_port.parse::<SocketAddr>().is_err().then_some((host, port))
+    let is_literal = host_port.parse::<SocketAddr>().is_ok();
+    if is_literal { None } else { Some((host, port)) }
 }

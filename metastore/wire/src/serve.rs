@@ -102,7 +102,8 @@ pub async fn serve_with<S: Service>(
             Some(handshake) => {
                 let endpoint = endpoint.clone();
                 let service = service.for_connection();
-                let (limits, refusals) = (limits.clone(), refusals.clone());
+                let limits = limits.clone();
+                let refusals = refusals.clone();
                 let serving =
                     serve_connection(endpoint, incoming, service, handshake, limits, refusals);
                 connections.spawn(serving);

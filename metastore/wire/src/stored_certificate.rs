@@ -120,18 +120,21 @@ impl Signer {
 
 /// Loads a certificate as its process would, but without the key if that cannot be read.
 fn load(authority: &Path, certificate: &Path, role: Role) -> Result<(), IdentityError> {
-    let (authority_bytes, certificate_bytes) = (read(authority)?, read(certificate)?);
+    let authority_bytes = read(authority)?;
+    let certificate_bytes = read(certificate)?;
     let chain = VerifiedChain::new(
         Part { path: authority, bytes: &authority_bytes },
         Part { path: certificate, bytes: &certificate_bytes },
         Some(role),
     )?;
+
     let key = certificate.with_extension("key");
     if fs::File::open(&key).is_err() {
         return Ok(());
     }
     let bytes = read(&key)?;
-    chain.with_key(Part { path: &key, bytes: &bytes }).map(drop)
+    chain.with_key(Part { path: &key, bytes: &bytes })?;
+    Ok(())
 }
 
 /// Turns an error of loading into a text that continues a sentence about the certificate.

@@ -1,6 +1,6 @@
 //! Streams of frames, one sender and one receiver at each end.
 
-use std::{mem, net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quinn::{ReadError, RecvStream, SendStream, VarInt, WriteError};
@@ -105,10 +105,12 @@ impl FrameSender {
     /// The slices together must be whole frames; a frame may span several. [`FrameBatch`] makes
     /// slices of a good size.
     pub async fn send_encoded(&mut self, frames: &mut [Bytes]) -> Result<(), Error> {
-        // Stays set if this future is dropped or fails.
-        if mem::replace(&mut self.is_broken, true) {
+        if self.is_broken {
             return Err(Error::lost("an earlier frame was only partially sent on this stream"));
         }
+
+        // The flag stays set if this future is dropped or fails.
+        self.is_broken = true;
         self.stream.write_all_chunks(frames).await.map_err(|error| match error {
             WriteError::Stopped(_) => Error::lost("the peer stopped reading this stream"),
             WriteError::ConnectionLost(error) => Error::connection_lost(error),

@@ -29,7 +29,7 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 
 fn decode(bytes: &[u8]) -> Result<String, String> {
     // Without a byte order mark, the first character is taken to be ASCII.
-    let unit: fn([u8; 2]) -> u16 = match bytes {
+    let decode_unit: fn([u8; 2]) -> u16 = match bytes {
         [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => u16::from_be_bytes,
         _ => {
@@ -39,11 +39,13 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
             });
         }
     };
-    let (units, rest) = bytes.as_chunks();
-    let text = String::from_utf16(&Vec::from_iter(units.iter().copied().map(unit)));
-    text.ok()
-        .filter(|_| rest.is_empty())
-        .ok_or_else(|| "it is not valid UTF-16: save the file as UTF-8".to_owned())
+
+    let (pairs, odd_byte) = bytes.as_chunks();
+    let units: Vec<u16> = pairs.iter().copied().map(decode_unit).collect();
+    match String::from_utf16(&units) {
+        Ok(text) if odd_byte.is_empty() => Ok(text),
+        _ => Err("it is not valid UTF-16: save the file as UTF-8".to_owned()),
+    }
 }
 
 /// Returns PEM in the form that parsers expect, and warns of each block that they will skip, unless it is a key.
@@ -65,25 +67,41 @@ fn split_blocks(bytes: &[u8]) -> (String, Vec<usize>) {
     let bytes =
         Vec::from_iter(bytes.iter().copied().filter(|byte| !matches!(byte, 0 | 0xfe | 0xff)));
     let text = String::from_utf8_lossy(&bytes).replace('\u{feff}', "").replace("\r\n", "\n");
-    let (mut pem, mut skipped) = (String::new(), Vec::new());
+
+    let mut pem = String::new();
+    let mut skipped = Vec::new();
     for (number, line) in (1..).zip(text.split(['\n', '\r'])) {
-        let line = line.trim();
-        // Only an end marker may precede a block on its line. After other text, it may have been commented out.
-        let is_end =
-            |text: &str| text.starts_with("-----END") && text.trim_end().ends_with("-----");
-        let end = line.find(BEGIN).filter(|at| is_end(&line[..*at])).unwrap_or(0);
-        let (end, line) = line.split_at(end);
-        let is_used = |label: &str| {
-            ["CERTIFICATE-----", "KEY-----", "PARAMETERS-----"].iter().any(|it| label.contains(it))
-                && !label.ends_with(" CERTIFICATE-----")
-        };
+        let (end_marker, line) = split_end_marker(line.trim());
         let label = line.strip_prefix(BEGIN).map(str::trim_start);
-        if line.contains(BEGIN) && !label.is_some_and(is_used) {
+        if line.contains(BEGIN) && !label.is_some_and(is_used_label) {
             skipped.push(number);
         }
-        pem.extend([end, line].iter().filter(|it| !it.is_empty()).flat_map(|it| [it.trim(), "\n"]));
+        for part in [end_marker, line] {
+            if !part.is_empty() {
+                pem.push_str(part.trim());
+                pem.push('\n');
+            }
+        }
     }
     (pem, skipped)
+}
+
+/// Splits a line on which one block ends and the next begins. For any other line, the first part is empty.
+fn split_end_marker(line: &str) -> (&str, &str) {
+    if let Some(begin) = line.find(BEGIN) {
+        let (before, block) = line.split_at(begin);
+        // If other text than an end marker precedes the block, the block may have been commented out.
+        if before.starts_with("-----END") && before.trim_end().ends_with("-----") {
+            return (before, block);
+        }
+    }
+    ("", line)
+}
+
+/// Returns whether a block's label announces a key, parameters or a plain certificate (not a `TRUSTED CERTIFICATE`).
+fn is_used_label(label: &str) -> bool {
+    let kinds = ["CERTIFICATE-----", "KEY-----", "PARAMETERS-----"];
+    kinds.iter().any(|kind| label.contains(kind)) && !label.ends_with(" CERTIFICATE-----")
 }
 
 #[cfg(test)]
