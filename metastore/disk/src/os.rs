@@ -73,10 +73,10 @@ impl OsDisk {
     }
 
     fn check_writable(&self) -> io::Result<()> {
-        match self.writable {
-            true => Ok(()),
-            false => Err(io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "opened read-only")),
+        if !self.writable {
+            return Err(io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "opened read-only"));
         }
+        Ok(())
     }
 }
 

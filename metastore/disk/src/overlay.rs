@@ -131,10 +131,14 @@ impl OverlayFile {
         buffer.fill(0);
         let bytes = len_below.saturating_sub(offset).min(buffer.len() as u64);
         let bytes = usize::try_from(bytes).unwrap_or(buffer.len());
-        let Some(below) = self.below.as_ref().filter(|_| bytes > 0) else { return };
+        if bytes == 0 {
+            return;
+        }
+        let Some(below) = &self.below else { return };
         if below.read_at(offset, &mut buffer[..bytes]).is_ok() {
             return;
         }
+
         // Read block by block, to lose only the bad ones.
         for (number, part) in buffer[..bytes].chunks_mut(BLOCK_BYTES).enumerate() {
             let at = offset + (number * BLOCK_BYTES) as u64;
