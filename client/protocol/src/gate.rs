@@ -285,25 +285,29 @@ impl Gate {
             Record::Entries(batch) => {
                 if let Some(in_flight) = self.in_flight.pop_front() {
                     assert_eq!(in_flight.batch.first(), batch.first(), "out of order");
-                    let requests = [in_flight.request].into_iter().chain(in_flight.waiting);
-                    requests.for_each(|request| self.respond(request, Response::Added));
+                    self.respond(in_flight.request, Response::Added);
+                    for request in in_flight.waiting {
+                        self.respond(request, Response::Added);
+                    }
                 }
                 if self.in_flight.is_empty() {
                     self.in_flight_max = None;
                 }
             }
             Record::Fence => {
-                if let DurableFlag::Writing { waiting } =
-                    mem::replace(&mut self.fence, DurableFlag::Durable)
-                {
-                    waiting.into_iter().for_each(|request| self.respond_to_fence(request));
+                let previous = mem::replace(&mut self.fence, DurableFlag::Durable);
+                if let DurableFlag::Writing { waiting } = previous {
+                    for request in waiting {
+                        self.respond_to_fence(request);
+                    }
                 }
             }
             Record::Tombstone => {
-                if let DurableFlag::Writing { waiting } =
-                    mem::replace(&mut self.tombstone, DurableFlag::Durable)
-                {
-                    waiting.into_iter().for_each(|it| self.respond(it, Response::Deleted));
+                let previous = mem::replace(&mut self.tombstone, DurableFlag::Durable);
+                if let DurableFlag::Writing { waiting } = previous {
+                    for request in waiting {
+                        self.respond(request, Response::Deleted);
+                    }
                 }
             }
         }
@@ -333,10 +337,13 @@ impl Gate {
     /// Signals that the journal has failed permanently, so no further records become durable. All pending
     /// requests are refused.
     pub fn on_journal_failed(&mut self, why: &str) {
-        let adds = mem::take(&mut self.in_flight).into_iter();
-        let mut waiting: Vec<_> =
-            adds.flat_map(|add| [add.request].into_iter().chain(add.waiting)).collect();
+        let mut waiting = Vec::new();
+        for add in mem::take(&mut self.in_flight) {
+            waiting.push(add.request);
+            waiting.extend(add.waiting);
+        }
         self.in_flight_max = None;
+
         for flag in [&mut self.fence, &mut self.tombstone] {
             if let DurableFlag::Writing { waiting: requests } = flag {
                 waiting.append(requests);
@@ -345,9 +352,10 @@ impl Gate {
                 *flag = DurableFlag::Unset;
             }
         }
-        waiting
-            .into_iter()
-            .for_each(|request| self.refuse(request, Refusal::ReadOnly(why.to_owned())));
+
+        for request in waiting {
+            self.refuse(request, Refusal::ReadOnly(why.to_owned()));
+        }
     }
 
     /// Returns the next action, if there is one.
@@ -385,35 +393,39 @@ impl Gate {
     /// batch in flight that has one of its entries.
     fn without_in_flight(&mut self, request: RequestId, batch: EntryBatch) -> Option<EntryBatch> {
         let mut new = Vec::new();
-        let mut last = None;
+        let mut last_overlap = None;
         for entry in batch.entries() {
-            let found = self
-                .in_flight
-                .iter()
-                .enumerate()
-                .find_map(|(index, it)| Some((index, it.batch.get(entry.id())?)));
+            let found = self.in_flight.iter().enumerate().find_map(|(index, add)| {
+                let other = add.batch.get(entry.id())?;
+                Some((index, other))
+            });
             match found {
                 Some((_, other)) if other != entry => {
                     self.refuse(request, Refusal::Conflict);
                     return None;
                 }
-                Some((index, _)) => last = last.max(Some(index)),
+                Some((index, _)) => last_overlap = last_overlap.max(Some(index)),
                 None => new.push(entry),
             }
         }
-        let new = if last.is_none() { Some(batch) } else { EntryBatch::new(new) };
-        if let (None, Some(last)) = (&new, last.and_then(|last| self.in_flight.get_mut(last))) {
-            last.waiting.push(request);
+
+        let Some(last_overlap) = last_overlap else { return Some(batch) };
+        let remainder = EntryBatch::new(new);
+        if remainder.is_none()
+            && let Some(add) = self.in_flight.get_mut(last_overlap)
+        {
+            add.waiting.push(request);
         }
-        new
+        remainder
     }
 
     fn admit(&mut self, request: RequestId, source: &AddSource, batch: EntryBatch) {
         if let AddSource::Writer { id, fragment } | AddSource::Replica { id, fragment } = source
-            && (self.writer.is_none() || self.lacks_fragment && !fragment.is_empty())
+            && (self.writer.is_none() || (self.lacks_fragment && !fragment.is_empty()))
         {
             // The writer's record comes first, so that the journal has no entry of an unknown writer.
-            (self.writer, self.lacks_fragment) = (Some(*id), fragment.is_empty());
+            self.writer = Some(*id);
+            self.lacks_fragment = fragment.is_empty();
             let record = Record::Writer { id: *id, fragment: fragment.clone() };
             self.actions.push_back(GateAction::Write(record));
         }

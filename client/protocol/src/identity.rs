@@ -18,9 +18,11 @@ impl LedgerIdentity {
     pub fn parse(id: u64, creation: &[u8]) -> Result<Self, Refusal> {
         let bad = |why: &str| Refusal::BadRequest(why.to_owned());
         let id = LedgerId::new(id).ok_or_else(|| bad("ledger id out of range"))?;
-        let creation = (!creation.is_empty()).then(|| Uuid::from_slice(creation)).transpose();
-        let creation = creation.map_err(|_| bad("the writer id is not a UUID"))?;
-        Ok(Self { id, creation: creation.map(WriterId) })
+        if creation.is_empty() {
+            return Ok(Self { id, creation: None });
+        }
+        let writer = Uuid::from_slice(creation).map_err(|_| bad("the writer id is not a UUID"))?;
+        Ok(Self { id, creation: Some(WriterId(writer)) })
     }
 
     /// Returns the creation as a field of a message.

@@ -67,7 +67,8 @@ fn stray_invisible(name: &str) -> Option<char> {
 fn is_needed(chars: &[char], at: usize) -> bool {
     let is_base = |c: &char| !c.is_ascii() && !is_invisible(c);
     let is_tag = |c: &&char| matches!(c, '\u{e0030}'..='\u{e0039}' | '\u{e0061}'..='\u{e007a}');
-    let (before, after) = (&chars[..at], &chars[at + 1..]);
+    let before = &chars[..at];
+    let after = &chars[at + 1..];
     let Some(previous) = before.last() else { return false };
     match chars[at] {
         NON_JOINER | JOINER => {

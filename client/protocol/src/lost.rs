@@ -111,18 +111,25 @@ impl Collector {
 
     /// Adds the verdict on the next entry.
     pub fn push(&mut self, is_lost: bool) {
-        let (entry, period) = (self.next, self.period);
+        let entry = self.next;
+        let period = self.period;
         let stripe = 1 << (entry.get() % period);
         self.next = entry.next();
-        match self.lost.0.last_mut() {
-            _ if !is_lost => self.intact |= stripe,
-            Some(range) if (range.stripes | stripe) & self.intact == 0 => {
-                (range.last, range.stripes) = (entry, range.stripes | stripe);
-            }
-            _ => {
-                self.lost.0.push(LostRange { first: entry, last: entry, period, stripes: stripe });
-                self.intact = 0;
-            }
+        if !is_lost {
+            self.intact |= stripe;
+            return;
+        }
+
+        // Extend the last range, unless it would then cover an intact entry.
+        let LostEntries(ranges) = &mut self.lost;
+        if let Some(range) = ranges.last_mut()
+            && (range.stripes | stripe) & self.intact == 0
+        {
+            range.last = entry;
+            range.stripes |= stripe;
+        } else {
+            ranges.push(LostRange { first: entry, last: entry, period, stripes: stripe });
+            self.intact = 0;
         }
     }
 
@@ -133,23 +140,34 @@ impl Collector {
 }
 
 impl LedgerMetadata {
-    /// Returns the entries whose loss an admin has accepted.
+    /// Returns the entries whose loss an admin has accepted. If the stored list is invalid, no entry counts as lost.
     pub fn lost_entries(&self) -> LostEntries {
-        let period = self.replication.ensemble() as u64;
-        let end = self.entry_count().unwrap_or(0);
-        let parse = |proto::LostRange { first, last, stripes }| {
-            let stripes = stripes & (u64::MAX >> (64 - period));
-            let range =
-                LostRange { first: EntryId::new(first), last: EntryId::new(last), period, stripes };
-            (last < end && range.contains(range.first) && range.contains(range.last))
-                .then_some(range)
+        let Some(bytes) = self.custom.get(KEY) else { return LostEntries::default() };
+        let Ok(stored) = proto::LostEntries::decode(&bytes[..]) else {
+            return LostEntries::default();
         };
-        let stored = self.custom.get(KEY).and_then(|it| proto::LostEntries::decode(&it[..]).ok());
-        let ranges =
-            stored.and_then(|it| it.ranges.into_iter().map(parse).collect::<Option<Vec<_>>>());
-        LostEntries(
-            ranges.filter(|it| it.is_sorted_by(|a, b| a.last < b.first)).unwrap_or_default(),
-        )
+
+        let period = self.replication.ensemble() as u64;
+        let all_stripes = u64::MAX >> (64 - period);
+        let end = self.entry_count().unwrap_or(0);
+        let mut ranges = Vec::new();
+        for proto::LostRange { first, last, stripes } in stored.ranges {
+            let range = LostRange {
+                first: EntryId::new(first),
+                last: EntryId::new(last),
+                period,
+                stripes: stripes & all_stripes,
+            };
+            let is_valid = last < end && range.contains(range.first) && range.contains(range.last);
+            if !is_valid {
+                return LostEntries::default();
+            }
+            ranges.push(range);
+        }
+        if !ranges.is_sorted_by(|one, next| one.last < next.first) {
+            return LostEntries::default();
+        }
+        LostEntries(ranges)
     }
 
     /// Stores the lost entries, with the certificate name of the admin and the Unix time in milliseconds.
@@ -158,41 +176,53 @@ impl LedgerMetadata {
     /// If they are not entries of this closed ledger.
     #[doc(hidden)]
     pub fn set_lost_entries(&mut self, lost: &LostEntries, by: &str, at_ms: u64) {
-        let store = |it: &LostRange| proto::LostRange {
-            first: it.first.get(),
-            last: it.last.get(),
-            stripes: it.stripes,
-        };
-        let ranges = lost.0.iter().map(store).collect();
-        let stored = proto::LostEntries { ranges, by: by.to_owned(), at_ms };
-        self.custom.remove(KEY);
-        self.custom
-            .extend((!lost.is_empty()).then(|| (KEY.to_owned(), stored.encode_to_vec().into())));
+        if lost.is_empty() {
+            self.custom.remove(KEY);
+        } else {
+            let ranges = lost.0.iter().map(|range| proto::LostRange {
+                first: range.first.get(),
+                last: range.last.get(),
+                stripes: range.stripes,
+            });
+            let stored = proto::LostEntries { ranges: ranges.collect(), by: by.to_owned(), at_ms };
+            self.custom.insert(KEY.to_owned(), stored.encode_to_vec().into());
+        }
         assert_eq!(self.lost_entries(), *lost, "ledger {} cannot lose these entries", self.ledger);
     }
 
-    /// Returns the places of a fragment that need an entry up to `last` which is not lost, and which no available
-    /// bookie should have.
+    /// Returns the places of a fragment that need an entry whose whole write set is unavailable. Lost entries and
+    /// entries after `last` are not needed.
     #[doc(hidden)]
     pub fn places_without_source(
         &self,
         (fragment, last): (&Fragment, Option<EntryId>),
         is_available: impl Fn(BookieId) -> bool,
     ) -> Places {
-        let (lost, period) = (self.lost_entries(), self.replication.ensemble() as u64);
-        let is_needed = |first: &u64| {
-            let mut entry = *first;
+        let lost = self.lost_entries();
+        let period = self.replication.ensemble() as u64;
+        let mut places = Places::default();
+        // All entries of a stripe have the same write set, so the first entry of each stands for the others.
+        for first in fragment.first.get()..fragment.first.get() + period {
+            let has_source = self
+                .replication
+                .write_set(first)
+                .any(|place| is_available(fragment.ensemble[place]));
+            if has_source {
+                continue;
+            }
+
+            // Find the first entry of the stripe that is not lost.
+            let mut entry = first;
             while let Some(range) = lost.range_of(EntryId::new(entry)) {
                 entry += (range.last.get() + 1 - entry).next_multiple_of(period);
             }
-            Some(EntryId::new(entry)) <= last
-        };
-        let has_no_source = |first: &u64| {
-            !self.replication.write_set(*first).any(|place| is_available(fragment.ensemble[place]))
-        };
-        let stripes = fragment.first.get()..fragment.first.get() + period;
-        let stripes = stripes.filter(has_no_source).filter(is_needed);
-        stripes.flat_map(|first| self.replication.write_set(first)).collect()
+            if Some(EntryId::new(entry)) <= last {
+                for place in self.replication.write_set(first) {
+                    places.insert(place);
+                }
+            }
+        }
+        places
     }
 }
 

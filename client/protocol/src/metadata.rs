@@ -239,7 +239,10 @@ impl LedgerMetadata {
         }
         Self::check_namespace(&self.namespace)?;
         check_name("owner", &self.owner)?;
-        self.log.as_deref().map_or(Ok(()), log_name::check_name)?;
+        if let Some(log) = &self.log {
+            log_name::check_name(log)?;
+        }
+
         if self.fragments.len() > FRAGMENTS_MAX {
             return Err(format!("the ledger has more than {FRAGMENTS_MAX} fragments"));
         }
@@ -249,7 +252,10 @@ impl LedgerMetadata {
         if !self.fragments.is_sorted_by(|a, b| a.first < b.first) {
             return Err("the fragments are out of order".to_owned());
         }
-        self.fragments.iter().try_for_each(|fragment| self.check_ensemble(fragment))
+        for fragment in &self.fragments {
+            self.check_ensemble(fragment)?;
+        }
+        Ok(())
     }
 
     fn check_ensemble(&self, fragment: &Fragment) -> Result<(), String> {

@@ -51,10 +51,15 @@ impl Placement {
     /// Returns custom metadata with this rule instead of any other.
     pub fn added_to(self, mut custom: BTreeMap<String, Bytes>) -> BTreeMap<String, Bytes> {
         custom.retain(|key, _| !KEYS.contains(&key.as_str()));
-        let flags =
-            [(STRICT_RACKS, self.strict_racks), (SURVIVE_RACK_LOSS, self.survive_rack_loss)];
-        custom.extend(flags.iter().filter(|it| it.1).map(|it| (it.0.to_owned(), Bytes::new())));
-        custom.extend(self.group.map(|group| (GROUP.to_owned(), group.to_string().into())));
+        if self.strict_racks {
+            custom.insert(STRICT_RACKS.to_owned(), Bytes::new());
+        }
+        if self.survive_rack_loss {
+            custom.insert(SURVIVE_RACK_LOSS.to_owned(), Bytes::new());
+        }
+        if let Some(group) = self.group {
+            custom.insert(GROUP.to_owned(), group.to_string().into());
+        }
         custom
     }
 

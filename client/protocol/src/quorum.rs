@@ -187,6 +187,7 @@ impl Places {
         let mut left = self.0;
         std::iter::from_fn(move || {
             let place = left.trailing_zeros() as usize;
+            // Clear the lowest bit that is set.
             left &= left.wrapping_sub(1);
             (place < ENSEMBLE_MAX).then_some(place)
         })
@@ -196,7 +197,9 @@ impl Places {
 impl FromIterator<usize> for Places {
     fn from_iter<I: IntoIterator<Item = usize>>(places: I) -> Self {
         let mut set = Self::default();
-        places.into_iter().for_each(|place| set.insert(place));
+        for place in places {
+            set.insert(place);
+        }
         set
     }
 }

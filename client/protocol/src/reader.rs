@@ -167,24 +167,30 @@ impl Reader {
         self.actions.pop_front()
     }
 
-    /// Ends the read if that is due, and otherwise requests as much as the window allows.
+    /// Ends the read if it is complete, or if every replica has refused the next entry. Otherwise requests as much as
+    /// the window allows.
     fn advance(&mut self) {
-        let last = match self.next_stripe().map(|stripe| &self.stripes[stripe].spans[0]) {
-            None => ReaderAction::Done,
-            Some(span) if span.refusals.len() == self.metadata.replication.write_quorum() => {
-                let (entry, refusals) = (EntryId::new(span.next), span.refusals.clone());
-                ReaderAction::Fail(UnreadableEntry { entry, refusals })
-            }
-            Some(_) => {
-                for stripe in 0..self.stripes.len() {
-                    while let Some(span) = self.stripes[stripe].plan() {
-                        self.request((stripe, span));
-                        self.turn = self.turn.wrapping_add(1);
-                    }
-                }
-                return;
-            }
+        let Some(next_stripe) = self.next_stripe() else {
+            self.end(ReaderAction::Done);
+            return;
         };
+        let span = &self.stripes[next_stripe].spans[0];
+        if span.refusals.len() == self.metadata.replication.write_quorum() {
+            let entry = EntryId::new(span.next);
+            let refusals = span.refusals.clone();
+            self.end(ReaderAction::Fail(UnreadableEntry { entry, refusals }));
+            return;
+        }
+
+        for stripe in 0..self.stripes.len() {
+            while let Some(span) = self.stripes[stripe].plan() {
+                self.request((stripe, span));
+                self.turn = self.turn.wrapping_add(1);
+            }
+        }
+    }
+
+    fn end(&mut self, last: ReaderAction) {
         self.ended = true;
         self.stripes.clear();
         self.actions.push_back(last);
@@ -204,10 +210,11 @@ impl Reader {
     }
 
     /// Requests the rest of a span from the best bookie that was not asked for its next entry, if there is one.
-    fn request(&mut self, at @ (stripe, span): SpanIndex) {
+    fn request(&mut self, at: SpanIndex) {
+        let (stripe, span) = at;
         let Span { next, requests, refusals, .. } = &self.stripes[stripe].spans[span];
-        let (ensemble, replication) =
-            (&self.metadata.fragment_of(EntryId::new(*next)).ensemble, self.metadata.replication);
+        let ensemble = &self.metadata.fragment_of(EntryId::new(*next)).ensemble;
+        let replication = self.metadata.replication;
         // The write sets of stripes begin at different places, which spreads their requests.
         let rotation = if replication.is_striped() { *next } else { self.turn };
         let write_set = replication.write_set(rotation).map(|place| ensemble[place]);
@@ -215,11 +222,14 @@ impl Reader {
             requests.iter().all(|(_, asked)| asked != bookie)
                 && refusals.iter().all(|(tried, _)| tried != bookie)
         });
+        // Prefer a responsive bookie, and among those a near one.
         let best = untried.min_by_key(|bookie| {
-            let failure = self.unresponsive.iter().position(|other| other == bookie);
-            (failure, !self.near.contains(bookie))
+            let unresponsive_rank = self.unresponsive.iter().position(|other| other == bookie);
+            let is_far = !self.near.contains(bookie);
+            (unresponsive_rank, is_far)
         });
         let Some(bookie) = best else { return };
+
         self.last_request += 1;
         let id = self.last_request;
         self.span(at).requests.push((id, bookie));

@@ -53,7 +53,8 @@ pub fn label(holdings: &BTreeMap<BookieId, Holding>) -> Option<&LedgerLabel> {
 
 /// Adds the fragments that the writer has begun since this metadata, unless the ledger is closed.
 pub fn roll_forward(metadata: &mut LedgerMetadata, holdings: &BTreeMap<BookieId, Holding>) {
-    let (known, is_open) = (metadata.last_fragment().first, metadata.entry_count().is_none());
+    let known = metadata.last_fragment().first;
+    let is_open = metadata.entry_count().is_none();
     let replicas = |fragment: &Fragment| {
         let range = fragment.first..=EntryId::MAX;
         fragment.ensemble.iter().filter(|bookie| has_any(holdings, **bookie, &range)).count()
@@ -64,7 +65,8 @@ pub fn roll_forward(metadata: &mut LedgerMetadata, holdings: &BTreeMap<BookieId,
         }
         let fragments = &mut metadata.fragments;
         match fragments.binary_search_by_key(&fragment.first, |it| it.first) {
-            // An ensemble that was replaced before it had a confirmed entry has the same first one.
+            // If an ensemble was replaced before it had a confirmed entry, two fragments begin at the same entry. Keep
+            // the one of which more bookies have entries.
             Ok(index) if replicas(&fragment) > replicas(&fragments[index]) => {
                 fragments[index] = fragment
             }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use crate::log::VersionedLedger;
 use crate::{
-    BookieId, EntryId, LedgerId, LedgerMetadata, LedgerState, MetadataVersion, Replication,
+    BookieId, EntryId, LedgerId, LedgerMetadata, LedgerState, MetadataVersion, Places, Replication,
 };
 
 /// The entries of a ledger that one bookie should have.
@@ -84,21 +84,43 @@ impl LedgerMetadata {
         if let Some(count) = self.entry_count() {
             return EntryId::new(count);
         }
+
         let fragment = self.last_fragment();
-        let of_place = |place: usize| progress.get(&fragment.ensemble[place]);
-        let responses = || (0..fragment.ensemble.len()).filter_map(of_place);
-        let is_unwritten = |entry: &EntryId| {
-            let write_set = || self.replication.write_set(entry.get());
-            let is_missing = |it: &Progress| it.is_missing && it.complete_below == *entry;
-            let without =
-                write_set().filter(|place| of_place(*place).is_some_and(is_missing)).collect();
-            let is_stored = write_set().filter_map(of_place).any(|it| it.complete_below > *entry);
-            !is_stored && self.replication.is_unwritten(entry.get(), without)
-        };
-        let missing = responses().filter(|it| it.is_missing).map(|it| it.complete_below);
-        let unwritten = missing.filter(|entry| *entry >= fragment.first).filter(is_unwritten).min();
-        let stored_end = EntryId::after(responses().filter_map(|it| it.last).max());
-        stored_end.min(unwritten.unwrap_or(EntryId::MAX)).max(fragment.first)
+        let mut last_stored = None;
+        let mut first_unwritten = EntryId::MAX;
+        for bookie in &fragment.ensemble {
+            let Some(reported) = progress.get(bookie) else { continue };
+            last_stored = last_stored.max(reported.last);
+            let entry = reported.complete_below;
+            if reported.is_missing
+                && entry >= fragment.first
+                && self.is_reported_unwritten(entry, progress)
+            {
+                first_unwritten = first_unwritten.min(entry);
+            }
+        }
+        let stored_end = EntryId::after(last_stored);
+        stored_end.min(first_unwritten).max(fragment.first)
+    }
+
+    /// Returns whether no bookie reports an entry of the last fragment, and so many miss it that no ack quorum has it.
+    fn is_reported_unwritten(
+        &self,
+        entry: EntryId,
+        progress: &BTreeMap<BookieId, Progress>,
+    ) -> bool {
+        let ensemble = &self.last_fragment().ensemble;
+        let mut missing = Places::default();
+        for place in self.replication.write_set(entry.get()) {
+            let Some(reported) = progress.get(&ensemble[place]) else { continue };
+            if reported.complete_below > entry {
+                return false;
+            }
+            if reported.is_missing && reported.complete_below == entry {
+                missing.insert(place);
+            }
+        }
+        self.replication.is_unwritten(entry.get(), missing)
     }
 
     /// Returns the entry below which a bookie that lost data must refill its replica before it may report

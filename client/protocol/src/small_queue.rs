@@ -59,11 +59,11 @@ impl<T> SmallQueue<T> {
         self.iter().nth(index)
     }
 
-    /// Returns the number of elements at the front that satisfy a predicate, which no later one must.
+    /// Returns the number of elements that satisfy a predicate. Those elements must all be at the front.
     pub fn partition_point(&self, mut is_before: impl FnMut(&T) -> bool) -> usize {
-        match self.first.as_ref().is_some_and(&mut is_before) {
-            true => 1 + self.rest.partition_point(is_before),
-            false => 0,
+        match &self.first {
+            Some(first) if is_before(first) => 1 + self.rest.partition_point(is_before),
+            _ => 0,
         }
     }
 
@@ -91,7 +91,9 @@ impl<T> Default for SmallQueue<T> {
 
 impl<T> Extend<T> for SmallQueue<T> {
     fn extend<I: IntoIterator<Item = T>>(&mut self, elements: I) {
-        elements.into_iter().for_each(|element| self.push_back(element));
+        for element in elements {
+            self.push_back(element);
+        }
     }
 }
 

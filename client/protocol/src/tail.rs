@@ -125,17 +125,21 @@ impl Tail {
             metadata,
         };
         tail.deliver();
-        (0..tail.stripes.len()).for_each(|stripe| tail.open_stream(stripe));
+        for stripe in 0..tail.stripes.len() {
+            tail.open_stream(stripe);
+        }
         tail
     }
 
     /// Handles verified entries that a stream has pushed.
     pub fn on_entries(&mut self, stream: StreamId, entries: RunSlice) {
         let Some((stripe, bookie)) = self.source_of(stream) else { return };
-        let (ids, stripes) = (entries.ids(), self.stripes.len() as u64);
+        let ids = entries.ids();
+        let stripes = self.stripes.len() as u64;
         if ids.start != self.stripes[stripe].next || (stripes > 1 && entries.count() > 1) {
             return self.on_failed(stream, &format!("pushed entry {} out of order", ids.start));
         }
+
         self.unresponsive.remove(&bookie);
         self.note_confirmed(entries.run().last_add_confirmed());
         let Stripe { next, held, tried, refusals, overdue, .. } = &mut self.stripes[stripe];
@@ -255,7 +259,8 @@ impl Tail {
         if let Some(entry) = self.awaited_entry() {
             let stripe = self.stripe_of(entry);
             let Stripe { tried, overdue, .. } = &mut self.stripes[stripe];
-            if !mem::replace(overdue, true) {
+            if !*overdue {
+                *overdue = true;
                 tried.clear();
             }
         }
@@ -343,7 +348,9 @@ impl Tail {
             let held = &mut self.stripes[stripe].held;
             let Some(entries) = held.pop_front() else { return };
             let (entries, unconfirmed) = entries.split_at(confirmed_end);
-            unconfirmed.into_iter().for_each(|rest| held.push_front(rest));
+            if let Some(unconfirmed) = unconfirmed {
+                held.push_front(unconfirmed);
+            }
             self.next = entries.ids().end;
             self.actions.push_back(TailAction::Deliver(entries));
         }
@@ -373,19 +380,22 @@ impl Tail {
         }
         let from = self.stripes[stripe].next;
         let tried = &self.stripes[stripe].tried;
-        // The first bookie of the write set does not store the next entry, so it is the last one to
-        // learn that this entry is confirmed. Single stripes are spread over the bookies by their ledger's id.
-        let (ensemble, replication) =
-            (&self.metadata.fragment_of(from).ensemble, self.metadata.replication);
+        let ensemble = &self.metadata.fragment_of(from).ensemble;
+        let replication = self.metadata.replication;
         let is_single = self.stripes.len() == 1;
+
+        // Single stripes are spread over the bookies by their ledger's id.
         let rotation = if is_single { self.metadata.ledger.get() } else { from.get() };
         let mut write_set = replication.write_set(rotation).map(|place| ensemble[place]).peekable();
-        let informed_last = write_set.peek().copied().filter(|_| !is_single);
+        // The first bookie of the write set does not store the next entry, so it is the last one to learn that this
+        // entry is confirmed.
+        let informed_last = if is_single { None } else { write_set.peek().copied() };
         let untried = write_set.filter(|bookie| !tried.contains(bookie));
         let best = untried.min_by_key(|bookie| {
             let is_far = !self.near.contains(bookie);
             (self.unresponsive.contains(bookie), is_far, Some(*bookie) == informed_last)
         });
+
         self.stripes[stripe].source = if self.is_beyond_end(from) {
             StripeSource::Ended
         } else if let Some(bookie) = best {
@@ -443,16 +453,21 @@ impl Tail {
 
     fn pause(&mut self, stripe: usize) {
         self.stripes[stripe].source = StripeSource::Pausing;
-        if !mem::replace(&mut self.pausing, true) {
+        if !self.pausing {
+            self.pausing = true;
             self.actions.push_back(TailAction::Retry);
         }
     }
 
     fn end(&mut self, last: TailAction) {
-        if !mem::replace(&mut self.ended, true) {
-            self.stripes.iter_mut().for_each(|stripe| stripe.source = StripeSource::Ended);
-            self.actions.push_back(last);
+        if self.ended {
+            return;
         }
+        self.ended = true;
+        for stripe in &mut self.stripes {
+            stripe.source = StripeSource::Ended;
+        }
+        self.actions.push_back(last);
     }
 
     fn write_set(&self, entry: EntryId) -> impl Iterator<Item = BookieId> + '_ {

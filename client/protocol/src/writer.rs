@@ -169,7 +169,9 @@ impl Writer {
     /// time in milliseconds. It becomes the entry's timestamp, unless the ledger or the previous entry has a
     /// later one: searching by time requires timestamps that never decrease.
     pub fn append(&mut self, payload: &[u8], now_ms: u64) -> Result<EntryId, WriteError> {
-        self.stage(payload, now_ms).inspect(|_| self.flush())
+        let entry = self.stage(payload, now_ms)?;
+        self.flush();
+        Ok(entry)
     }
 
     /// Appends an entry like [`append`](Self::append), but may hold it back until the next [`flush`](Self::flush), so
@@ -183,21 +185,25 @@ impl Writer {
         if payload.len() > PAYLOAD_BYTES_MAX {
             return Err(WriteError::TooLarge(payload.len()));
         }
+
         self.written_at_ms = self.written_at_ms.max(now_ms);
-        let (entry, length) = (self.end.0, self.end.1 + payload.len() as u64);
+        let (entry, length_before) = self.end;
+        let length = length_before + payload.len() as u64;
         self.end = (entry.next(), length);
-        let Self { last_add_confirmed, written_at_ms, .. } = *self;
         let header = EntryHeader {
             ledger: self.metadata.ledger,
             entry,
-            last_add_confirmed,
+            last_add_confirmed: self.last_add_confirmed,
             length,
-            written_at_ms,
+            written_at_ms: self.written_at_ms,
         };
+
         let mut finished = SmallVec::<[_; 2]>::new();
         self.staged.push(header, payload, |run| finished.push(run));
         if !finished.is_empty() {
-            finished.into_iter().for_each(|run| self.send_first_time(run));
+            for run in finished {
+                self.send_first_time(run);
+            }
         }
         // The entries of a run must have the same write set.
         if self.metadata.replication.is_striped() {
@@ -253,8 +259,11 @@ impl Writer {
     pub fn on_idle(&mut self) {
         self.flush();
         self.staged = RunBuilder::default();
-        let confirmed = self.last_add_confirmed.filter(|_| self.has_unsent_confirmed());
-        let Some(confirmed) = confirmed else { return };
+        let Some(confirmed) = self.last_add_confirmed else { return };
+        if !self.has_unsent_confirmed() {
+            return;
+        }
+
         let places = (0..self.places.len()).filter(|&place| self.tenure(place).is_some()).collect();
         self.actions.push_back(WriterAction::SendConfirmed { confirmed, places });
         self.sent_confirmed = Some(confirmed);
@@ -296,7 +305,8 @@ impl Writer {
     /// Continues a close that has failed with [`WriteError::CloseUnknown`].
     pub fn resume_close(&mut self) {
         if self.phase == Phase::Closed {
-            (self.phase, self.must_reread) = (Phase::Closing, true);
+            self.phase = Phase::Closing;
+            self.must_reread = true;
             self.advance();
         }
     }

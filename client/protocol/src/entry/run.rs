@@ -41,10 +41,13 @@ impl Run {
     /// Decodes a run or a single entry, and verifies its checksum and its fields.
     pub fn decode(bytes: Bytes) -> Result<Self, EntryError> {
         let (header, header_bytes) = EntryHeader::verify(&bytes, VERSION..=RUN_VERSION)?;
-        let count = match bytes[4] {
-            VERSION => Some(1),
-            _ => count_packed(&header, &bytes[header_bytes..])
-                .filter(|_| header_bytes == ENTRY_HEADER_BYTES && bytes.len() <= RUN_BYTES_MAX),
+        let version = bytes[4];
+        let count = if version == VERSION {
+            Some(1)
+        } else if header_bytes == ENTRY_HEADER_BYTES && bytes.len() <= RUN_BYTES_MAX {
+            count_packed(&header, &bytes[header_bytes..])
+        } else {
+            None
         };
         let count = count.ok_or(EntryError::Corrupt("invalid run of entries"))?;
         Ok(Self::new(&header, count, bytes))
@@ -204,15 +207,20 @@ impl<'a> Iterator for Payloads<'a> {
 /// Returns the number of entries in the payload of a run; none if it is invalid.
 fn count_packed(first: &EntryHeader, payload: &[u8]) -> Option<u16> {
     let mut payloads = Payloads(payload);
-    let (mut count, mut length) = (0_u16, first.length);
+    // The header's length includes the first payload. The later ones are added only to detect an overflow.
     payloads.next()?;
+    let mut length = first.length;
+    let mut later_count = 0_u16;
     for later in &mut payloads {
-        (count, length) = (count.checked_add(1)?, length.checked_add(later.len() as u64)?);
+        later_count = later_count.checked_add(1)?;
+        length = length.checked_add(later.len() as u64)?;
     }
-    let is_valid = payloads.0.is_empty()
-        && (1..RUN_ENTRIES_MAX).contains(&count)
-        && first.entry.get() + u64::from(count) <= EntryId::MAX.get();
-    is_valid.then(|| count + 1)
+
+    let Payloads(unparsed) = payloads;
+    let is_valid = unparsed.is_empty()
+        && (1..RUN_ENTRIES_MAX).contains(&later_count)
+        && first.entry.get() + u64::from(later_count) <= EntryId::MAX.get();
+    if is_valid { Some(later_count + 1) } else { None }
 }
 
 #[cfg(test)]

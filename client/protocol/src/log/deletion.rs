@@ -94,7 +94,11 @@ impl LogOperation for Deletion {
         match (mem::replace(&mut self.phase, Phase::ReadingLog), response) {
             (Phase::ReadingLog, LogResponse::Log(Some(log))) => self.on_log(log),
             (Phase::ReadingLog, LogResponse::Log(None)) => {
-                LogStep::Done(self.log.map_or(Err(LogError::NotFound), |_| Ok(())))
+                if self.log.is_some() {
+                    LogStep::Done(Ok(()))
+                } else {
+                    LogStep::Done(Err(LogError::NotFound))
+                }
             }
             (Phase::Recovering(log), LogResponse::Ledgers(closed)) => {
                 if closed.is_empty() {

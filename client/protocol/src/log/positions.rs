@@ -20,16 +20,20 @@ impl LogMetadata {
     /// index, or `None` if its ledger was deleted.
     pub fn positions(&self, end: u64, count: impl Fn(usize) -> Option<u64>) -> Positions {
         let mut gaps = Vec::<Range<u64>>::new();
-        for (index, [segment, next]) in
-            self.segments.iter().zip(&self.segments[1..]).map(<[_; 2]>::from).enumerate()
-        {
-            let start = match count(index) {
-                Some(_) if !next.gap => continue,
-                count => segment.first.saturating_add(count.unwrap_or(0)),
+        for (index, next) in self.segments[1..].iter().enumerate() {
+            let segment = &self.segments[index];
+            let gap_start = match count(index) {
+                Some(records) if next.gap => segment.first.saturating_add(records),
+                Some(_) => continue,
+                // The ledger was deleted, so the whole segment is a gap.
+                None => segment.first,
             };
-            match gaps.last_mut() {
-                Some(last) if last.end == start => last.end = next.first,
-                _ => gaps.extend((start < next.first).then_some(start..next.first)),
+            if let Some(previous_gap) = gaps.last_mut()
+                && previous_gap.end == gap_start
+            {
+                previous_gap.end = next.first;
+            } else if gap_start < next.first {
+                gaps.push(gap_start..next.first);
             }
         }
         Positions { first: self.first(), end, gaps }

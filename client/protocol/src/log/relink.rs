@@ -62,12 +62,16 @@ pub fn relink(
     mut links: Vec<Link>,
     is_deleted: impl Fn(LedgerId) -> bool,
 ) -> Option<Relinked> {
-    let all = links.iter().copied().chain(known.iter().map(|log| Link { revision, ..log.link() }));
+    let known_link = known.as_ref().map(|log| Link { revision, ..log.link() });
+    let all = links.iter().copied().chain(known_link);
     // Compare by revision. A higher ledger id does not prove a newer segment, because a client may stall between
     // allocating the id and committing it. Ids are only the fallback if a revision is unknown (0).
-    let newest = all.max_by(|one, other| match one.revision.min(other.revision) {
-        0 => one.segment.ledger.cmp(&other.segment.ledger),
-        _ => one.revision.cmp(&other.revision),
+    let newest = all.max_by(|one, other| {
+        if one.revision == 0 || other.revision == 0 {
+            one.segment.ledger.cmp(&other.segment.ledger)
+        } else {
+            one.revision.cmp(&other.revision)
+        }
     });
     let id = newest?.log;
     let log = known.filter(|log| log.id == id).unwrap_or(LogMetadata {
@@ -80,43 +84,57 @@ pub fn relink(
         segments: Vec::new(),
         modifiable_from: UNSEALED_VERSION,
     });
-    let unfinished = log.restoring.map(|state| (state, log.first(), log.last().ledger));
+    let unfinished_restore = log.restoring.map(|state| (state, log.first(), log.last().ledger));
+
     links.retain(|link| link.log == id && !log.deleting);
     links.sort_by_key(|link| link.segment.ledger);
     let mut relinked =
         Relinked { log, ends: BTreeMap::new(), replaced: Vec::new(), lacks_segment: false };
-    links.into_iter().for_each(|link| relinked.append(link, &is_deleted));
+    for link in links {
+        relinked.append(link, &is_deleted);
+    }
+
     let segments = &mut relinked.log.segments;
     let trimmed = segments.iter().take_while(|segment| is_deleted(segment.ledger)).count();
     segments.drain(..trimmed.min(segments.len() - 1));
-    if let Some((state, first, last)) = unfinished {
+
+    if let Some((state, known_first, known_last_ledger)) = unfinished_restore {
         let log = &mut relinked.log;
         // The restore has ended if the log was trimmed, or has a new segment at or after the planned end: a restore
         // does neither. The log is still marked as restored, and gets a gap, in case the plan was extended later.
-        let has_ended =
-            first < log.first() || last < log.last().ledger && state.end <= log.last().first;
-        (log.restoring, log.restored) =
-            ((!has_ended).then_some(state), Some(RestoreCause::Archive));
+        let was_trimmed = known_first < log.first();
+        let has_new_segment = known_last_ledger < log.last().ledger;
+        let has_ended = was_trimmed || (has_new_segment && state.end <= log.last().first);
+        log.restoring = if has_ended { None } else { Some(state) };
+        log.restored = Some(RestoreCause::Archive);
     }
     Some(relinked)
 }
 
 impl Relinked {
     fn append(&mut self, link: Link, is_deleted: impl Fn(LedgerId) -> bool) {
-        let (Link { previous, mut segment, .. }, segments) = (link, &mut self.log.segments);
-        if segments.last().is_some_and(|it| it.ledger >= segment.ledger || it.first > segment.first)
+        let Link { previous, mut segment, .. } = link;
+        let segments = &mut self.log.segments;
+        if let Some(last) = segments.last()
+            && (last.ledger >= segment.ledger || last.first > segment.first)
         {
             // Skip the link. Either the log has this segment already, or the metastore was restored from a backup
             // without the bookies, and the log has continued without the segment.
             return;
         }
-        let is_replaced =
-            |last: &mut Segment| last.first == segment.first && Some(last.ledger) != previous;
-        self.replaced.extend(segments.pop_if(is_replaced).map(|last| last.ledger));
+
+        if let Some(last) = segments.last()
+            && last.first == segment.first
+            && Some(last.ledger) != previous
+        {
+            self.replaced.push(last.ledger);
+            segments.pop();
+        }
         if previous.is_none() {
             // The link has no predecessor, so all earlier segments had been trimmed when it was made.
             segments.clear();
         }
+
         let is_lacking = previous.is_some_and(|previous| !is_deleted(previous));
         match segments.last() {
             Some(last) if Some(last.ledger) == previous => {
@@ -126,12 +144,15 @@ impl Relinked {
             }
             Some(last) if !is_deleted(last.ledger) => {
                 self.ends.insert(last.ledger, End::AtMost(segment.first - last.first));
-                (segment.gap, self.lacks_segment) = (true, true);
+                segment.gap = true;
+                self.lacks_segment = true;
             }
             _ => self.lacks_segment |= is_lacking,
         }
+
         segments.push(segment);
-        (self.log.epoch, self.log.restored) = (segment.epoch, None);
+        self.log.epoch = segment.epoch;
+        self.log.restored = None;
     }
 }
 

@@ -25,15 +25,15 @@ pub(super) fn transaction(
 ) -> LogTransaction {
     let VersionedLog { version, value: mut log } = log.clone();
     let mut ledgers = ledgers.into_iter().peekable();
-    let (mut bookies, mut fragments) = (0, 0);
+    let mut bookies = 0;
+    let mut fragments = 0;
     let mut changes = Vec::new();
     let mut removed = 0;
     for segment in log.segments.iter().take(count) {
         // A ledger may be missing because another client has changed the log. Removing its segment is still safe: the
         // transaction is conditional on the log's version, and then has no effect.
-        if let Some(Versioned { version, value: ledger }) =
-            ledgers.next_if(|it| it.value.ledger == segment.ledger)
-        {
+        let found = ledgers.next_if(|next| next.value.ledger == segment.ledger);
+        if let Some(Versioned { version, value: ledger }) = found {
             bookies += ledger.bookies().len();
             fragments += ledger.fragments.len();
             if !changes.is_empty() && (bookies > BOOKIES_MAX || fragments > FRAGMENTS_MAX) {
@@ -43,9 +43,10 @@ pub(super) fn transaction(
         }
         removed += 1;
     }
+
     log.segments.drain(..removed);
     // Drop the restore state, because an interrupted restore cannot be continued once segments are removed.
     log.restoring = None;
-    let log = Some(log).filter(|log| !log.segments.is_empty());
+    let log = if log.segments.is_empty() { None } else { Some(log) };
     LogTransaction { version: Some(version), log, ledgers: changes }
 }

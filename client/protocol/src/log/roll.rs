@@ -117,12 +117,12 @@ impl LogOperation for Roll {
                 }
                 _ => LogStep::Done(Err(LogError::Fenced)),
             },
-            (Phase::Confirming, LogResponse::Ledgers(mut ledgers)) => {
-                let open = ledgers.pop().filter(|ledger| ledger.value.state == LedgerState::Open);
-                LogStep::Done(open.map_or(Err(LogError::Fenced), |ledger| {
-                    Ok(OpenSegment { log: self.log.clone(), ledger })
-                }))
-            }
+            (Phase::Confirming, LogResponse::Ledgers(mut ledgers)) => match ledgers.pop() {
+                Some(ledger) if ledger.value.state == LedgerState::Open => {
+                    LogStep::Done(Ok(OpenSegment { log: self.log.clone(), ledger }))
+                }
+                _ => LogStep::Done(Err(LogError::Fenced)),
+            },
             (_, response) => unexpected(&response),
         }
     }

@@ -147,7 +147,10 @@ impl LogOperation for TakeOver {
             (Phase::Beginning, LogResponse::Log(found)) => {
                 self.epoch = found.as_ref().map(|log| log.value.epoch);
                 let exists = found.as_ref().is_some_and(|log| !log.value.deleting);
-                if self.after.is_some_and(|after| after != self.epoch.filter(|_| exists)) {
+                let live_epoch = if exists { self.epoch } else { None };
+                if let Some(expected_epoch) = self.after
+                    && expected_epoch != live_epoch
+                {
                     return LogStep::Done(Err(LogError::Fenced));
                 }
                 self.on_log(found)
@@ -190,12 +193,12 @@ impl LogOperation for TakeOver {
                 }
                 _ => LogStep::Done(Err(LogError::Fenced)),
             },
-            (Phase::Confirming(log), LogResponse::Ledgers(mut ledgers)) => {
-                let open = ledgers.pop().filter(|ledger| ledger.value.state == LedgerState::Open);
-                LogStep::Done(
-                    open.map_or(Err(LogError::Fenced), |ledger| Ok(OpenSegment { log, ledger })),
-                )
-            }
+            (Phase::Confirming(log), LogResponse::Ledgers(mut ledgers)) => match ledgers.pop() {
+                Some(ledger) if ledger.value.state == LedgerState::Open => {
+                    LogStep::Done(Ok(OpenSegment { log, ledger }))
+                }
+                _ => LogStep::Done(Err(LogError::Fenced)),
+            },
             (_, response) => unexpected(&response),
         }
     }

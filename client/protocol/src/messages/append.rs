@@ -48,16 +48,21 @@ impl FragmentDescriptor {
 
     /// Returns the replication settings and the fragment, or `None` if they are invalid.
     pub fn parse(&self) -> Option<(Replication, Fragment)> {
-        let number = |n: u32| usize::try_from(n).ok();
-        let [ensemble, write, ack] = [self.ensemble_size, self.write_quorum, self.ack_quorum];
-        let replication = Replication::new(number(ensemble)?, number(write)?, number(ack)?).ok()?;
+        let ensemble_size = usize::try_from(self.ensemble_size).ok()?;
+        let write_quorum = usize::try_from(self.write_quorum).ok()?;
+        let ack_quorum = usize::try_from(self.ack_quorum).ok()?;
+        let replication = Replication::new(ensemble_size, write_quorum, ack_quorum).ok()?;
+
         let bookies = self.ensemble.iter().map(|id| Uuid::from_slice(id).ok().map(BookieId));
         let fragment = Fragment {
             first: EntryId::new(self.first),
             length_before: self.length_before,
             ensemble: bookies.collect::<Option<_>>()?,
         };
-        (fragment.ensemble.len() == replication.ensemble()).then_some((replication, fragment))
+        if fragment.ensemble.len() != replication.ensemble() {
+            return None;
+        }
+        Some((replication, fragment))
     }
 }
 

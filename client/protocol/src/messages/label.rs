@@ -16,10 +16,16 @@ impl LedgerLabel {
             gap: link.segment.gap,
             revision: link.revision,
         });
-        let (namespace, owner) = (metadata.namespace.clone(), metadata.owner.clone());
         let Placement { strict_racks, survive_rack_loss, group } = metadata.placement();
-        let (created_at_ms, group) = (metadata.created_at_ms, group.map(|it| it.to_string()));
-        Self { namespace, owner, created_at_ms, segment, strict_racks, survive_rack_loss, group }
+        Self {
+            namespace: metadata.namespace.clone(),
+            owner: metadata.owner.clone(),
+            created_at_ms: metadata.created_at_ms,
+            segment,
+            strict_racks,
+            survive_rack_loss,
+            group: group.map(|group| group.to_string()),
+        }
     }
 
     /// Returns the ledger's placement rule.
@@ -34,11 +40,16 @@ impl LedgerLabel {
         let SegmentLabel { name, log, previous, first, epoch, gap, revision } =
             self.segment.as_ref()?;
         check_name(name).ok()?;
-        let (log, epoch) = (LedgerId::new(*log)?, LedgerId::new(*epoch)?);
+        let log = LedgerId::new(*log)?;
+        let epoch = LedgerId::new(*epoch)?;
+        if log > epoch || epoch > ledger {
+            return None;
+        }
+
         let segment =
             Segment { ledger, first: *first, epoch, gap: *gap, created_at_ms: self.created_at_ms };
         let link =
             Link { log, previous: previous.and_then(LedgerId::new), segment, revision: *revision };
-        (log <= epoch && epoch <= ledger).then_some((name, link))
+        Some((name, link))
     }
 }

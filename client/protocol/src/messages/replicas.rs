@@ -27,13 +27,17 @@ impl ReplicaSpans {
         let replication =
             Replication::new(self.ensemble_size as usize, self.write_quorum as usize, 1)
                 .map_err(Refusal::BadRequest)?;
-        let span = |span: &ReplicaSpan| {
-            let (first, end) = (EntryId::new(span.first), EntryId::new(span.end));
-            let is_valid = span.place < self.ensemble_size && first.max(end) <= EntryId::MAX;
-            let span = Span { first, end, place: span.place as usize };
-            is_valid.then_some(span).ok_or_else(|| bad("replica span out of range"))
-        };
-        let spans = self.spans.iter().map(span).collect::<Result<_, _>>()?;
+
+        let mut spans = Vec::new();
+        for span in &self.spans {
+            let first = EntryId::new(span.first);
+            let end = EntryId::new(span.end);
+            if span.place >= self.ensemble_size || first > EntryId::MAX || end > EntryId::MAX {
+                return Err(bad("replica span out of range"));
+            }
+            spans.push(Span { first, end, place: span.place as usize });
+        }
+
         let ledger = LedgerIdentity::parse(self.ledger, &self.creation)?;
         Ok((ledger, Replica { ledger: ledger.id, replication, spans }))
     }
@@ -53,9 +57,12 @@ impl ReplicaProgress {
 
     /// Returns the ledger id and the progress, or `None` if they are invalid.
     pub fn parse(&self) -> Option<(LedgerId, Progress)> {
-        let (complete_below, last) =
-            (EntryId::new(self.complete_below), self.last.map(EntryId::new));
-        let progress = Progress { complete_below, is_missing: self.is_missing, last };
-        LedgerId::new(self.ledger).filter(|_| last < Some(EntryId::MAX)).map(|id| (id, progress))
+        let ledger = LedgerId::new(self.ledger)?;
+        let last = self.last.map(EntryId::new);
+        if last.is_some_and(|last| last >= EntryId::MAX) {
+            return None;
+        }
+        let complete_below = EntryId::new(self.complete_below);
+        Some((ledger, Progress { complete_below, is_missing: self.is_missing, last }))
     }
 }

@@ -70,8 +70,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LedgerMetadata, MetadataError> {
     let bookies = stored.bookies.iter().map(|bookie| uuid(bookie).map(BookieId));
     let bookies: Vec<_> = bookies.collect::<Result<_, _>>()?;
     let fragments = stored.fragments.iter().map(|stored| fragment(stored, &bookies));
-    let [ensemble, write, ack] = [stored.ensemble, stored.write_quorum, stored.ack_quorum]
-        .map(|number| usize::try_from(number).unwrap_or(usize::MAX));
+    let ensemble = usize::try_from(stored.ensemble).unwrap_or(usize::MAX);
+    let write = usize::try_from(stored.write_quorum).unwrap_or(usize::MAX);
+    let ack = usize::try_from(stored.ack_quorum).unwrap_or(usize::MAX);
     let load_end = |proto::ForcedEnd { by, at_ms, doubt }| Box::new(ForcedEnd { by, at_ms, doubt });
     Ok(LedgerMetadata {
         ledger: LedgerId::new(stored.ledger).ok_or_else(|| invalid("ledger id out of range"))?,

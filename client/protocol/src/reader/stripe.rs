@@ -60,13 +60,26 @@ pub(super) fn divide(
 ) -> Vec<Stripe> {
     let replication = metadata.replication;
     let step = if replication.is_striped() { replication.ensemble() as u64 } else { 1 };
-    let (first, last) = (entries.start().get(), entries.end().get());
-    let is_due =
-        |first: &u64| place.is_none_or(|it| replication.write_set(*first).any(|due| due == it));
-    let firsts: Vec<_> = (first..=last).take_while(|it| it - first < step).filter(is_due).collect();
+    let start = entries.start().get();
+    let last = entries.end().get();
+
+    // Each of the first `step` entries begins a stripe.
+    let mut firsts = Vec::new();
+    for first in (start..=last).take_while(|entry| entry - start < step) {
+        let is_due = match place {
+            Some(place) => replication.write_set(first).any(|due| due == place),
+            None => true,
+        };
+        if is_due {
+            firsts.push(first);
+        }
+    }
+
+    // For a closed ledger, the estimate of the entry size starts with one entry of the average size.
     let sample = match metadata.state {
         LedgerState::Closed { last: Some(last), length } => {
-            ((length / last.next().get()).saturating_add(ENTRY_HEADER_BYTES as u64), 1)
+            let average_payload = length / last.next().get();
+            (average_payload.saturating_add(ENTRY_HEADER_BYTES as u64), 1)
         }
         _ => (0, 0),
     };
@@ -89,14 +102,19 @@ fn spans(
     skips_lost: bool,
 ) -> VecDeque<Span> {
     let lost = if skips_lost { metadata.lost_entries() } else { LostEntries::default() };
-    let (mut next, mut spans) = (*entries.start(), VecDeque::new());
+    let mut spans = VecDeque::new();
+    let mut next = *entries.start();
     while entries.contains(&next) {
         if lost.contains(EntryId::new(next)) {
             next += step;
             continue;
         }
-        let fragment_end = metadata.next_fragment_after(EntryId::new(next));
-        let limit = fragment_end.map_or(u64::MAX, |end| end.get() - 1).min(*entries.end());
+
+        let limit = match metadata.next_fragment_after(EntryId::new(next)) {
+            Some(fragment_end) => (fragment_end.get() - 1).min(*entries.end()),
+            None => *entries.end(),
+        };
+        // If no entry is lost, jump to the stripe's last entry within the limit. Otherwise check each entry on the way.
         let mut last = if lost.is_empty() { limit - (limit - next) % step } else { next };
         while last + step <= limit && !lost.contains(EntryId::new(last + step)) {
             last += step;
@@ -144,7 +162,8 @@ impl Stripe {
 
     /// Returns a request for the rest of a span.
     pub(super) fn request(&self, index: usize, id: RequestId, bookie: BookieId) -> Request {
-        let [from, to] = [self.spans[index].next, self.spans[index].last].map(EntryId::new);
+        let from = EntryId::new(self.spans[index].next);
+        let to = EntryId::new(self.spans[index].last);
         let is_short = self.remaining(index).saturating_mul(self.entry_bytes()) <= SHORT_BYTES_MAX;
         Request { id, bookie, from, to, stripes: self.step, credit: self.credit(), is_short }
     }
@@ -152,12 +171,18 @@ impl Stripe {
     /// Returns whether these are the next entries of a span.
     pub(super) fn expects(&self, index: usize, entries: &[RunSlice]) -> bool {
         let Span { next, last, .. } = self.spans[index];
-        let follow = |next: u64, entries: &RunSlice| {
-            let [first, end] = [entries.ids().start, entries.ids().end].map(EntryId::get);
-            let is_in_stripe = self.step == 1 || entries.count() == 1;
-            (first == next && end - 1 <= last && is_in_stripe).then_some(end - 1 + self.step)
-        };
-        entries.iter().try_fold(next, follow).is_some_and(|after| after > next)
+        let mut expected = next;
+        for slice in entries {
+            let first = slice.ids().start.get();
+            let end = slice.ids().end.get();
+            let is_in_stripe = self.step == 1 || slice.count() == 1;
+            if first != expected || end - 1 > last || !is_in_stripe {
+                return false;
+            }
+            expected = end - 1 + self.step;
+        }
+        // There must be at least one entry.
+        expected > next
     }
 
     /// Takes the entries that a span [expects](Self::expects).

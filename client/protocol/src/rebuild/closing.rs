@@ -99,14 +99,18 @@ impl Closing {
 
 /// Sets the total payload size of a ledger up to and including an entry.
 pub fn set_length(metadata: &mut LedgerMetadata, entry: EntryId, bytes: u64) {
-    let following = metadata.fragments.iter_mut().filter(|fragment| fragment.first > entry);
-    following.for_each(|fragment| fragment.length_before = fragment.length_before.max(bytes));
+    for fragment in &mut metadata.fragments {
+        if fragment.first > entry {
+            fragment.length_before = fragment.length_before.max(bytes);
+        }
+    }
     if let LedgerState::Closed { length, .. } = &mut metadata.state {
         *length = bytes.max(*length);
     }
 }
 
-/// Starts a fragment at an entry if its write set has none of the bookies that store it. Returns whether it has.
+/// If none of the bookies that store an entry is in its write set, starts a fragment at that entry which has them
+/// there. Returns whether the metadata has changed.
 fn lead_to(metadata: &mut LedgerMetadata, entry: EntryId, holders: &[BookieId]) -> bool {
     let fragment = metadata.fragment_of(entry);
     let write_set = || metadata.replication.write_set(entry.get());

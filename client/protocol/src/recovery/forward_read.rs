@@ -164,18 +164,21 @@ impl ForwardRead {
     pub(super) fn missing(&self) -> RecoveryError {
         let next = EntryId::after(self.last);
         let is_reading = self.end.is_none() && self.pending.contains_key(&next);
-        let unwritten =
-            self.write_backs.missing().filter(|_| !is_reading || self.write_backs.is_stuck());
-        unwritten.unwrap_or_else(|| self.undecided(next))
+        if let Some(unwritten) = self.write_backs.missing()
+            && (!is_reading || self.write_backs.is_stuck())
+        {
+            return unwritten;
+        }
+        self.undecided(next)
     }
 
     /// Returns the entries that have not been found and have places to retry.
     fn unread(&self) -> impl Iterator<Item = EntryId> {
-        let is_unread = |responses: &Responses| {
-            responses.copy.is_none() && responses.places_to_ask != Places::default()
-        };
-        let pending = self.pending.iter().filter(|_| self.end.is_none());
-        pending.filter(move |(_, responses)| is_unread(responses)).map(|(entry, _)| *entry)
+        self.pending.iter().filter_map(|(entry, responses)| {
+            let is_wanted = self.end.is_none() && responses.copy.is_none();
+            let can_retry = responses.places_to_ask != Places::default();
+            if is_wanted && can_retry { Some(*entry) } else { None }
+        })
     }
 
     fn ask(&mut self, entry: EntryId, actions: &mut VecDeque<RecoveryAction>) {

@@ -132,30 +132,41 @@ impl WriteBacks {
     ) {
         let Some(requested) = self.choosing_for.take() else { return };
         let vacant_places = self.vacant_places();
-        let has_returned = |place: &usize| {
-            let own = self.ensemble[*place];
-            chosen.get(place) == Some(&own) && !self.is_excluded(own)
-        };
-        let returned: Places = vacant_places.iter().filter(has_returned).collect();
-        let replaced = self.replace(vacant_places, chosen, known);
-        for found in &mut self.found {
-            replaced.iter().for_each(|place| found.written.remove(place));
+
+        // A place is refilled if its own bookie was chosen again, or if another bookie replaces it.
+        let mut refilled = Places::default();
+        for place in vacant_places.iter() {
+            let own = self.ensemble[place];
+            if chosen.get(&place) == Some(&own) && !self.is_excluded(own) {
+                refilled.insert(place);
+            }
         }
-        let refilled: Places = returned.iter().chain(replaced.iter()).collect();
-        let got_no_bookie = |place: &usize| {
-            !refilled.contains(*place)
-                && (self.without_candidate.contains(*place)
-                    || requested.contains(*place) && vacant_places.contains(*place))
-        };
-        self.without_candidate = (0..self.ensemble.len()).filter(got_no_bookie).collect();
+        let replaced = self.replace(vacant_places, chosen, known);
+        for place in replaced.iter() {
+            refilled.insert(place);
+            for found in &mut self.found {
+                found.written.remove(place);
+            }
+        }
+
+        for place in 0..self.ensemble.len() {
+            if refilled.contains(place) {
+                self.without_candidate.remove(place);
+            } else if requested.contains(place) && vacant_places.contains(place) {
+                self.without_candidate.insert(place);
+            }
+        }
+
         for place in refilled.iter() {
             self.tenures[place].0 += 1;
             self.failed.remove(place);
         }
         for FoundEntry { entry, written, .. } in &self.found {
-            let write_set = self.replication.write_set(entry.id().get());
-            let missing = write_set.filter(|p| refilled.contains(*p) && !written.contains(*p));
-            actions.extend(missing.map(|place| self.write_back(place, entry)));
+            for place in self.replication.write_set(entry.id().get()) {
+                if refilled.contains(place) && !written.contains(place) {
+                    actions.push_back(self.write_back(place, entry));
+                }
+            }
         }
     }
 
@@ -246,8 +257,13 @@ impl WriteBacks {
                 replaced.insert(*place);
             }
         }
-        let lowest = self.found.front().filter(|_| ensemble != self.ensemble);
-        let Some(FoundEntry { entry, length_before, .. }) = lowest else { return replaced };
+        if ensemble == self.ensemble {
+            return replaced;
+        }
+
+        let Some(FoundEntry { entry, length_before, .. }) = self.found.front() else {
+            return replaced;
+        };
         let change = Fragment { first: entry.id(), length_before: *length_before, ensemble };
         let mut metadata = known.clone();
         apply_changes(&mut metadata, self.changes.iter().chain([&change]));

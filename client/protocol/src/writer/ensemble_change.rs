@@ -196,7 +196,9 @@ impl Writer {
 
     fn drop_acknowledgements(&mut self, places: Places) {
         for pending in self.pending.iter_mut() {
-            places.iter().for_each(|place| pending.acknowledged.remove(place));
+            for place in places.iter() {
+                pending.acknowledged.remove(place);
+            }
         }
     }
 }

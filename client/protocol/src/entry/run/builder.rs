@@ -30,12 +30,21 @@ impl RunBuilder {
     /// Adds an entry. If it cannot extend the open run, that is finished first. Panics as [`Entry::encode`] does.
     #[inline]
     pub fn push(&mut self, header: EntryHeader, payload: &[u8], mut finished: impl FnMut(Run)) {
-        let size =
-            u16::try_from(payload.len()).ok().filter(|_| payload.len() <= PACKED_PAYLOAD_BYTES_MAX);
-        if size.is_none() || !self.continues(&header, payload.len()) {
-            self.finish().into_iter().for_each(&mut finished);
+        let packed_size = if payload.len() <= PACKED_PAYLOAD_BYTES_MAX {
+            u16::try_from(payload.len()).ok()
+        } else {
+            None
+        };
+        let extends_run = packed_size.is_some() && self.continues(&header, payload.len());
+        if !extends_run && let Some(run) = self.finish() {
+            finished(run);
         }
-        let Some(size) = size else { return finished(Entry::encode(header, payload).into()) };
+        let Some(size) = packed_size else {
+            // The payload is too large to share a run.
+            finished(Entry::encode(header, payload).into());
+            return;
+        };
+
         match &mut self.open {
             Some((_, last)) => *last = header,
             None => self.begin(header, payload.len()),
@@ -51,7 +60,10 @@ impl RunBuilder {
         if entry.header_bytes == ENTRY_HEADER_BYTES && payload.len() <= PACKED_PAYLOAD_BYTES_MAX {
             return self.push(entry.header, payload, finished);
         }
-        self.finish().into_iter().chain([entry.into()]).for_each(&mut finished);
+        if let Some(run) = self.finish() {
+            finished(run);
+        }
+        finished(entry.into());
     }
 
     /// Takes the open run, if there is one.
@@ -80,7 +92,8 @@ impl RunBuilder {
             self.buffer = BytesMut::with_capacity(bytes);
         }
         self.buffer.put_bytes(0, ENTRY_HEADER_BYTES);
-        (self.open, self.count) = (Some((header, header)), 0);
+        self.open = Some((header, header));
+        self.count = 0;
     }
 
     /// Returns whether an entry fits into the open run, and would be unpacked with the same header.
