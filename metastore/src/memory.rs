@@ -180,10 +180,11 @@ impl Metastore for MemoryMetastore {
 impl ChangeSource for MemoryWatch {
     async fn next(&mut self) -> Result<Vec<Change>, Error> {
         loop {
-            match timeout(EXPIRY_INTERVAL, self.watcher.next()).await {
-                Ok(batch) => return Ok(batch?.changes),
-                Err(_) => drop(self.state.lock()?),
+            if let Ok(batch) = timeout(EXPIRY_INTERVAL, self.watcher.next()).await {
+                return Ok(batch?.changes);
             }
+            // Locking the state ends the expired leases, which may produce changes.
+            drop(self.state.lock()?);
         }
     }
 }

@@ -137,17 +137,25 @@ pub fn encode_gets(keys: Vec<String>) -> Frame {
 
 /// Decodes a request that reads several keys. Returns none for another kind of frame.
 pub fn decode_gets(frame: &Frame) -> Option<Result<Vec<String>, Error>> {
-    (frame.kind == KIND_GETS).then(|| {
-        let proto::Gets { keys } =
-            frame.decode().map_err(|error| Error::bad_request(error.to_string()))?;
-        if keys.len() > GETS_MAX || !keys.is_sorted_by(|one, next| one < next) {
-            return Err(Error::bad_request(format!(
-                "request at most {GETS_MAX} keys, in ascending order"
-            )));
-        }
-        keys.iter().try_for_each(|key| crate::validation::check_key(key))?;
-        Ok(keys)
-    })
+    if frame.kind != KIND_GETS {
+        return None;
+    }
+    Some(decode_keys(frame))
+}
+
+/// Decodes and validates the keys in a frame of the kind [`KIND_GETS`].
+fn decode_keys(frame: &Frame) -> Result<Vec<String>, Error> {
+    let proto::Gets { keys } =
+        frame.decode().map_err(|error| Error::bad_request(error.to_string()))?;
+    if keys.len() > GETS_MAX || !keys.is_sorted_by(|one, next| one < next) {
+        return Err(Error::bad_request(format!(
+            "request at most {GETS_MAX} keys, in ascending order"
+        )));
+    }
+    for key in &keys {
+        crate::validation::check_key(key)?;
+    }
+    Ok(keys)
 }
 
 /// Encodes a command for the replicated log: the message of its request, with the command's time in

@@ -107,7 +107,8 @@ impl RemoteMetastore {
     /// `timeout` applies to each request, including its retries.
     pub fn new(endpoint: &Endpoint, addresses: Vec<String>, timeout: Duration) -> Self {
         let leader = Arc::new(Leader::new(Members::new(endpoint, addresses)));
-        let (window, relays) = (Arc::new(Window::new(WINDOW)), Arc::default());
+        let window = Arc::new(Window::new(WINDOW));
+        let relays = Arc::default();
         let watches = Arc::new(WatchContext::new(leader.clone(), window.clone(), timeout));
         let gets = Gets::new(&leader, GETS_WINDOW, timeout);
         Self { endpoint: endpoint.clone(), leader, watches, relays, window, gets, timeout }

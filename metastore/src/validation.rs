@@ -64,7 +64,8 @@ pub fn check_address(address: &str) -> Result<(), Error> {
 /// Returns the valid addresses of a list of members, and an error for each of the others. Removes
 /// surrounding spaces, and adds missing brackets to IPv6 addresses. Fails if all are invalid.
 pub fn usable_addresses(list: &[String]) -> Result<(Vec<String>, Vec<Error>), Error> {
-    let (mut usable, mut skipped) = (Vec::new(), Vec::new());
+    let mut usable = Vec::new();
+    let mut skipped = Vec::new();
     for address in list.iter().map(|address| address.trim()) {
         let address = match address.rsplit_once(':') {
             Some((host, port)) if host.parse::<Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),

@@ -62,35 +62,40 @@ impl Leader {
         let mut asking = JoinSet::new();
         let mut outstanding = BTreeSet::new();
         let mut refusals = Refusals::default();
+        // The first member has a head start. All later rounds ask every member.
         let mut asked = 1;
         let started_at = Instant::now();
-        let mut next = started_at;
+        let mut next_round = started_at;
+        // The first claim sets the time until which the other members may respond.
         let mut end = None;
         loop {
             tokio::select! {
-                () = sleep_until(next) => {
+                () = sleep_until(next_round) => {
                     for member in &members[..asked] {
                         let address = member.address().to_owned();
                         if !choice.claims.contains_key(&address) && outstanding.insert(address) {
-                            let (member, configured) = (member.clone(), choice.configured.clone());
+                            let member = member.clone();
+                            let configured = choice.configured.clone();
                             asking.spawn(async move {
                                 let claim = member.claim(&configured).await;
                                 (member, claim)
                             });
                         }
                     }
-                    next = Instant::now() + if asked == 1 { HEAD_START } else { probe_interval(started_at) };
+                    next_round = Instant::now() + if asked == 1 { HEAD_START } else { probe_interval(started_at) };
                     asked = members.len();
                 }
-                () = sleep_until(end.unwrap_or(next)), if end.is_some() => {}
+                () = sleep_until(end.unwrap_or(next_round)), if end.is_some() => {}
                 Some(Ok((member, claim))) = asking.join_next() => {
                     outstanding.remove(member.address());
                     refusals.note(&member, claim.as_ref().err());
                     match claim {
                         Ok(claim) => {
-                            end = end.or_else(|| Some(Instant::now() + OTHERS_DEADLINE));
+                            if end.is_none() {
+                                end = Some(Instant::now() + OTHERS_DEADLINE);
+                            }
                             choice.claims.insert(member.address().to_owned(), claim);
-                            next = Instant::now();
+                            next_round = Instant::now();
                         }
                         Err(error) => member.note(error.to_string()),
                     }
@@ -158,7 +163,9 @@ async fn listed(
         let mut same = Vec::new();
         for address in configured.difference(members) {
             let names = endpoint.resolve(address).await.unwrap_or_default();
-            same.extend(names.iter().any(|name| resolved.contains(name)).then(|| address.clone()));
+            if names.iter().any(|name| resolved.contains(name)) {
+                same.push(address.clone());
+            }
         }
         same
     };
@@ -203,14 +210,20 @@ impl ClusterChoice {
         if clusters.len() < 2 {
             return None;
         }
-        let describe = |(cluster, addresses): (Uuid, BTreeSet<&str>)| {
-            let is_elsewhere = |address: &str| {
-                self.claims.get(address).is_some_and(|claim| claim.cluster != cluster)
-            };
-            let own = addresses.into_iter().filter(|address| !is_elsewhere(address));
-            format!("{} to cluster {cluster}", own.collect::<Vec<_>>().join(", "))
-        };
-        let clusters = clusters.into_iter().map(describe).collect::<Vec<_>>().join("; ");
+
+        let mut descriptions = Vec::new();
+        for (cluster, addresses) in clusters {
+            let mut own = Vec::new();
+            for address in addresses {
+                let is_elsewhere =
+                    self.claims.get(address).is_some_and(|claim| claim.cluster != cluster);
+                if !is_elsewhere {
+                    own.push(address);
+                }
+            }
+            descriptions.push(format!("{} to cluster {cluster}", own.join(", ")));
+        }
+        let clusters = descriptions.join("; ");
         Some(format!(
             "the configured metastores belong to different clusters: {clusters}; if one was started by \
              mistake, stop it, empty its directory, and start it with --join and the addresses of the others"

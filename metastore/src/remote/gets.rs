@@ -30,21 +30,27 @@ pub(super) struct Gets {
 impl Gets {
     /// `requests` is the number of batches in flight.
     pub(super) fn new(leader: &Arc<Leader>, requests: usize, timeout: Duration) -> Arc<Self> {
-        let (leader, window) = (Arc::clone(leader), Window::new(requests));
-        Arc::new(Self { leader, timeout, window, waiting: Mutex::default() })
+        Arc::new(Self {
+            leader: Arc::clone(leader),
+            timeout,
+            window: Window::new(requests),
+            waiting: Mutex::default(),
+        })
     }
 
     pub(super) async fn get(self: &Arc<Self>, key: &str) -> Outcome {
         let (caller, response) = oneshot::channel();
-        let is_first = {
+        let starts_batch = {
             let mut waiting = self.waiting.lock();
-            let is_first = waiting.back().is_none_or(|batch| batch.len() == GETS_MAX);
-            waiting.extend(is_first.then(Batch::new));
+            let starts_batch = waiting.back().is_none_or(|batch| batch.len() == GETS_MAX);
+            if starts_batch {
+                waiting.push_back(Batch::new());
+            }
             let batch = waiting.back_mut().expect("a batch was just added");
             batch.entry(key.to_owned()).or_default().push(caller);
-            is_first
+            starts_batch
         };
-        if is_first {
+        if starts_batch {
             tokio::spawn(Arc::clone(self).serve());
         }
         match self.window.unless_stalled(self.timeout, response).await {
@@ -68,7 +74,10 @@ impl Gets {
             outcomes = self.read(&keys) => outcomes,
         };
         for (callers, outcome) in batch.into_values().zip(outcomes) {
-            callers.into_iter().for_each(|caller| drop(caller.send(outcome.clone())));
+            for caller in callers {
+                // The caller may have stopped waiting.
+                let _ = caller.send(outcome.clone());
+            }
         }
     }
 

@@ -251,15 +251,17 @@ impl Leader {
         {
             return running;
         }
+
         self.known.send_if_modified(|known| {
-            let refused = known.is_refused();
-            if refused {
-                *known = match self.members.is_settled() {
-                    true => KnownLeader::Unknown,
-                    false => KnownLeader::NoCluster,
-                };
+            if !known.is_refused() {
+                return false;
             }
-            refused
+            *known = if self.members.is_settled() {
+                KnownLeader::Unknown
+            } else {
+                KnownLeader::NoCluster
+            };
+            true
         });
         let running = Arc::new(AbortOnDrop(tokio::spawn(self.clone().search())));
         search.running = Arc::downgrade(&running);

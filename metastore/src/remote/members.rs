@@ -152,7 +152,10 @@ impl Member {
 
     /// Fails if the member has closed the last connection with a denial.
     pub(super) fn check_not_denied(&self) -> Result<(), WireError> {
-        self.remote.close_reason().filter(|error| error.denial().is_some()).map_or(Ok(()), Err)
+        match self.remote.close_reason() {
+            Some(error) if error.denial().is_some() => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Sends a request to this member, and returns its answer.
@@ -182,7 +185,8 @@ impl Member {
 
     /// Like [`report`](Self::report), with a deadline that doubles until the member responds in time.
     pub(super) async fn probe(&self) -> Result<(Connection, MemberReport), WireError> {
-        let (deadline, started_at) = (*self.probe_deadline.lock(), Instant::now());
+        let deadline = *self.probe_deadline.lock();
+        let started_at = Instant::now();
         let reported = self.report(deadline).await;
         let (shortest, longest) = PROBE_DEADLINE;
         *self.probe_deadline.lock() = (2 * started_at.elapsed()).clamp(shortest, longest);

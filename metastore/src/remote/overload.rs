@@ -17,7 +17,8 @@ pub(super) struct Overload(Mutex<Option<(Backoff, Instant)>>);
 impl Overload {
     /// Begins a backoff, unless one is in progress.
     pub(super) fn on_refusal(&self) {
-        let (mut state, now) = (self.0.lock(), Instant::now());
+        let mut state = self.0.lock();
+        let now = Instant::now();
         let mut backoff = match *state {
             Some((_, end)) if now < end => return,
             Some((backoff, end)) if now < end + CALM => backoff,

@@ -197,7 +197,9 @@ impl PendingRequest {
         leader: &Arc<Leader>,
         window: &Arc<Window>,
     ) -> Result<Reply, Error> {
-        let (leader, window, limit) = (Arc::clone(leader), Arc::clone(window), self.timeout);
+        let leader = Arc::clone(leader);
+        let window = Arc::clone(window);
+        let limit = self.timeout;
         let mut task = AbortOnDrop(tokio::spawn(async move {
             let entered = window.enter_within(limit).await;
             let (_slot, used) = entered.ok_or_else(|| Error::unavailable(leader.describe()))?;
@@ -205,9 +207,12 @@ impl PendingRequest {
             window.note_progress();
             Ok(reply)
         }));
-        let ended =
-            |_| Error::TimedOut { timeout: limit, why: "the runtime is shutting down".into() };
-        (&mut task.0).await.map_err(ended)?
+        match (&mut task.0).await {
+            Ok(outcome) => outcome,
+            Err(_) => {
+                Err(Error::TimedOut { timeout: limit, why: "the runtime is shutting down".into() })
+            }
+        }
     }
 
     /// Retries the request until there is a reply, or the time is up.
@@ -266,17 +271,24 @@ impl PendingRequest {
         // A new connection would be closed after the handshake, and leave the outcome of a write unknown.
         member.check_not_denied()?;
         let connection = self.connection.insert(member.connection().await?);
+
         // From here on only an answer proves that the write was not applied.
-        let before = mem::replace(&mut self.may_be_applied, self.changes);
+        let was_in_doubt = mem::replace(&mut self.may_be_applied, self.changes);
         let (frame, stream) = if self.keeps_stream {
             let mut stream = connection.open_stream().await?;
             stream.sender.send(&self.frame).await?;
-            let ended = || WireError::Lost { why: "the member closed the stream".into() };
-            (stream.receiver.next().await?.ok_or_else(ended)?, Some(stream))
+            let Some(response) = stream.receiver.next().await? else {
+                return Err(WireError::Lost { why: "the member closed the stream".into() });
+            };
+            (response, Some(stream))
         } else {
-            let (frame, priority) = (self.frame.clone(), i32::from(self.is_urgent));
-            (connection.request_with_priority(frame, self.timeout, priority).await?, None)
+            let request = self.frame.clone();
+            let priority = i32::from(self.is_urgent);
+            let response =
+                connection.request_with_priority(request, self.timeout, priority).await?;
+            (response, None)
         };
+
         let answer =
             answer_from_frame(frame.clone()).map_err(|why| WireError::Malformed { why })?;
         if let Ok(Answer::Committed(_)) = answer {
@@ -287,11 +299,13 @@ impl PendingRequest {
             leader.overload.on_refusal();
         }
         if is_busy || matches!(answer, Err(Error::NotLeader { .. })) {
-            self.may_be_applied = before;
+            self.may_be_applied = was_in_doubt;
         }
         let answer = answer.map_err(|error| match error.denial() {
             // The earlier attempt may have been allowed.
-            Some(why) if before => Error::TimedOut { timeout: self.timeout, why: denied(why) },
+            Some(why) if was_in_doubt => {
+                Error::TimedOut { timeout: self.timeout, why: denied(why) }
+            }
             _ => error,
         });
         Ok(Reply { answer, stream, connection: connection.clone(), member: member.clone() })

@@ -146,7 +146,8 @@ impl RemoteWatch {
     async fn opened(&mut self) -> Result<&mut OpenWatch, Error> {
         if let State::Closed = self.state {
             let leader = self.context.leader.clone();
-            let (window, timeout) = (self.context.window.clone(), self.context.timeout);
+            let window = self.context.window.clone();
+            let timeout = self.context.timeout;
             let request = Request::Watch { prefix: self.prefix.clone(), after: self.seen };
             let task = tokio::spawn(async move { leader.open(&window, request, timeout).await });
             self.state = State::Opening(AbortOnDrop(task));

@@ -71,10 +71,15 @@ impl LeaseDeadlines {
     /// Keeps a lease from expiring until it is [released](Self::release). Returns false if it does not exist, or
     /// belongs to another certificate than the one with this name. Without a name, the owner does not matter.
     pub fn hold(&mut self, id: LeaseId, name: Option<&str>) -> bool {
-        let may_use = |lease: &&mut Lease| {
-            lease.terms.owner.as_deref().zip(name).is_none_or(|(owner, name)| owner == name)
-        };
-        self.by_lease.get_mut(&id).filter(may_use).map(|lease| lease.holds += 1).is_some()
+        let Some(lease) = self.by_lease.get_mut(&id) else { return false };
+        if let Some(owner) = lease.terms.owner.as_deref()
+            && let Some(name) = name
+            && owner != name
+        {
+            return false;
+        }
+        lease.holds += 1;
+        true
     }
 
     /// Ends a [hold](Self::hold), and renews the lease for its full TTL.
@@ -97,7 +102,9 @@ impl LeaseDeadlines {
         let due = self.by_deadline.iter().take_while(|(deadline, _)| *deadline <= now);
         let expired: Vec<_> =
             due.map(|(_, id)| *id).filter(|id| self.by_lease[id].holds == 0).collect();
-        expired.iter().for_each(|id| drop(self.end(*id)));
+        for id in &expired {
+            self.end(*id);
+        }
         expired
     }
 
