@@ -294,8 +294,14 @@ fn summary(
     rows: &impl Rows,
     totals: Totals,
 ) -> Result<BackupSummary, Error> {
-    let (term, entry, revision) = (last.leader_id.term, last.index, state::revision(rows)?);
-    Ok(BackupSummary { cluster, term, entry, revision, rows: totals.rows, bytes: totals.bytes })
+    Ok(BackupSummary {
+        cluster,
+        term: last.leader_id.term,
+        entry: last.index,
+        revision: state::revision(rows)?,
+        rows: totals.rows,
+        bytes: totals.bytes,
+    })
 }
 
 /// Makes the name of a new file durable.

@@ -207,6 +207,7 @@ impl MetastoreServer {
         if let Some(warning) = loopback_warning(&config.net, &config.listen, advertised).await {
             tracing::warn!("{warning}");
         }
+
         let executor = config.disks.executor();
         let Config { disks, dir, .. } = config.clone();
         let open = move || {
@@ -219,6 +220,7 @@ impl MetastoreServer {
         storage.log_limits = config.log_limits;
         storage.timing = options.round_trip.map(Timing::new).unwrap_or_default();
         storage.store.space().set_min_free(options.min_free);
+
         let identity = storage.identity.clone();
         let server = ServerConfig {
             listen: config.listen,
@@ -232,13 +234,16 @@ impl MetastoreServer {
         let advertised = config.advertise.unwrap_or_else(|| address.to_string());
         let certificate = Some(config.identity);
         let local = LocalMember { identity, address: advertised, certificate };
+
         let transport = Arc::new(WireTransport::new(endpoint.clone()));
         let (mut service, consensus) =
             MetastoreService::start(local.clone(), &storage, transport.clone()).await?;
-        (service.guard, service.rack) = (options.guard, options.rack);
+        service.guard = options.guard;
+        service.rack = options.rack;
         let publisher =
             GenerationPublisher::start(local.clone(), endpoint.clone(), &storage, &consensus)
                 .await?;
+
         let mut tasks = JoinSet::new();
         tasks.spawn(publisher.run());
         tasks.spawn(service.clone().expire_leases());
@@ -256,6 +261,7 @@ impl MetastoreServer {
             let addresses = config.join.clone();
             tasks.spawn(moved_members::find(addresses, transport, consensus.clone()));
         }
+
         let backups = Arc::clone(&service.backups);
         let total = options.max_clients.unwrap_or(DEFAULT_MAX_CLIENTS);
         let clients = ClientLimits { total, per_name: options.max_clients_per_name };

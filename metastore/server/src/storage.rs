@@ -141,17 +141,16 @@ pub(crate) fn open_state(disk: &dyn Disk, recovered: &RecoveredLog) -> Result<Da
         drop(state_store::create(disk, NEW_STATE)?);
         rename_durably(disk, NEW_STATE, STATE).map_err(failed)?;
     }
-    let applied = match disk.exists(STATE).map_err(failed)? {
-        true => {
-            let database = state_store::open(disk)?;
-            let applied = state_store::read_applied(&database)?.last_log_id;
-            if applied.map(|applied| applied.index) >= recovered.purged.map(|purged| purged.index) {
-                return Ok(database);
-            }
-            applied
+
+    let mut applied = None;
+    if disk.exists(STATE).map_err(failed)? {
+        let database = state_store::open(disk)?;
+        applied = state_store::read_applied(&database)?.last_log_id;
+        if applied.map(|applied| applied.index) >= recovered.purged.map(|purged| purged.index) {
+            return Ok(database);
         }
-        false => None,
-    };
+    }
+
     let log_id = |id: Option<LogId>| id.map_or_else(|| "nothing".into(), |id| id.to_string());
     Err(Error::not_a_metastore(format!(
         "{STATE} is missing or outdated: it covers entries up to {}, but {LOG} begins after {}",

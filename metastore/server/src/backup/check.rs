@@ -22,7 +22,9 @@ pub(super) fn summary(
     let end = loop {
         let chunk = records.next()?.ok_or("the file is truncated")?;
         let chunk = Chunk::decode(chunk).map_err(|error| error.to_string())?;
-        chunk.rows.iter().for_each(|row| totals.count(row));
+        for row in &chunk.rows {
+            totals.count(row);
+        }
         // One chunk has the row with the revision. In the others, it reads as 0.
         revision = revision.max(state::revision(&chunk).map_err(|error| error.0)?);
         visit(&chunk).map_err(|error| error.0)?;
@@ -33,9 +35,14 @@ pub(super) fn summary(
     if end != totals || records.next()?.is_some() {
         return Err("the file is corrupt".to_owned());
     }
-    let Totals { rows, bytes, .. } = totals;
-    let (term, entry) = (last.leader_id.term, last.index);
-    Ok(BackupSummary { cluster, term, entry, revision, rows, bytes })
+    Ok(BackupSummary {
+        cluster,
+        term: last.leader_id.term,
+        entry: last.index,
+        revision,
+        rows: totals.rows,
+        bytes: totals.bytes,
+    })
 }
 
 /// The keys of a backup, and the state of one sequence.
@@ -49,17 +56,19 @@ pub struct BackupContents {
 }
 
 impl BackupContents {
-    /// Adds what some rows have.
+    /// Adds the keys that are stored in some rows, and the next number of a sequence.
     pub(super) fn add(&mut self, rows: &impl Rows, sequence: &str) -> Result<(), StateError> {
         self.next_number = self.next_number.max(state::next_number(rows, sequence)?);
-        let mut scan = Some(Scan::new(""));
-        while let Some(next) = scan {
-            let page = state::scan(rows, &next)?;
-            let after = page.entries.last().filter(|_| page.more).map(|last| last.key.clone());
-            scan = after.map(|after| Scan { after: Some(after), ..next });
+        let mut scan = Scan::new("");
+        loop {
+            let page = state::scan(rows, &scan)?;
+            let last_key = page.entries.last().map(|last| last.key.clone());
             self.entries.extend(page.entries);
+            if !page.more || last_key.is_none() {
+                return Ok(());
+            }
+            scan.after = last_key;
         }
-        Ok(())
     }
 }
 

@@ -62,20 +62,28 @@ impl Contact {
     /// Returns the leader, or why there is no recent evidence of one with a majority.
     pub(super) fn leader(&self, metrics: &RaftMetrics<Types>) -> Result<NodeId, &'static str> {
         let heard = self.heard.lock();
-        let last = heard.last.filter(|(term, _)| *term == metrics.current_term).map(|(_, at)| at);
+        let heard_at = match heard.last {
+            Some((term, at)) if term == metrics.current_term => Some(at),
+            _ => None,
+        };
+
         if metrics.state == ServerState::Leader {
             let is_alone = metrics.membership_config.membership().voter_ids().eq([metrics.id]);
             let acknowledged = metrics.last_quorum_acked.map(|at| at.into_inner());
-            return match is_alone || self.is_recent(acknowledged.max(last)) {
-                true => Ok(metrics.id),
-                false => Err("no contact with a majority of the voters"),
-            };
+            if is_alone || self.is_recent(acknowledged.max(heard_at)) {
+                return Ok(metrics.id);
+            }
+            return Err("no contact with a majority of the voters");
         }
-        match metrics.current_leader.filter(|id| *id != metrics.id && self.is_recent(last)) {
-            Some(_) if heard.leader_has_no_majority => Err("the leader has no majority"),
-            Some(leader) => Ok(leader),
-            None => Err("no contact with a leader"),
+
+        let leader = match metrics.current_leader {
+            Some(leader) if leader != metrics.id && self.is_recent(heard_at) => leader,
+            _ => return Err("no contact with a leader"),
+        };
+        if heard.leader_has_no_majority {
+            return Err("the leader has no majority");
         }
+        Ok(leader)
     }
 
     /// Returns why this member could not stand in for another one now, or none if it could.
@@ -96,7 +104,10 @@ impl Contact {
         // Under load, a follower is always a little behind. A new leader does not know what is committed.
         let is_caught_up = (leader == metrics.id || self.is_recent(heard.caught_up_at))
             && metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term);
-        (!is_caught_up).then_some("catching up with the committed log")
+        if !is_caught_up {
+            return Some("catching up with the committed log");
+        }
+        None
     }
 
     fn is_recent(&self, time: Option<RaftInstant>) -> bool {

@@ -38,19 +38,31 @@ pub(super) struct OwnHistory {
 
 /// Returns whether a leader provably lacks an entry that this member knows to be committed.
 pub(super) fn has_diverged(own: &OwnHistory, leader: &LeaderHistory) -> bool {
-    let (Some(vote), Some(last)) = (own.vote, own.committed.last()) else { return false };
-    let (ours, theirs) = (vote.leader_id, leader.vote.leader_id);
-    // This member has applied entries of another leader of the same term.
+    let Some(vote) = own.vote else { return false };
+    let Some(last) = own.committed.last() else { return false };
+    let ours = vote.leader_id;
+    let theirs = leader.vote.leader_id;
+
+    // The leader is a rival if this member has applied entries of another leader of the same term.
     let is_rival = theirs.term == ours.term && last.term == ours.term && theirs != ours;
     let is_current = theirs.term >= ours.term && !is_rival;
-    // Otherwise one deposed leader with the other history could stop a working majority.
+    // If the leader is not current, only a returning member judges it. Otherwise one deposed leader with the other
+    // history could stop a working majority.
     if !is_current && !own.is_returning {
         return false;
     }
-    // A deposed leader rightly has uncommitted entries that were replaced.
-    let mut binding =
-        leader.landmarks.iter().filter(|mark| is_current || Some(mark.index) <= leader.committed);
-    is_rival || binding.any(|theirs| own.committed.iter().any(|own| own.contradicts(theirs)))
+    if is_rival {
+        return true;
+    }
+
+    for landmark in &leader.landmarks {
+        // A deposed leader may have uncommitted entries that were rightly replaced, so only its committed ones count.
+        let is_binding = is_current || Some(landmark.index) <= leader.committed;
+        if is_binding && own.committed.iter().any(|committed| committed.contradicts(landmark)) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Records in the log how far it is applied, until the consensus ends.
@@ -59,7 +71,9 @@ pub(super) async fn record_applied(raft: Raft, log: Log) {
     let mut recorded = None;
     loop {
         let applied = metrics.borrow_watched().last_applied;
-        if let Some(applied) = applied.filter(|_| applied != recorded) {
+        if applied != recorded
+            && let Some(applied) = applied
+        {
             // The failure of the log ends the consensus, which reports it.
             if log.note_committed(applied).await.is_err() {
                 return;

@@ -26,17 +26,20 @@ pub(super) async fn purge_log(raft: Raft, storage: Storage, network: Network) {
     let limits = storage.log_limits;
     loop {
         sleep(PURGE_INTERVAL).await;
-        let bytes_max = match storage.store.space().is_low() {
-            true => limits.snapshot_bytes.min(LOW_SPACE_BYTES),
-            false => limits.snapshot_bytes,
+        let bytes_max = if storage.store.space().is_low() {
+            limits.snapshot_bytes.min(LOW_SPACE_BYTES)
+        } else {
+            limits.snapshot_bytes
         };
         let is_large = storage.log.grown_bytes() >= bytes_max && !storage.store.must_keep_log();
-        let (snapshot, kept) = if is_large {
-            (new_snapshot(&raft).await, 0)
+        let snapshot = if is_large {
+            new_snapshot(&raft).await
         } else {
-            (raft.metrics().borrow_watched().snapshot, limits.kept_entries)
+            raft.metrics().borrow_watched().snapshot
         };
         let Some(snapshot) = snapshot else { continue };
+
+        let kept = if is_large { 0 } else { limits.kept_entries };
         let Some(upto) = snapshot.index.checked_sub(kept) else { continue };
         let is_purged = purge(&raft, upto).await;
         if is_large && !is_purged && storage.log.grown_bytes() >= limits.bytes_max() {

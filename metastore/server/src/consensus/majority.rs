@@ -31,14 +31,16 @@ impl Consensus {
         let is_enough = |responding: &Members| without_majority(&configs, responding).is_none();
         let responding = self.responding(&all, is_enough).await;
         let Some(voters) = without_majority(&configs, &responding) else { return Ok(()) };
+
         let describe = |id: &NodeId| format!("{id} at {}", self.0.network.address(*id));
         let silent: Vec<_> = voters.difference(&responding).map(describe).collect();
-        let (count, silent) = (voters.len() - silent.len(), silent.join(", "));
-        let advice = match without_majority(&configs[..configs.len() - 1], &responding) {
-            Some(_) => "start them again; if their directories are lost, restore the metastore",
-            None => {
-                "start them again, or remove them first with `inkfast metastore remove-member ID`"
-            }
+        let count = voters.len() - silent.len();
+        let silent = silent.join(", ");
+        let present_configs = &configs[..configs.len() - 1];
+        let advice = if without_majority(present_configs, &responding).is_some() {
+            "start them again; if their directories are lost, restore the metastore"
+        } else {
+            "start them again, or remove them first with `inkfast metastore remove-member ID`"
         };
         Err(format!(
             "the change needs a majority of {} voters, and only {count} of them responded. No response from \
@@ -66,11 +68,14 @@ impl Consensus {
 
     /// Waits until a member responds, and returns it.
     async fn probe(&self, id: NodeId) -> NodeId {
-        let (network, request) = (&self.0.network, ReportRequest::default());
-        let (mut backoff, deadline) = (PROBE_BACKOFF, PROBE_TIMEOUT * self.slowdown());
-        while id.0 != self.0.id
-            && network.report(id.0, &network.address(id), &request, deadline).await.is_err()
-        {
+        if id.0 == self.0.id {
+            return id;
+        }
+        let network = &self.0.network;
+        let request = ReportRequest::default();
+        let deadline = PROBE_TIMEOUT * self.slowdown();
+        let mut backoff = PROBE_BACKOFF;
+        while network.report(id.0, &network.address(id), &request, deadline).await.is_err() {
             backoff.wait().await;
         }
         id

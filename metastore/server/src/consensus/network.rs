@@ -164,14 +164,18 @@ impl PeerClient {
         body: Vec<u8>,
         limit: Duration,
     ) -> Result<Bytes, PeerError> {
-        let (Self { network, target }, started_at) = (self, Instant::now());
+        let Self { network, target } = self;
+        let started_at = Instant::now();
         let response = self.send(kind, body, limit * SLOWDOWN_MAX).await;
-        let voters = network.with_metrics(|it| it.membership_config.voter_ids().collect());
-        match voters.filter(|_| response.is_ok()) {
-            Some(voters) => {
-                network.slowdown.note_response(*target, started_at.elapsed(), limit, &voters);
-            }
-            None => network.slowdown.note_failure(*target),
+
+        let voters =
+            network.with_metrics(|metrics| metrics.membership_config.voter_ids().collect());
+        if response.is_ok()
+            && let Some(voters) = voters
+        {
+            network.slowdown.note_response(*target, started_at.elapsed(), limit, &voters);
+        } else {
+            network.slowdown.note_failure(*target);
         }
         response
     }
@@ -239,6 +243,7 @@ impl RaftNetworkV2<Types> for PeerClient {
                 PeerError("the follower is too far behind, and needs a snapshot".into()).into()
             );
         }
+
         let term = rpc.vote.leader_id.term;
         let Network { acknowledged, log, clock, contact, timing, .. } = &self.network;
         let mut request = rpc.to_message();
@@ -251,14 +256,20 @@ impl RaftNetworkV2<Types> for PeerClient {
         };
         request.lacks_majority = self.network.with_metrics(has_no_majority).unwrap_or_default();
         request.slowdown = clock.slowdown();
-        let (body, deadline) =
-            (request.encode_to_vec(), timing.append_deadline() * request.slowdown);
-        let body = match is_heartbeat {
-            true => self.send_timed(KIND_APPEND, body, option.hard_ttl()).await?,
-            false => self.send(KIND_APPEND, body, deadline).await?,
+
+        let body = request.encode_to_vec();
+        let response = if is_heartbeat {
+            self.send_timed(KIND_APPEND, body, option.hard_ttl()).await?
+        } else {
+            let deadline = timing.append_deadline() * request.slowdown;
+            self.send(KIND_APPEND, body, deadline).await?
         };
-        let result = decode_appended(body, &rpc).map_err(|error| PeerError(error.to_string()))?;
-        Ok(result.inspect(|last| acknowledged.note(self.target, term, *last)))
+        let result =
+            decode_appended(response, &rpc).map_err(|error| PeerError(error.to_string()))?;
+        if let Ok(last) = &result {
+            acknowledged.note(self.target, term, *last);
+        }
+        Ok(result)
     }
 
     async fn vote(

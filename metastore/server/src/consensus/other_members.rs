@@ -113,30 +113,37 @@ impl Consensus {
     /// plenty: on this member, and on as many others as a majority needs.
     pub(crate) fn space_shortage(&self) -> Option<(SpaceLevel, String)> {
         let own = self.own_space();
+        let mut levels = Vec::new();
+        let mut low_disks = Vec::new();
         let others = self.0.others.0.lock();
-        let voters = self.status().members.into_iter().filter(|member| member.voter);
-        let voters: Vec<_> = voters
-            .map(|member| match others.get(&member.id) {
-                Some(other) => (member, other.space, other.answers),
-                None if member.id == self.0.id => (member, own, true),
-                // It was not asked yet.
-                None => (member, FreeSpace::default(), true),
-            })
-            .collect();
+        for member in self.status().members {
+            if !member.voter {
+                continue;
+            }
+            let other = others.get(&member.id);
+            let space = match other {
+                Some(other) => other.space,
+                None if member.id == self.0.id => own,
+                // The member was not asked yet.
+                None => FreeSpace::default(),
+            };
+            let is_silent = other.is_some_and(|other| !other.answers);
+            levels.push(if is_silent { SpaceLevel::Full } else { space.level });
+            if space.level > SpaceLevel::Plenty {
+                low_disks.push(space.describe(member.id, &member.address));
+            }
+        }
         drop(others);
-        let level = |(_, space, answers): &(_, FreeSpace, bool)| match answers {
-            true => space.level,
-            false => SpaceLevel::Full,
-        };
-        let mut levels: Vec<_> = voters.iter().map(level).collect();
+
+        // A majority of the voters has at least as much space as the median.
         levels.sort_unstable();
-        let needed = levels.get(levels.len() / 2).copied().unwrap_or_default();
-        let level = own.level.max(needed);
-        let low = voters.iter().filter(|(_, space, _)| space.level > SpaceLevel::Plenty);
-        let low: Vec<_> =
-            low.map(|(member, space, _)| space.describe(member.id, &member.address)).collect();
-        // Without a majority that answers, changes wait, as they do with any disk.
-        (level > SpaceLevel::Plenty && !low.is_empty()).then(|| (level, low.join(", and ")))
+        let median = levels.get(levels.len() / 2).copied().unwrap_or_default();
+        let level = own.level.max(median);
+        // If no disk is low, silent members are no shortage of space: changes wait for a majority, as usual.
+        if level == SpaceLevel::Plenty || low_disks.is_empty() {
+            return None;
+        }
+        Some((level, low_disks.join(", and ")))
     }
 
     fn own_space(&self) -> FreeSpace {
@@ -155,11 +162,12 @@ impl FreeSpace {
 }
 
 impl Network {
-    /// Returns the round trip to a member, and the longest one that both members are set to. Returns
-    /// none if the member answers too seldom.
+    /// Returns the round trip to a member, and the limit on it, which is the lower of the two members' settings.
+    /// Returns none if the member responds too seldom.
     async fn measure(&self, id: Uuid, address: &str) -> Option<(Duration, Duration)> {
         let deadline = Instant::now() + MEASUREMENT_DEADLINE;
-        let (mut slow, mut failures) = (Vec::new(), 0);
+        let mut slow = Vec::new();
+        let mut failures = 0;
         while failures < REQUESTS
             && let Ok(answer) = timeout_at(deadline, self.timed_report(id, address)).await
         {
@@ -174,7 +182,10 @@ impl Network {
             slow.push((round_trip, limit));
         }
         tracing::info!(member = %id, ?slow, failures, "no fast response of a member");
-        slow.iter().min().copied().filter(|_| slow.len() >= SLOW_ANSWERS_MIN)
+        if slow.len() < SLOW_ANSWERS_MIN {
+            return None;
+        }
+        slow.into_iter().min()
     }
 
     /// Asks a member for its report, and returns the round trip too.
@@ -239,10 +250,16 @@ impl OtherMembers {
         let other = others.entry(id).or_default();
         let was_far = other.round_trip().is_some_and(|before| before > other.limit);
         address.clone_into(&mut other.address);
-        (other.limit, other.space, other.answers) = (limit, space, true);
+        other.limit = limit;
+        other.space = space;
+        other.answers = true;
         other.round_trips.truncate(REQUESTS - 1);
         other.round_trips.push_front(round_trip);
-        if let Some(round_trip) = other.round_trip().filter(|it| *it > limit && !was_far) {
+
+        if !was_far
+            && let Some(round_trip) = other.round_trip()
+            && round_trip > limit
+        {
             let why = describe(address, "the leader", round_trip, limit);
             tracing::warn!(member = %id, ?round_trip, ?limit, "member too far away: {why}");
         }
@@ -318,21 +335,17 @@ fn describe(address: &str, from: &str, round_trip: Duration, limit: Duration) ->
         "the round trip between {address} and {from} takes {round_trip_ms} ms, and the limit is {} ms",
         limit.as_millis()
     );
-    // With some room, because distances change.
-    let enough_ms = (round_trip_ms * 5 / 4).next_multiple_of(10);
     let max_ms = Timing::ROUND_TRIP_MAX.as_millis();
-    match round_trip_ms <= max_ms {
-        true => format!(
-            "{distance}: start every member with --round-trip {}ms, one at a time",
-            enough_ms.min(max_ms)
-        ),
-        false => {
-            format!(
-                "{distance}: no setting allows more than {max_ms} ms, move the members closer \
-                 together"
-            )
-        }
+    if round_trip_ms > max_ms {
+        return format!(
+            "{distance}: no setting allows more than {max_ms} ms, move the members closer together"
+        );
     }
+
+    // Suggest a quarter more than was measured, because round trips vary.
+    let enough_ms = (round_trip_ms * 5 / 4).next_multiple_of(10);
+    let suggested_ms = enough_ms.min(max_ms);
+    format!("{distance}: start every member with --round-trip {suggested_ms}ms, one at a time")
 }
 
 fn node(MemberInfo { id, address, .. }: &MemberInfo) -> proto::Node {

@@ -163,10 +163,11 @@ impl Consensus {
         let mut landmarks = mem::take(&mut message.landmarks);
         let request = AppendEntriesRequest::from_message(message)?;
         let previous = request.prev_log_id;
+
         // The log ids in the request serve as landmarks too.
-        let ends =
-            [request.entries.first(), request.entries.last()].map(|it| it.map(|it| it.log_id));
-        let ids = [previous, request.leader_commit].into_iter().chain(ends).flatten();
+        let first = request.entries.first().map(|entry| entry.log_id);
+        let last = request.entries.last().map(|entry| entry.log_id);
+        let ids = [previous, request.leader_commit, first, last].into_iter().flatten();
         landmarks.extend(ids.map(Landmark::of));
         let committed = request.leader_commit.map(|id| id.index);
         let leader = LeaderHistory { vote: request.vote, landmarks, committed };

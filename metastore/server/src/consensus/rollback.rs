@@ -71,7 +71,10 @@ impl RollbackCheck {
         if has_diverged(&OwnHistory { vote, committed, is_returning }, leader) {
             self.fail(diverged(self.id), self.log.note_diverged().await);
         }
-        self.failure.get().cloned().map_or(Ok(()), Err)
+        match self.failure.get() {
+            Some(why) => Err(why.clone()),
+            None => Ok(()),
+        }
     }
 
     /// Fails if this member's `answer` shows that it has lost an entry which it had acknowledged. `previous` is the

@@ -76,8 +76,12 @@ struct Move {
 
 impl WireTransport {
     pub(crate) fn new(endpoint: Endpoint) -> Self {
-        let (remotes, moved, checked_at) = Default::default();
-        Self { endpoint, remotes, moved, checked_at }
+        Self {
+            endpoint,
+            remotes: Mutex::default(),
+            moved: Mutex::default(),
+            checked_at: Mutex::default(),
+        }
     }
 
     /// Sends requests for a member to the address `to` as well, as long as its address in the membership is
@@ -104,12 +108,13 @@ impl WireTransport {
             return;
         }
         *checked_at = Some(Instant::now());
-        let (endpoint, address) = (self.endpoint.clone(), address.to_owned());
+
+        let endpoint = self.endpoint.clone();
+        let address = address.to_owned();
         tokio::spawn(async move {
             let Ok(other) = connect(&endpoint, &address).await else { return };
-            let (Some(own), Some(newer)) = (endpoint.own_generation(), other.generation()) else {
-                return;
-            };
+            let Some(own) = endpoint.own_generation() else { return };
+            let Some(newer) = other.generation() else { return };
             if newer > own {
                 tracing::error!(
                     own,

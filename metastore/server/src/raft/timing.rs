@@ -64,10 +64,10 @@ impl Timing {
 
     /// Returns a number of round trips, but the default time where that is enough.
     fn at_least(self, default: Duration, round_trips: u32) -> Duration {
-        match self.round_trip > ROUND_TRIP_DEFAULT {
-            true => default.max(self.round_trip * round_trips),
-            false => default,
+        if self.round_trip <= ROUND_TRIP_DEFAULT {
+            return default;
         }
+        default.max(self.round_trip * round_trips)
     }
 }
 

@@ -183,7 +183,8 @@ impl MetastoreService {
 
     /// Reads a key if the caller may read it.
     pub(super) async fn get_for(&self, caller: &Caller, key: String) -> Outcome {
-        let (guard, name) = (self.guard, caller.name.clone());
+        let guard = self.guard;
+        let name = caller.name.clone();
         let _slot = self.reads.enter().await?;
         let read = self.store.read(move |rows| read_key(rows, guard, &name, &key));
         match read.await? {
@@ -196,7 +197,8 @@ impl MetastoreService {
     /// Reads keys into a page. That ends before a key which the caller may not read, or which does not fit.
     pub(super) async fn get_each_for(&self, caller: &Caller, keys: Vec<String>) -> Outcome {
         self.consensus.confirm().await?;
-        let (guard, name) = (self.guard, caller.name.clone());
+        let guard = self.guard;
+        let name = caller.name.clone();
         let _slot = self.reads.enter().await?;
         let read = self.store.read(move |rows| {
             let mut page =
@@ -209,8 +211,8 @@ impl MetastoreService {
                 };
                 let Some(found) = found else { continue };
                 bytes += found.key.len() + found.value.len() + OPERATION_BYTES;
-                page.more = bytes > PAGE_BYTES_MAX;
-                if page.more {
+                if bytes > PAGE_BYTES_MAX {
+                    page.more = true;
                     break;
                 }
                 page.entries.push(found);
@@ -222,29 +224,40 @@ impl MetastoreService {
 
     /// Reads a page of keys unless the caller is blocked.
     pub(super) async fn scan_for(&self, caller: &Caller, scan: Scan) -> Outcome {
-        let (guard, name) = (self.guard, caller.name.clone());
+        let guard = self.guard;
+        let name = caller.name.clone();
         let _slot = self.reads.enter().await?;
-        let read = self.store.read(move |rows| match block(rows, guard, &name)? {
-            Some(why) => Ok(Err(why)),
-            None => state::scan(rows, &scan).map(Ok),
+        let read = self.store.read(move |rows| {
+            if let Some(why) = block(rows, guard, &name)? {
+                return Ok(Err(why));
+            }
+            let page = state::scan(rows, &scan)?;
+            Ok(Ok(page))
         });
-        read.await?.map(Answer::Page).map_err(|why| caller.refuse(&why))
+        match read.await? {
+            Ok(page) => Ok(Answer::Page(page)),
+            Err(why_blocked) => Err(caller.refuse(&why_blocked)),
+        }
     }
 
     /// Fails if the guard blocks a process.
     pub(super) async fn check_unblocked(&self, name: &PeerName) -> Result<(), String> {
         // Admins and members are never blocked. Skipping the read lets members connect to each other even if a disk is
         // slow.
-        let guard = self.guard.filter(|_| !matches!(name.role, Role::Admin | Role::Metastore));
-        while guard.is_some() {
+        if self.guard.is_none() || matches!(name.role, Role::Admin | Role::Metastore) {
+            return Ok(());
+        }
+
+        let guard = self.guard;
+        loop {
             let name = name.clone();
             match self.store.read(move |rows| block(rows, guard, &name)).await {
-                Ok(why) => return why.map_or(Ok(()), Err),
+                Ok(None) => return Ok(()),
+                Ok(Some(why)) => return Err(why),
                 // The state cannot be read while the member stops, which ends the connection.
                 Err(_) => sleep(BLOCK_CHECK_INTERVAL).await,
             }
         }
-        Ok(())
     }
 
     /// Waits until the guard blocks a process, and returns why.
@@ -261,28 +274,33 @@ impl MetastoreService {
     pub(super) async fn check_lease(&self, caller: &Caller, lease: LeaseId) -> Result<bool, Error> {
         let name = caller.name.to_string();
         let _slot = self.reads.enter().await?;
-        match self.store.read(move |rows| state::may_use_lease(rows, lease, &name)).await? {
-            Some(false) if caller.name.role != Role::Admin => Err(caller.refuse(&foreign(lease))),
-            found => Ok(found.is_some()),
+        let may_use = self.store.read(move |rows| state::may_use_lease(rows, lease, &name)).await?;
+        let Some(may_use) = may_use else { return Ok(false) };
+        if !may_use && caller.name.role != Role::Admin {
+            return Err(caller.refuse(&foreign(lease)));
         }
+        Ok(true)
     }
 
-    /// Judges a change by the present state of this member, and returns it.
+    /// Judges a change by the present state of this member. Also returns the change, with any conditions and writes
+    /// that the guard has added.
     async fn judge(
         &self,
         caller: &Caller,
         request: Uuid,
         mut operation: Operation,
     ) -> Result<(Operation, Judgement), Error> {
-        let (guard, caller) = (self.guard, caller.name.clone());
+        let guard = self.guard;
+        let caller = caller.name.clone();
         let _slot = self.reads.enter().await?;
         let judged = self.store.read(move |rows| {
             let judgement = match state::answer_to(rows, request)? {
                 Some(answer) => Judgement::Responded(answer),
                 None => judge(rows, guard, &caller, &operation)?,
             };
-            if let (Judgement::Allowed(_), Some(guard), Operation::Commit(transaction)) =
-                (&judgement, guard, &mut operation)
+            if let Judgement::Allowed(_) = &judgement
+                && let Some(guard) = guard
+                && let Operation::Commit(transaction) = &mut operation
             {
                 let read = &|key: &str| state::get(rows, key);
                 if let Some(why) = guard.defer(&caller, transaction, read)? {
@@ -305,14 +323,20 @@ fn read_key(
     name: &PeerName,
     key: &str,
 ) -> Result<Read, StateError> {
-    let (found, read) = (state::get(rows, key)?, &|key: &str| state::get(rows, key));
-    let Some((guard, entry)) = guard.zip(found.as_ref()) else { return Ok(Read::Found(found)) };
+    let found = state::get(rows, key)?;
+    let Some(guard) = guard else { return Ok(Read::Found(found)) };
+    let Some(entry) = &found else { return Ok(Read::Found(None)) };
+
+    let read = &|key: &str| state::get(rows, key);
     if name.role != Role::Admin
         && let Verdict::Refused(why) = guard.judge_read(name, entry, read)?
     {
         return Ok(Read::Refused(why));
     }
-    Ok(guard.defer_read(name, entry, read)?.map_or(Read::Found(found), Read::Deferred))
+    if let Some(why) = guard.defer_read(name, entry, read)? {
+        return Ok(Read::Deferred(why));
+    }
+    Ok(Read::Found(found))
 }
 
 /// Returns why the guard blocks a process, if it does.
@@ -321,10 +345,11 @@ fn block(
     guard: Option<&dyn Guard>,
     caller: &PeerName,
 ) -> Result<Option<String>, StateError> {
-    match guard.filter(|_| caller.role != Role::Admin) {
-        Some(guard) => guard.block(caller, &|key| state::get(rows, key)),
-        None => Ok(None),
+    let Some(guard) = guard else { return Ok(None) };
+    if caller.role == Role::Admin {
+        return Ok(None);
     }
+    guard.block(caller, &|key| state::get(rows, key))
 }
 
 /// Judges a change by a state.
@@ -346,11 +371,11 @@ fn judge(
             if transaction.writes.is_empty() {
                 return Ok(Judgement::Allowed(None));
             }
-            let described =
-                guard.map(|it| it.describe(caller, transaction, &|key| state::get(rows, key)));
-            Verdict::Notable(
-                described.transpose()?.flatten().unwrap_or_else(|| describe(transaction)),
-            )
+            let description = match guard {
+                Some(guard) => guard.describe(caller, transaction, &|key| state::get(rows, key))?,
+                None => None,
+            };
+            Verdict::Notable(description.unwrap_or_else(|| describe(transaction)))
         }
         Operation::Commit(transaction) => {
             let lease = |write: &Write| match write {

@@ -77,12 +77,16 @@ fn is_admitted(
     let mut changes_existing = false;
     for condition in &transaction.conditions {
         match condition {
-            Condition::Absent { key } => drop(absent.insert(key)),
+            Condition::Absent { key } => {
+                absent.insert(key);
+            }
             Condition::At { .. } => changes_existing = true,
         }
     }
+
     let mut creates = false;
-    let (mut added, mut removed) = (0, 0);
+    let mut added = 0;
+    let mut removed = 0;
     for write in &transaction.writes {
         let (Write::Put { key, .. } | Write::Delete { key }) = write;
         if let Some(before) = state::get(rows, key)? {
@@ -97,6 +101,7 @@ fn is_admitted(
             Write::Delete { .. } => {}
         }
     }
+
     let growth_max = match level {
         SpaceLevel::Plenty => return Ok(true),
         SpaceLevel::Low if changes_existing || !creates => LOW_GROWTH_BYTES_MAX,

@@ -31,13 +31,18 @@ impl Eras {
 impl MetastoreService {
     /// Returns once the era of a term in which this member leads is committed.
     pub(super) async fn begin_era(&self, term: u64) -> Result<(), Error> {
-        let Some(guard) = self.guard.filter(|_| !self.eras.has_begun(term)) else { return Ok(()) };
-        let _turn = self.eras.turn.lock().await;
+        let Some(guard) = self.guard else { return Ok(()) };
         if self.eras.has_begun(term) {
             return Ok(());
         }
+        let _turn = self.eras.turn.lock().await;
+        // Another request may have begun the era while this one waited for its turn.
+        if self.eras.has_begun(term) {
+            return Ok(());
+        }
+
         self.consensus.confirm().await?;
-        let id = Uuid::new_v4().as_u64_pair().1;
+        let (_, id) = Uuid::new_v4().as_u64_pair();
         let read = self.store.read(move |rows| guard.begin_era(id, &|key| state::get(rows, key)));
         let record = read.await?;
         let is_recorded = !record.writes.is_empty();
@@ -49,7 +54,8 @@ impl MetastoreService {
             };
             self.propose(term, Uuid::new_v4(), Operation::Commit(record)).await.map_err(failed)?;
         }
-        *self.eras.latest.lock() = (term, if is_recorded { id } else { 0 });
+        let era = if is_recorded { id } else { 0 };
+        *self.eras.latest.lock() = (term, era);
         Ok(())
     }
 }

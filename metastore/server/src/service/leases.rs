@@ -89,9 +89,11 @@ impl MetastoreService {
         if self.hold(caller, lease).is_some() {
             return Ok(Answer::Done);
         }
-        match self.check_lease(caller, lease).await? {
-            true => Err(Error::unavailable("the lease has expired, and is being revoked")),
-            false => Err(Error::LeaseNotFound),
+        let exists = self.check_lease(caller, lease).await?;
+        if exists {
+            Err(Error::unavailable("the lease has expired, and is being revoked"))
+        } else {
+            Err(Error::LeaseNotFound)
         }
     }
 

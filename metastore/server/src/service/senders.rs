@@ -28,7 +28,7 @@ pub(super) type UnknownSenders = Arc<Mutex<BTreeMap<Uuid, (Instant, bool)>>>;
 impl MetastoreService {
     /// Returns why a request of another member must not be answered; none if it may be.
     pub(super) async fn objection_to(&self, peer: &Peer, request: &Frame) -> Option<String> {
-        // Anything about this member may be asked before the caller has joined.
+        // A process may ask for this member's report before it has joined.
         if request.kind == KIND_REPORT {
             return None;
         }
@@ -39,11 +39,10 @@ impl MetastoreService {
         if node[..] != peer.instance.as_bytes()[..] {
             return Some(format!("{} sent a request with another member's id", peer.instance));
         }
-        match self.consensus.may_be_member(peer.instance) || self.is_new_member(peer.instance).await
-        {
-            true => None,
-            false => Some(format!("{} is not a member of this metastore", peer.instance)),
+        if self.consensus.may_be_member(peer.instance) || self.is_new_member(peer.instance).await {
+            return None;
         }
+        Some(format!("{} is not a member of this metastore", peer.instance))
     }
 
     /// Asks the members that this one knows whether there is another one. It may have joined while this member

@@ -23,8 +23,11 @@ const BACKUP_DEADLINE: Duration = Duration::from_secs(if cfg!(test) { 1 } else {
 
 impl Service for MetastoreService {
     fn for_connection(&self) -> Self {
-        let (reads, changes) = (self.reads.for_connection(), self.changes.for_connection());
-        Self { reads, changes, ..self.clone() }
+        Self {
+            reads: self.reads.for_connection(),
+            changes: self.changes.for_connection(),
+            ..self.clone()
+        }
     }
 
     async fn serve(&self, peer: Arc<Peer>, mut stream: Stream) {
@@ -106,17 +109,22 @@ impl MetastoreService {
         after: Version,
         stream: &mut Stream,
     ) -> Result<(), WireError> {
-        let started = self.start_watch(prefix, after).await;
-        let mut answer = started.as_ref().map(|_| Answer::Done).map_err(Error::clone);
-        let mut watcher = started.ok();
+        let mut watcher = match self.start_watch(prefix, after).await {
+            Ok(watcher) => watcher,
+            Err(error) => return stream.sender.send(&into_answer_frame(Err(error))).await,
+        };
+
+        let mut answer = Ok(Answer::Done);
         loop {
-            let is_ok = answer.is_ok();
+            let has_failed = answer.is_err();
             stream.sender.send(&into_answer_frame(answer)).await?;
-            let (Some(watcher), true) = (&mut watcher, is_ok) else { return Ok(()) };
+            if has_failed {
+                return Ok(());
+            }
             let Some(frame) = stream.receiver.next().await? else { return Ok(()) };
             answer = match decode_request(&frame) {
                 Ok(Request::More) => tokio::select! {
-                    changes = self.next_changes(watcher) => changes.map(Answer::Changes),
+                    changes = self.next_changes(&mut watcher) => changes.map(Answer::Changes),
                     // The caller has closed the stream, or sent a request before the answer.
                     _ = stream.receiver.next() => return Ok(()),
                 },

@@ -36,7 +36,7 @@ pub(crate) fn open_member(path: &Path) -> Result<Arc<dyn Disk>, Error> {
     if !path.exists() {
         return Err(no_member());
     }
-    open_if(&Disks::Os, path, |disk| has_member(disk)?.then_some(()).ok_or_else(no_member))
+    open_if(&Disks::Os, path, |disk| if has_member(disk)? { Ok(()) } else { Err(no_member()) })
 }
 
 fn open_if(

@@ -214,9 +214,10 @@ fn write_all(transaction: &WriteTransaction, changes: &[LogChange]) -> Result<()
                 let mut identity = stored_identity(&meta).map_err(io::Error::other)?;
                 match change {
                     LogChange::Joined => identity.must_join = false,
-                    // Earlier releases know only the second flag.
                     LogChange::Diverged => {
-                        (identity.is_diverged, identity.is_rolled_back) = (true, true)
+                        identity.is_diverged = true;
+                        // Earlier releases know only this flag.
+                        identity.is_rolled_back = true;
                     }
                     _ => identity.is_rolled_back = true,
                 }

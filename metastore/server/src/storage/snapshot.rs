@@ -196,19 +196,25 @@ impl SnapshotWriter {
         }
         let Chunk { rows: added, end } = Chunk::decode(chunk).map_err(state_error)?;
         state_store::write(&self.database, Durability::None, |rows, _| {
-            added.iter().try_for_each(|Row { key, value }| rows.insert(key, value))
-        })?;
-        added.iter().for_each(|row| self.totals.count(row));
-        match end {
-            Some(end) if end != self.totals => Err(StateError(format!(
-                "the snapshot is corrupt: found {:?}, expected {end:?}",
-                self.totals
-            ))),
-            end => {
-                self.has_ended = end.is_some();
-                Ok(())
+            for Row { key, value } in &added {
+                rows.insert(key, value)?;
             }
+            Ok(())
+        })?;
+        for row in &added {
+            self.totals.count(row);
         }
+
+        if let Some(end) = end {
+            if end != self.totals {
+                return Err(StateError(format!(
+                    "the snapshot is corrupt: found {:?}, expected {end:?}",
+                    self.totals
+                )));
+            }
+            self.has_ended = true;
+        }
+        Ok(())
     }
 
     /// Returns the file, which the caller has to sync. Fails if the last chunk is missing.

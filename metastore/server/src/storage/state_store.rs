@@ -152,10 +152,8 @@ impl StateStore {
             let mut unsynced = store.lock_to_write();
             unsynced.entries += size.entries;
             unsynced.bytes += size.bytes;
-            let entries_max = match store.space().is_low() {
-                true => UNSYNCED_ENTRIES_LOW,
-                false => UNSYNCED_ENTRIES_MAX,
-            };
+            let entries_max =
+                if store.space().is_low() { UNSYNCED_ENTRIES_LOW } else { UNSYNCED_ENTRIES_MAX };
             let is_due = unsynced.entries >= entries_max || unsynced.bytes >= UNSYNCED_BYTES_MAX;
             let durability = if is_due { Durability::Immediate } else { Durability::None };
             let result = store.file()?.with(|database| write(database, durability, work))?;

@@ -136,8 +136,10 @@ impl Completion {
     fn report(self, written: io::Result<()>) {
         match self {
             Self::Flushed(callback) => callback.io_completed(written),
-            // The caller may have stopped waiting.
-            Self::Reply(sender) => drop(sender.send(written)),
+            Self::Reply(sender) => {
+                // The caller may have stopped waiting.
+                let _ = sender.send(written);
+            }
             Self::Ignored => {}
         }
     }
