@@ -48,7 +48,9 @@ impl Threads {
 impl Drop for Threads {
     fn drop(&mut self) {
         // A runtime that is dropped waits for its threads, and panics in an `async` function.
-        self.0.take().into_iter().for_each(Runtime::shutdown_background);
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
     }
 }
 

@@ -107,13 +107,13 @@ impl Bookies {
 
     /// Begins to add the entries of a queue to a bookie.
     pub(crate) fn open_session(&self, bookie: BookieId, session: AddSession<'_>) {
-        let connection = (bookie, self.0.connections.lane(session.request.ledger));
+        let lane = self.0.connections.lane(session.request.ledger);
         let mut streams = self.0.add_streams.lock();
-        let streams = streams.entry(connection).or_default();
+        let streams = streams.entry((bookie, lane)).or_default();
         streams.retain(|stream| !stream.has_ended());
         let index = streams.iter().position(AddStream::has_capacity).unwrap_or_else(|| {
             let backlog = Backlog::new(&self.0.backlog_bytes);
-            streams.push(AddStream::start(self.0.connections.clone(), connection, backlog));
+            streams.push(AddStream::start(self.0.connections.clone(), bookie, lane, backlog));
             streams.len() - 1
         });
         streams[index].open(session);

@@ -168,7 +168,8 @@ impl Client {
     /// Close the writers first. For one that is still open, this is like a crash. A client that is dropped closes
     /// its connections too, but only after its last writer and reader.
     pub async fn close(&self) {
-        let (client, leases) = (self.clone(), self.leases.ids());
+        let client = self.clone();
+        let leases = self.leases.ids();
         let disconnect = async move {
             // Errors are ignored, because a lease that cannot be revoked expires anyway.
             join_all(leases.into_iter().map(|lease| client.catalog.end_announcements(lease))).await;
@@ -216,11 +217,14 @@ impl Client {
 
     async fn create(&self, options: CreateOptions) -> Result<LedgerWriter, Error> {
         let request = options.request;
-        let writer = request.map_or_else(new_writer_id, |request| self.writer_id_for(request));
+        let writer = match request {
+            Some(request) => self.writer_id_for(request),
+            None => new_writer_id(),
+        };
         let placement = Placement { strict_racks: options.strict_racks, ..options.placement() };
-        let prepared =
-            self.prepare_ledger(writer, Rule { replication: options.replication, placement });
-        let PreparedLedger { metadata, unwritable } = prepared.await?;
+        let rule = Rule { replication: options.replication, placement };
+        let PreparedLedger { metadata, unwritable } = self.prepare_ledger(writer, rule).await?;
+
         // The caller may have copied the custom metadata of another ledger, whose lost ranges must not be inherited.
         let mut custom = options.custom_metadata;
         custom.remove(inkfast_protocol::lost::KEY);
@@ -336,7 +340,8 @@ impl Client {
             // rewind after it covers an archiver that has skipped the entries again in between.
             self.rewind_archives(remains).await?;
             let closed = forced_end::close(&self.catalog, remains, &self.name, None).await?;
-            self.rewind_archives(remains).await.map(|()| closed)
+            self.rewind_archives(remains).await?;
+            Ok(closed)
         };
         Ok(self.reader(self.runtime().run(close).await?))
     }
@@ -345,12 +350,14 @@ impl Client {
     /// be readable again.
     async fn rewind_archives(&self, remains: &Remains) -> Result<(), Error> {
         let ledger = &remains.metadata.value;
-        let lost_range = ledger.lost_entries().hole_from(EntryId::FIRST);
-        let is_admin = self.certificate_name().role == Role::Admin;
-        let Some((name, lost_range)) = ledger.log.as_ref().zip(lost_range).filter(|_| is_admin)
-        else {
+        if self.certificate_name().role != Role::Admin {
+            return Ok(());
+        }
+        let Some(name) = &ledger.log else { return Ok(()) };
+        let Some(lost_range) = ledger.lost_entries().hole_from(EntryId::FIRST) else {
             return Ok(());
         };
+
         let Some(log) = self.catalog.log(name).await? else { return Ok(()) };
         let Some(link) = log.value.link_of(ledger.ledger) else { return Ok(()) };
         let position = link.segment.first + lost_range.start.get();

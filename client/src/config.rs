@@ -104,8 +104,9 @@ fn identity(certs: &Path, name: Option<&str>) -> Result<Identity, Error> {
 
 /// Loads the identity of an admin: the one with the client's name, or else the one without a name.
 fn admin_identity(certs: &Path, name: Option<&str>) -> Result<Identity, Error> {
-    let path = |name: Option<&str>| {
-        certs.join(name.map_or_else(|| "admin.pem".to_owned(), |name| format!("admin-{name}.pem")))
+    let path = |name: Option<&str>| match name {
+        Some(name) => certs.join(format!("admin-{name}.pem")),
+        None => certs.join("admin.pem"),
     };
     let name = name.filter(|name| path(Some(name)).exists() || !path(None).exists());
     let invalid = |error: IdentityError| Error::Invalid(error.to_string());

@@ -68,7 +68,10 @@ impl DirectiveWatch {
 impl Drop for DirectiveWatch {
     fn drop(&mut self) {
         let mut logs = self.logs.lock();
-        if logs.get(&self.log).is_some_and(|it| it.receiver_count() == 1 && is_empty(it)) {
+        if let Some(sender) = logs.get(&self.log)
+            && sender.receiver_count() == 1
+            && is_empty(sender)
+        {
             logs.remove(&self.log);
         }
     }
@@ -76,7 +79,9 @@ impl Drop for DirectiveWatch {
 
 impl Drop for DirectiveFeed {
     fn drop(&mut self) {
-        self.task.get().into_iter().for_each(AbortHandle::abort);
+        if let Some(task) = self.task.get() {
+            task.abort();
+        }
     }
 }
 
@@ -84,11 +89,14 @@ async fn feed(mut updates: Subscription<DirectiveUpdate>, logs: Arc<Logs>) {
     loop {
         let update = updates.next().await;
         let mut logs = logs.lock();
-        let (mut changed, directives) = match update {
+        let mut changed = HashMap::new();
+        let directives = match update {
             Ok(Update::Snapshot(all)) => {
-                (logs.keys().map(|log| (*log, Directives::default())).collect(), all)
+                // A snapshot replaces all known directives, so a log that it does not mention has none.
+                changed = logs.keys().map(|log| (*log, Directives::default())).collect();
+                all
             }
-            Ok(Update::Changes(changes)) => (HashMap::new(), changes),
+            Ok(Update::Changes(changes)) => changes,
             Err(error) => {
                 tracing::debug!(%error, "failed to read retention policies, retrying");
                 continue;
@@ -104,7 +112,11 @@ async fn feed(mut updates: Subscription<DirectiveUpdate>, logs: Arc<Logs>) {
         }
         for (log, new) in changed {
             let sender = logs.entry(log).or_default();
-            sender.send_if_modified(|known| std::mem::replace(known, new) != new);
+            sender.send_if_modified(|known| {
+                let is_modified = *known != new;
+                *known = new;
+                is_modified
+            });
             if sender.is_closed() && is_empty(sender) {
                 logs.remove(&log);
             }

@@ -469,12 +469,11 @@ impl Error {
 }
 
 fn recovery_advice(ledger: LedgerId, why: &RecoveryError) -> String {
-    match why.is_permanent() {
-        true => format!(
-            "until an admin runs `{command}`",
-            command = CommandLine::new("ledger recover").arg(ledger).flag("--accept-loss")
-        ),
-        false => "try again".to_owned(),
+    if why.is_permanent() {
+        let command = CommandLine::new("ledger recover").arg(ledger).flag("--accept-loss");
+        format!("until an admin runs `{command}`")
+    } else {
+        "try again".to_owned()
     }
 }
 

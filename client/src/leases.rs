@@ -89,7 +89,7 @@ impl LeasePool {
         let id = catalog.grant_announcement_lease(ttl).await?;
         let (_renewed, dropped) = oneshot::channel();
         let lease = Arc::new(Lease { id, is_retired: watch::Sender::new(false), _renewed });
-        let renewal = renew(catalog, (id, ttl, self.began_at), lease.is_retired.clone(), dropped);
+        let renewal = renew(catalog, id, ttl, self.began_at, lease.is_retired.clone(), dropped);
         connections.runtime().spawn(renewal);
         let mut leases = self.leases.lock();
         leases.retain(|_, leases| {
@@ -154,13 +154,17 @@ impl Drop for LeaseShare {
 /// Renews a lease until it has expired, or revokes it when its last share is dropped.
 async fn renew(
     catalog: Catalog,
-    (lease, ttl, began_at): (LeaseId, Duration, Instant),
+    lease: LeaseId,
+    ttl: Duration,
+    began_at: Instant,
     is_retired: watch::Sender<bool>,
     mut dropped: oneshot::Receiver<()>,
 ) {
-    let (interval, mut backoff) = (ttl * 3 / 10, METASTORE_BACKOFF);
+    let interval = ttl * 3 / 10;
+    let mut backoff = METASTORE_BACKOFF;
     let until_next = || {
-        interval - Duration::from_nanos_u128(began_at.elapsed().as_nanos() % interval.as_nanos())
+        let nanos_into_interval = began_at.elapsed().as_nanos() % interval.as_nanos();
+        interval - Duration::from_nanos_u128(nanos_into_interval)
     };
     let mut delay = until_next();
     loop {
@@ -169,7 +173,10 @@ async fn renew(
             () = sleep(delay) => {}
         }
         match catalog.renew_announcements(lease).await {
-            Ok(()) => (delay, backoff) = (until_next(), METASTORE_BACKOFF),
+            Ok(()) => {
+                delay = until_next();
+                backoff = METASTORE_BACKOFF;
+            }
             Err(error) if error.is_lease_ended() => {
                 is_retired.send_replace(true);
                 return;

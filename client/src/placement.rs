@@ -77,10 +77,14 @@ impl Rule {
 
     /// Returns the rule of a log's stored options, unless these are invalid.
     pub fn of_stored(stored: &StoredOptions) -> Option<Self> {
-        let [ensemble, write_quorum, ack_quorum] =
-            [stored.ensemble, stored.write_quorum, stored.ack_quorum].map(|it| it as usize);
+        let ensemble = stored.ensemble as usize;
+        let write_quorum = stored.write_quorum as usize;
+        let ack_quorum = stored.ack_quorum as usize;
         let StoredOptions { strict_racks, survive_rack_loss, .. } = *stored;
-        let group = stored.group.as_deref().map(str::parse).transpose().ok()?;
+        let group = match &stored.group {
+            Some(name) => Some(name.parse().ok()?),
+            None => None,
+        };
         Some(Self {
             replication: Replication::new(ensemble, write_quorum, ack_quorum).ok()?,
             placement: Placement { strict_racks, survive_rack_loss, group },
@@ -89,13 +93,11 @@ impl Rule {
 
     /// Fails if no cluster could satisfy the rule.
     pub fn check(&self) -> Result<(), Error> {
-        match self.placement.survive_rack_loss && self.replication.ack_quorum() == 1 {
-            true => Err(Error::Invalid(
-                "an ack quorum of 1 cannot survive the loss of a rack: choose at least 2"
-                    .to_owned(),
-            )),
-            false => Ok(()),
+        if self.placement.survive_rack_loss && self.replication.ack_quorum() == 1 {
+            let why = "an ack quorum of 1 cannot survive the loss of a rack: choose at least 2";
+            return Err(Error::Invalid(why.to_owned()));
         }
+        Ok(())
     }
 
     /// Returns whether a bookie belongs to the ledger's group, or both have none.
@@ -124,34 +126,52 @@ impl Rule {
     /// Returns the cost of some places, and of the write sets that start there.
     fn cost_of(&self, sites: &[Option<&Site>], firsts: impl Iterator<Item = usize>) -> Cost {
         let Self { replication, placement } = *self;
-        let (mut cost, mut racks) = (Cost::default(), Vec::new());
+        // A rack should have fewer replicas than an ack quorum, but may always have one.
+        let replicas_per_rack_max = replication.ack_quorum().max(2) - 1;
+        let mut cost = Cost::default();
+        let mut racks = Vec::new();
         for first in firsts {
-            cost.violations += usize::from(sites[first].is_some_and(|site| {
-                !self.admits(site) || placement.survive_rack_loss && site.rack.is_none()
-            }));
+            if let Some(site) = sites[first] {
+                let lacks_rack = placement.survive_rack_loss && site.rack.is_none();
+                if !self.admits(site) || lacks_rack {
+                    cost.violations += 1;
+                }
+            }
+
             racks.clear();
-            racks.extend(
-                replication.write_set(first as u64).filter_map(|it| Some(&sites[it]?.rack)),
-            );
+            for place in replication.write_set(first as u64) {
+                if let Some(site) = sites[place] {
+                    racks.push(&site.rack);
+                }
+            }
             racks.sort_unstable();
-            for replicas in racks.chunk_by(PartialEq::eq).map(<[_]>::len) {
-                cost.in_one_rack +=
-                    usize::from(replicas > 1 && replicas == replication.write_quorum());
-                cost.in_quorums += (replicas + 1).saturating_sub(replication.ack_quorum().max(2));
+            for same_rack in racks.chunk_by(PartialEq::eq) {
+                let replicas = same_rack.len();
+                if replicas > 1 && replicas == replication.write_quorum() {
+                    cost.in_one_rack += 1;
+                }
+                cost.in_quorums += replicas.saturating_sub(replicas_per_rack_max);
                 cost.pairs += replicas * (replicas - 1) / 2;
             }
         }
-        cost.violations += if placement.strict_racks { cost.in_one_rack } else { 0 };
-        cost.violations += if placement.survive_rack_loss { cost.in_quorums } else { 0 };
+
+        if placement.strict_racks {
+            cost.violations += cost.in_one_rack;
+        }
+        if placement.survive_rack_loss {
+            cost.violations += cost.in_quorums;
+        }
         cost
     }
 
     /// Returns the cost after a move, if that is worth copying a replica. Bookies without a rack label are not
     /// spread at best effort: while a cluster gets its labels, all ledgers would move to the first labelled bookie.
     pub fn improved(&self, sites: &[Option<&Site>], place: usize, site: &Site) -> Option<Cost> {
-        let (before, after) = (self.cost(sites), self.cost_with(sites, place, site));
-        let is_labelled = sites.iter().flatten().chain([&site]).all(|site| site.rack.is_some());
-        let is_better = after.violations < before.violations || is_labelled && after < before;
-        (self.admits(site) && is_better).then_some(after)
+        let before = self.cost(sites);
+        let after = self.cost_with(sites, place, site);
+        let is_labelled =
+            site.rack.is_some() && sites.iter().flatten().all(|member| member.rack.is_some());
+        let is_better = after.violations < before.violations || (is_labelled && after < before);
+        if self.admits(site) && is_better { Some(after) } else { None }
     }
 }

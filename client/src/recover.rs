@@ -104,7 +104,8 @@ pub(crate) async fn recover(
             }
             () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {
                 driver.resume_turn().await;
-                (driver.retry_at, driver.retried_at) = (None, Some(Instant::now()));
+                driver.retry_at = None;
+                driver.retried_at = Some(Instant::now());
                 driver.streams.retries += 1;
                 recovery.on_retry();
             }
@@ -132,9 +133,15 @@ impl RecoveryDriver<'_> {
     /// Lets another takeover run while this one waits for bookies that are down or refuse its requests. If the bookies
     /// are only slow, it keeps its turn, because more takeovers would add to their load.
     fn leave_turn_if_stuck(&mut self) {
-        let Some(turn) = self.turn.as_mut().filter(|_| self.retry_at.is_some()) else { return };
-        let (connections, ledger) = (self.metadata.connections, &self.known.value);
-        let (ensemble, deadlines) = (&ledger.last_fragment().ensemble, connections.deadlines());
+        if self.retry_at.is_none() {
+            return;
+        }
+        let Some(turn) = &mut self.turn else { return };
+
+        let connections = self.metadata.connections;
+        let ledger = &self.known.value;
+        let ensemble = &ledger.last_fragment().ensemble;
+        let deadlines = connections.deadlines();
         let is_running =
             |place: &usize| connections.registry().registration(ensemble[*place]).is_some();
         let running: Places = (0..ensemble.len()).filter(is_running).collect();
@@ -178,7 +185,8 @@ impl RecoveryDriver<'_> {
         recovery: &mut Recovery,
         action: RecoveryAction,
     ) -> Result<Option<VersionedLedger>, Error> {
-        let (catalog, ledger) = (self.metadata.connections.catalog(), self.metadata.ledger);
+        let catalog = self.metadata.connections.catalog();
+        let ledger = self.metadata.ledger;
         match action {
             RecoveryAction::Fence { round, place, bookie } => {
                 self.streams.fence(round, place, bookie);
@@ -196,19 +204,7 @@ impl RecoveryDriver<'_> {
                 recovery.on_chosen(round, &self.choose_bookies(recovery));
             }
             RecoveryAction::ReadMetadata => {
-                let writer = self.known.value.writer;
-                let read = self.metadata.read().await.and_then(|found| {
-                    match found.value.writer == writer {
-                        true => Ok(found),
-                        false => Err(Error::LedgerNotFound(ledger)),
-                    }
-                });
-                self.known = read.map_err(|error| match recovery.failing() {
-                    Some(why) if error.is_metastore_unavailable() => {
-                        Error::NotRecovered { ledger, why: why.clone() }
-                    }
-                    _ => error,
-                })?;
+                self.known = self.reread_metadata(recovery).await?;
                 recovery.on_metadata(self.known.version, self.known.value.clone());
             }
             RecoveryAction::Cas { version, metadata } => {
@@ -217,8 +213,8 @@ impl RecoveryDriver<'_> {
                     return Err(Error::TimedOut { what });
                 }
                 let incomplete = self.incomplete_bookies(recovery, &metadata);
-                let premise =
-                    self.premise.as_ref().filter(|_| self.known.value.state == LedgerState::Open);
+                let begins_recovery = self.known.value.state == LedgerState::Open;
+                let premise = if begins_recovery { self.premise.as_ref() } else { None };
                 let replaced = catalog.replace_provided(
                     premise,
                     &mut self.known,
@@ -235,6 +231,24 @@ impl RecoveryDriver<'_> {
         Ok(None)
     }
 
+    /// Reads the ledger's metadata again. Fails if another ledger has its id now.
+    async fn reread_metadata(&self, recovery: &Recovery) -> Result<VersionedLedger, Error> {
+        let ledger = self.metadata.ledger;
+        match self.metadata.read().await {
+            Ok(found) if found.value.writer == self.known.value.writer => Ok(found),
+            Ok(_) => Err(Error::LedgerNotFound(ledger)),
+            Err(error) => {
+                // If the recovery was already failing, report that cause instead of the unavailable metastore.
+                if error.is_metastore_unavailable()
+                    && let Some(why) = recovery.failing()
+                {
+                    return Err(Error::NotRecovered { ledger, why: why.clone() });
+                }
+                Err(error)
+            }
+        }
+    }
+
     /// Chooses a bookie for each vacant place: a replacement, or the place's own bookie if that responds again.
     fn choose_bookies(&self, recovery: &Recovery) -> BTreeMap<usize, BookieId> {
         let registry = self.metadata.connections.registry();
@@ -242,7 +256,8 @@ impl RecoveryDriver<'_> {
         let ensemble = recovery.ensemble();
         let mut candidates = registry.candidates(ensemble);
         candidates.retain(|candidate| !excluded.contains(&candidate.bookie));
-        let (sites, places) = (&registry.sites(ensemble), recovery.vacant_places());
+        let sites = &registry.sites(ensemble);
+        let places = recovery.vacant_places();
         let vacancies = Vacancies { ensemble, sites, places };
         let rule = Rule::of(&self.known.value);
         placement::replacements(&candidates, rule, &vacancies, Purpose::Repair)
@@ -273,7 +288,11 @@ fn on_event(recovery: &mut Recovery, event: Event) {
             recovery.on_fence_refused(round, place, refusal);
         }
         Event::Read { round, place, response: ReadResponse { entry, copy, .. } } => match copy {
-            Ok(copy) => copy.entries().for_each(|entry| recovery.on_copy(round, entry)),
+            Ok(copy) => {
+                for entry in copy.entries() {
+                    recovery.on_copy(round, entry);
+                }
+            }
             Err(refusal) => recovery.on_read_refused(round, place, entry, refusal),
         },
         Event::Written { target: WriteTarget { round, place, tenure }, entries } => {

@@ -37,7 +37,8 @@ impl ClientRuntime {
         let (sender, running) = watch::channel(());
         let has_ended = Arc::default();
         let notice = EndNotice { has_ended: Arc::clone(&has_ended), running: sender };
-        let tasks = Arc::new(Mutex::new(Some(vec![tokio::spawn(keep(notice)).abort_handle()])));
+        let keeper = tokio::spawn(keep(notice)).abort_handle();
+        let tasks = Arc::new(Mutex::new(Some(vec![keeper])));
         Self { handle: Handle::current(), has_ended, running, tasks }
     }
 
@@ -46,6 +47,8 @@ impl ClientRuntime {
         let task = self.handle.spawn(task);
         match &mut *self.tasks.lock() {
             Some(tasks) => {
+                // Prune finished tasks only when the list is full, and leave it at most half full, so that pruning
+                // takes constant time per spawn on average.
                 if tasks.len() == tasks.capacity() {
                     tasks.retain(|task| !task.is_finished());
                     tasks.reserve(tasks.len());
@@ -69,7 +72,10 @@ impl ClientRuntime {
                 tokio::select! {
                     biased;
                     () = sender.closed() => {}
-                    done = call => drop(sender.send(done)),
+                    done = call => {
+                        // The caller may have dropped its future.
+                        let _ = sender.send(done);
+                    }
                 }
             };
             self.spawn(task.in_current_span());
@@ -81,8 +87,10 @@ impl ClientRuntime {
     /// Ends all calls and tasks, as the end of the runtime would, and then runs a last task to completion.
     pub(crate) async fn close(&self, last: impl Future<Output = ()> + Send + 'static) {
         let tasks = self.tasks.lock().take();
-        tasks.iter().flatten().for_each(AbortHandle::abort);
-        // These fail if the runtime has ended.
+        for task in tasks.iter().flatten() {
+            task.abort();
+        }
+        // Errors are ignored, because both waits fail if the runtime has ended.
         let _ = self.running.clone().changed().await;
         let _ = self.handle.spawn(last).await;
     }
@@ -98,7 +106,7 @@ impl ClientRuntime {
         let mut end = pin!(running.changed());
         let mut begun = false;
         poll_fn(|context| {
-            // It also fails if the runtime is ending, which waits for this lock.
+            // `try_read` fails if the runtime is ending, because `EndNotice` then holds or awaits the write lock.
             let Some(has_ended) = self.has_ended.try_read() else {
                 return Poll::Ready(Err(Error::RuntimeEnded { begun }));
             };

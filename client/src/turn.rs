@@ -54,9 +54,14 @@ impl Turn {
             return Duration::ZERO;
         }
         let since = Instant::now();
-        let (slot, used) = self.window.enter_within(timeout).await.unzip();
-        self.slot = slot;
-        since.elapsed().saturating_sub(used.unwrap_or(timeout))
+        let used = match self.window.enter_within(timeout).await {
+            Some((slot, used)) => {
+                self.slot = Some(slot);
+                used
+            }
+            None => timeout,
+        };
+        since.elapsed().saturating_sub(used)
     }
 
     /// Ends the turn of a takeover that has reached a decision.

@@ -104,7 +104,8 @@ impl AddStream {
     /// Begins to open a stream to a bookie.
     pub(super) fn start(
         connections: Connections,
-        (bookie, lane): (BookieId, Lane),
+        bookie: BookieId,
+        lane: Lane,
         backlog: Backlog,
     ) -> Self {
         let shared = Arc::new(Shared {
@@ -206,7 +207,10 @@ impl Shared {
             Ok(stream) => self.serve(stream).await,
             Err(refusal) => Err(refusal),
         };
-        ended.err().unwrap_or_else(|| Refusal::Unknown("the client is shutting down".to_owned()))
+        match ended {
+            Ok(()) => Refusal::Unknown("the client is shutting down".to_owned()),
+            Err(refusal) => refusal,
+        }
     }
 
     /// Sends and receives until the stream is dropped and everything is sent, or until it fails.
@@ -327,9 +331,11 @@ impl Shared {
         let noticed_at = self.state.lock().lookup_noticed_at;
         for (session, mut sent_at, is_new) in self.state.lock().sessions.waiting() {
             // The bookie is not to blame for the delay of the metastore.
-            if let Some(noticed_at) = noticed_at.filter(|_| is_new) {
-                sent_at =
-                    noticed_at.clamp(sent_at, sent_at + self.connections.deadlines().metastore);
+            if let Some(noticed_at) = noticed_at
+                && is_new
+            {
+                let latest = sent_at + self.connections.deadlines().metastore;
+                sent_at = noticed_at.clamp(sent_at, latest);
             }
             let due_at = self.connections.clock().end(sent_at, self.deadline());
             if due_at <= now {

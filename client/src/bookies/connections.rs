@@ -455,7 +455,10 @@ pub fn refusal(frame: &Frame) -> Refusal {
     if frame.kind != kind::REFUSED {
         return Refusal::Unknown(format!("unexpected response frame of kind {}", frame.kind));
     }
-    frame.decode::<Refused>().map_or_else(unreachable, Refusal::from_message)
+    match frame.decode::<Refused>() {
+        Ok(refused) => Refusal::from_message(refused),
+        Err(error) => unreachable(error),
+    }
 }
 
 /// Makes a refusal of a bookie's silence. It decides nothing about a ledger.

@@ -97,7 +97,10 @@ impl InFlightBudget {
     /// Returns what an entry takes of the budget, if the ledger may have that much more.
     fn admit(&self, payload_bytes: usize) -> Option<u32> {
         let bytes = self.entry_bytes(payload_bytes);
-        (self.ledger.available_permits() >= self.required_room(bytes)).then_some(bytes)
+        if self.ledger.available_permits() < self.required_room(bytes) {
+            return None;
+        }
+        Some(bytes)
     }
 
     fn release(&self, bytes: usize) {

@@ -170,7 +170,8 @@ impl StripeDecoder {
 
     /// Takes the stripe's next entries from a run. If the run lacks them, the first entry is reported as corrupt.
     fn decode_entries(&mut self, count: u64, run: Bytes) -> PushEvent {
-        let [first, end] = [self.next, self.next.saturating_add(count)].map(EntryId::new);
+        let first = EntryId::new(self.next);
+        let end = EntryId::new(self.next.saturating_add(count));
         self.next = self.next.saturating_add(count * self.stripes);
         match slice_of(&Run::decode(run), self.ledger, first..end) {
             Ok(entries) => PushEvent::Entries(entries),

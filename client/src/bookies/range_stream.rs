@@ -4,7 +4,6 @@
 //! bookie has sent this client nothing for any request, so neither that wait nor a busy bookie causes a timeout.
 
 use std::convert::Infallible;
-use std::mem;
 use std::sync::Arc;
 
 use inkfast_protocol::messages::{OpenTail, kind};
@@ -135,7 +134,8 @@ impl RangeStream {
         let mut is_answered = false;
         while receiver.receive().await.map_err(unreachable)? {
             self.window.on_heard();
-            let (mut entries, mut refusal) = (Vec::new(), None);
+            let mut entries = Vec::new();
+            let mut refusal = None;
             while refusal.is_none()
                 && let Some(frame) = receiver.next_buffered().map_err(unreachable)?
             {
@@ -152,7 +152,8 @@ impl RangeStream {
             }
             if !entries.is_empty() {
                 self.progressed_at.send_replace(Some(Instant::now()));
-                if !mem::replace(&mut is_answered, true) {
+                if !is_answered {
+                    is_answered = true;
                     self.connections.read_load().on_answered();
                 }
                 let sizes = entries.iter().map(RunSlice::encoded_bytes);
@@ -178,9 +179,10 @@ impl RangeStream {
             self.exhausted(patience).await;
             // Only a request that was sent is charged to the hedge budget. Moving a queued request adds no load.
             let is_sent = progress.borrow().is_some();
-            let price = match is_sent {
-                true => Some(self.connections.read_load().reserve_hedge().await),
-                false => None,
+            let price = if is_sent {
+                Some(self.connections.read_load().reserve_hedge().await)
+            } else {
+                None
             };
             let (end, limit) = self.end(patience);
             if end > Instant::now() {
@@ -193,7 +195,9 @@ impl RangeStream {
             let _ = progress.changed().await;
             // The bookie has responded after all, so the hedge was extra load, and its price is spent. If the bookie
             // never responds, this line is not reached, and dropping `price` refunds it.
-            price.into_iter().for_each(|price| price.forget());
+            if let Some(price) = price {
+                price.forget();
+            }
         }
     }
 
@@ -209,12 +213,21 @@ impl RangeStream {
     }
 
     /// Returns when the first of the limits passes if nothing arrives, and that limit.
-    fn end(&self, Patience { silent, busy, counts_parts }: Patience) -> (Instant, Duration) {
-        let end = |since, limit| (self.connections.clock().end(since, limit), limit);
-        let of_bookie = end(self.began.max(self.window.heard_at()), silent);
-        let trickled_at = self.trickled_at.lock().filter(|_| counts_parts);
-        let progressed_at = trickled_at.max(*self.progressed_at.borrow());
-        progressed_at.map_or(of_bookie, |since| end(since, busy).min(of_bookie))
+    fn end(&self, patience: Patience) -> (Instant, Duration) {
+        let clock = self.connections.clock();
+        let silent_since = self.began.max(self.window.heard_at());
+        let silent_limit = (clock.end(silent_since, patience.silent), patience.silent);
+
+        let mut progressed_at = *self.progressed_at.borrow();
+        if patience.counts_parts {
+            progressed_at = progressed_at.max(*self.trickled_at.lock());
+        }
+        let Some(progressed_at) = progressed_at else {
+            // The request is still queued.
+            return silent_limit;
+        };
+        let busy_limit = (clock.end(progressed_at, patience.busy), patience.busy);
+        busy_limit.min(silent_limit)
     }
 
     async fn report(&self, event: RangeEvent) {

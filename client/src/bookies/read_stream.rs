@@ -113,7 +113,8 @@ async fn send(
 ) -> Result<(), Refusal> {
     for entries in entries.chunks(READ_ENTRIES_MAX) {
         let entries = entries.iter().map(|entry| entry.get()).collect();
-        let (ledger, creation) = (stream.ledger.id.get(), stream.ledger.creation_bytes());
+        let ledger = stream.ledger.id.get();
+        let creation = stream.ledger.creation_bytes();
         let read = Read { ledger, creation, entries, fence: stream.fence, accepts_runs: true };
         sender.send(&Frame::message(kind::READ, &read)).await.map_err(unreachable)?;
     }
@@ -132,21 +133,22 @@ async fn receive(
     if next.is_none() {
         return Err(Refusal::Unknown("the bookie closed the read stream".to_owned()));
     }
-    while let (Some(frame), Some(entry)) = (next.take(), outstanding.front().copied()) {
+    while let Some(frame) = next.take()
+        && let Some(&entry) = outstanding.front()
+    {
         let mut respond = |entry, copy| {
             received.push(ReadResponse { entry, copy, is_unresponsive: false });
         };
         match frame.kind {
             kind::RUN => split_run(stream.ledger.id, &frame.body, outstanding, respond)?,
-            kind::ENTRY | kind::REFUSED => {
-                let copy = match frame.kind {
-                    kind::ENTRY => {
-                        Entry::decode_as(stream.ledger.id, entry, frame.body).map_err(corrupt)
-                    }
-                    _ => Err(refusal(&frame)),
-                };
+            kind::ENTRY => {
+                let copy = Entry::decode_as(stream.ledger.id, entry, frame.body).map_err(corrupt);
                 outstanding.pop_front();
-                respond(entry, copy.map(Into::into));
+                respond(entry, copy.map(RunSlice::from));
+            }
+            kind::REFUSED => {
+                outstanding.pop_front();
+                respond(entry, Err(refusal(&frame)));
             }
             _ => return Err(refusal(&frame)),
         }
@@ -169,10 +171,18 @@ fn split_run(
         Refusal::Unknown("the bookie sent entries that were not requested".to_owned())
     })?;
     let run = Run::decode(run);
-    for ids in outstanding.make_contiguous()[..count].chunk_by(|one, next| one.next() == *next) {
-        match slice_of(&run, ledger, ids[0]..ids[ids.len() - 1].next()) {
-            Ok(entries) => respond(ids[0], Ok(entries)),
-            Err(refusal) => ids.iter().for_each(|id| respond(*id, Err(refusal.clone()))),
+
+    let answered = &outstanding.make_contiguous()[..count];
+    for consecutive in answered.chunk_by(|id, following| id.next() == *following) {
+        let first = consecutive[0];
+        let last = consecutive[consecutive.len() - 1];
+        match slice_of(&run, ledger, first..last.next()) {
+            Ok(entries) => respond(first, Ok(entries)),
+            Err(refusal) => {
+                for &id in consecutive {
+                    respond(id, Err(refusal.clone()));
+                }
+            }
         }
     }
     outstanding.drain(..count);
@@ -186,8 +196,10 @@ pub(super) fn slice_of(
     ids: Range<EntryId>,
 ) -> Result<RunSlice, Refusal> {
     let run = run.as_ref().map_err(corrupt)?;
-    let entries = run.slice(ids).filter(|_| run.ledger() == ledger);
-    entries.ok_or_else(|| corrupt("wrong ledger id or entry id"))
+    match run.slice(ids) {
+        Some(entries) if run.ledger() == ledger => Ok(entries),
+        _ => Err(corrupt("wrong ledger id or entry id")),
+    }
 }
 
 fn corrupt(why: impl ToString) -> Refusal {

@@ -251,8 +251,11 @@ impl State {
     }
 
     fn candidate(&self, bookie: BookieId, found: &Registration) -> Option<Candidate> {
+        if found.read_only.is_some() {
+            return None;
+        }
         let failure = self.failures.get(&bookie);
-        found.read_only.is_none().then(|| Candidate {
+        Some(Candidate {
             failed_lately: failure.is_some_and(Failure::is_recent),
             is_resting: failure.is_some_and(|failure| failure.rests_until > Instant::now()),
             ..Candidate::new(bookie, Site::of(found), found.free_bytes)

@@ -92,7 +92,10 @@ impl SendQueue {
     /// Notes that all entries up to one are confirmed. Where they still wait, they are now the
     /// backlog of a bookie that is slower than the others.
     pub(crate) fn confirm(&self, up_to: EntryId) {
-        self.0.lock().replicas.iter_mut().flatten().for_each(|replica| replica.confirm(up_to));
+        let mut shared = self.0.lock();
+        for replica in shared.replicas.iter_mut().flatten() {
+            replica.confirm(up_to);
+        }
     }
 
     /// Sends the last add confirmed to some places, behind their entries. It replaces one that still
@@ -138,7 +141,7 @@ impl SendQueue {
             is_closed: false,
             ready,
         };
-        // It belongs to the earlier session.
+        // The copies that are not queued yet belong to the earlier session.
         shared.finish_copies();
         let earlier = shared.replicas[place].replace(replica);
         drop(shared);
@@ -229,14 +232,18 @@ impl SendBatch {
 
 impl Shared {
     fn finish_copies(&mut self) {
-        if let Some(replica) = &mut self.replicas[0] {
-            replica.runs.extend(self.copies.finish());
+        if let Some(replica) = &mut self.replicas[0]
+            && let Some(run) = self.copies.finish()
+        {
+            replica.runs.push_back(run);
         }
     }
 
     fn replicas_at(&mut self, places: Places) -> impl Iterator<Item = &mut Replica> {
         let replicas = self.replicas.iter_mut().enumerate();
-        replicas.filter(move |(place, _)| places.contains(*place)).filter_map(|(_, r)| r.as_mut())
+        replicas
+            .filter(move |(place, _)| places.contains(*place))
+            .filter_map(|(_, replica)| replica.as_mut())
     }
 }
 
@@ -259,12 +266,15 @@ impl Replica {
         if self.runs.is_empty() {
             batch.confirmed = self.confirmed.take();
         }
-        let has_ended = self.is_closed && batch.is_empty();
+        if self.is_closed && batch.is_empty() {
+            return None;
+        }
+
         // The session needs another turn for the rest, and to learn that the queue has ended.
-        if !self.runs.is_empty() || (self.is_closed && !has_ended) {
+        if !self.runs.is_empty() || self.is_closed {
             self.ready.set();
         }
-        (!has_ended).then_some(batch)
+        Some(batch)
     }
 
     fn confirm(&mut self, up_to: EntryId) {

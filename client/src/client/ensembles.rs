@@ -47,13 +47,18 @@ impl Client {
         let registered = self.catalog.shared_registrations().await?;
         let candidates = registry.candidates_of(registered.iter().map(|(id, found)| (*id, found)));
         if let Ok(ensemble) = placement::ensemble(&candidates, rule) {
-            let chosen = candidates.iter().filter(|candidate| ensemble.contains(&candidate.bookie));
-            chosen.for_each(|candidate| registry.note_site(candidate.bookie, &candidate.site));
+            for candidate in &candidates {
+                if ensemble.contains(&candidate.bookie) {
+                    registry.note_site(candidate.bookie, &candidate.site);
+                }
+            }
             return Ok((ensemble, Vec::new()));
         }
+
         let roster = self.catalog.roster().await?;
         let running = roster.bookies.iter().filter(|(_, entry)| entry.is_running);
-        let candidates = registry.candidates_of(running.map(|(id, it)| (*id, &it.registration)));
+        let candidates =
+            registry.candidates_of(running.map(|(id, entry)| (*id, &entry.registration)));
         let (ensemble, unwritable) = placement::first_ensemble(&candidates, &roster, rule)
             .map_err(|error| explain_shortage(error, &roster))?;
         for bookie in &ensemble {
@@ -66,10 +71,10 @@ impl Client {
     pub(crate) async fn check_ensemble(&self, rule: Rule) -> Result<(), Error> {
         rule.check()?;
         let known = self.connections().registry().candidates(&[]);
-        match placement::ensemble(&known, rule) {
-            Ok(_) => Ok(()),
-            Err(_) => self.choose_ensemble(rule).await.map(drop),
+        if placement::ensemble(&known, rule).is_err() {
+            self.choose_ensemble(rule).await?;
         }
+        Ok(())
     }
 }
 
@@ -77,17 +82,21 @@ impl Client {
 fn explain_shortage(error: Error, roster: &Roster) -> Error {
     let Error::NotEnoughBookies(mut why) = error else { return error };
     let reasons = roster.bookies.iter().filter_map(|(bookie, entry)| {
-        let state = match &entry.registration.read_only {
-            _ if !entry.is_running && entry.is_withdrawn() => {
-                "is down, and an operator has drained it or made it read-only".to_owned()
-            }
-            _ if !entry.is_running => "is down".to_owned(),
-            reason => format!("is read-only: {}", reason.as_ref()?),
+        let state = if entry.is_running {
+            // A running bookie that is not read-only is writable, and is not listed.
+            let reason = entry.registration.read_only.as_ref()?;
+            format!("is read-only: {reason}")
+        } else if entry.is_withdrawn() {
+            "is down, and an operator has drained it or made it read-only".to_owned()
+        } else {
+            "is down".to_owned()
         };
-        Some(match entry.registration.addresses.join(",") {
-            unknown if unknown.is_empty() => format!("; bookie {bookie} {state}"),
-            addresses => format!("; bookie {bookie} at {addresses} {state}"),
-        })
+        let addresses = entry.registration.addresses.join(",");
+        if addresses.is_empty() {
+            Some(format!("; bookie {bookie} {state}"))
+        } else {
+            Some(format!("; bookie {bookie} at {addresses} {state}"))
+        }
     });
     why.extend(reasons.take(SHORTAGE_BOOKIES_MAX));
     Error::NotEnoughBookies(why)

@@ -63,7 +63,10 @@ impl Config {
     #[doc(hidden)]
     pub fn unnamed_admin_of_file(path: &Path) -> Option<Self> {
         let file: ClientFile = read(path).ok()?;
-        file.identity.is_none().then(|| Self::from_file_for_admin(path).ok())?
+        if file.identity.is_some() {
+            return None;
+        }
+        Self::from_file_for_admin(path).ok()
     }
 
     /// Reads the file, and the identity with the configured name out of the directory of certificates.
@@ -109,7 +112,10 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T, Error> {
 
 /// Resolves a path from a configuration file relative to that file's directory.
 pub fn relative_to(file: &Path, path: PathBuf) -> PathBuf {
-    file.parent().map_or_else(|| path.clone(), |parent| parent.join(&path))
+    match file.parent() {
+        Some(parent) => parent.join(path),
+        None => path,
+    }
 }
 
 /// Reads the key `connections`.

@@ -58,9 +58,11 @@ impl Announcer {
     }
 
     fn add(&mut self, share: LeaseShare) {
-        match self.shares.iter().any(|other| other.id() == share.id()) {
-            true => share.release(),
-            false => self.shares.push(share),
+        let has_lease = self.shares.iter().any(|other| other.id() == share.id());
+        if has_lease {
+            share.release();
+        } else {
+            self.shares.push(share);
         }
     }
 
@@ -77,7 +79,8 @@ impl Announcer {
 
     /// Stores the announcement again whenever one of its leases is retired, until another client has taken over.
     async fn keep(&mut self, epoch: LedgerId) {
-        let (mut backoff, mut is_stored) = (METASTORE_BACKOFF, true);
+        let mut backoff = METASTORE_BACKOFF;
+        let mut is_stored = true;
         loop {
             if is_stored && !self.shares.is_empty() {
                 select_all(self.shares.iter().map(|share| Box::pin(share.retired()))).await;
@@ -111,10 +114,11 @@ impl Announcer {
         let Some(log) = client.catalog().log_of_writer(&name, epoch).await? else {
             return Ok(None);
         };
-        let (catalog, log) = (client.catalog(), (&*name, &log));
-        self.commit(|announcement| async move { catalog.announce(log, &announcement).await })
-            .await
-            .map(Some)
+        let catalog = client.catalog();
+        let named_log = (&*name, &log);
+        let store = |announcement| async move { catalog.announce(named_log, &announcement).await };
+        let outcome = self.commit(store).await?;
+        Ok(Some(outcome))
     }
 
     async fn withdraw(&mut self, epoch: LedgerId) -> Result<(), CatalogError> {
@@ -127,7 +131,9 @@ impl Announcer {
             }
         }
         if withdrawn.is_ok() && !self.may_arrive_late {
-            self.shares.drain(..).for_each(LeaseShare::release);
+            for share in self.shares.drain(..) {
+                share.release();
+            }
         }
         withdrawn
     }

@@ -85,7 +85,11 @@ pub(super) struct GivenUp {
 impl Branch {
     /// Returns the branch that two options or stored fields name, if any.
     pub fn new(is_newest: bool, epoch: Option<u64>) -> Option<Self> {
-        epoch.map(Self::Of).or_else(|| is_newest.then_some(Self::Newest))
+        match epoch {
+            Some(epoch) => Some(Self::Of(epoch)),
+            None if is_newest => Some(Self::Newest),
+            None => None,
+        }
     }
 
     /// Returns the epoch that chooses the branch, if one does.
@@ -107,7 +111,8 @@ impl Origin {
     pub fn to_stored(&self, log: &str) -> StoredOrigin {
         let Self { log: LogIdentity { name, cluster, id }, end, branch } = self.clone();
         let cluster = cluster.as_bytes().to_vec().into();
-        let (is_newest, epoch) = (branch == Some(Branch::Newest), branch.and_then(Branch::epoch));
+        let is_newest = branch == Some(Branch::Newest);
+        let epoch = branch.and_then(Branch::epoch);
         StoredOrigin { log: log.to_owned(), name, cluster, id, end, is_newest, epoch }
     }
 }
@@ -130,7 +135,8 @@ impl Log {
         &self,
         id: LedgerId,
     ) -> impl Future<Output = Result<Option<Origin>, Error>> + Send + use<> {
-        let (catalog, name) = (self.client.catalog().clone(), self.name.clone());
+        let catalog = self.client.catalog().clone();
+        let name = self.name.clone();
         async move { Ok(catalog.origin(&name, id).await?.and_then(Origin::of_stored)) }
     }
 }
@@ -172,10 +178,13 @@ impl GivenUp {
         batch: Result<Option<Vec<Record>>, Error>,
         end: u64,
     ) -> Result<Option<Vec<Record>>, Error> {
-        let is_own = |it: &Record| it.epoch == self.epoch || it.position < self.copied_end;
+        let is_own =
+            |record: &Record| record.epoch == self.epoch || record.position < self.copied_end;
         let to = match batch {
             Ok(Some(mut records)) if records.iter().all(is_own) => {
-                records.iter_mut().for_each(|record| record.epoch = self.epoch);
+                for record in &mut records {
+                    record.epoch = self.epoch;
+                }
                 self.next += records.len() as u64;
                 return Ok(Some(records));
             }

@@ -106,19 +106,22 @@ struct Batcher {
 impl BatchWriter {
     /// Wraps a log's writer. Do not append to that writer directly while the `BatchWriter` exists.
     pub fn new(writer: LogWriter) -> Self {
-        let (writer, waiting) = (Arc::new(writer), Arc::new(Semaphore::new(WAITING_BYTES_MAX)));
-        // Without a bound of its own: each request holds a part of `waiting`.
+        let writer = Arc::new(writer);
+        let waiting = Arc::new(Semaphore::new(WAITING_BYTES_MAX));
+        // The channel needs no bound, because each request holds a part of `waiting`.
         let (requests, received) = mpsc::unbounded_channel();
-        let (queue, budget) = (requests.downgrade(), Arc::clone(&waiting));
-        writer
-            .before_close
-            .get_or_init(|| Box::new(move || flush(queue.upgrade(), Arc::clone(&budget)).boxed()));
-        let (next, unconfirmed) = Default::default();
+
+        // Closing or sealing the underlying writer must flush the waiting commands first.
+        let queue = requests.downgrade();
+        let budget = Arc::clone(&waiting);
+        let flush_commands = move || flush(queue.upgrade(), Arc::clone(&budget)).boxed();
+        writer.before_close.get_or_init(|| Box::new(flush_commands));
+
         let batcher = Batcher {
             writer: Arc::clone(&writer),
-            next,
+            next: Vec::new(),
             next_bytes: 0,
-            unconfirmed,
+            unconfirmed: FuturesUnordered::new(),
             refusal: None,
         };
         writer.log().client.runtime().spawn(batcher.run(received));
@@ -174,13 +177,16 @@ async fn flush(
     requests: Option<mpsc::UnboundedSender<Request>>,
     waiting: Arc<Semaphore>,
 ) -> Result<u64, Error> {
+    // While requests can be sent, the batcher's task ends only with its runtime.
+    const ENDED: Error = Error::RuntimeEnded { begun: true };
+
+    let Ok(permit) = waiting.acquire_many_owned(FLUSH_BYTES).await else { return Err(ENDED) };
+    let Some(requests) = requests else { return Err(ENDED) };
     let (flushed, outcome) = oneshot::channel();
-    // The task ends before its requests only with its runtime, which drops the request.
-    let permit = waiting.acquire_many_owned(FLUSH_BYTES).await.ok();
-    let _ = requests
-        .zip(permit)
-        .map(|(requests, permit)| requests.send(Request::Flush(flushed, permit)));
-    outcome.await.unwrap_or(Err(Error::RuntimeEnded { begun: true }))
+    // A failed send drops `flushed`, which ends the wait below.
+    let _ = requests.send(Request::Flush(flushed, permit));
+    drop(requests);
+    outcome.await.unwrap_or(Err(ENDED))
 }
 
 impl Future for CommandAppend {
@@ -197,13 +203,15 @@ impl Record {
     /// Returns the commands that a [`BatchWriter`] packed into the record: at least one. Fails if the record is not
     /// exactly such a batch.
     pub fn commands(&self) -> Result<Vec<Bytes>, Error> {
-        // The decoder skips unknown fields, as which it can read almost any text.
-        let is_whole =
-            |batch: &Batch| !batch.commands.is_empty() && batch.encoded_len() == self.bytes.len();
-        let batch = Batch::decode(self.bytes.clone()).ok().filter(is_whole);
-        let invalid =
-            || Error::Invalid(format!("record {} is not a batch of commands", self.position));
-        batch.map(|batch| batch.commands).ok_or_else(invalid)
+        // The decoder skips unknown fields, and almost any text parses as such fields. Comparing the lengths shows
+        // whether it has skipped anything.
+        if let Ok(batch) = Batch::decode(self.bytes.clone())
+            && !batch.commands.is_empty()
+            && batch.encoded_len() == self.bytes.len()
+        {
+            return Ok(batch.commands);
+        }
+        Err(Error::Invalid(format!("record {} is not a batch of commands", self.position)))
     }
 }
 
@@ -252,12 +260,16 @@ impl Batcher {
             }
             Request::Flush(flushed, permit) => {
                 self.send().await;
-                let (writer, refusal) = (Arc::clone(&self.writer.writer), self.refusal.clone());
+                let writer = Arc::clone(&self.writer.writer);
+                let refusal = self.refusal.clone();
                 let end = writer.driver().lock().next();
                 self.unconfirmed.push(Box::pin(async move {
-                    let outcome =
-                        writer.outcome(0..end).await.and_then(|()| refusal.map_or(Ok(end), Err));
-                    // Its caller may have gone.
+                    let outcome = match (writer.outcome(0..end).await, refusal) {
+                        (Err(error), _) => Err(error),
+                        (Ok(()), Some(refusal)) => Err(refusal),
+                        (Ok(()), None) => Ok(end),
+                    };
+                    // The caller may have cancelled the flush.
                     let _ = flushed.send(outcome);
                     drop(permit);
                 }));
@@ -273,15 +285,23 @@ impl Batcher {
         let batch =
             Batch { commands: self.next.iter().map(|command| command.bytes.clone()).collect() };
         let appended = self.writer.append(batch.encode_to_vec()).await;
-        self.refusal = self.refusal.take().or_else(|| appended.as_ref().err().cloned());
+        if self.refusal.is_none()
+            && let Err(error) = &appended
+        {
+            self.refusal = Some(error.clone());
+        }
+
         let waiting: Vec<_> = self.next.drain(..).map(|command| command.confirmed).collect();
         self.next_bytes = 0;
         self.unconfirmed.push(Box::pin(async move {
-            let confirmed = async { appended?.await }.await;
-            for (index, waiting) in waiting.into_iter().enumerate() {
-                // Its caller may have gone.
-                let _ =
-                    waiting.send(confirmed.clone().map(|record| CommandPosition { record, index }));
+            let confirmed = match appended {
+                Ok(append) => append.await,
+                Err(error) => Err(error),
+            };
+            for (index, caller) in waiting.into_iter().enumerate() {
+                let outcome = confirmed.clone().map(|record| CommandPosition { record, index });
+                // The caller may have dropped its future.
+                let _ = caller.send(outcome);
             }
         }));
     }

@@ -69,7 +69,8 @@ impl Future for Campaign {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Self { log, request, running } = &mut *self;
         let running = running.get_or_insert_with(|| {
-            let (log, request) = (log.clone(), request.clone());
+            let log = log.clone();
+            let request = request.clone();
             async move { log.needing(&[Right::Write], run(&log, request)).await }.boxed()
         });
         running.as_mut().poll(context)

@@ -41,22 +41,28 @@ impl Chain {
     /// Caches the log's metadata, unless a newer version is cached. Fails if the log does not exist, or if it was
     /// deleted and created again since the first read.
     pub(super) fn note_log(&self, found: Option<VersionedLog>) -> Result<Arc<VersionedLog>, Error> {
-        let (name, mut cache) = (&self.log.name, self.cache.lock());
-        match (found.filter(|log| !log.value.deleting), &cache.log) {
-            (Some(found), Some(known))
-                if found.value.id == known.value.id && found.version <= known.version =>
-            {
-                Ok(Arc::clone(known))
+        let name = &self.log.name;
+        let mut cache = self.cache.lock();
+        let Some(found) = found.filter(|log| !log.value.deleting) else {
+            return match cache.log {
+                Some(_) => Err(Error::LogDeleted(name.to_string())),
+                None => Err(Error::LogNotFound(name.to_string())),
+            };
+        };
+        if let Some(known) = &cache.log {
+            if found.value.id != known.value.id {
+                return Err(Error::LogDeleted(name.to_string()));
             }
-            (Some(found), known)
-                if known.as_ref().is_none_or(|known| known.value.id == found.value.id) =>
-            {
-                cache.ledgers = cache.ledgers.split_off(&found.value.segments[0].ledger);
-                Ok(Arc::clone(cache.log.insert(Arc::new(found))))
+            if found.version <= known.version {
+                return Ok(Arc::clone(known));
             }
-            (_, Some(_)) => Err(Error::LogDeleted(name.to_string())),
-            _ => Err(Error::LogNotFound(name.to_string())),
         }
+
+        // Forget the ledgers of the segments that were trimmed.
+        cache.ledgers = cache.ledgers.split_off(&found.value.segments[0].ledger);
+        let found = Arc::new(found);
+        cache.log = Some(Arc::clone(&found));
+        Ok(found)
     }
 
     /// Returns the reader of a segment's ledger. Asks the metastore, unless what is known about the ledger suffices.
@@ -66,23 +72,37 @@ impl Chain {
         suffices: impl FnOnce(&LedgerReader) -> bool,
     ) -> Result<LedgerReader, Error> {
         let cached = self.cache.lock().ledgers.get(&segment.ledger).cloned();
-        match cached.filter(|it| it.is_segment(&self.log.name, segment)).filter(suffices) {
-            Some(reader) => Ok(reader),
-            None => Ok(self.note_ledger((read_segment(&self.log, segment).await?, None))),
+        if let Some(reader) = cached
+            && reader.is_segment(&self.log.name, segment)
+            && suffices(&reader)
+        {
+            return Ok(reader);
         }
+        let ledger = read_segment(&self.log, segment).await?;
+        Ok(self.note_ledger(ledger, None))
     }
 
     /// Notes the metadata of a ledger, and an entry that is confirmed. Returns its reader.
     pub(super) fn note_ledger(
         &self,
-        (ledger, confirmed): (VersionedLedger, Option<EntryId>),
+        ledger: VersionedLedger,
+        confirmed: Option<EntryId>,
     ) -> LedgerReader {
-        let (ledgers, identity) =
-            (&mut self.cache.lock().ledgers, LedgerIdentity::from(&ledger.value));
-        let known = ledgers.remove(&identity.id).filter(|it| it.identity() == identity);
-        let known = known.filter(|it| it.note_metadata(ledger.clone()).is_ok());
-        let reader = known.unwrap_or_else(|| self.log.client.reader(ledger));
+        let identity = LedgerIdentity::from(&ledger.value);
+        let mut cache = self.cache.lock();
+        let ledgers = &mut cache.ledgers;
+
+        // Reuse the cached reader, unless it belongs to another ledger with the same id.
+        let reader = if let Some(known) = ledgers.remove(&identity.id)
+            && known.identity() == identity
+            && known.note_metadata(ledger.clone()).is_ok()
+        {
+            known
+        } else {
+            self.log.client.reader(ledger)
+        };
         reader.note_confirmed(confirmed);
+
         ledgers.insert(identity.id, reader.clone());
         if ledgers.len() > LEDGERS_MAX {
             ledgers.pop_first();
@@ -97,6 +117,9 @@ impl Chain {
 
 /// Reads the metadata of a segment's ledger. After a rollback of the metastore, another ledger may have its id.
 pub(super) async fn read_segment(log: &Log, segment: &Segment) -> Result<VersionedLedger, Error> {
-    let found = Some(log.client.catalog().ledger(segment.ledger).await?);
-    found.filter(|it| segment.is(&log.name, &it.value)).ok_or(Error::LedgerNotFound(segment.ledger))
+    let found = log.client.catalog().ledger(segment.ledger).await?;
+    if !segment.is(&log.name, &found.value) {
+        return Err(Error::LedgerNotFound(segment.ledger));
+    }
+    Ok(found)
 }

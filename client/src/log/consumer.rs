@@ -51,9 +51,16 @@ pub struct Consumer {
     records: Option<Records>,
     position: u64,
     /// The cursor as it was last read or written.
-    committed: (u64, CursorVersion),
+    committed: Committed,
     /// The positions of commits with an unknown outcome. At most one of them can take effect.
     unsettled: BTreeSet<u64>,
+}
+
+/// A state of the cursor in the metastore.
+#[derive(Debug)]
+struct Committed {
+    position: u64,
+    version: CursorVersion,
 }
 
 impl Consumer {
@@ -62,23 +69,37 @@ impl Consumer {
         let known = reader.pin().await?;
         let cursor = log.cursor(name).of_log(known.value.id);
         let committed = loop {
-            let position = match (cursor.get().await?, start) {
-                ((_, CursorVersion::UNSET), Start::Beginning) => known.value.first(),
-                ((_, CursorVersion::UNSET), Start::End) => log.end().await?,
-                (committed, _) => break committed,
+            let (position, version) = cursor.get().await?;
+            if version != CursorVersion::UNSET {
+                break Committed { position, version };
+            }
+
+            let position = match start {
+                Start::Beginning => known.value.first(),
+                Start::End => log.end().await?,
             };
             // Create the cursor at once, so that retention keeps the consumer's records, and so that a consumer that
             // restarts before its first commit begins at the same position.
             match cursor.set(position, CursorVersion::UNSET).await {
+                Ok(version) => break Committed { position, version },
                 Err(Error::CursorMoved(_)) => {}
-                version => break (position, version?),
+                Err(error) => return Err(error),
             }
         };
-        let (id, position, unsettled) = (known.value.id, committed.0, BTreeSet::new());
+
         // The handle no longer needs the log's id. Each commit is conditional on the cursor's version, so it cannot
         // change a cursor of a later log with the same name.
         let cursor = log.cursor(name);
-        Ok(Self { log, id, cursor, reader, records: None, position, committed, unsettled })
+        Ok(Self {
+            log,
+            id: known.value.id,
+            cursor,
+            reader,
+            records: None,
+            position: committed.position,
+            committed,
+            unsettled: BTreeSet::new(),
+        })
     }
 
     /// Waits for the next record. Returns `None` only at the end of a [sealed](Log::seal) log. Cancel-safe.
@@ -88,8 +109,8 @@ impl Consumer {
     /// [`Error::Lost`], [seek](Self::seek) to the position in the error.
     pub async fn next(&mut self) -> Option<Result<Record, Error>> {
         loop {
-            match self.records.get_or_insert_with(|| self.reader.tail(self.position)).next().await?
-            {
+            let records = self.records.get_or_insert_with(|| self.reader.tail(self.position));
+            match records.next().await? {
                 Ok(record) => {
                     self.position = record.position + 1;
                     return Some(Ok(record));
@@ -98,7 +119,9 @@ impl Consumer {
                     tracing::warn!(log = %self.log.name, %error, "failed to read the next record, retrying");
                 }
                 Err(error) => {
-                    self.records.take_if(|_| !error.is_retryable());
+                    if !error.is_retryable() {
+                        self.records = None;
+                    }
                     return Some(Err(error));
                 }
             }
@@ -112,7 +135,8 @@ impl Consumer {
 
     /// Continues at another position. The cursor moves with the next commit.
     pub fn seek(&mut self, position: u64) {
-        (self.position, self.records) = (position, None);
+        self.position = position;
+        self.records = None;
     }
 
     /// Stores the [position](Self::position) in the cursor: all records returned so far count as processed.
@@ -126,19 +150,26 @@ impl Consumer {
     /// Like [`commit`](Self::commit), but stores the position after the last record that you have processed. Use it if
     /// you read ahead.
     pub async fn commit_at(&mut self, position: u64) -> Result<(), Error> {
-        while position != self.committed.0 || !self.unsettled.is_empty() {
+        while position != self.committed.position || !self.unsettled.is_empty() {
+            // The position stays unsettled if this call is cancelled, or fails with an unknown outcome.
             let is_first_try = self.unsettled.insert(position);
-            match self.cursor.set(position, self.committed.1).await {
-                Ok(version) => self.committed = (position, version),
+            match self.cursor.set(position, self.committed.version).await {
+                Ok(version) => self.committed = Committed { position, version },
                 Err(moved @ Error::CursorMoved(_)) => {
-                    self.unsettled.retain(|other| !is_first_try || *other != position);
-                    let found = self.cursor.get().await?;
-                    if found.1 == CursorVersion::UNSET
-                        || !mem::take(&mut self.unsettled).contains(&found.0)
-                    {
+                    if is_first_try {
+                        self.unsettled.remove(&position);
+                    }
+
+                    // If an earlier commit of this consumer has moved the cursor after all, continue from there.
+                    let (stored, version) = self.cursor.get().await?;
+                    if version == CursorVersion::UNSET {
                         return Err(moved);
                     }
-                    self.committed = found;
+                    let unsettled = mem::take(&mut self.unsettled);
+                    if !unsettled.contains(&stored) {
+                        return Err(moved);
+                    }
+                    self.committed = Committed { position: stored, version };
                 }
                 Err(error) => return Err(error),
             }
@@ -159,7 +190,8 @@ impl Consumer {
         &self,
         position: u64,
     ) -> impl Future<Output = Result<u64, Error>> + Send + use<> {
-        let (log, id) = (self.log.clone(), self.id);
+        let log = self.log.clone();
+        let id = self.id;
         async move {
             let positions = log.positions().await?;
             log.client.runtime().run(log.metadata_of(id)).await?;
@@ -175,7 +207,8 @@ impl Consumer {
 
     /// Like [`lag`](Self::lag), from the position after the last record that you have processed.
     pub fn lag_at(&self, position: u64) -> impl Future<Output = Result<u64, Error>> + Send + use<> {
-        let (log, id) = (self.log.clone(), self.id);
+        let log = self.log.clone();
+        let id = self.id;
         async move {
             log.client.runtime().run(log.metadata_of(id)).await?;
             Ok(log.end().await?.saturating_sub(position))

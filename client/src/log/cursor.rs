@@ -88,8 +88,10 @@ impl Cursor {
             let log = self.metadata().await?.value;
             Ok(self.log.client.catalog().cursor(log.id, &self.name).await?)
         };
-        let (version, position) = self.log.client.runtime().run(read).await?.unzip();
-        Ok((position.unwrap_or_default(), CursorVersion(version)))
+        match self.log.client.runtime().run(read).await? {
+            Some((version, position)) => Ok((position, CursorVersion(Some(version)))),
+            None => Ok((0, CursorVersion::UNSET)),
+        }
     }
 
     /// Moves the cursor if it still has this version, and returns the new version. Fails with
@@ -144,7 +146,8 @@ impl Cursor {
     ) -> Result<Version, Error> {
         let catalog = self.log.client.catalog();
         let mut log = self.metadata().await?;
-        let (id, mut version) = (log.value.id, expected.and_then(|expected| expected.0));
+        let id = log.value.id;
+        let mut version = expected.and_then(|expected| expected.0);
         if let Some(position) = position {
             self.check(position, version.is_none(), log.value.last().first)?;
         }

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use futures::TryFutureExt;
 use inkfast_catalog::leaders::LogLeader;
 use inkfast_catalog::subscription::Subscription;
-use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::check_name;
 
 use super::Log;
@@ -39,9 +38,10 @@ async fn changed(
     check_name(&log.name).map_err(Error::Invalid)?;
     loop {
         let next = log.client.while_permitted(&log.name, leaders.next().err_into());
-        let (epoch, announcement) = next.await?.unzip();
-        let leader =
-            Leader { epoch: epoch.map(LedgerId::get), announcement: announcement.flatten() };
+        let leader = match next.await? {
+            Some((epoch, announcement)) => Leader { epoch: Some(epoch.get()), announcement },
+            None => Leader { epoch: None, announcement: None },
+        };
         if known.as_ref() != Some(&leader) {
             return Ok(leader);
         }

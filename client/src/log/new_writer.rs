@@ -98,9 +98,19 @@ impl NewWriter {
             Some(live) => log.inherited_by(&live.value).await?,
             None => Inherited::default(),
         };
-        self.options = log.options.unwrap_or(inherited.options);
-        self.warning = inherited.warning(log).filter(|_| log.options.is_none());
-        self.details.options = log.options.and_then(|given| inherited.replaced_by(given, log));
+
+        match log.options {
+            Some(given) => {
+                self.options = given;
+                self.warning = None;
+                self.details.options = inherited.replaced_by(given, log);
+            }
+            None => {
+                self.options = inherited.options;
+                self.warning = inherited.warning(log);
+                self.details.options = None;
+            }
+        }
         Ok(LogResponse::Log(found))
     }
 
@@ -111,13 +121,17 @@ impl NewWriter {
         ledger: LedgerId,
     ) -> Result<Vec<VersionedLedger>, Error> {
         let began_at = Instant::now();
-        let premise = match self.predecessor.filter(|_| self.is_campaign) {
-            Some(epoch) => {
-                let vacancy = log.client.catalog().vacancy(&log.name, epoch).await?;
-                Some(vacancy.ok_or_else(|| log.error(LogError::Fenced))?)
-            }
-            None => None,
+        let premise = if self.is_campaign
+            && let Some(epoch) = self.predecessor
+        {
+            let Some(vacancy) = log.client.catalog().vacancy(&log.name, epoch).await? else {
+                return Err(log.error(LogError::Fenced));
+            };
+            Some(vacancy)
+        } else {
+            None
         };
+
         // This check comes first, so that the previous writer is not fenced by a takeover that cannot replace it.
         log.client.check_ensemble(self.options.rule()).await?;
         let terms = Terms { goal: Goal::Closed, turn: Some(&mut self.turn), premise };
@@ -147,7 +161,8 @@ impl NewWriter {
     }
 
     async fn commit(&mut self, log: &Log, change: &LogTransaction) -> Result<CasOutcome, Error> {
-        let (catalog, details) = (log.client.catalog(), &mut self.details);
+        let catalog = log.client.catalog();
+        let details = &mut self.details;
         if change.log.as_ref().is_none_or(|changed| changed.deleting) {
             // The takeover finishes the deletion of an earlier log.
             return Ok(catalog.commit_log(&log.name, change, &ChangeDetails::default()).await?);

@@ -26,11 +26,13 @@ pub(super) async fn prepare_in_place(
     log: &Log,
     current: &LedgerMetadata,
 ) -> Result<Option<PreparedLedger>, Error> {
-    let (catalog, ensemble) = (log.client.catalog(), current.last_fragment().ensemble.clone());
+    let catalog = log.client.catalog();
+    let ensemble = current.last_fragment().ensemble.clone();
     let roster = catalog.roster().await?;
     let mut unwritable = roster.unwritable();
-    unwritable.retain(|it| it.is_running && ensemble.contains(&it.bookie));
-    let writable = roster.select(RosterEntry::is_writable).filter(|it| ensemble.contains(it));
+    unwritable.retain(|member| member.is_running && ensemble.contains(&member.bookie));
+    let writable =
+        roster.select(RosterEntry::is_writable).filter(|bookie| ensemble.contains(bookie));
     if writable.count() + unwritable.len() < ensemble.len() {
         return Ok(None);
     }

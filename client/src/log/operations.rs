@@ -91,7 +91,8 @@ pub(super) async fn carry_out<O: LogOperation>(
 ) -> Result<O::Output, Error> {
     check_name(&log.name).map_err(Error::Invalid)?;
     let connections = log.client.connections();
-    let (begun_at, deadline) = (Instant::now() - waited, connections.deadlines().recovery);
+    let begun_at = Instant::now() - waited;
+    let deadline = connections.deadlines().recovery;
     let mut step = operation.begin();
     let mut obstacle = String::new();
     let mut may_be_changed = false;
@@ -115,8 +116,13 @@ pub(super) async fn carry_out<O: LogOperation>(
             }
             response => Some(response?),
         };
-        may_be_changed |= matches!(response, Some(LogResponse::Committed(CasOutcome::Unknown)));
-        if matches!(response, None | Some(LogResponse::Committed(CasOutcome::Unknown))) {
+
+        let is_outcome_unknown =
+            matches!(response, Some(LogResponse::Committed(CasOutcome::Unknown)));
+        if is_outcome_unknown {
+            may_be_changed = true;
+        }
+        if response.is_none() || is_outcome_unknown {
             if connections.clock().has_passed(begun_at, deadline) {
                 if obstacle.is_empty() {
                     obstacle = log.client.catalog().explain_timeout().await;

@@ -207,22 +207,28 @@ pub(super) struct Inherited {
 impl Inherited {
     /// Returns what a takeover with these options stores; none if they are stored already.
     pub(super) fn replaced_by(&self, given: LogOptions, log: &Log) -> Option<StoredOptions> {
-        let is_set = self.is_replication_set && given.replication == self.options.replication;
-        (!self.is_stored || given != self.options).then(|| given.to_stored(log, is_set))
+        if self.is_stored && given == self.options {
+            return None;
+        }
+        let is_replication_set =
+            self.is_replication_set && given.replication == self.options.replication;
+        Some(given.to_stored(log, is_replication_set))
     }
 
     /// Returns a warning if an earlier takeover has left less than the default replication.
     pub(super) fn warning(&self, log: &Log) -> Option<String> {
-        let (found, default) = (self.options.replication, Replication::DEFAULT);
+        let found = self.options.replication;
+        let default = Replication::DEFAULT;
         let is_less = found.write_quorum() < default.write_quorum()
             || found.ack_quorum() < default.ack_quorum();
-        (is_less && !self.is_replication_set).then(|| {
-            format!(
-                "log {} inherits the replication {found} from an earlier takeover, which is less than the default \
-                 of {default}: raise or confirm it with `set_options`, or `inkfast log options` with --ensemble, \
-                 --write-quorum and --ack-quorum",
-                log.name
-            )
-        })
+        if !is_less || self.is_replication_set {
+            return None;
+        }
+        Some(format!(
+            "log {} inherits the replication {found} from an earlier takeover, which is less than the default \
+             of {default}: raise or confirm it with `set_options`, or `inkfast log options` with --ensemble, \
+             --write-quorum and --ack-quorum",
+            log.name
+        ))
     }
 }

@@ -51,17 +51,23 @@ impl ReadAhead {
         end: u64,
     ) -> Option<Items<Vec<RunSlice>>> {
         let (current, later) = segments.split_first()?;
-        while self.segments.pop_front_if(|ahead| ahead.segment != *current).is_some() {}
-        let entries = self.segments.pop_front().and_then(|mut ahead| {
+        while self.segments.front().is_some_and(|ahead| ahead.segment != *current) {
+            self.segments.pop_front();
+        }
+        let mut entries = None;
+        if let Some(mut ahead) = self.segments.pop_front() {
             ahead.begin();
-            ahead.entries
-        });
+            entries = ahead.entries;
+        }
+
         // Refill the queue only when it is half empty, so that the lookups reach the metastore in batches.
         if self.segments.len() <= self.count / 2 {
             let wanted = later.iter().take(self.count).skip(self.segments.len());
             self.look_up(chain, wanted.take_while(|segment| segment.first < end), end);
         }
         self.count = (2 * self.count).clamp(2, SEGMENTS_MAX);
+
+        // Begin to read as many of the queued segments as fit into `BYTES_MAX`.
         let mut bytes = 0_u64;
         for ahead in &mut self.segments {
             bytes = bytes.saturating_add(ahead.ledger.get().map_or(0, |ledger| ledger.bytes));
@@ -82,21 +88,25 @@ impl ReadAhead {
     ) {
         let mut lookups = Vec::new();
         for &segment in segments {
-            let (chain, ledger) = (chain.clone(), Arc::<OnceLock<_>>::default());
+            let chain = chain.clone();
+            let ledger = Arc::<OnceLock<_>>::default();
             self.segments.push_back(SegmentAhead {
                 segment,
                 ledger: ledger.clone(),
                 entries: None,
             });
             lookups.push(async move {
-                let found = ClosedLedger::find(&chain, segment).await;
-                if let Some(found) = found.filter(|it| segment.first + it.last.get() < end) {
+                if let Some(found) = ClosedLedger::find(&chain, segment).await
+                    && segment.first + found.last.get() < end
+                {
                     ledger.get_or_init(|| found);
                 }
             });
         }
         if !lookups.is_empty() {
-            chain.log.client.runtime().spawn(async move { drop(join_all(lookups).await) });
+            chain.log.client.runtime().spawn(async move {
+                join_all(lookups).await;
+            });
         }
     }
 }
@@ -111,7 +121,11 @@ impl SegmentAhead {
 
 impl ClosedLedger {
     async fn find(chain: &Chain, segment: Segment) -> Option<Self> {
-        let reader = chain.ledger(&segment, |known| known.known_count().1).await.ok()?;
+        let is_closed = |known: &LedgerReader| {
+            let (_, is_closed) = known.known_count();
+            is_closed
+        };
+        let reader = chain.ledger(&segment, is_closed).await.ok()?;
         let LedgerState::Closed { last: Some(last), length } = reader.metadata().state else {
             return None;
         };

@@ -116,7 +116,9 @@ impl Scan {
                 // report a stale error after the scan has resumed.
                 scan.ahead = ReadAhead::default();
             }
-            if let Ok(Some([.., last])) = batch.as_ref().map(Option::as_deref) {
+            if let Ok(Some(records)) = &batch
+                && let Some(last) = records.last()
+            {
                 scan.next = Next::At(last.position + 1);
             }
             (scan, batch)
@@ -143,7 +145,9 @@ impl Scan {
             match entries.next().await {
                 Some(Ok(entries)) => {
                     let mut records = Vec::with_capacity(entries.iter().map(RunSlice::count).sum());
-                    entries.iter().for_each(|run| Record::cut(segment, run, &mut records));
+                    for run in &entries {
+                        Record::cut(segment, run, &mut records);
+                    }
                     return Ok(Some(records));
                 }
                 // The ledger is gone, because its segment was trimmed or the log was deleted.
@@ -152,7 +156,8 @@ impl Scan {
                     self.forget(ledger);
                 }
                 Some(Err(Error::EntriesLost { from, to, .. })) => {
-                    let [from, to] = [from, to].map(|entry| segment.first + entry.get());
+                    let from = segment.first + from.get();
+                    let to = segment.first + to.get();
                     let segment = *segment;
                     // Drop the segment first. If the archive cannot be opened, the next call then reopens the segment,
                     // runs into the same loss, and tries the archive again.
@@ -197,8 +202,8 @@ impl Scan {
             Some(log) => (Arc::clone(log), false),
             None => (self.read_log().await?, true),
         };
-        let (VersionedLog { version, value: log }, name) =
-            (&*log, Arc::clone(&self.chain.log.name));
+        let VersionedLog { version, value: log } = &*log;
+        let name = Arc::clone(&self.chain.log.name);
         let trimmed = || Error::Trimmed { log: name.to_string(), first: log.first() };
         let position = match self.next {
             Next::At(position) => position,
@@ -231,7 +236,8 @@ impl Scan {
                 Ok(Readable::Nothing) => None,
                 // Reread the log to find out whether the segment was trimmed, or its ledger was deleted directly.
                 Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_)) => {
-                    (self.deleted, self.log) = (Some(segment.ledger), None);
+                    self.deleted = Some(segment.ledger);
+                    self.log = None;
                     return Ok(Opened::Nothing);
                 }
                 Err(error) => return Err(error),
@@ -264,17 +270,20 @@ impl Scan {
             let Range { start: from, end: to } = positions;
             return Err(Error::Lost { log: self.chain.log.name.to_string(), from, to });
         }
-        self.open_given_up(&log.segments[index], positions).await.map(|()| Opened::Segment)
+        self.open_given_up(&log.segments[index], positions).await?;
+        Ok(Opened::Segment)
     }
 
     /// Continues in the archive with the records before a log's first one.
     fn open_trimmed(&mut self, known: &LogMetadata, position: u64) -> Result<Opened, Error> {
-        let (log, first) = (&self.chain.log, known.first());
+        let log = &self.chain.log;
+        let first = known.first();
         let trimmed = || Error::Trimmed { log: log.name.to_string(), first };
         // The archive is listed only after the log's metadata was read. The listing therefore includes every record
         // that was archived and then trimmed before `first`.
         let archive = log.client.archive().ok_or_else(trimmed)?;
-        let (origin, positions) = (log.origin(known.id).boxed(), position..self.end_before(first));
+        let origin = log.origin(known.id).boxed();
+        let positions = position..self.end_before(first);
         let batches = archive.read(log.identity(known.id)?, origin, positions);
         self.archived = Some(ArchivedRecords::new(batches, first, None));
         Ok(Opened::Segment)
@@ -286,12 +295,15 @@ impl Scan {
         segment: &Segment,
         positions: Range<u64>,
     ) -> Result<(), Error> {
-        let (log, Range { start: from, end: to }) = (&self.chain.log, positions);
+        let log = &self.chain.log;
+        let Range { start: from, end: to } = positions;
         let (Some(archive), Some(known)) = (log.client.archive(), self.chain.cached()) else {
             return Err(Error::Lost { log: log.name.to_string(), from, to });
         };
-        let (identity, origin) = (log.identity(known.value.id)?, log.origin(known.value.id).await?);
-        let (epoch, copied_end) = (segment.epoch.get(), origin.as_ref().map_or(0, |it| it.end));
+        let identity = log.identity(known.value.id)?;
+        let origin = log.origin(known.value.id).await?;
+        let epoch = segment.epoch.get();
+        let copied_end = origin.as_ref().map_or(0, |it| it.end);
         let batches = archive.read(identity, ok(origin).boxed(), from..self.end_before(to));
         let given_up = GivenUp { log: log.name.to_string(), next: from, epoch, copied_end };
         self.archived = Some(ArchivedRecords::new(batches, to, Some(given_up)));
@@ -332,8 +344,11 @@ impl Scan {
         let known = self.chain.cached().map(|log| log.version);
         let deleted = self.deleted.take();
         let (found, revision) = client.catalog().log_at(name).await?;
-        let version =
-            found.as_ref().map_or_else(|| MetadataVersion(revision.get()), |it| it.version);
+        let version = match &found {
+            Some(log) => log.version,
+            None => MetadataVersion(revision.get()),
+        };
+
         // The log's version has gone backwards, so the metastore was rolled back. Fail instead of reporting the missing
         // ledgers as lost records: a recovery of the metastore brings them back.
         if Some(version) < known {
@@ -342,8 +357,14 @@ impl Scan {
             );
             return Err(inkfast_metastore::Error::Unavailable { why }.into());
         }
-        self.deleted = deleted.filter(|_| Some(version) == known);
-        Ok(Arc::clone(self.log.insert(self.chain.note_log(found)?)))
+
+        // If the log has changed, a trim may explain the missing ledger, so it no longer counts as deleted directly.
+        if Some(version) == known {
+            self.deleted = deleted;
+        }
+        let log = self.chain.note_log(found)?;
+        self.log = Some(Arc::clone(&log));
+        Ok(log)
     }
 
     /// Waits until the log has another version, and reads it.
@@ -352,13 +373,14 @@ impl Scan {
         let mut versions = client.catalog().subscribe_to_log(name);
         loop {
             let found = client.while_permitted(name, versions.next().err_into()).await?;
-            if found.as_ref().is_none_or(|found| found.version != known) {
+            self.log = match found {
+                Some(log) if log.version == known => continue,
+                Some(log) if log.version > known => Some(self.chain.note_log(Some(log))?),
                 // A missing or older log means either a deletion or a rollback of the metastore. In that case, leave
                 // `self.log` empty, so that `read_log` finds out which.
-                let newer = found.filter(|found| found.version > known);
-                self.log = newer.map(|it| self.chain.note_log(Some(it))).transpose()?;
-                return Ok(());
-            }
+                _ => None,
+            };
+            return Ok(());
         }
     }
 }
@@ -379,19 +401,31 @@ async fn entries(
     position: u64,
 ) -> Result<Readable, Error> {
     let from = position - segment.first;
-    let suffices = |reader: &LedgerReader| matches!(reader.known_count(), (count, is_closed) if is_closed || from < count);
+    let suffices = |reader: &LedgerReader| {
+        let (count, is_closed) = reader.known_count();
+        is_closed || from < count
+    };
     let reader = chain.ledger(segment, suffices).await?;
     if end.is_some() && !suffices(&reader) {
         reader.search_end(suffices).await?;
     }
     let (count, is_closed) = reader.known_count();
-    let last = EntryId::new(end.map_or(count, |end| count.min(end - segment.first))).previous();
-    Ok(match last.filter(|last| last.get() >= from) {
-        _ if end.is_none() && !is_closed => Readable::Entries(reader.tail_runs(EntryId::new(from))),
-        Some(last) => Readable::Entries(reader.read_runs(EntryId::new(from)..=last)),
-        None if is_closed => Readable::Ended(segment.first + count),
-        None => Readable::Nothing,
-    })
+    if end.is_none() && !is_closed {
+        return Ok(Readable::Entries(reader.tail_runs(EntryId::new(from))));
+    }
+
+    let to = match end {
+        Some(end) => count.min(end - segment.first),
+        None => count,
+    };
+    if from < to {
+        let last = EntryId::new(to - 1);
+        Ok(Readable::Entries(reader.read_runs(EntryId::new(from)..=last)))
+    } else if is_closed {
+        Ok(Readable::Ended(segment.first + count))
+    } else {
+        Ok(Readable::Nothing)
+    }
 }
 
 /// Returns the position after the last record of the log's last segment, and whether unconfirmed ones follow.

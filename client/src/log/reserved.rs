@@ -47,7 +47,8 @@ impl LogWriter {
     /// ```
     pub async fn reserve(&self, bytes: usize) -> Result<Reserved<'_>, Error> {
         let permit = self.writer.reserve(bytes).await?;
-        let (writer, log) = (Arc::downgrade(&self.writer), Arc::clone(&self.log().name));
+        let writer = Arc::downgrade(&self.writer);
+        let log = Arc::clone(&self.log().name);
         Ok(Reserved { writer, log, bytes, permit, borrowed: PhantomData })
     }
 }

@@ -166,7 +166,8 @@ impl Log {
     pub async fn set_retention(&self, retention: Retention) -> Result<(), Error> {
         let store = async {
             let mut log = self.metadata().await?;
-            let (id, policy) = (log.value.id, retention.to_message(self));
+            let id = log.value.id;
+            let policy = retention.to_message(self);
             while log.value.id == id {
                 match self.client.catalog().set_retention(&log, &policy).await {
                     Err(CatalogError::Conflict { .. }) => log = self.metadata().await?,
@@ -224,19 +225,25 @@ impl Log {
         let deleted =
             segments.log.value.segments.iter().take_while(|segment| segment.first < first);
         let sizes: Vec<_> = deleted.map(|segment| self.closed_size(segment.ledger)).collect();
-        let add = async |sum: (u64, u64), size: (u64, u64)| Ok((sum.0 + size.0, sum.1 + size.1));
-        let (records, bytes) =
-            stream::iter(sizes).buffered(READS_MAX).try_fold((0, 0), add).await?;
+        let mut sizes = stream::iter(sizes).buffered(READS_MAX);
+        let mut records = 0;
+        let mut bytes = 0;
+        while let Some((segment_records, segment_bytes)) = sizes.try_next().await? {
+            records += segment_records;
+            bytes += segment_bytes;
+        }
         Ok(RetentionStatus { retention, first, records, bytes, held_by })
     }
 
     /// Returns the number of records and bytes in a closed segment. One that was deleted has none.
     async fn closed_size(&self, ledger: LedgerId) -> Result<(u64, u64), Error> {
-        let ledger = self.client.catalog().existing_ledger(ledger).await?.map(|it| it.value);
-        Ok(match ledger.map(|ledger| (ledger.entry_count(), ledger.state)) {
-            Some((Some(count), LedgerState::Closed { length, .. })) => (count, length),
-            _ => (0, 0),
-        })
+        if let Some(found) = self.client.catalog().existing_ledger(ledger).await?
+            && let Some(count) = found.value.entry_count()
+            && let LedgerState::Closed { length, .. } = found.value.state
+        {
+            return Ok((count, length));
+        }
+        Ok((0, 0))
     }
 }
 
@@ -268,9 +275,13 @@ impl Segments {
         clocks: Option<Clocks>,
     ) -> Result<Expiry, Error> {
         let policy = policy.limits();
-        let (closed, mut lengths, mut kept) = (self.closed(), Vec::new(), 0);
-        let open = usize::from(closed.last_count.is_none());
-        for segment in self.log.value.segments.iter().rev().skip(open) {
+        let closed = self.closed();
+
+        // Read the sizes of the closed segments, newest first, until they add up to the size limit.
+        let mut lengths = Vec::new();
+        let mut kept = 0;
+        let open_segments = if closed.last_count.is_none() { 1 } else { 0 };
+        for segment in self.log.value.segments.iter().rev().skip(open_segments) {
             if policy.bytes.is_none_or(|limit| kept >= limit.max(1)) {
                 break;
             }
@@ -278,11 +289,14 @@ impl Segments {
             lengths.push(length);
             kept += length;
         }
+
+        // The cursors are read only if something has expired.
         let decide = |cursors| closed.expiry(policy, (&self.times, clocks), &lengths, &cursors);
         let expiry = decide(Cursors::default());
         if expiry.expired_before == self.log.value.first() {
             return Ok(expiry);
         }
-        Ok(decide(log.client.catalog().cursors_for(self.log.value.id, policy.archiver).await?))
+        let cursors = log.client.catalog().cursors_for(self.log.value.id, policy.archiver).await?;
+        Ok(decide(cursors))
     }
 }

@@ -37,7 +37,8 @@ impl Log {
     async fn request_roll(&self) -> Result<u64, Error> {
         let catalog = self.client.catalog();
         let mut log = self.metadata().await?;
-        let (id, last) = (log.value.id, log.value.last().ledger);
+        let id = log.value.id;
+        let last = log.value.last().ledger;
         if log.value.is_locked() {
             return Err(Error::Restoring(self.name.to_string()));
         }
@@ -52,8 +53,8 @@ impl Log {
         while log.value.last().ledger == last {
             match catalog.request_roll(&self.name, &log).await {
                 Err(CatalogError::Conflict { .. }) => log = self.metadata().await?,
-                requested => {
-                    requested?;
+                Err(error) => return Err(error.into()),
+                Ok(_) => {
                     let mut is_pending = catalog.subscribe_to_roll(&self.name, &log);
                     while is_pending.next().await? {}
                     log = self.metadata().await?;
@@ -61,10 +62,11 @@ impl Log {
                 }
             }
         }
-        match log.value.id == id {
-            true => Ok(log.value.last().first),
-            false => Err(Error::LogDeleted(self.name.to_string())),
+
+        if log.value.id != id {
+            return Err(Error::LogDeleted(self.name.to_string()));
         }
+        Ok(log.value.last().first)
     }
 
     /// Appends an empty segment after a closed one with records. Does nothing if the log has changed.
@@ -77,7 +79,8 @@ impl Log {
         let catalog = self.client.catalog();
         let mut segment = LastSegment::new(&log.value);
         segment.on_closed(Some(last), std::time::Duration::ZERO);
-        let (time_ms, next) = (segment.written_at_ms(self).await, catalog.next_ledger_id().await?);
+        let time_ms = segment.written_at_ms(self).await;
+        let next = catalog.next_ledger_id().await?;
         if let Some(change) = end_last_segment(log, &last.value, next, time_ms) {
             // The new ledger copies the ensemble of the last ledger. A drain may change that ensemble meanwhile, so the
             // commit is conditional on the last ledger's version.

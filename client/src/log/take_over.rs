@@ -149,9 +149,10 @@ impl Request {
     async fn take(self, log: Log, operation: log::TakeOver) -> Result<LogWriter, Error> {
         let Self { announcement, lease, is_campaign, .. } = self;
         let deadline = log.client.connections().deadlines().recovery;
-        let turn = match is_campaign {
-            true => Some(Turn::of_campaign(log.client.takeovers()).await),
-            false => Turn::within(log.client.takeovers(), deadline).await,
+        let turn = if is_campaign {
+            Some(Turn::of_campaign(log.client.takeovers()).await)
+        } else {
+            Turn::within(log.client.takeovers(), deadline).await
         };
         let turn = turn.ok_or_else(|| Error::TimedOut {
             what: format!(
@@ -159,8 +160,9 @@ impl Request {
                 log.name
             ),
         })?;
-        let announcer = announcement
-            .map(|bytes| Announcer::new(log.clone(), bytes, lease.unwrap_or(LEASE).max(LEASE_MIN)));
+
+        let lease = lease.unwrap_or(LEASE).max(LEASE_MIN);
+        let announcer = announcement.map(|bytes| Announcer::new(log.clone(), bytes, lease));
         let waited = turn.waited;
         let mut writer = NewWriter::new(turn, announcer, is_campaign);
         let taken =

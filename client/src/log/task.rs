@@ -90,9 +90,10 @@ impl LogTask {
     /// Runs until the writer has failed or is dropped.
     pub(super) async fn run(mut self) {
         loop {
-            let age = match self.known.value.segments.len() < ROLLED_SEGMENTS_MAX {
-                true => self.directives.current().limits.age.unwrap_or(AGE_MAX),
-                false => TRIM_CHECK_INTERVAL,
+            let age = if self.known.value.segments.len() < ROLLED_SEGMENTS_MAX {
+                self.directives.current().limits.age.unwrap_or(AGE_MAX)
+            } else {
+                TRIM_CHECK_INTERVAL
             };
             let age = self.options.segment_age.min(age).clamp(AGE_MIN, AGE_MAX);
             tokio::select! {
@@ -134,7 +135,8 @@ impl LogTask {
 
     /// Applies the size limit and a roll request to the current segment.
     fn apply_limits(&mut self, driver: &mut WriterDriver) {
-        let (segments, directives) = (self.known.value.segments.len(), self.directives.current());
+        let segments = self.known.value.segments.len();
+        let directives = self.directives.current();
         let bytes = self.options.segment_bytes.min(directives.limits.bytes.unwrap_or(u64::MAX));
         driver.enable_rolling(if segments < ROLLED_SEGMENTS_MAX { bytes } else { u64::MAX });
         if directives.roll == Some(driver.ledger()) {
@@ -181,8 +183,9 @@ impl LogTask {
         let ledger = next.ledger;
         let turn = Arc::clone(&self.rolling).write_owned().await;
         let Some(closed) = driver.lock().detach() else { return };
-        let readable = driver.lock().readable();
-        self.chain.note_ledger(readable);
+        let (current, last_confirmed) = driver.lock().readable();
+        self.chain.note_ledger(current, last_confirmed);
+
         next.created_at_ms = next.created_at_ms.max(driver.lock().writer().written_at_ms());
         let incomplete = driver.lock().writer().incomplete_bookies();
         let details = ChangeDetails { unwritable, incomplete, ..ChangeDetails::default() };
@@ -192,7 +195,8 @@ impl LogTask {
                 tracing::info!(%log, %ledger, why, "log rolled");
                 self.backoff.reset();
                 self.set_known(segment.log.clone());
-                (self.rolled_at, self.is_due) = (Instant::now(), false);
+                self.rolled_at = Instant::now();
+                self.is_due = false;
                 let catalog = self.log.client.catalog().clone();
                 continue_in(driver, catalog, segment, &details.unwritable);
                 self.apply_limits(&mut driver.lock());
@@ -281,12 +285,18 @@ impl LogTask {
         };
         let clock = self.log.client.connections().clock();
         let settled = clock.timeout(time, Box::pin(settlement)).await;
-        let late = || Err(Error::TimedOut { what: format!("recovering the log within {time:?}") });
-        let fates = settled.unwrap_or_else(late).unwrap_or_else(|error| {
-            tracing::warn!(log = %self.log.name, %error, "failed to determine the outcome of unconfirmed records");
-            driver.lock().note_unsettled(&error);
-            Fates::UNKNOWN
+        let settled = settled.unwrap_or_else(|| {
+            Err(Error::TimedOut { what: format!("recovering the log within {time:?}") })
         });
+        let fates = match settled {
+            Ok(fates) => fates,
+            Err(error) => {
+                tracing::warn!(log = %self.log.name, %error, "failed to determine the outcome of unconfirmed records");
+                driver.lock().note_unsettled(&error);
+                Fates::UNKNOWN
+            }
+        };
+
         let failure = failure.unwrap_or_else(|| Error::Closed(format!("log {}", self.log.name)));
         driver.lock().settle(Box::new(move |position| match fates.of(position) {
             Fate::InLog => Ok(()),

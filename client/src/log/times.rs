@@ -33,7 +33,8 @@ impl LastSegment {
 
     /// Notes the closed ledger of the segment; none if it was deleted.
     pub(super) fn on_closed(&mut self, ledger: Option<&VersionedLedger>, recovery: Duration) {
-        (self.ledger, self.recovery) = (ledger.cloned(), recovery);
+        self.ledger = ledger.cloned();
+        self.recovery = recovery;
     }
 
     /// Returns the time of the last record, in milliseconds of Unix time. If the record is unreadable, the current
@@ -43,9 +44,9 @@ impl LastSegment {
         let LedgerState::Closed { last: Some(last), .. } = ledger.value.state else {
             return self.created_at_ms;
         };
-        // No log should wait for a writer because of a time.
+        // The read is not retried, because a timestamp is not worth delaying the takeover.
         let reader = log.client.reader(ledger.clone()).without_patience();
-        // If the recovery was slow, all bookies are, and asking the next one only adds load.
+        // If the recovery was slow, all bookies are slow, and asking another one early only adds load.
         let reader = reader.hedging_after(self.recovery);
         // A read waits for a busy bookie much longer than for a silent one.
         let connections = log.client.connections();
@@ -69,7 +70,8 @@ pub(super) async fn position_at(
     known: &VersionedLog,
     time: SystemTime,
 ) -> Result<u64, Error> {
-    let (index, time_ms) = (segment_at(known, time), to_unix_ms(time));
+    let index = segment_at(known, time);
+    let time_ms = to_unix_ms(time);
     let segment = known.value.segments[index];
     let Some(reader) = open_segment(log, known, &segment).await? else {
         return Ok(known.value.end_of_deleted(index));

@@ -27,8 +27,10 @@ pub struct Holders {
 impl Holders {
     /// Returns how far a trim may go that is to end at `before`.
     pub fn limit(&self, before: u64) -> u64 {
+        if self.is_paused {
+            return 0;
+        }
         match &self.slowest {
-            _ if self.is_paused => 0,
             Some((_, needed)) => before.min(*needed),
             None => before,
         }

@@ -86,13 +86,15 @@ impl LogWriter {
         announcer: Option<Announcer>,
     ) -> Self {
         let OpenSegment { log: known, ledger: created } = segment;
-        let (epoch, version) = (known.value.epoch, created.version);
+        let epoch = known.value.epoch;
+        let version = created.version;
         let unknown = move |position| Err(Error::Unknown { epoch: epoch.get(), position });
         let confirmations = Confirmations::new(known.value.last().first, unknown);
         let link = Some(Link { revision: known.version.0, ..known.value.link() });
         let ledger = NewLedger { created, unwritable, confirmations, link };
         let writer = LedgerWriter::start_with(log.client.bookies(), ledger);
-        let (chain, rolling) = (Chain::new(log), Arc::default());
+        let chain = Chain::new(log);
+        let rolling = Arc::default();
         let task =
             LogTask::new(chain.clone(), options, known, writer.driver(), Arc::clone(&rolling));
         let task = chain.log.client.runtime().spawn(task.run()).abort_handle();
@@ -117,8 +119,10 @@ impl LogWriter {
     /// Keeps the announcement until the writer fails, is closed or is dropped.
     fn keep_announced(&self, announcer: Announcer) -> watch::Sender<()> {
         let announced = watch::Sender::new(());
-        let (mut dropped, running) = (announced.subscribe(), announced.subscribe());
-        let (driver, rolling) = (Arc::downgrade(self.writer.driver()), Arc::clone(&self.rolling));
+        let mut dropped = announced.subscribe();
+        let running = announced.subscribe();
+        let driver = Arc::downgrade(self.writer.driver());
+        let rolling = Arc::clone(&self.rolling);
         let ended = async move {
             tokio::select! {
                 _ = dropped.changed() => {}
@@ -223,7 +227,8 @@ impl LogWriter {
     /// it fails like the first [`Append`] that fails, and the records before that one are in the log.
     pub async fn flush(&self) -> Result<u64, Error> {
         let next = self.writer.driver().lock().next();
-        self.writer.outcome(0..next).await.map(|()| next)
+        self.writer.outcome(0..next).await?;
+        Ok(next)
     }
 
     /// Waits for the outcome of the record that this writer has appended at a position, like its [`Append`]. Returns
@@ -244,9 +249,11 @@ impl LogWriter {
     /// segment, like a [`LogReader`](super::LogReader).
     pub fn read(&self, positions: impl RangeBounds<u64>) -> Records {
         let driver = self.writer.driver().lock();
-        let (readable, confirmed) = (driver.readable(), driver.known_end());
+        let (ledger, last_confirmed) = driver.readable();
+        let confirmed = driver.known_end();
         drop(driver);
-        self.chain.note_ledger(readable);
+
+        self.chain.note_ledger(ledger, last_confirmed);
         records::read(self.chain.clone(), &positions, confirmed)
     }
 
@@ -291,7 +298,10 @@ impl LogWriter {
         }
         let driver = self.writer.driver().lock();
         // The writer may have failed for another reason, although its ledger is still open.
-        driver.failure().map_or_else(|| Ok(driver.confirmed()), Err)
+        match driver.failure() {
+            Some(failure) => Err(failure),
+            None => Ok(driver.confirmed()),
+        }
     }
 
     /// Waits until another client takes over or deletes the log, or until the writer fails or is closed.
@@ -359,7 +369,8 @@ impl LogWriter {
                 None => self.flush().await?,
             };
             let turn = self.rolling.read().await;
-            self.writer.close().await.map(|_| turn)
+            self.writer.close().await?;
+            Ok(turn)
         };
         let connections = self.log().client.connections();
         let deadline = connections.deadlines().close;
@@ -380,7 +391,8 @@ impl LogWriter {
     /// Starts the task that lets an idle writer notice that it was fenced, unless that task is running.
     fn watch_fence(&self, created: Option<MetadataVersion>) {
         self.fence_watch.get_or_init(|| {
-            let (client, driver) = (&self.log().client, Arc::downgrade(self.writer.driver()));
+            let client = &self.log().client;
+            let driver = Arc::downgrade(self.writer.driver());
             let watch =
                 watch_fence(client.catalog().clone(), driver, Arc::clone(&self.rolling), created);
             client.runtime().spawn(watch).abort_handle()
@@ -397,7 +409,9 @@ impl LogWriter {
 impl Drop for LogWriter {
     fn drop(&mut self) {
         self.task.abort();
-        self.fence_watch.get().into_iter().for_each(AbortHandle::abort);
+        if let Some(fence_watch) = self.fence_watch.get() {
+            fence_watch.abort();
+        }
     }
 }
 

@@ -68,10 +68,10 @@ impl Candidate {
 pub fn ensemble(candidates: &[Candidate], rule: Rule) -> Result<Vec<BookieId>, Error> {
     let size = rule.replication.ensemble();
     let chosen = Ensemble::empty(rule).fill((0..size).collect(), candidates, |_| None);
-    match chosen.len() == size {
-        true => Ok(chosen.into_values().map(|candidate| candidate.bookie).collect()),
-        false => Err(Error::NotEnoughBookies(shortage(candidates, rule))),
+    if chosen.len() != size {
+        return Err(Error::NotEnoughBookies(shortage(candidates, rule)));
     }
+    Ok(chosen.into_values().map(|candidate| candidate.bookie).collect())
 }
 
 /// Chooses bookies for the vacant places of an ensemble: as many as there are, perhaps none.
@@ -93,33 +93,71 @@ pub fn replacements(
     chosen.into_iter().map(|(place, candidate)| (place, candidate.bookie)).collect()
 }
 
-/// Chooses bookies that lower the cost of a complete ensemble; none if there are none. So repeated moves end.
+/// Chooses bookies that lower the cost of a complete ensemble, by place. The result is empty if no move lowers the
+/// cost, so repeated calls do not move replicas forever.
 pub fn improvement(
     candidates: &[Candidate],
     rule: Rule,
     (members, sites): (&[BookieId], &[Option<Site>]),
 ) -> BTreeMap<usize, BookieId> {
-    let (mut new, mut sites) = (members.to_vec(), Vec::from_iter(sites.iter().map(Option::as_ref)));
-    let is_spare = |it: &&Candidate| !members.contains(&it.bookie) && it.predecessor.is_none();
+    let mut new = members.to_vec();
+    let mut sites: Vec<_> = sites.iter().map(Option::as_ref).collect();
+    let is_spare = |candidate: &&Candidate| {
+        !members.contains(&candidate.bookie) && candidate.predecessor.is_none()
+    };
     let mut spares = shortlist(candidates.iter().filter(is_spare), members.len(), |_| false);
     let mut places: Vec<_> = (0..members.len()).collect();
     fastrand::shuffle(&mut places);
-    loop {
-        let moves =
-            (0..spares.len()).flat_map(|index| places.iter().map(move |place| (*place, index)));
-        let moves = moves.filter_map(|(place, index)| {
-            let Candidate { site, failed_lately, .. } = spares[index];
-            Some(((rule.improved(&sites, place, site)?, failed_lately), place, index))
-        });
-        let Some((_, place, index)) = moves.min_by_key(|(cost, ..)| *cost) else { break };
-        let spare = spares.remove(index);
-        (new[place], sites[place]) = (spare.bookie, Some(&spare.site));
+
+    while let Some(Move { place, spare_index }) = best_move(rule, &sites, &spares, &places) {
+        let spare = spares.remove(spare_index);
+        new[place] = spare.bookie;
+        sites[place] = Some(&spare.site);
     }
+
     // A striped ensemble may need moves between its own bookies.
     if new == members && rule.cost(&sites).violations > 0 {
         new = ensemble(candidates, rule).unwrap_or(new);
     }
     new.into_iter().enumerate().filter(|(place, new)| members[*place] != *new).collect()
+}
+
+/// A spare bookie that takes a place of an ensemble.
+struct Move {
+    place: usize,
+    spare_index: usize,
+}
+
+/// Returns the move that lowers the cost most, if any lowers it. At equal cost, a spare that has not failed lately is
+/// preferred, and then the first move.
+fn best_move(
+    rule: Rule,
+    sites: &[Option<&Site>],
+    spares: &[&Candidate],
+    places: &[usize],
+) -> Option<Move> {
+    let mut best = None;
+    let mut best_rank = None;
+    for (spare_index, spare) in spares.iter().enumerate() {
+        for &place in places {
+            let Some(cost) = rule.improved(sites, place, &spare.site) else { continue };
+            let rank = (cost, spare.failed_lately);
+            if best_rank.is_none_or(|lowest| rank < lowest) {
+                best = Some(Move { place, spare_index });
+                best_rank = Some(rank);
+            }
+        }
+    }
+    best
+}
+
+/// How good an attempt to fill an ensemble is. Lower is better, and earlier fields weigh more than all later ones.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    empty_places: usize,
+    violations: usize,
+    failed_bookies: usize,
+    cost: Cost,
 }
 
 /// An ensemble that is being filled.
@@ -145,25 +183,34 @@ impl<'a> Ensemble<'a> {
         place_of: impl Fn(&Candidate) -> Option<usize>,
     ) -> BTreeMap<usize, &'a Candidate> {
         let admitted = candidates.iter().filter(|candidate| self.rule.admits(&candidate.site));
-        let mut free = shortlist(admitted, places.iter().count(), |it| place_of(it).is_some());
+        let has_own_place = |candidate: &Candidate| place_of(candidate).is_some();
+        let mut free = shortlist(admitted, places.iter().count(), has_own_place);
         let has_choice = free.iter().any(|candidate| candidate.site != free[0].site);
-        let mut best = None;
-        for _ in 0..if has_choice { ATTEMPTS_MAX } else { 1 } {
+        let attempts = if has_choice { ATTEMPTS_MAX } else { 1 };
+
+        let mut best = BTreeMap::new();
+        let mut best_rank = None;
+        for _ in 0..attempts {
             let mut filled = self.clone();
             let chosen = filled.fill_once(places, free.clone(), &place_of);
-            let (empty, cost) =
-                (places.iter().count() - chosen.len(), self.rule.cost(&filled.sites));
-            let failures = chosen.values().filter(|candidate| candidate.failed_lately).count();
-            let rank = (empty, cost.violations, failures, cost);
-            if best.as_ref().is_none_or(|(lowest, _)| rank < *lowest) {
-                best = Some((rank, chosen));
+            let cost = self.rule.cost(&filled.sites);
+            let rank = Rank {
+                empty_places: places.iter().count() - chosen.len(),
+                violations: cost.violations,
+                failed_bookies: chosen.values().filter(|candidate| candidate.failed_lately).count(),
+                cost,
+            };
+            if best_rank.is_none_or(|lowest| rank < lowest) {
+                best = chosen;
+                best_rank = Some(rank);
             }
-            if rank == Default::default() {
+            let is_ideal = rank == Rank::default();
+            if is_ideal {
                 break;
             }
             fastrand::shuffle(&mut free);
         }
-        best.map(|(_, chosen)| chosen).unwrap_or_default()
+        best
     }
 
     /// Fills one place after another, each with the bookie that is best at that moment.
@@ -185,11 +232,12 @@ impl<'a> Ensemble<'a> {
         });
         let mut chosen = BTreeMap::new();
         for place in places {
-            let may_have =
-                |(_, it): &(usize, &Candidate)| place_of(it).is_none_or(|own| own == place);
-            if let Some(index) =
-                self.best_for(place, free.iter().copied().enumerate().filter(may_have))
-            {
+            let eligible = free
+                .iter()
+                .copied()
+                .enumerate()
+                .filter(|(_, candidate)| place_of(candidate).is_none_or(|own| own == place));
+            if let Some(index) = self.best_for(place, eligible) {
                 self.sites[place] = Some(&free[index].site);
                 chosen.insert(place, free.remove(index));
             }
@@ -203,7 +251,9 @@ impl<'a> Ensemble<'a> {
         place: usize,
         candidates: impl Iterator<Item = (usize, &'a Candidate)>,
     ) -> Option<usize> {
-        let (mut sites, mut costs) = (self.sites.clone(), BTreeMap::<&Site, Cost>::new());
+        let mut sites = self.sites.clone();
+        let mut costs = BTreeMap::<&Site, Cost>::new();
+        // The cost with the place left empty is the lowest that any candidate can reach.
         sites[place] = None;
         let least = self.rule.cost_around(&sites, place);
         let mut best = None;
@@ -226,7 +276,7 @@ impl<'a> Ensemble<'a> {
 }
 
 /// Returns candidates in a random order in which bookies with more free space tend to be earlier. Of interchangeable
-/// ones, it keeps the first `count`.
+/// ones, it keeps the first `count`. Special candidates are always kept.
 fn shortlist<'a>(
     candidates: impl Iterator<Item = &'a Candidate>,
     count: usize,
@@ -240,14 +290,22 @@ fn shortlist<'a>(
         (-(1.0 - fastrand::f64()).ln() / rate, candidate)
     });
     let mut keyed: Vec<_> = keyed.collect();
-    keyed.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
-    let mut seen = HashMap::<_, usize>::new();
-    let mut is_needed = |candidate: &'a Candidate| {
-        let seen = seen.entry((&candidate.site, candidate.failed_lately)).or_default();
-        *seen += 1;
-        *seen <= count
-    };
-    keyed.into_iter().map(|(_, it)| it).filter(|it| is_special(it) || is_needed(it)).collect()
+    keyed.sort_unstable_by(|(key, _), (other_key, _)| key.total_cmp(other_key));
+
+    let mut kept = Vec::new();
+    let mut counts = HashMap::<_, usize>::new();
+    for (_, candidate) in keyed {
+        if is_special(candidate) {
+            kept.push(candidate);
+            continue;
+        }
+        let interchangeable = counts.entry((&candidate.site, candidate.failed_lately)).or_default();
+        if *interchangeable < count {
+            *interchangeable += 1;
+            kept.push(candidate);
+        }
+    }
+    kept
 }
 
 /// Explains why no ensemble satisfies a rule.
@@ -257,15 +315,18 @@ fn shortage(candidates: &[Candidate], rule: Rule) -> String {
     for candidate in candidates.iter().filter(|candidate| rule.admits(&candidate.site)) {
         *racks.entry(candidate.site.rack.as_deref()).or_default() += 1;
     }
-    let (size, count) = (replication.ensemble(), racks.values().sum::<usize>());
+    let size = replication.ensemble();
+    let count = racks.values().sum::<usize>();
     let group = match placement.group {
         Some(group) => format!(" in group {group} (`--group`)"),
         None if count < candidates.len() => " without a group".to_owned(),
         None => String::new(),
     };
     if count == 0 && !candidates.is_empty() {
-        let groups: BTreeSet<_> =
-            candidates.iter().map(|it| it.site.group.as_deref().unwrap_or("(none)")).collect();
+        let groups: BTreeSet<_> = candidates
+            .iter()
+            .map(|candidate| candidate.site.group.as_deref().unwrap_or("(none)"))
+            .collect();
         let groups = Vec::from_iter(groups).join(", ");
         return format!(
             "no bookie{group} is running and writable; the others have the groups {groups}"
@@ -273,14 +334,14 @@ fn shortage(candidates: &[Candidate], rule: Rule) -> String {
     }
     if count < size {
         let least = live_min(replication);
-        let enough = match least < size {
-            true if placement.strict_racks || placement.survive_rack_loss => {
-                format!(
-                    " ({least} are enough if they are in different racks, and the others are only temporarily down)"
-                )
-            }
-            true => format!(" ({least} are enough if the others are only temporarily down)"),
-            false => String::new(),
+        let enough = if least >= size {
+            String::new()
+        } else if placement.strict_racks || placement.survive_rack_loss {
+            format!(
+                " ({least} are enough if they are in different racks, and the others are only temporarily down)"
+            )
+        } else {
+            format!(" ({least} are enough if the others are only temporarily down)")
         };
         return format!(
             "not enough bookies{group}: the ensemble needs {size}, but {count} are running and writable{enough}"
@@ -295,13 +356,14 @@ fn shortage(candidates: &[Candidate], rule: Rule) -> String {
         });
         format!("the writable bookies are: {}", racks.collect::<Vec<_>>().join(", "))
     };
-    let needed = match placement.survive_rack_loss {
-        true => format!(
+    let needed = if placement.survive_rack_loss {
+        format!(
             "to survive the loss of a rack, every write set of {replication} may have at most {} of its \
              bookies in each rack",
             replication.ack_quorum() - 1
-        ),
-        false => format!("every write set of {replication} must span two racks"),
+        )
+    } else {
+        format!("every write set of {replication} must span two racks")
     };
     format!("not enough racks{group}: {needed}, but {found}")
 }

@@ -23,11 +23,13 @@ pub fn first_ensemble(
         Err(shortage) => shortage,
     };
     let mut unwritable = roster.unwritable();
-    let with_site =
-        |it: &UnwritableBookie| (*it, Site::of(&roster.bookies[&it.bookie].registration));
-    let sites: Vec<_> = unwritable.iter().map(with_site).collect();
+    let mut sites = Vec::new();
+    for &member in &unwritable {
+        let site = Site::of(&roster.bookies[&member.bookie].registration);
+        sites.push((member, site));
+    }
     let degraded = degraded_ensemble(candidates, &sites, rule).ok_or(shortage)?;
-    unwritable.retain(|it| degraded.contains(&it.bookie));
+    unwritable.retain(|member| degraded.contains(&member.bookie));
     Ok((degraded, unwritable))
 }
 
@@ -41,40 +43,66 @@ fn degraded_ensemble(
     unwritable: &[(UnwritableBookie, Site)],
     rule: Rule,
 ) -> Option<Vec<BookieId>> {
-    let (replication, size) = (rule.replication, rule.replication.ensemble());
-    (1..size).find_map(|missing| {
-        let places = places_of_missing(size, missing, fastrand::usize(..size));
-        let live: Places = (0..size).filter(|place| !places.contains(place)).collect();
-        replication.is_writable_on(live).then_some(())?;
-        let writable = Ensemble::empty(rule).fill(live, candidates, |_| None);
-        let mut sites: Vec<_> = (0..size).map(|place| Some(&writable.get(&place)?.site)).collect();
-        (writable.len() + missing == size && is_spread(rule, &sites)).then_some(())?;
-        let mut chosen: BTreeMap<_, _> =
-            writable.iter().map(|(place, it)| (*place, it.bookie)).collect();
-        let mut running = live;
-        for place in places {
-            let mut unused = unwritable
-                .iter()
-                .filter(|(unwritable, _)| chosen.values().all(|it| *it != unwritable.bookie));
-            let (unwritable, site) =
-                unused.find(|(_, site)| rule.cost_with(&sites, place, site).violations == 0)?;
-            sites[place] = Some(site);
-            chosen.insert(place, unwritable.bookie);
-            running = running.union(unwritable.is_running.then_some(place).into_iter().collect());
+    let size = rule.replication.ensemble();
+    (1..size).find_map(|missing| ensemble_with_missing(candidates, unwritable, rule, missing))
+}
+
+/// Tries to choose an ensemble in which exactly `missing` places have unwritable bookies.
+fn ensemble_with_missing(
+    candidates: &[Candidate],
+    unwritable: &[(UnwritableBookie, Site)],
+    rule: Rule,
+    missing: usize,
+) -> Option<Vec<BookieId>> {
+    let size = rule.replication.ensemble();
+    let missing_places = places_of_missing(size, missing, fastrand::usize(..size));
+    let live: Places = (0..size).filter(|place| !missing_places.contains(place)).collect();
+    if !rule.replication.is_writable_on(live) {
+        return None;
+    }
+
+    // The live places get writable bookies.
+    let mut sites = vec![None; size];
+    let mut chosen = BTreeMap::new();
+    for (place, candidate) in Ensemble::empty(rule).fill(live, candidates, |_| None) {
+        sites[place] = Some(&candidate.site);
+        chosen.insert(place, candidate.bookie);
+    }
+    if chosen.len() + missing != size || !is_spread(rule, &sites) {
+        return None;
+    }
+
+    // Each other place gets the first unwritable bookie that is unused and satisfies the rule.
+    let mut running = live;
+    for place in missing_places {
+        let (member, site) = unwritable.iter().find(|(member, site)| {
+            let is_used = chosen.values().any(|bookie| *bookie == member.bookie);
+            !is_used && rule.cost_with(&sites, place, site).violations == 0
+        })?;
+        sites[place] = Some(site);
+        chosen.insert(place, member.bookie);
+        if member.is_running {
+            running.insert(place);
         }
-        replication.may_begin_on(live, running).then(|| chosen.into_values().collect())
-    })
+    }
+
+    if !rule.replication.may_begin_on(live, running) {
+        return None;
+    }
+    Some(chosen.into_values().collect())
 }
 
 /// Returns whether the writable bookies alone satisfy strict racks, if the rule has them.
 fn is_spread(Rule { replication, placement }: Rule, sites: &[Option<&Site>]) -> bool {
-    let spans_two = |entry| {
-        let racks: Vec<_> = replication.write_set(entry).filter_map(|it| sites[it]).collect();
-        racks.iter().any(|site| site.rack != racks[0].rack)
+    if !placement.strict_racks || replication.write_quorum() == 1 {
+        return true;
+    }
+    let spans_two_racks = |entry| {
+        let writable: Vec<_> =
+            replication.write_set(entry).filter_map(|place| sites[place]).collect();
+        writable.iter().any(|site| site.rack != writable[0].rack)
     };
-    !placement.strict_racks
-        || replication.write_quorum() == 1
-        || (0..sites.len() as u64).all(spans_two)
+    (0..sites.len() as u64).all(spans_two_racks)
 }
 
 #[cfg(test)]

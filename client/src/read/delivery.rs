@@ -49,7 +49,8 @@ impl Delivery {
         mut on_taken: impl FnMut(&RunSlice),
     ) {
         let Ok(room) = self.batches.try_reserve() else { return };
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while bytes < BATCH_BYTES
             && let Some(entries) = ready.pop_front()
         {
@@ -78,39 +79,59 @@ pub(super) fn spawn<F: Future<Output = Result<(), Error>> + Send>(
     read: impl FnOnce(Delivery) -> F + Clone + Send + 'static,
 ) -> Items<Vec<RunSlice>> {
     let running = start(runtime, first, false, read.clone());
-    let state = (runtime.clone(), read, first, Some(running));
+    let state =
+        ResumableRead { runtime: runtime.clone(), read, next: first, running: Some(running) };
+
+    // Each step returns an item, and the state for the next step. Without a state, the stream ends after that item.
     let batches = stream::unfold(Some(state), async |state| {
-        let (runtime, read, next, running) = state?;
-        let (mut delivered, task) =
-            running.unwrap_or_else(|| start(&runtime, next, true, read.clone()));
-        let Some(batch) = delivered.recv().await else {
-            // A task that ended with its runtime has not read everything.
-            return task.await.is_err().then(|| (Err(Error::RuntimeEnded { begun: false }), None));
+        let mut state = state?;
+        let (mut delivered, task) = match state.running.take() {
+            Some(running) => running,
+            None => start(&state.runtime, state.next, true, state.read.clone()),
         };
-        let state = match &batch {
-            Err(error) => error.is_retryable().then_some((runtime, read, next, None)),
-            Ok(entries) => {
-                let next = entries.last().map_or(next, |last| last.ids().end);
-                Some((runtime, read, next, Some((delivered, task))))
+        match delivered.recv().await {
+            Some(Ok(entries)) => {
+                if let Some(last) = entries.last() {
+                    state.next = last.ids().end;
+                }
+                state.running = Some((delivered, task));
+                Some((Ok(entries), Some(state)))
             }
-        };
-        Some((batch, state))
+            Some(Err(error)) if error.is_retryable() => Some((Err(error), Some(state))),
+            Some(Err(error)) => Some((Err(error), None)),
+            None => match task.await {
+                Ok(()) => None,
+                // A task that ended with its runtime has not read everything.
+                Err(_) => Some((Err(Error::RuntimeEnded { begun: false }), None)),
+            },
+        }
     });
     Items::new(batches).split(groups)
+}
+
+/// The state of the stream that [`spawn`] returns.
+struct ResumableRead<R> {
+    runtime: ClientRuntime,
+    read: R,
+    /// The first entry that the stream has not returned.
+    next: EntryId,
+    /// The task that runs `read`, and its batches; none after a retryable error.
+    running: Option<(mpsc::Receiver<Batch>, JoinHandle<()>)>,
 }
 
 /// Divides a batch into groups of about [`GROUP_ENTRIES`].
 fn groups(batch: Vec<RunSlice>) -> impl Iterator<Item = Vec<RunSlice>> {
     let mut runs = batch.into_iter();
     iter::from_fn(move || {
-        let (mut group, mut count) = (Vec::new(), 0);
+        let mut group = Vec::new();
+        let mut count = 0;
         while count < GROUP_ENTRIES
             && let Some(run) = runs.next()
         {
             count += run.count();
             group.push(run);
         }
-        (count > 0).then_some(group)
+        if count > 0 { Some(group) } else { None }
     })
 }
 

@@ -5,7 +5,7 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::panic::resume_unwind;
 
 use inkfast_protocol::reader::{Preferences, Reader, ReaderAction, Request, RequestId};
-use inkfast_protocol::{BookieId, Entry, EntryId, Refusal, RunSlice, Versioned};
+use inkfast_protocol::{BookieId, Entry, EntryId, LedgerMetadata, Refusal, RunSlice, Versioned};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 
@@ -88,13 +88,17 @@ async fn try_read(
     check_readable(reader, last).await?;
     loop {
         let Versioned { version, value: metadata } = reader.versioned_metadata();
-        let (ledger, next) = (metadata.ledger, delivery.next());
-        let (place, asked_last) = reader.replica.unzip();
+        let ledger = metadata.ledger;
+        let next = delivery.next();
+
+        // The read stops at the next range of lost entries, unless it fetches a replica, which leaves them out.
         let lost_entries = metadata.lost_entries();
-        let lost_range =
-            lost_entries.hole_from(next).filter(|it| it.start <= last && place.is_none());
-        if let Some(Range { start: from, end: to }) =
-            lost_range.clone().filter(|it| it.start == next)
+        let lost_range = match reader.replica {
+            Some(_) => None,
+            None => lost_entries.hole_from(next).filter(|range| range.start <= last),
+        };
+        if let Some(Range { start: from, end: to }) = lost_range
+            && from == next
         {
             // An admin may have revoked the loss since the metadata was read.
             let newest = reader.connections.catalog().ledger(ledger).await?;
@@ -106,11 +110,8 @@ async fn try_read(
         }
         let until =
             lost_range.as_ref().and_then(|lost_range| lost_range.start.previous()).unwrap_or(last);
-        let mut avoided = Vec::from_iter(asked_last);
-        avoided.extend(reader.connections.registry().down(&metadata.bookies()));
-        let near = reader.connections.registry().near(&metadata);
-        let window_bytes = place.map(|_| REPLICA_WINDOW_BYTES);
-        let preferences = Preferences { unresponsive: avoided, near, window_bytes, place };
+
+        let preferences = preferences(reader, &metadata);
         let state = Reader::new(metadata.clone(), next..=until, preferences);
         let ended = RangeDriver::new(reader, state).run(delivery).await;
         if ended.is_ok() && lost_range.is_some() {
@@ -134,6 +135,22 @@ async fn try_read(
     }
 }
 
+/// Returns which bookies a read prefers and avoids, and how far it reads ahead.
+fn preferences(reader: &LedgerReader, metadata: &LedgerMetadata) -> Preferences {
+    let mut avoided = Vec::new();
+    let mut window_bytes = None;
+    let mut place = None;
+    if let Some((replica_place, fetching_bookie)) = reader.replica {
+        avoided.push(fetching_bookie);
+        window_bytes = Some(REPLICA_WINDOW_BYTES);
+        place = Some(replica_place);
+    }
+
+    let registry = reader.connections.registry();
+    avoided.extend(registry.down(&metadata.bookies()));
+    Preferences { unresponsive: avoided, near: registry.near(metadata), window_bytes, place }
+}
+
 /// Makes sure that an entry is confirmed. Asks the bookies only if that is not known.
 async fn check_readable(reader: &LedgerReader, entry: EntryId) -> Result<(), Error> {
     if reader.known_end().last >= Some(entry) {
@@ -141,10 +158,12 @@ async fn check_readable(reader: &LedgerReader, entry: EntryId) -> Result<(), Err
     }
     let ledger = reader.id();
     let End { last, is_closed } = reader.find_end().await?;
-    match is_closed {
-        _ if last >= Some(entry) => Ok(()),
-        true => Err(Error::BeyondEnd { ledger, entry, last }),
-        false => Err(Error::NotConfirmed { ledger, entry, last }),
+    if last >= Some(entry) {
+        Ok(())
+    } else if is_closed {
+        Err(Error::BeyondEnd { ledger, entry, last })
+    } else {
+        Err(Error::NotConfirmed { ledger, entry, last })
     }
 }
 
@@ -152,8 +171,7 @@ async fn check_readable(reader: &LedgerReader, entry: EntryId) -> Result<(), Err
 struct RangeDriver<'a> {
     reader: &'a LedgerReader,
     state: Reader,
-    /// The outstanding requests, each with its next entry.
-    requests: BTreeMap<RequestId, (BookieId, EntryId, AbortHandle)>,
+    requests: BTreeMap<RequestId, OutstandingRequest>,
     /// Dropping the tasks ends the requests, also on the bookies.
     tasks: JoinSet<()>,
     /// The sender that each request clones to report its events.
@@ -163,11 +181,25 @@ struct RangeDriver<'a> {
     ready: VecDeque<RunSlice>,
 }
 
+struct OutstandingRequest {
+    bookie: BookieId,
+    /// The entry after those that the bookie has returned so far.
+    next: EntryId,
+    task: AbortHandle,
+}
+
 impl<'a> RangeDriver<'a> {
     fn new(reader: &'a LedgerReader, state: Reader) -> Self {
         let (event, events) = mpsc::channel(EVENTS_MAX);
-        let (requests, tasks, ready) = Default::default();
-        Self { reader, state, requests, tasks, event, events, ready }
+        Self {
+            reader,
+            state,
+            requests: BTreeMap::new(),
+            tasks: JoinSet::new(),
+            event,
+            events,
+            ready: VecDeque::new(),
+        }
     }
 
     async fn run(mut self, delivery: &mut Delivery) -> Result<(), Error> {
@@ -205,8 +237,8 @@ impl<'a> RangeDriver<'a> {
             match action {
                 ReaderAction::Request(request) => self.request(request),
                 ReaderAction::Cancel(request) => {
-                    if let Some((_, _, task)) = self.requests.remove(&request) {
-                        task.abort();
+                    if let Some(outstanding) = self.requests.remove(&request) {
+                        outstanding.task.abort();
                     }
                 }
                 ReaderAction::Deliver(entries) => self.ready.push_back(entries),
@@ -221,19 +253,21 @@ impl<'a> RangeDriver<'a> {
 
     fn request(&mut self, request: Request) {
         let LedgerReader { connections, hedging_delay, .. } = self.reader;
-        let (ledger, events) = (self.reader.identity(), self.event.clone());
+        let ledger = self.reader.identity();
+        let events = self.event.clone();
         let stream = RangeStream::new(connections, ledger, request, *hedging_delay, events);
         let task = self.tasks.spawn(stream.run());
-        self.requests.insert(request.id, (request.bookie, request.from, task));
+        let outstanding = OutstandingRequest { bookie: request.bookie, next: request.from, task };
+        self.requests.insert(request.id, outstanding);
     }
 
     fn on_event(&mut self, request: RequestId, event: RangeEvent) {
         match event {
             RangeEvent::Entries(entries) => {
-                if let Some(((_, next, _), last)) =
-                    self.requests.get_mut(&request).zip(entries.last())
+                if let Some(outstanding) = self.requests.get_mut(&request)
+                    && let Some(last) = entries.last()
                 {
-                    *next = last.ids().end;
+                    outstanding.next = last.ids().end;
                 }
                 self.state.on_entries(request, entries);
             }
@@ -255,12 +289,16 @@ impl<'a> RangeDriver<'a> {
 
     /// Forgets a request that has failed, and logs why.
     fn on_failure(&mut self, request: RequestId, refusal: &Refusal) {
-        let Some((bookie, entry, _)) = self.requests.remove(&request) else { return };
+        let Some(OutstandingRequest { bookie, next: entry, .. }) = self.requests.remove(&request)
+        else {
+            return;
+        };
         let log = self.reader.log_name();
         let address = self.reader.connections.registry().address(bookie);
         // Two failures are expected, and need no warning: a trim has deleted the ledger during the read, or the bookie
         // is the one that is fetching its missing replica.
-        if *refusal == Refusal::Deleted || self.reader.replica.is_some_and(|(_, it)| it == bookie) {
+        let is_fetching = self.reader.replica.is_some_and(|(_, fetching)| fetching == bookie);
+        if *refusal == Refusal::Deleted || is_fetching {
             tracing::debug!(log, %bookie, address, %entry, %refusal, "replica unreadable, trying another bookie");
         } else {
             tracing::warn!(log, %bookie, address, %entry, %refusal, "replica unreadable, trying another bookie");

@@ -1,6 +1,5 @@
 //! The reader of a ledger: its metadata and its last add confirmed.
 
-use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
@@ -101,7 +100,8 @@ impl LedgerReader {
     /// covers every entry confirmed before the call. If the writer has crashed, its last entries may not be
     /// covered until the ledger is recovered.
     pub async fn last_add_confirmed(&self) -> Result<Option<EntryId>, Error> {
-        Ok(self.confirmed_and_stored().await?.0)
+        let (confirmed, _) = self.confirmed_and_stored().await?;
+        Ok(confirmed)
     }
 
     /// Returns the last add confirmed, and whether a bookie has a later entry that stays unconfirmed for a second, as
@@ -150,17 +150,24 @@ impl LedgerReader {
 
     /// Returns the bookies in the client's rack, without those that lack the latest entries known to be confirmed.
     pub(super) async fn caught_up_near(&self) -> Vec<BookieId> {
-        let (metadata, end) = (self.metadata(), self.known_end());
+        let metadata = self.metadata();
+        let end = self.known_end();
         let mut caught_up = Vec::new();
         // With striping, a bookie does not store every entry.
         let skipped =
             (metadata.replication.ensemble() - metadata.replication.write_quorum()) as u64;
         for bookie in self.connections.registry().near(&metadata) {
             let is_written = !end.is_closed && metadata.last_fragment().ensemble.contains(&bookie);
-            let has_all =
-                |written| EntryId::after(written).get() + skipped >= EntryId::after(end.last).get();
-            let replica_end = self.connections.end_on(bookie, (&metadata).into());
-            if !is_written || replica_end.await.is_ok_and(|it| has_all(it.written)) {
+            if !is_written {
+                caught_up.push(bookie);
+                continue;
+            }
+            let Ok(replica_end) = self.connections.end_on(bookie, (&metadata).into()).await else {
+                continue;
+            };
+            let written_end = EntryId::after(replica_end.written).get();
+            let confirmed_end = EntryId::after(end.last).get();
+            if written_end + skipped >= confirmed_end {
                 caught_up.push(bookie);
             }
         }
@@ -188,16 +195,15 @@ impl LedgerReader {
     /// Notes metadata that was read, unless newer metadata is known. Fails if the metastore has given the id to another
     /// ledger since, which it does after a rollback.
     pub(crate) fn note_metadata(&self, found: VersionedLedger) -> Result<(), Error> {
-        self.known(|Known { metadata, .. }| match found.version.cmp(&metadata.version) {
-            Ordering::Less => Ok(()),
-            _ if found.value.writer != metadata.value.writer => {
-                Err(Error::LedgerNotFound(found.value.ledger))
-            }
-            _ => {
-                *metadata = found;
-                Ok(())
-            }
-        })
+        let mut known = self.known.lock();
+        if found.version < known.metadata.version {
+            return Ok(());
+        }
+        if found.value.writer != known.metadata.value.writer {
+            return Err(Error::LedgerNotFound(found.value.ledger));
+        }
+        known.metadata = found;
+        Ok(())
     }
 
     /// Notes that an entry and every lower one are confirmed.

@@ -89,8 +89,9 @@ impl LedgerReader {
                     // One stripe may fail while the others are still behind. Deliver all entries before the unreadable
                     // one first, and only then the error.
                     Err(Error::Unreadable { ledger, lost }) => {
-                        let intact = lost.entry.previous().filter(|it| delivery.next() <= *it);
-                        if let Some(last) = intact {
+                        if let Some(last) = lost.entry.previous()
+                            && delivery.next() <= last
+                        {
                             range::read(&reader, last, &mut delivery).await?;
                         }
                         return Err(Error::Unreadable { ledger, lost });
@@ -193,7 +194,8 @@ impl TailDriver {
             }
             self.witness.choose_from(
                 self.tail.witnesses(),
-                (&self.reader.connections, self.reader.identity()),
+                &self.reader.connections,
+                self.reader.identity(),
                 &self.event,
             );
             self.note_awaited();
@@ -274,9 +276,8 @@ impl TailDriver {
     fn on_events(&mut self, PushEvents { stream, events }: PushEvents) {
         let ledger = self.ledger;
         if stream == witness::STREAM {
-            if let Some(PushEvent::Confirmed(confirmed)) =
-                events.iter().rfind(|it| matches!(it, PushEvent::Confirmed(_)))
-            {
+            let newest = events.iter().rfind(|event| matches!(event, PushEvent::Confirmed(_)));
+            if let Some(PushEvent::Confirmed(confirmed)) = newest {
                 self.tail.on_confirmed(*confirmed);
             }
             return;
@@ -302,17 +303,16 @@ impl TailDriver {
                 PushEvent::Confirmed(confirmed) => self.tail.on_confirmed(confirmed),
                 PushEvent::Busy => self.on_busy(stripe),
                 PushEvent::Missing(entry, refusal) => {
-                    let (log, registry) =
-                        (self.reader.log_name(), self.reader.connections.registry());
+                    let log = self.reader.log_name();
+                    let registry = self.reader.connections.registry();
                     let address = registry.address(bookie);
                     tracing::warn!(log, %ledger, %bookie, address, %entry, %refusal, "replica unreadable");
                     self.tail.on_missing(stream, entry, refusal);
                 }
                 PushEvent::Ended(refusal) => {
                     tracing::debug!(%ledger, %bookie, %refusal, "push stream closed");
-                    if denial(&refusal).is_some()
-                        && !mem::replace(&mut self.is_confirming_denial, true)
-                    {
+                    if denial(&refusal).is_some() && !self.is_confirming_denial {
+                        self.is_confirming_denial = true;
                         let reader = self.reader.clone();
                         let confirm =
                             async move { Response::Permission(reader.confirm_denial().await) };
@@ -339,7 +339,8 @@ impl TailDriver {
         if is_other && found.version >= self.version {
             return Err(Error::LedgerNotFound(self.ledger));
         }
-        self.reader.note_metadata(found.clone()).map(|()| found)
+        self.reader.note_metadata(found.clone())?;
+        Ok(found)
     }
 
     fn on_metadata(&mut self, read: Result<VersionedLedger, Error>) -> Result<(), Error> {
@@ -397,10 +398,13 @@ impl TailDriver {
     /// Hands the next batch to the user, and lets the bookies push as much again.
     fn deliver(&mut self, delivery: &mut Delivery) {
         delivery.send(&mut self.ready, |entries| {
-            self.stripes[self.tail.stripe_of(entries.ids().start)].on_taken(credit_of(entries));
+            let stripe = self.tail.stripe_of(entries.ids().start);
+            self.stripes[stripe].on_taken(credit_of(entries));
         });
         let limit = self.stripe_credit();
-        self.stripes.iter_mut().for_each(|stripe| stripe.grant(limit));
+        for stripe in &mut self.stripes {
+            stripe.grant(limit);
+        }
     }
 
     /// Returns how many bytes of one stripe may wait for the user.

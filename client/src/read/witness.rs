@@ -30,19 +30,29 @@ impl Witness {
     pub(super) fn choose_from(
         &mut self,
         bookies: Vec<BookieId>,
-        (connections, ledger): (&Connections, LedgerIdentity),
+        connections: &Connections,
+        ledger: LedgerIdentity,
         events: &mpsc::Sender<PushEvents>,
     ) {
         if self.bookies == bookies {
             return;
         }
-        (self.bookies, self.task) = (bookies.clone(), JoinSet::new());
-        let (connections, events) = (connections.clone(), events.clone());
+        self.bookies = bookies.clone();
+        // Dropping the old set aborts the task of the previous witness.
+        self.task = JoinSet::new();
+
+        let connections = connections.clone();
+        let events = events.clone();
         self.task.spawn(async move {
-            let (no_credit, mut backoff) = (watch::Sender::new(0), BACKOFF);
+            let no_credit = watch::Sender::new(0);
+            let mut backoff = BACKOFF;
             for bookie in bookies.into_iter().cycle() {
-                let (ledger, creation) = (ledger.id.get(), ledger.creation_bytes());
-                let request = OpenTail { ledger, creation, stripes: 1, ..OpenTail::default() };
+                let request = OpenTail {
+                    ledger: ledger.id.get(),
+                    creation: ledger.creation_bytes(),
+                    stripes: 1,
+                    ..OpenTail::default()
+                };
                 let stream = PushStream { id: STREAM, bookie, request };
                 let credit = no_credit.subscribe();
                 push_stream::run(connections.clone(), stream, credit, events.clone()).await;

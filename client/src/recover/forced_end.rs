@@ -39,6 +39,14 @@ pub struct Remains {
     pub awaited: Vec<(BookieId, Refusal)>,
 }
 
+/// What one bookie has at the end of a ledger.
+struct ReplicaRemains {
+    /// The last add confirmed that the bookie knows.
+    confirmed: Option<EntryId>,
+    /// The bookie's last intact entry. An error means that it has reported its status, but failed to read its entries.
+    last: Result<Option<Entry>, Refusal>,
+}
+
 /// Fences a ledger on all bookies that respond, and finds its last entry there. The ledger must be in
 /// recovery.
 pub(crate) async fn examine(connections: &Connections, ledger: LedgerId) -> Result<Remains, Error> {
@@ -48,10 +56,10 @@ pub(crate) async fn examine(connections: &Connections, ledger: LedgerId) -> Resu
             "ledger {ledger} is not in recovery: recover it first"
         )));
     }
-    let (identity, fragment) = ((&metadata.value).into(), metadata.value.last_fragment().clone());
+    let identity = (&metadata.value).into();
+    let fragment = metadata.value.last_fragment().clone();
     let asked = fragment.ensemble.iter().map(|bookie| async {
-        let examine =
-            |fence| examine_bookie(connections, *bookie, (identity, fragment.first), fence);
+        let examine = |fence| examine_bookie(connections, *bookie, identity, fragment.first, fence);
         match examine(true).await {
             Ok(found) => (*bookie, Some(found), None),
             // A bookie that cannot store the fence may still serve its entries.
@@ -63,13 +71,16 @@ pub(crate) async fn examine(connections: &Connections, ledger: LedgerId) -> Resu
     let mut remains = Remains::new(metadata, before, fragment.length_before);
     let mut gone = BTreeSet::new();
     for (bookie, found, refusal) in join_all(asked).await {
-        if let Some(why) = refusal.as_ref().and_then(denial) {
-            // A bookie that denies the request is not lost, and may have later entries. So fail instead of giving it
-            // up.
-            return Err(Error::PermissionDenied(why.to_owned()));
+        if let Some(refusal) = refusal {
+            if let Some(why) = denial(&refusal) {
+                // A bookie that denies the request is not lost, and may have later entries. So fail instead of giving
+                // it up.
+                return Err(Error::PermissionDenied(why.to_owned()));
+            }
+            remains.missing.push((bookie, refusal));
         }
-        remains.missing.extend(refusal.map(|refusal| (bookie, refusal)));
-        let Some((confirmed, last)) = found else {
+
+        let Some(ReplicaRemains { confirmed, last }) = found else {
             gone.insert(bookie);
             continue;
         };
@@ -81,7 +92,9 @@ pub(crate) async fn examine(connections: &Connections, ledger: LedgerId) -> Resu
             )),
         })?;
         remains.confirmed = remains.confirmed.max(confirmed);
-        if let Some(last) = last.filter(|last| Some(last.id()) > remains.last) {
+        if let Some(last) = last
+            && Some(last.id()) > remains.last
+        {
             remains.last = Some(last.id());
             remains.length = last.header().length;
             remains.confirmed = remains.confirmed.max(last.header().last_add_confirmed);
@@ -104,8 +117,15 @@ pub(crate) async fn examine_closed(
 
 impl Remains {
     fn new(metadata: VersionedLedger, last: Option<EntryId>, length: u64) -> Self {
-        let (missing, lost, awaited) = Default::default();
-        Self { metadata, last, length, confirmed: last, missing, lost, awaited }
+        Self {
+            metadata,
+            last,
+            length,
+            confirmed: last,
+            missing: Vec::new(),
+            lost: LostEntries::default(),
+            awaited: Vec::new(),
+        }
     }
 
     /// Adds the lost entries. The admin gives up the bookies that are `gone` by closing the ledger without them.
@@ -115,7 +135,9 @@ impl Remains {
         mut gone: BTreeSet<BookieId>,
     ) -> Result<Self, Error> {
         for bookie in self.metadata.value.bookies() {
-            gone.extend(connections.catalog().is_decommissioned(bookie).await?.then_some(bookie));
+            if connections.catalog().is_decommissioned(bookie).await? {
+                gone.insert(bookie);
+            }
         }
         let (lost, awaited) =
             losses::find(connections, &self.metadata.value, self.last, gone).await?;
@@ -123,26 +145,30 @@ impl Remains {
     }
 }
 
-/// Returns the last add confirmed that a bookie knows, and its last intact entry from `first` on. The inner error means
-/// that the bookie has reported its status, but then failed to read its entries.
+/// Returns the last add confirmed that a bookie knows, and its last intact entry from `first` on.
 async fn examine_bookie(
     connections: &Connections,
     bookie: BookieId,
-    (ledger, first): (LedgerIdentity, EntryId),
+    ledger: LedgerIdentity,
+    first: EntryId,
     fence: bool,
-) -> Result<(Option<EntryId>, Result<Option<Entry>, Refusal>), Refusal> {
+) -> Result<ReplicaRemains, Refusal> {
     let status = connections.status(bookie, ledger, fence, connections.deadlines().add).await?;
     let confirmed = status.last_add_confirmed.map(EntryId::new);
+
+    // Search backwards from the bookie's last entry, one step at a time.
     let mut end = status.last_entry.map(EntryId::new);
-    while let Some(last) = end.filter(|last| *last >= first) {
+    while let Some(last) = end
+        && last >= first
+    {
         let from = first.max(EntryId::new(last.get().saturating_sub(STEP_ENTRIES - 1)));
         let entries = (from.get()..=last.get()).map(EntryId::new).collect();
         match last_copy(connections, bookie, ledger, entries).await {
             Ok(None) => end = from.previous(),
-            found => return Ok((confirmed, found)),
+            found => return Ok(ReplicaRemains { confirmed, last: found }),
         }
     }
-    Ok((confirmed, Ok(None)))
+    Ok(ReplicaRemains { confirmed, last: Ok(None) })
 }
 
 /// Returns the last of some entries that a bookie has an intact replica of.
@@ -172,9 +198,14 @@ pub(crate) async fn close(
     let Remains { metadata, last, length, lost, .. } = remains;
     let mut known = metadata.clone();
     let mut closed = known.value.clone();
-    let (ledger, at_ms) = (closed.ledger, unix_time_ms());
-    if doubt.is_some() == closed.entry_count().is_some() {
-        let call = if doubt.is_some() { "accept_losses" } else { "force_end" };
+    let ledger = closed.ledger;
+    let at_ms = unix_time_ms();
+
+    // A ledger that is not closed needs a doubt, and a closed one must not get one.
+    let was_closed = closed.entry_count().is_some();
+    let needs_doubt = !was_closed;
+    if doubt.is_some() != needs_doubt {
+        let call = if was_closed { "accept_losses" } else { "force_end" };
         return Err(Error::Invalid(format!("the remains of ledger {ledger} are for `{call}`")));
     }
     closed.state = LedgerState::Closed { last: *last, length: *length };

@@ -32,18 +32,24 @@ pub(super) async fn find(
     gone: BTreeSet<BookieId>,
 ) -> Result<(LostEntries, Vec<(BookieId, Refusal)>), Error> {
     let mut search = Search { connections, ledger, silent: BTreeMap::new() };
-    let (accepted, mut collector) = (ledger.lost_entries(), Collector::new(ledger));
+    let accepted = ledger.lost_entries();
+    let mut collector = Collector::new(ledger);
     let mut awaited = BTreeSet::new();
     let mut entries = (0..EntryId::after(last).get()).map(EntryId::new).peekable();
     while entries.peek().is_some() {
         let batch: Vec<_> = entries.by_ref().take(BATCH_ENTRIES).collect();
         let mut unread = search.unread(batch.clone()).await?;
         for entry in batch {
-            let is_lost = unread.remove(&entry).is_some_and(|mut unsure| {
-                unsure.retain(|bookie| !gone.contains(bookie) && !accepted.contains(entry));
-                awaited.extend(unsure.iter().copied());
-                unsure.is_empty()
-            });
+            let is_lost = match unread.remove(&entry) {
+                // A bookie has returned the entry.
+                None => false,
+                Some(_) if accepted.contains(entry) => true,
+                Some(mut possible_holders) => {
+                    possible_holders.retain(|bookie| !gone.contains(bookie));
+                    awaited.extend(possible_holders.iter().copied());
+                    possible_holders.is_empty()
+                }
+            };
             collector.push(is_lost);
         }
     }
@@ -58,24 +64,38 @@ impl Search<'_> {
         entries: Vec<EntryId>,
     ) -> Result<BTreeMap<EntryId, Vec<BookieId>>, Error> {
         let ledger = self.ledger;
-        let holders = |entry: EntryId| {
+        let mut unread = BTreeMap::new();
+        for entry in entries {
             let ensemble = &ledger.fragment_of(entry).ensemble;
-            let holders = ledger.replication.write_set(entry.get()).map(|place| ensemble[place]);
-            (entry, holders.collect::<Vec<_>>())
-        };
-        let mut unread: BTreeMap<_, _> = entries.into_iter().map(holders).collect();
+            let write_set = ledger.replication.write_set(entry.get());
+            let holders: Vec<_> = write_set.map(|place| ensemble[place]).collect();
+            unread.insert(entry, holders);
+        }
+
         let bookies: BTreeSet<_> = unread.values().flatten().copied().collect();
-        for bookie in
-            bookies.into_iter().filter(|it| !self.silent.contains_key(it)).collect::<Vec<_>>()
-        {
-            let asked = unread.iter().filter(|(_, holders)| holders.contains(&bookie));
-            let asked = asked.map(|(entry, _)| *entry).collect();
+        for bookie in bookies {
+            if self.silent.contains_key(&bookie) {
+                continue;
+            }
+            let asked = unread
+                .iter()
+                .filter(|(_, holders)| holders.contains(&bookie))
+                .map(|(entry, _)| *entry)
+                .collect();
             let note = |ReadResponse { entry, copy, is_unresponsive }| match copy {
-                Ok(copy) => copy.parts().for_each(|it| drop(unread.remove(&it.header().entry))),
-                Err(refusal) if refusal.is_missing() && !is_unresponsive => {
-                    unread.entry(entry).and_modify(|holders| holders.retain(|it| *it != bookie));
+                Ok(copy) => {
+                    for part in copy.parts() {
+                        unread.remove(&part.header().entry);
+                    }
                 }
-                Err(refusal) => drop(self.silent.insert(bookie, refusal)),
+                Err(refusal) if refusal.is_missing() && !is_unresponsive => {
+                    if let Some(holders) = unread.get_mut(&entry) {
+                        holders.retain(|holder| *holder != bookie);
+                    }
+                }
+                Err(refusal) => {
+                    self.silent.insert(bookie, refusal);
+                }
             };
             read(self.connections, bookie, ledger.into(), asked, note).await;
         }
@@ -106,7 +126,9 @@ pub(super) async fn read(
     let (sender, mut responses) = mpsc::channel::<Vec<_>>(1);
     let visiting = async {
         while let Some(responses) = responses.recv().await {
-            responses.into_iter().for_each(&mut visit);
+            for response in responses {
+                visit(response);
+            }
         }
     };
     tokio::join!(read_stream::run(connections.clone(), stream, requested, sender), visiting);

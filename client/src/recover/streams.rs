@@ -60,8 +60,15 @@ impl Streams {
         ledger: LedgerIdentity,
         events: mpsc::Sender<Event>,
     ) -> Self {
-        let (reads, to_read, writes) = Default::default();
-        Self { bookies, ledger, events, reads, to_read, writes, retries: 0 }
+        Self {
+            bookies,
+            ledger,
+            events,
+            reads: BTreeMap::new(),
+            to_read: BTreeMap::new(),
+            writes: BTreeMap::new(),
+            retries: 0,
+        }
     }
 
     /// Returns the factor by which the deadlines have grown with the retries. With a fixed deadline, a slow bookie

@@ -129,21 +129,35 @@ impl Confirmations {
         let mut shared = self.shared.lock();
         let count = end.saturating_sub(shared.confirmed);
         let mut woken = SmallQueue::new();
-        woken.extend((0..count).map_while(|_| shared.wakers.pop_front()).flatten());
+        for _ in 0..count {
+            let Some(slot) = shared.wakers.pop_front() else { break };
+            if let Some(waker) = slot {
+                woken.push_back(waker);
+            }
+        }
         shared.confirmed = shared.confirmed.max(end);
         // A woken task may poll at once, and needs the lock.
         drop(shared);
-        woken.into_iter().for_each(Waker::wake);
+        for waker in woken {
+            waker.wake();
+        }
     }
 
     /// Returns the error of the first append at some positions that has failed; none until all have ended.
     pub(super) fn outcome(&self, positions: Range<u64>) -> Option<Result<(), Error>> {
         let shared = self.shared.lock();
-        let mut unconfirmed = positions.start.max(shared.confirmed)..positions.end;
-        match unconfirmed.is_empty() {
-            true => Some(Ok(())),
-            false => shared.outcome.as_ref().map(|outcome| unconfirmed.try_for_each(outcome)),
+        let unconfirmed = positions.start.max(shared.confirmed)..positions.end;
+        if unconfirmed.is_empty() {
+            return Some(Ok(()));
         }
+
+        let outcome = shared.outcome.as_ref()?;
+        for position in unconfirmed {
+            if let Err(error) = outcome(position) {
+                return Some(Err(error));
+            }
+        }
+        Some(Ok(()))
     }
 
     /// Ends all appends that are not confirmed, and all later ones. Only the first outcome counts.
@@ -153,7 +167,9 @@ impl Confirmations {
         shared.outcome.get_or_insert(outcome);
         let woken = mem::take(&mut shared.wakers);
         drop(shared);
-        woken.into_iter().flatten().for_each(Waker::wake);
+        for waker in woken.into_iter().flatten() {
+            waker.wake();
+        }
     }
 
     /// Ends all appends with the outcome for a writer that is dropped.

@@ -162,9 +162,13 @@ impl WriterDriver {
 
     /// Begins to close the ledger. [`closed`](Self::closed) returns the outcome once there is one.
     pub(super) fn close(&mut self) {
-        match self.closed.take_if(|closed| closed.as_ref().is_err_and(Error::is_retryable)) {
-            Some(_) => self.writer.resume_close(),
-            None => self.writer.close(),
+        if let Some(Err(error)) = &self.closed
+            && error.is_retryable()
+        {
+            self.closed = None;
+            self.writer.resume_close();
+        } else {
+            self.writer.close();
         }
         self.run_actions();
     }
@@ -190,9 +194,13 @@ impl WriterDriver {
 
     /// Returns the position before which all appends have succeeded. A settlement may add to the confirmed ones.
     pub(crate) fn known_end(&self) -> u64 {
-        let is_in_log =
-            |position: &u64| matches!(self.outcome(*position..position + 1), Some(Ok(())));
-        (self.confirmed()..self.next).find(|position| !is_in_log(position)).unwrap_or(self.next)
+        for position in self.confirmed()..self.next {
+            let is_in_log = matches!(self.outcome(position..position + 1), Some(Ok(())));
+            if !is_in_log {
+                return position;
+            }
+        }
+        self.next
     }
 
     pub(super) fn outcome(&self, positions: Range<u64>) -> Option<Result<(), Error>> {
@@ -255,13 +263,15 @@ impl WriterDriver {
         if self.writer.has_unsent_confirmed() && self.timers.check_idle(now, self.waiting()) {
             self.writer.on_idle();
         }
-        let overdue = (!self.in_flight.is_empty()).then(|| self.timers.check_overdue(now));
-        match overdue.flatten() {
-            // At the first timeout, the writer rereads the metadata. At the second, it gives up the ledger.
-            Some(Overdue::Ledger) => self.writer.on_overdue(),
-            Some(Overdue::Appends) => self.give_up(),
-            None => {}
+        if !self.in_flight.is_empty() {
+            match self.timers.check_overdue(now) {
+                // At the first timeout, the writer rereads the metadata. At the second, it gives up the ledger.
+                Some(Overdue::Ledger) => self.writer.on_overdue(),
+                Some(Overdue::Appends) => self.give_up(),
+                None => {}
+            }
         }
+
         self.run_actions();
         self.open_all_sessions();
         let at = self.timers.end_run(now, self.waiting());
@@ -424,8 +434,10 @@ impl WriterDriver {
     /// Returns the name of what is written.
     fn target(&self) -> String {
         let metadata = self.writer.metadata();
-        let ledger = || format!("ledger {}", metadata.ledger);
-        metadata.log.as_ref().map_or_else(ledger, |log| format!("log {log}"))
+        match &metadata.log {
+            Some(log) => format!("log {log}"),
+            None => format!("ledger {}", metadata.ledger),
+        }
     }
 }
 
@@ -437,13 +449,14 @@ impl Drop for WriterDriver {
             self.send_queue.push(&run, places);
         }
         // Send the final last add confirmed, or readers would not see the last entries until the ledger is recovered.
-        let confirmed = self.last_add_confirmed().filter(|_| self.writer.has_unsent_confirmed());
-        if let Some(confirmed) = confirmed {
+        if let Some(confirmed) = self.last_add_confirmed()
+            && self.writer.has_unsent_confirmed()
+        {
             let is_open = |&place: &usize| {
                 self.sessions[place].is_some() && self.sessions[place] == self.writer.tenure(place)
             };
-            self.send_queue
-                .push_confirmed((0..self.sessions.len()).filter(is_open).collect(), confirmed);
+            let open_places = (0..self.sessions.len()).filter(is_open).collect();
+            self.send_queue.push_confirmed(open_places, confirmed);
         }
     }
 }

@@ -208,7 +208,10 @@ impl LedgerWriter {
     }
 
     fn try_charge(&self, bytes: usize) -> Option<Charge> {
-        self.is_next().then(|| self.budget.try_charge(bytes))?
+        if !self.is_next() {
+            return None;
+        }
+        self.budget.try_charge(bytes)
     }
 
     /// Returns whether no other append waits for the budget.
@@ -222,7 +225,9 @@ impl LedgerWriter {
         bytes: usize,
         with: impl FnOnce(InFlightPermit) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        if let Some(permit) = self.is_next().then(|| self.budget.try_acquire(bytes)).flatten() {
+        if self.is_next()
+            && let Some(permit) = self.budget.try_acquire(bytes)
+        {
             return with(permit);
         }
         self.waiting.fetch_add(1, Ordering::SeqCst);

@@ -148,12 +148,14 @@ impl Sessions {
                 later.prefetch();
             }
             open_up_to(number, &mut self.unopened, &mut frames);
-            if !batch.is_empty() && self.current.replace(number) != Some(number) {
+            if !batch.is_empty() && self.current != Some(number) {
+                self.current = Some(number);
                 frames.push_copy(kind::SESSION, &encode_session(number));
             }
             batch.write_to(&mut frames);
         }
-        // Only now: a session may be opened, send its entries and end in the same frames.
+
+        // Sessions are closed last, because one may be opened, send its entries and end in the same frames.
         for number in closed {
             self.end(number);
         }
@@ -166,7 +168,8 @@ impl Sessions {
     /// Takes a batch from each session that is ready, and notes its entries as sent. Also returns the sessions
     /// whose queues are closed and empty.
     fn take_batches(&mut self, ready: &ReadyList) -> (Vec<(u32, SendBatch)>, Vec<u32>) {
-        let (mut batches, mut closed) = (Vec::new(), Vec::new());
+        let mut batches = Vec::new();
+        let mut closed = Vec::new();
         let mut bytes = 0;
         let now = Instant::now();
         while bytes < GATHERED_BYTES {
@@ -174,7 +177,9 @@ impl Sessions {
                 ready.move_to(&mut self.turns);
             }
             let Some(number) = self.turns.pop_front() else { break };
-            if let Some(later) = self.turns.get(LOOKAHEAD).and_then(|it| self.active.get(it)) {
+            if let Some(later_number) = self.turns.get(LOOKAHEAD)
+                && let Some(later) = self.active.get(later_number)
+            {
                 later.queue.prefetch();
             }
             let Some(session) = self.active.get_mut(&number) else { continue };
@@ -182,8 +187,11 @@ impl Sessions {
                 closed.push(number);
                 continue;
             };
-            batch.runs().for_each(|run| session.unacknowledged.push(run.first(), run.last(), now));
-            self.sent_in_a_row += batch.runs().map(|run| u64::from(run.count())).sum::<u64>();
+
+            for run in batch.runs() {
+                session.unacknowledged.push(run.first(), run.last(), now);
+                self.sent_in_a_row += u64::from(run.count());
+            }
             bytes += batch.bytes();
             batches.push((number, batch));
         }

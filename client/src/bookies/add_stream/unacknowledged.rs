@@ -28,19 +28,27 @@ impl Unacknowledged {
 
     /// Removes a range of entries, which may begin or end within a run. Returns when the first was sent.
     pub(super) fn remove(&mut self, first: EntryId, last: EntryId) -> Option<Instant> {
-        let (start, end) = (first.get(), last.get().saturating_add(1));
+        let start = first.get();
+        let end = last.get().saturating_add(1);
         let sent_at = self.0.iter().find(|sent| sent.end > start)?.at;
-        // Mostly the oldest entries. But an entry that the bookie had before is acknowledged at once, ahead of
-        // entries that it still has to write.
+
+        // A bookie acknowledges an entry that it already has at once, ahead of entries that it still has to write. The
+        // range then lies in the middle of the queue, so keep the parts of each run before and after it.
         if self.0.front().is_some_and(|oldest| oldest.start < start) {
-            let around = |sent: Sent| {
+            for sent in mem::take(&mut self.0) {
                 let before = Sent { end: sent.end.min(start), ..sent };
-                [before, Sent { start: sent.start.max(end).max(before.end), ..sent }]
-            };
-            let left = mem::take(&mut self.0).into_iter().flat_map(around);
-            self.0.extend(left.filter(|sent| sent.start < sent.end));
+                if before.start < before.end {
+                    self.0.push_back(before);
+                }
+                let after = Sent { start: sent.start.max(end).max(before.end), ..sent };
+                if after.start < after.end {
+                    self.0.push_back(after);
+                }
+            }
             return Some(sent_at);
         }
+
+        // Usually, the range is at the front of the queue.
         while self.0.front().is_some_and(|oldest| oldest.end <= end) {
             self.0.pop_front();
         }

@@ -20,7 +20,8 @@ impl WriterDriver {
         charge: Charge,
         span: Span,
     ) -> Result<PendingAppend, Error> {
-        let ((in_flight, _), had_staged) = (self.in_flight.size(), self.writer.has_staged());
+        let (in_flight, _) = self.in_flight.size();
+        let had_staged = self.writer.has_staged();
         if in_flight == 0 {
             self.prefetch_parts();
         }

@@ -37,7 +37,8 @@ impl WriterDriver {
         refusal: Refusal,
         on_failure: impl FnOnce(&mut Self, Refusal) + Send + 'static,
     ) {
-        let (connections, driver) = (self.bookies.connections().clone(), self.this.clone());
+        let connections = self.bookies.connections().clone();
+        let driver = self.this.clone();
         let subject = Subject::of(self.writer.metadata());
         self.bookies.connections().runtime().spawn(async move {
             let allowed = connections.confirm_denial(&[Right::Write], &subject).await;

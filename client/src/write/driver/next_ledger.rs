@@ -1,7 +1,6 @@
 //! The log-specific part of a writer: rolls over to a new ledger, and reports the outcome of records.
 
 use std::collections::BTreeMap;
-use std::mem;
 use std::sync::Arc;
 
 use inkfast_catalog::unwritable::UnwritableBookie;
@@ -34,9 +33,12 @@ impl WriterDriver {
 
     /// Tells the writer how large its ledger may get now. The timers call it again as long as records are unconfirmed.
     pub(super) fn limit_ledger(&mut self) {
-        let is_overdue = self.log.full_at.is_some_and(|it| it.elapsed() >= HOLD_TIME_MAX);
-        let bytes = self.log.ledger_bytes.filter(|_| !is_overdue).unwrap_or(u64::MAX);
-        self.writer.hold_after(bytes.saturating_add(EXCESS_BYTES_MIN.max(bytes / 4)));
+        let is_overdue = self.log.full_at.is_some_and(|full_at| full_at.elapsed() >= HOLD_TIME_MAX);
+        let limit = match self.log.ledger_bytes {
+            Some(bytes) if !is_overdue => bytes.saturating_add(EXCESS_BYTES_MIN.max(bytes / 4)),
+            _ => u64::MAX,
+        };
+        self.writer.hold_after(limit);
     }
 
     /// Requests the next ledger if this one has reached its size limit.
@@ -90,17 +92,20 @@ impl WriterDriver {
         }
         let ensemble = &self.writer.metadata().last_fragment().ensemble;
         let registry = self.bookies.connections().registry();
-        let vacant = self.writer.vacant_places().iter().map(|place| ensemble[place]);
-        let refusing = vacant.filter(|bookie| excluded.contains(bookie)).find_map(|bookie| {
-            let found = registry.registration(bookie).filter(|found| found.read_only.is_none())?;
+        for place in self.writer.vacant_places().iter() {
+            let bookie = ensemble[place];
+            if !excluded.contains(&bookie) {
+                continue;
+            }
+            let Some(registration) = registry.registration(bookie) else { continue };
             // Roll only once per bookie process. A process that refuses every ledger would otherwise cause endless
             // rolls.
-            let is_new = self.log.rolled_for.get(&bookie) != Some(&found.process);
-            is_new.then_some((bookie, found.process))
-        });
-        if let Some((bookie, process)) = refusing {
-            self.log.rolled_for.insert(bookie, process);
-            self.request_roll(format!("bookie {bookie} accepts only later ledgers"));
+            let has_rolled = self.log.rolled_for.get(&bookie) == Some(&registration.process);
+            if registration.read_only.is_none() && !has_rolled {
+                self.log.rolled_for.insert(bookie, registration.process);
+                self.request_roll(format!("bookie {bookie} accepts only later ledgers"));
+                return;
+            }
         }
     }
 
@@ -129,7 +134,9 @@ impl WriterDriver {
         self.log.link = Some(Link { revision: segment.log.version.0, ..segment.log.value.link() });
         self.era = self.bookies.connections().catalog().latest_era();
         self.timers.on_next_ledger();
-        (self.log.roll, self.log.obstacle, self.log.full_at) = (None, None, None);
+        self.log.roll = None;
+        self.log.obstacle = None;
+        self.log.full_at = None;
         self.limit_ledger();
         let failed = failed_places(&self.bookies, &segment.ledger.value, unwritable);
         self.on_event(|writer| writer.continue_in(&failed, segment.ledger));
@@ -181,9 +188,10 @@ impl WriterDriver {
     /// Warns, once, that the writer is abandoned while some of its records have no outcome.
     pub(crate) fn warn_of_unconfirmed(&mut self) {
         let unconfirmed = self.confirmed()..self.next;
-        if self.outcome(unconfirmed.clone()).is_none() && !mem::replace(&mut self.has_warned, true)
-        {
-            let (log, ledger) = (&self.writer.metadata().log, self.ledger());
+        if self.outcome(unconfirmed.clone()).is_none() && !self.has_warned {
+            self.has_warned = true;
+            let log = &self.writer.metadata().log;
+            let ledger = self.ledger();
             let records = unconfirmed.end - unconfirmed.start;
             tracing::warn!(
                 log, %ledger, records,
@@ -200,7 +208,7 @@ impl WriterDriver {
     /// Tells the unconfirmed appends their outcome.
     pub(crate) fn settle(&mut self, outcome: Outcome) {
         self.confirmations.end(outcome);
-        mem::take(&mut self.log.roll);
+        self.log.roll = None;
         self.changed.notify_waiters();
     }
 }
@@ -213,15 +221,19 @@ pub(super) fn failed_places(
     unwritable: &[UnwritableBookie],
 ) -> BTreeMap<usize, Refusal> {
     let registry = bookies.connections().registry();
-    let ensemble = metadata.last_fragment().ensemble.iter().enumerate();
-    let is_unwritable = |bookie| unwritable.iter().any(|unwritable| unwritable.bookie == bookie);
-    let failed =
-        ensemble.filter(|(_, bookie)| is_unwritable(**bookie)).filter_map(|(place, bookie)| {
-            let refusal = match registry.registration(*bookie) {
-                Some(found) => Refusal::ReadOnly(found.read_only?),
-                None => Refusal::Unknown("the bookie is down".to_owned()),
-            };
-            Some((place, refusal))
-        });
-    failed.collect()
+    let mut failed = BTreeMap::new();
+    for (place, &bookie) in metadata.last_fragment().ensemble.iter().enumerate() {
+        let was_unwritable = unwritable.iter().any(|member| member.bookie == bookie);
+        if !was_unwritable {
+            continue;
+        }
+        let Some(registration) = registry.registration(bookie) else {
+            failed.insert(place, Refusal::Unknown("the bookie is down".to_owned()));
+            continue;
+        };
+        if let Some(reason) = registration.read_only {
+            failed.insert(place, Refusal::ReadOnly(reason));
+        }
+    }
+    failed
 }
