@@ -1,5 +1,6 @@
 //! An archive: its marker, and the reads and writes of single objects.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::{env, fmt};
@@ -34,17 +35,28 @@ impl Archive {
     /// S3 is configured by the environment variables `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_REGION` and,
     /// for other servers than Amazon's, `AWS_ENDPOINT_URL`.
     pub fn open(url: &str) -> Result<Self, Error> {
-        let variables =
-            env::vars_os().filter_map(|it| it.0.into_string().ok().zip(it.1.into_string().ok()));
+        let mut variables = BTreeMap::new();
+        for (name, value) in env::vars_os() {
+            if let Ok(name) = name.into_string()
+                && let Ok(value) = value.into_string()
+            {
+                variables.insert(name, value);
+            }
+        }
         let url = url.trim();
-        Ok(Self::new(open_bucket(url, &variables.collect())?, url))
+        Ok(Self::new(open_bucket(url, &variables)?, url))
     }
 
     /// Opens the archive whose URL is in the environment variable `INKFAST_ARCHIVE`, unless that is unset or empty.
     pub fn from_env() -> Result<Option<Self>, Error> {
-        let url = env::var_os(URL_VARIABLE).filter(|url| !url.is_empty());
-        let named = |error| Error::Invalid(format!("{URL_VARIABLE}: {error}"));
-        url.map(|url| Self::open(&url.to_string_lossy()).map_err(named)).transpose()
+        let url = env::var_os(URL_VARIABLE).unwrap_or_default();
+        if url.is_empty() {
+            return Ok(None);
+        }
+        match Self::open(&url.to_string_lossy()) {
+            Ok(archive) => Ok(Some(archive)),
+            Err(error) => Err(Error::Invalid(format!("{URL_VARIABLE}: {error}"))),
+        }
     }
 }
 
@@ -124,13 +136,13 @@ impl Archive {
     }
 
     async fn marker(&self) -> Result<Option<Uuid>, Error> {
-        let marker = self.requests.marker().await?.map(object::decode_marker);
+        let Some(marker) = self.requests.marker().await? else { return Ok(None) };
         let advice = "; to replace it, delete that object and run `inkfast archive init`, which keeps all records";
-        let advised = |flaw| match flaw {
-            Flaw::Corrupt(why) => Flaw::Corrupt(why + advice),
-            Flaw::TooNew(_) => flaw,
-        };
-        marker.transpose().map_err(|why| self.unusable(MARKER, &advised(why)))
+        match object::decode_marker(marker) {
+            Ok(id) => Ok(Some(id)),
+            Err(Flaw::Corrupt(why)) => Err(self.unusable(MARKER, &Flaw::Corrupt(why + advice))),
+            Err(flaw @ Flaw::TooNew(_)) => Err(self.unusable(MARKER, &flaw)),
+        }
     }
 
     pub(crate) fn unusable(&self, path: &str, why: &Flaw) -> Error {
@@ -143,10 +155,10 @@ pub(crate) async fn compute<T: Send + 'static>(
     bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
-    match bytes {
-        ..=INLINE_BYTES_MAX => Ok(work()),
-        _ => spawn_blocking(work).await.map_err(|_| Error::RuntimeEnded { begun: true }),
+    if bytes <= INLINE_BYTES_MAX {
+        return Ok(work());
     }
+    spawn_blocking(work).await.map_err(|_| Error::RuntimeEnded { begun: true })
 }
 
 impl fmt::Display for Archive {

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::Archive;
 
 use copy::{Ending, LogCopy};
-use probes::Probes;
+use probes::{Probed, Probes};
 
 mod copy;
 mod probes;
@@ -111,9 +111,16 @@ impl Archiver {
         if client.certificate_name().role != Role::Client {
             return Err(Error::Invalid("an archiver needs the certificate of a client".to_owned()));
         }
-        let (paid_at, copies) = (Mutex::new(Instant::now()), Semaphore::new(COPIES_MAX));
-        let (written, probes) = (Mutex::default(), Probes::default());
-        Ok(Self { client, archive, patterns, rate, paid_at, copies, written, probes })
+        Ok(Self {
+            client,
+            archive,
+            patterns,
+            rate,
+            paid_at: Mutex::new(Instant::now()),
+            copies: Semaphore::new(COPIES_MAX),
+            written: Mutex::default(),
+            probes: Probes::default(),
+        })
     }
 
     /// Copies the confirmed records of all matching logs. After `deadline`, it stores only one more object for each,
@@ -132,15 +139,23 @@ impl Archiver {
         names.retain(|name| self.patterns.iter().any(|pattern| pattern.matches(name)));
         self.written.lock().retain(|name, _| names.contains(name));
         self.probes.retain(&names);
-        let unmatched =
-            self.patterns.iter().filter(|it| !names.iter().any(|name| it.matches(name)));
-        let unmatched = unmatched.map(|pattern| pattern.0.clone()).collect();
-        let mut pass = Pass { logs: names.len(), unmatched, ..Pass::default() };
+
+        let mut pass = Pass { logs: names.len(), ..Pass::default() };
+        for pattern in &self.patterns {
+            if !names.iter().any(|name| pattern.matches(name)) {
+                pass.unmatched.push(pattern.to_string());
+            }
+        }
+
         let unconfirmed = &Mutex::default();
-        // If this log has stalled before and its probe has since succeeded, copy it without the stall timeout.
-        let copy = |(name, has_waited): (String, Result<bool, Error>)| async move {
-            let patience = has_waited.map(|has_waited| (!has_waited).then_some(STALL_TIMEOUT));
-            let copy = |patience| LogCopy {
+        let copy = |(name, probed): (String, Result<Probed, Error>)| async move {
+            let patience = match probed {
+                Ok(Probed::NotNeeded) => Some(STALL_TIMEOUT),
+                // If the log has stalled before and its probe has since succeeded, copy it without the stall timeout.
+                Ok(Probed::Succeeded) => None,
+                Err(error) => return (name, Err(error)),
+            };
+            let log_copy = LogCopy {
                 archiver: self,
                 archive,
                 name: &name,
@@ -149,14 +164,16 @@ impl Archiver {
                 report,
                 unconfirmed,
             };
-            let copied = async { copy(patience?).run().await }.await;
+            let copied = log_copy.run().await;
             (name, copied)
         };
-        let check = |name: String| {
-            let has_waited = self.probes.check(&self.client.log(&name));
-            (name, has_waited)
-        };
-        let (mut logs, mut done) = (Vec::from_iter(names.into_iter().map(check)), 0);
+
+        let mut logs = Vec::new();
+        for name in names {
+            let probed = self.probes.check(&self.client.log(&name));
+            logs.push((name, probed));
+        }
+        let mut done = 0;
         while !logs.is_empty() {
             let mut outcomes =
                 stream::iter(mem::take(&mut logs)).map(copy).buffer_unordered(CHECKS_MAX);
@@ -172,15 +189,20 @@ impl Archiver {
                         pass.failed.insert(name, error);
                     }
                     Err(Error::LogNotFound(_) | Error::LogDeleted(_)) => {}
-                    Err(Error::Restoring(_)) => drop(pass.restoring.insert(name)),
-                    Err(error) => drop(pass.failed.insert(name, error)),
+                    Err(Error::Restoring(_)) => {
+                        pass.restoring.insert(name);
+                    }
+                    Err(error) => {
+                        pass.failed.insert(name, error);
+                    }
                 }
                 done += 1;
                 report(Copied::Logs { done, total: pass.logs });
             }
+
+            // A pass without a deadline waits for the probes of the stalled logs, and copies those logs again.
             if deadline.is_none() {
-                let waited = self.probes.finish().await.into_iter();
-                logs = waited.map(|(name, outcome)| (name, outcome.map(|()| true))).collect();
+                logs = self.probes.finish().await;
             }
         }
         pass.unconfirmed = mem::take(&mut unconfirmed.lock());
@@ -192,11 +214,12 @@ impl Archiver {
         if self.rate == 0 {
             return;
         }
-        let (now, cost) =
-            (Instant::now(), Duration::from_secs_f64(bytes as f64 / self.rate as f64));
+        let now = Instant::now();
+        let cost = Duration::from_secs_f64(bytes as f64 / self.rate as f64);
         let until = {
             let mut paid_at = self.paid_at.lock();
-            *paid_at = now.checked_sub(CATCH_UP).unwrap_or(now).max(*paid_at) + cost;
+            let earliest = now.checked_sub(CATCH_UP).unwrap_or(now);
+            *paid_at = earliest.max(*paid_at) + cost;
             *paid_at
         };
         if until > now + BURST {
@@ -212,7 +235,10 @@ impl Pattern {
 
     /// Returns whether the pattern stands for a name.
     pub fn matches(&self, name: &str) -> bool {
-        self.0.strip_suffix('*').map_or(self.0 == name, |prefix| name.starts_with(prefix))
+        match self.0.strip_suffix('*') {
+            Some(prefix) => name.starts_with(prefix),
+            None => self.0 == name,
+        }
     }
 }
 
@@ -226,9 +252,8 @@ impl FromStr for Pattern {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match text.strip_suffix('*').unwrap_or(text) {
-            "" if text == "*" => {}
-            name => check_name(name)?,
+        if text != "*" {
+            check_name(text.strip_suffix('*').unwrap_or(text))?;
         }
         Ok(Self(text.to_owned()))
     }

@@ -17,7 +17,7 @@ const LISTINGS_MAX: usize = 16;
 /// The logs of an archive, or those that have had one name.
 #[derive(Debug, Default)]
 pub struct Contents {
-    /// They are sorted.
+    /// The logs, in sorted order.
     pub logs: Vec<LogIdentity>,
     /// The paths of the folders that may be logs, but cannot be read. The error is [`Error::Metadata`] if their names are
     /// not understood.
@@ -30,16 +30,19 @@ impl Contents {
     /// Returns the logs that have had a name. Fails if the name's folder, or one in it, is unreadable.
     pub(crate) fn all_named(&self, name: &str) -> Result<&[LogIdentity], Error> {
         self.check_readable(|folder| folder == names::escape(name))?;
-        let later = &self.logs[self.logs.partition_point(|log| log.name.as_str() < name)..];
-        Ok(&later[..later.partition_point(|log| log.name == name)])
+        let start = self.logs.partition_point(|log| log.name.as_str() < name);
+        let end = self.logs.partition_point(|log| log.name.as_str() <= name);
+        Ok(&self.logs[start..end])
     }
 
     /// Fails if records of a log may be under another name: one that has the log's id, or one that no log can have.
     pub(crate) fn check_not_renamed(&self, log: &LogIdentity) -> Result<(), Error> {
-        let is_renamed =
-            |it: &&LogIdentity| (it.id, it.cluster) == (log.id, log.cluster) && it.name != log.name;
+        let is_renamed = |other: &&LogIdentity| {
+            other.id == log.id && other.cluster == log.cluster && other.name != log.name
+        };
         if let Some(renamed) = self.logs.iter().find(is_renamed) {
-            let (found, name) = (names::folder(renamed), &log.name);
+            let found = names::folder(renamed);
+            let name = &log.name;
             return Err(Error::Invalid(format!(
                 "the folder {found} has the id of log {name}: if it was renamed, undo that; otherwise move it out \
                  of the archive while you restore {name}"
@@ -50,9 +53,15 @@ impl Contents {
 
     /// Fails if one of some folders directly in `logs` is unreadable, or has a folder that is.
     fn check_readable(&self, is_wanted: impl Fn(&str) -> bool) -> Result<(), Error> {
-        let mut all = self.unreadable.iter();
-        let found = all.find(|(path, _)| path.split('/').nth(1).is_some_and(&is_wanted));
-        found.map_or(Ok(()), |(_, error)| Err(error.clone()))
+        for (path, error) in &self.unreadable {
+            // The path is `logs/<name>`, or `logs/<name>/<id>`.
+            if let Some(escaped_name) = path.split('/').nth(1)
+                && is_wanted(escaped_name)
+            {
+                return Err(error.clone());
+            }
+        }
+        Ok(())
     }
 }
 
@@ -71,7 +80,11 @@ impl Archive {
             all = self.contents_of(&names::escape(name), Some(name.to_owned())).await?;
         } else {
             let list = |escaped: String| {
-                async move { (self.contents_of(&escaped, names::unescape(&escaped)).await, escaped) }.boxed()
+                async move {
+                    let found = self.contents_of(&escaped, names::unescape(&escaped)).await;
+                    (found, escaped)
+                }
+                .boxed()
             };
             let folders = self.folders(LOGS, &mut all.ignored).await?;
             let mut listings = stream::iter(folders).map(list).buffered(LISTINGS_MAX);
@@ -90,13 +103,17 @@ impl Archive {
         Ok(all)
     }
 
+    /// Lists the logs in the folder `logs/<escaped>`. `name` is their unescaped name, if that is known.
     async fn contents_of(&self, escaped: &str, name: Option<String>) -> Result<Contents, Error> {
-        let (folder, mut contents) = (format!("{LOGS}/{escaped}"), Contents::default());
+        let folder = format!("{LOGS}/{escaped}");
+        let mut contents = Contents::default();
         if name.is_none() && !names::is_cut(escaped) {
             self.note_unknown(folder, &mut contents).await?;
             return Ok(contents);
         }
         let ids = self.folders(&folder, &mut contents.ignored).await?;
+
+        // If a file has the name of a log's folder, and that folder is missing, the log counts as unreadable.
         let replaces_folder = |path: &mut String| {
             let id = &path[folder.len() + 1..];
             names::parse_folder_id(id).is_some() && !ids.iter().any(|it| it == id)
@@ -107,6 +124,7 @@ impl Archive {
             );
             contents.unreadable.push((path, Error::Metadata(why)));
         }
+
         let name = match name {
             None => self.whole_name(escaped, &ids).await?,
             name => name,
@@ -115,7 +133,9 @@ impl Archive {
             let path = format!("{folder}/{id}");
             match names::parse_folder_id(&id) {
                 Some((cluster, id)) => {
-                    contents.logs.extend(name.clone().map(|name| LogIdentity { name, cluster, id }))
+                    if let Some(name) = &name {
+                        contents.logs.push(LogIdentity { name: name.clone(), cluster, id });
+                    }
                 }
                 None => self.note_unknown(path, &mut contents).await?,
             }
@@ -165,13 +185,16 @@ impl Archive {
                 corrupt = Some(self.unusable(&path, &flaw));
             }
         }
-        corrupt.map_or(Ok(None), Err)
+        match corrupt {
+            Some(error) => Err(error),
+            None => Ok(None),
+        }
     }
 
     /// Returns the names of the folders in a folder, and notes the paths of its files.
     async fn folders(&self, folder: &str, files: &mut Vec<String>) -> Result<Vec<String>, Error> {
-        let (mut pages, mut folders) =
-            (Pages::new(self, folder.to_owned(), LARGE_PAGE), Vec::new());
+        let mut pages = Pages::new(self, folder.to_owned(), LARGE_PAGE);
+        let mut folders = Vec::new();
         while let Some(page) = pages.next().await? {
             for Entry { name, bytes } in page.into_iter().filter(|entry| !entry.is_hidden()) {
                 match bytes {

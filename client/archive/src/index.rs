@@ -65,14 +65,22 @@ impl Index {
             object,
         };
         let parts: Vec<_> = objects.into_iter().map(whole).collect();
-        let (mut divergences, mut furthest) = (Vec::new(), (0, 0));
+
+        // An epoch diverges if it begins before the end of the lower epoch that reaches furthest.
+        let mut divergences = Vec::new();
+        let mut furthest_end = 0;
+        let mut furthest_epoch = 0;
         for (epoch, positions) in epochs(&parts, &starts) {
-            let (end, lower) = furthest;
-            if positions.start < end {
-                divergences
-                    .push(Divergence { positions: positions.start..end, epochs: [lower, epoch] });
+            if positions.start < furthest_end {
+                divergences.push(Divergence {
+                    positions: positions.start..furthest_end,
+                    epochs: [furthest_epoch, epoch],
+                });
             }
-            furthest = furthest.max((positions.end, epoch));
+            if positions.end >= furthest_end {
+                furthest_end = positions.end;
+                furthest_epoch = epoch;
+            }
         }
         Self { log, starts, parts, divergences }
     }
@@ -81,15 +89,26 @@ impl Index {
     /// Returns `None` if the branch names an epoch that is not a side of the first divergence.
     fn rivals(&self, branch: Branch) -> Option<BTreeSet<u64>> {
         let Branch::Of(chosen) = branch else { return Some(BTreeSet::new()) };
-        self.divergences.first().filter(|it| it.epochs.contains(&chosen))?;
-        let (mut rivals, mut other_ends, mut end) = (BTreeSet::new(), Vec::new(), 0);
+        let first_divergence = self.divergences.first()?;
+        if !first_divergence.epochs.contains(&chosen) {
+            return None;
+        }
+
+        // For example, epoch 7 has 10..15 and is chosen, and epoch 8 has 10..20. An epoch 9 that begins at 15 continues
+        // the branch. Epoch 8 is a rival, and so is an epoch 11 that begins at 20.
+        let mut rivals = BTreeSet::new();
+        let mut branch_end = 0;
+        let mut other_ends = Vec::new();
         for (epoch, positions) in epochs(&self.parts, &self.starts) {
             let follows = |end: &u64| *end <= positions.start && is_gap(&(*end..positions.start));
-            if epoch == chosen || epoch > chosen && follows(&end) && !other_ends.iter().any(follows)
-            {
-                end = positions.end;
+            let continues_only_branch =
+                epoch > chosen && follows(&branch_end) && !other_ends.iter().any(follows);
+            if epoch == chosen || continues_only_branch {
+                branch_end = positions.end;
             } else {
-                rivals.extend((epoch > chosen).then_some(epoch));
+                if epoch > chosen {
+                    rivals.insert(epoch);
+                }
                 other_ends.push(positions.end);
             }
         }
@@ -102,13 +121,16 @@ impl Index {
         let Some(rivals) = branch.and_then(|it| self.rivals(it)) else { return self };
         self.parts.retain(|part| !rivals.contains(&part.object.epoch));
         self.starts.retain(|start| !rivals.contains(&start.epoch));
-        let (mut ends, mut end) = (BTreeMap::new(), u64::MAX);
+
+        // The cutoff of an epoch is the lowest position at which a higher epoch begins.
+        let mut cutoffs = BTreeMap::new();
+        let mut cutoff = u64::MAX;
         for (epoch, positions) in epochs(&self.parts, &self.starts).into_iter().rev() {
-            ends.insert(epoch, end);
-            end = end.min(positions.start);
+            cutoffs.insert(epoch, cutoff);
+            cutoff = cutoff.min(positions.start);
         }
         self.parts.retain_mut(|Part { object, positions, .. }| {
-            positions.end = positions.end.min(ends[&object.epoch]);
+            positions.end = positions.end.min(cutoffs[&object.epoch]);
             !positions.is_empty()
         });
         Self { divergences: Vec::new(), ..self }
@@ -130,11 +152,15 @@ impl Index {
         first..self.parts.iter().map(|part| part.positions.end).max().unwrap_or(first)
     }
 
-    /// Returns the positions between those that no object has, except for the gaps of the log itself.
+    /// Returns the ranges within [`Self::positions`] that no object has, except for the gaps of the log itself.
     pub fn holes(&self) -> Vec<Range<u64>> {
-        let (mut holes, mut end) = (Vec::new(), self.positions().start);
+        let mut holes = Vec::new();
+        let mut end = self.positions().start;
         for Part { positions, .. } in &self.parts {
-            holes.extend(Some(end..positions.start).filter(|it| !it.is_empty() && !is_gap(it)));
+            let missing = end..positions.start;
+            if !missing.is_empty() && !is_gap(&missing) {
+                holes.push(missing);
+            }
             end = end.max(positions.end);
         }
         holes
@@ -148,22 +174,27 @@ impl Index {
     /// Returns the positions that an origin might supply: the holes, and those before and after all objects.
     fn lacking(&self) -> Vec<Range<u64>> {
         let Range { start, end } = self.positions();
-        let (before, after) = (Some(0..start), Some(end..u64::MAX));
-        before.into_iter().chain(self.holes()).chain(after).filter(|it| !it.is_empty()).collect()
+        let mut lacking = self.holes();
+        lacking.insert(0, 0..start);
+        lacking.push(end..u64::MAX);
+        lacking.retain(|range| !range.is_empty());
+        lacking
     }
 
     /// Fills the positions that this index lacks with the records of an origin, up to `end`.
     pub(crate) fn inherit(&mut self, origin: &Self, end: u64) {
         for lacking in self.lacking() {
-            let within = |it: &Range<u64>| {
-                Some(it.start.max(lacking.start)..it.end.min(lacking.end).min(end))
-                    .filter(|it| !it.is_empty())
-            };
-            let part = |it: &Part| Some(Part { positions: within(&it.positions)?, ..it.clone() });
-            self.parts.extend(origin.parts.iter().filter_map(part));
-            let divergence =
-                |it: &Divergence| Some(Divergence { positions: within(&it.positions)?, ..*it });
-            self.divergences.extend(origin.divergences.iter().filter_map(divergence));
+            let wanted = lacking.start..lacking.end.min(end);
+            for part in &origin.parts {
+                if let Some(positions) = overlap(&part.positions, &wanted) {
+                    self.parts.push(Part { positions, ..part.clone() });
+                }
+            }
+            for divergence in &origin.divergences {
+                if let Some(positions) = overlap(&divergence.positions, &wanted) {
+                    self.divergences.push(Divergence { positions, epochs: divergence.epochs });
+                }
+            }
         }
         self.parts.sort_by_key(|part| part.positions.start);
     }
@@ -195,26 +226,40 @@ impl Index {
         let ahead = self.divergences.iter().filter(|it| start < it.positions.end);
         let divergence = ahead.min_by_key(|it| it.positions.start);
         let limit = divergence.map_or(end, |it| it.positions.start.min(end));
-        let (mut parts, mut next, mut rest) = (Vec::new(), start, &self.parts[..]);
+
+        // Of the parts that begin at or before `next`, take the one that reaches furthest.
+        let mut parts = Vec::new();
+        let mut next = start;
+        let mut rest = &self.parts[..];
         while next < limit {
-            let begun;
-            (begun, rest) = rest.split_at(rest.partition_point(|it| it.positions.start <= next));
-            let longest = begun.iter().max_by_key(|it| it.positions.end);
-            let Some(part) = longest.filter(|it| next < it.positions.end) else { break };
+            let begun_count = rest.partition_point(|part| part.positions.start <= next);
+            let (begun, later) = rest.split_at(begun_count);
+            rest = later;
+            let Some(part) = begun.iter().max_by_key(|part| part.positions.end) else { break };
+            if part.positions.end <= next {
+                break;
+            }
             let positions = next..part.positions.end.min(limit);
             next = positions.end;
             parts.push(Part { positions, ..part.clone() });
         }
+        if next >= end {
+            return Plan { parts, end: next, obstacle: None };
+        }
+
         let log = self.log.name.clone();
-        let to = rest.first().map_or(u64::MAX, |part| part.positions.start);
-        let obstacle = (next < end).then_some(match divergence {
-            Some(Divergence { positions, epochs }) if positions.contains(&next) => {
-                Error::Diverged { log, from: next, to: positions.end, epochs: *epochs }
-            }
-            _ if rest.len() == self.parts.len() => Error::Trimmed { log, first: to },
-            _ => Error::Lost { log, from: next, to },
-        });
-        Plan { parts, end: next, obstacle }
+        let resume_at = rest.first().map_or(u64::MAX, |part| part.positions.start);
+        let is_before_all_parts = rest.len() == self.parts.len();
+        let obstacle = if let Some(Divergence { positions, epochs }) = divergence
+            && positions.contains(&next)
+        {
+            Error::Diverged { log, from: next, to: positions.end, epochs: *epochs }
+        } else if is_before_all_parts {
+            Error::Trimmed { log, first: resume_at }
+        } else {
+            Error::Lost { log, from: next, to: resume_at }
+        };
+        Plan { parts, end: next, obstacle: Some(obstacle) }
     }
 }
 
@@ -223,7 +268,13 @@ pub(crate) const fn is_gap(positions: &Range<u64>) -> bool {
     (positions.end - positions.start).is_multiple_of(GAP)
 }
 
-/// Returns the first and the last position of each epoch.
+/// Returns the positions that are in both ranges, if there are any.
+fn overlap(one: &Range<u64>, other: &Range<u64>) -> Option<Range<u64>> {
+    let shared = one.start.max(other.start)..one.end.min(other.end);
+    if shared.is_empty() { None } else { Some(shared) }
+}
+
+/// Returns the range of positions that each epoch spans.
 fn epochs(parts: &[Part], starts: &[EpochStart]) -> BTreeMap<u64, Range<u64>> {
     let mut epochs = BTreeMap::new();
     for Part { object, positions, .. } in parts {

@@ -90,8 +90,10 @@ impl Lineage {
         origin: Option<Origin>,
     ) -> Result<(), Error> {
         self.read_folder(archive, log).await?;
-        let known = &mut self.folders.get_mut(log).expect("the log was just read").origin;
-        *known = known.take().or(origin);
+        let folder = self.folders.get_mut(log).expect("the log was just read");
+        if folder.origin.is_none() {
+            folder.origin = origin;
+        }
         self.read_origins(archive, log).await
     }
 
@@ -122,53 +124,76 @@ impl Lineage {
 
     /// Reads the folder of a log, unless it is known.
     async fn read_folder(&mut self, archive: &Archive, log: &LogIdentity) -> Result<(), Error> {
-        if self.folders.contains_key(log) {
-            return self.unlisted.get(log).cloned().map_or(Ok(()), Err);
+        if let Some(refusal) = self.unlisted.get(log) {
+            return Err(refusal.clone());
         }
-        let mut outline = match self.is_skimmed {
-            true => Listing::open(archive, log).await?.into_outline(),
-            false => archive.outline(log).await?,
+        if self.folders.contains_key(log) {
+            return Ok(());
+        }
+
+        let mut outline = if self.is_skimmed {
+            Listing::open(archive, log).await?.into_outline()
+        } else {
+            archive.outline(log).await?
         };
         let mut last = first_usable(archive, log, outline.last.clone().into()).await?;
         // A skim lists only the oldest objects, which a lifecycle rule moves to cold storage first. If the bucket
         // refuses them, list the whole folder and try the newest objects.
-        if last.is_err() && self.is_skimmed {
+        if matches!(last, Sample::Refused(_)) && self.is_skimmed {
             outline = archive.outline(log).await?;
             last = first_usable(archive, log, outline.last.clone().into()).await?;
         }
-        let refusal = last.as_ref().err().cloned();
-        let last = last.ok().flatten();
-        let origin = last.as_ref().and_then(ObjectRecords::origin);
-        let time_ms = last.map_or(0, |last| last.last_time_ms());
-        self.folders.insert(log.clone(), Folder { outline, origin, time_ms, refusal });
+
+        let mut folder = Folder { outline, origin: None, time_ms: 0, refusal: None };
+        match last {
+            Sample::Usable(records) => {
+                folder.origin = records.origin();
+                folder.time_ms = records.last_time_ms();
+            }
+            Sample::Refused(refusal) => folder.refusal = Some(refusal),
+            Sample::NoneUsable => {}
+        }
+        self.folders.insert(log.clone(), folder);
         Ok(())
     }
 
     /// Fails if the bucket has refused the objects that say where one of the logs came from.
     pub(crate) fn check_links(&self) -> Result<(), Error> {
-        self.folders.values().find_map(|it| it.refusal.clone()).map_or(Ok(()), Err)
+        for folder in self.folders.values() {
+            if let Some(refusal) = &folder.refusal {
+                return Err(refusal.clone());
+            }
+        }
+        Ok(())
     }
 
     /// Fails if the bucket has refused to list an origin.
     pub(crate) fn check_origins(&self) -> Result<(), Error> {
-        self.unlisted.values().next().cloned().map_or(Ok(()), Err)
+        match self.unlisted.values().next() {
+            Some(refusal) => Err(refusal.clone()),
+            None => Ok(()),
+        }
     }
 
     /// Says what the folders have that could not be used.
     pub fn warnings(&self) -> Vec<String> {
-        let of_folder = |(log, Folder { outline, refusal, .. }): (&LogIdentity, &Folder)| {
-            let refusal = refusal.as_ref().map(|why| {
-                format!("the origin and the times of log {} are unknown: {why}", log.name)
-            });
-            let ignored = outline.ignored.as_ref().map(|(count, file)| {
-                format!("the folder of log {} has files that are no objects ({count}), such as {file}, so records may be missing", log.name)
-            });
-            refusal.into_iter().chain(ignored)
-        };
-        let unlisted = self.unlisted.iter().map(|(log, why)| {
-            format!("the records of the origin {} are left out: {why}", log.name)
-        });
-        self.folders.iter().flat_map(of_folder).chain(unlisted).collect()
+        let mut warnings = Vec::new();
+        for (log, folder) in &self.folders {
+            let name = &log.name;
+            if let Some(why) = &folder.refusal {
+                warnings.push(format!("the origin and the times of log {name} are unknown: {why}"));
+            }
+            if let Some((count, file)) = &folder.outline.ignored {
+                warnings.push(format!(
+                    "the folder of log {name} has files that are no objects ({count}), such as {file}, so records may \
+                     be missing"
+                ));
+            }
+        }
+        for (log, why) in &self.unlisted {
+            warnings.push(format!("the records of the origin {} are left out: {why}", log.name));
+        }
+        warnings
     }
 
     /// Returns the outline of one of the logs, without its origins.
@@ -189,7 +214,8 @@ impl Lineage {
         log: &LogIdentity,
     ) -> Result<Option<SystemTime>, Error> {
         let first = first_usable(archive, log, self.outline(log).first.clone()).await?;
-        Ok(first.ok().flatten().and_then(|mut records| records.next()).map(|record| record.time))
+        let Sample::Usable(mut records) = first else { return Ok(None) };
+        Ok(records.next().map(|record| record.time))
     }
 
     /// Returns all archived records of one of the logs: its own, and those of its origins before the end of each link.
@@ -221,14 +247,15 @@ impl Lineage {
 
     /// Returns those of some logs with one name that no other one is known to have replaced.
     pub fn newest<'a>(&self, logs: &'a BTreeSet<LogIdentity>) -> Vec<&'a LogIdentity> {
-        let follows = |one: &LogIdentity, other: &LogIdentity| {
-            (&one.name, one.cluster) == (&other.name, other.cluster) && one.id > other.id
-        };
-        let replaces = |one: &LogIdentity, other: &LogIdentity| {
-            follows(one, other)
-                || self.origins(one).any(|it| it.log == *other || follows(&it.log, other))
-        };
-        logs.iter().filter(|log| !logs.iter().any(|it| it != *log && replaces(it, log))).collect()
+        let is_replaced =
+            |log: &LogIdentity| logs.iter().any(|other| other != log && self.replaces(other, log));
+        logs.iter().filter(|log| !is_replaced(log)).collect()
+    }
+
+    /// Returns whether `log` descends from `old`, or whether `log` or one of its origins has reused the name of `old`.
+    fn replaces(&self, log: &LogIdentity, old: &LogIdentity) -> bool {
+        reuses_name(log, old)
+            || self.origins(log).any(|origin| origin.log == *old || reuses_name(&origin.log, old))
     }
 
     /// Returns whether a log has objects of its own.
@@ -247,20 +274,33 @@ impl Lineage {
     }
 }
 
-/// Fetches the first usable object of a list. Unusable objects are skipped: a read of their records reports them. The
-/// inner error is the bucket's refusal, if no object is usable.
+/// Returns whether `log` was created after `old`, with the same name and in the same cluster.
+fn reuses_name(log: &LogIdentity, old: &LogIdentity) -> bool {
+    log.name == old.name && log.cluster == old.cluster && log.id > old.id
+}
+
+/// The result of [`first_usable`].
+enum Sample {
+    Usable(Box<ObjectRecords>),
+    /// No object is usable, and the bucket has refused at least one.
+    Refused(Error),
+    /// No object is usable, although the bucket has refused none.
+    NoneUsable,
+}
+
+/// Fetches the first usable object of a list. Unusable objects are skipped: a read of their records reports them.
 async fn first_usable(
     archive: &Archive,
     log: &LogIdentity,
     objects: Vec<ObjectName>,
-) -> Result<Result<Option<ObjectRecords>, Error>, Error> {
-    let mut outcome = Ok(None);
+) -> Result<Sample, Error> {
+    let mut outcome = Sample::NoneUsable;
     for object in objects {
         match archive.fetch(log.clone(), object).await {
-            Ok(Ok(records)) => return Ok(Ok(Some(records))),
+            Ok(Ok(records)) => return Ok(Sample::Usable(Box::new(records))),
             Ok(Err(_)) => {}
             Err(error) if error.is_retryable() => return Err(error),
-            Err(refusal) => outcome = Err(refusal),
+            Err(refusal) => outcome = Sample::Refused(refusal),
         }
     }
     Ok(outcome)

@@ -62,29 +62,40 @@ impl Listing {
     pub(crate) async fn open(archive: &Archive, log: &LogIdentity) -> Result<Self, Error> {
         // Read the marker first. Its timeout is shorter than that of a listing, so a hung archive is detected sooner.
         archive.id().await?;
-        let (rest, (starts, first, ignored)) =
-            (Some(Pages::of(archive, log, PAGE)), Default::default());
-        let mut listing =
-            Self { archive: archive.clone(), log: log.clone(), starts, first, ignored, rest };
-        listing.extend(SMALL_FOLDER).await.map(|()| listing)
+        let mut listing = Self {
+            archive: archive.clone(),
+            log: log.clone(),
+            starts: Vec::new(),
+            first: Vec::new(),
+            ignored: None,
+            rest: Some(Pages::of(archive, log, PAGE)),
+        };
+        listing.extend(SMALL_FOLDER).await?;
+        Ok(listing)
     }
 
     /// Lists the rest of the folder too. A window may omit objects that others overlap, and these are needed once a
     /// branch or an unusable object excludes the others.
     pub(crate) async fn complete(&mut self) -> Result<(), Error> {
-        self.rest.iter_mut().for_each(|pages| pages.limit = LARGE_PAGE);
+        if let Some(pages) = &mut self.rest {
+            pages.limit = LARGE_PAGE;
+        }
         self.extend(usize::MAX).await
     }
 
     /// Lists pages until it has more than this many objects.
     async fn extend(&mut self, objects_max: usize) -> Result<(), Error> {
-        while let Some(pages) = self.rest.as_mut().filter(|_| self.first.len() <= objects_max) {
+        while let Some(pages) = &mut self.rest
+            && self.first.len() <= objects_max
+        {
             let Some(page) = pages.next().await? else {
                 self.rest = None;
                 break;
             };
             for entry in page {
-                self.first.extend(sort(entry, &mut self.starts, &mut self.ignored));
+                if let Some(object) = classify(entry, &mut self.starts, &mut self.ignored) {
+                    self.first.push(object);
+                }
             }
         }
         Ok(())
@@ -93,27 +104,36 @@ impl Listing {
     /// Returns the outline of the objects that were listed.
     pub(crate) fn into_outline(self) -> Outline {
         let mut outline = Outline::of(Index::new(self.log, self.first.clone(), Vec::new()));
-        self.first.iter().for_each(|object| outline.count(object, 0));
+        for object in &self.first {
+            outline.count(object, 0);
+        }
         Outline { ignored: self.ignored, ..outline }
     }
 
     /// Returns an index of the objects around a position, and the later position up to which that index is complete.
     pub(crate) async fn window(&self, position: u64) -> Result<(Index, u64), Error> {
         let index = |objects| Index::new(self.log.clone(), objects, self.starts.clone());
-        let listed_end =
-            self.first.last().filter(|_| self.rest.is_some()).map_or(u64::MAX, |it| it.first);
-        if position < listed_end || self.rest.is_none() {
+        if self.rest.is_none() {
+            return Ok((index(self.first.clone()), u64::MAX));
+        }
+        let listed_end = self.first.last().map_or(u64::MAX, |object| object.first);
+        if position < listed_end {
             return Ok((index(self.first.clone()), listed_end));
         }
+
         let (mut objects, end) = self.around(listed_end, position).await?;
         if !objects.iter().any(|it| (it.first..it.end).contains(&position)) {
             // No nearby object contains the position. Objects may overlap, so a long object that begins much earlier
             // still may. Search as far back as the longest possible object.
             let mut pages = self.pages_from(position.saturating_sub(OBJECT_RECORDS_MAX));
-            let listed = objects.first().map_or(position, |it| it.first);
-            while let Some(page) = pages.next_objects().await?.filter(|it| it[0].first <= listed) {
-                let earlier = page.into_iter().filter(|it| it.first <= listed);
-                objects.extend(earlier.max_by_key(|it| it.end));
+            let window_start = objects.first().map_or(position, |object| object.first);
+            while let Some(page) = pages.next_objects().await?
+                && page[0].first <= window_start
+            {
+                let earlier = page.into_iter().filter(|object| object.first <= window_start);
+                if let Some(furthest) = earlier.max_by_key(|object| object.end) {
+                    objects.push(furthest);
+                }
             }
         }
         // Add the folder's first object, so that a missing position counts as a hole, and not as being before the start
@@ -126,7 +146,8 @@ impl Listing {
     /// is complete. The caller knows that an object begins at `low`, which is at most `position`.
     async fn around(&self, mut low: u64, position: u64) -> Result<(Vec<ObjectName>, u64), Error> {
         // Invariant: no object begins in `high..=position`. The search goes back in growing steps, and then bisects.
-        let (mut high, mut step) = (position.saturating_add(1), PAGE as u64 / 2);
+        let mut high = position.saturating_add(1);
+        let mut step = PAGE as u64 / 2;
         loop {
             let probe = high.saturating_sub(step).max(low + (high - low) / 2);
             let mut pages = self.pages_from(probe);
@@ -134,23 +155,27 @@ impl Listing {
             // If no object begins in `probe..=position`, go further back. Stop at `low` in any case, because the object
             // there may have expired.
             if objects.first().is_none_or(|it| position < it.first) && low < probe {
-                (high, step) = (probe, step.saturating_mul(16));
+                high = probe;
+                step = step.saturating_mul(16);
                 continue;
             }
             // Keep listing until an object begins after `probe`: whole pages may have objects with the same first
             // position.
             for page in 0.. {
-                match objects.last().map(|last| last.first) {
-                    Some(last) if position < last => return Ok((objects, last)),
-                    Some(last) if page > 0 && last > probe => {
-                        (low, high) = (last, high.max(last + 1));
+                if let Some(last) = objects.last().map(|object| object.first) {
+                    if position < last {
+                        return Ok((objects, last));
+                    }
+                    if page > 0 && last > probe {
+                        low = last;
+                        high = high.max(last + 1);
                         break;
                     }
-                    _ => match pages.next_objects().await? {
-                        Some(next) => objects.extend(next),
-                        None => return Ok((objects, u64::MAX)),
-                    },
                 }
+                let Some(next) = pages.next_objects().await? else {
+                    return Ok((objects, u64::MAX));
+                };
+                objects.extend(next);
             }
         }
     }
@@ -165,18 +190,25 @@ impl Archive {
     /// Lists a whole folder, in constant memory.
     pub async fn outline(&self, log: &LogIdentity) -> Result<Outline, Error> {
         self.id().await?;
-        let (mut pages, mut starts) = (Pages::of(self, log, LARGE_PAGE), Vec::new());
+        let mut pages = Pages::of(self, log, LARGE_PAGE);
+        let mut starts = Vec::new();
         let mut outline = Outline::of(Index::new(log.clone(), Vec::new(), Vec::new()));
         // Adjacent objects of an epoch are merged into one range. `open` holds the latest range of each epoch.
-        let (mut ranges, mut open) = (Vec::new(), BTreeMap::<u64, ObjectName>::new());
+        let mut ranges = Vec::new();
+        let mut open = BTreeMap::<u64, ObjectName>::new();
         while let Some(page) = pages.next().await? {
             for entry in page {
                 let bytes = entry.bytes.unwrap_or(0);
-                let Some(object) = sort(entry, &mut starts, &mut outline.ignored) else { continue };
+                let Some(object) = classify(entry, &mut starts, &mut outline.ignored) else {
+                    continue;
+                };
                 outline.count(&object, bytes);
-                match open.get_mut(&object.epoch).filter(|range| object.first <= range.end) {
-                    Some(range) => range.end = range.end.max(object.end),
-                    None => ranges.extend(open.insert(object.epoch, object)),
+                if let Some(range) = open.get_mut(&object.epoch)
+                    && object.first <= range.end
+                {
+                    range.end = range.end.max(object.end);
+                } else if let Some(previous) = open.insert(object.epoch, object) {
+                    ranges.push(previous);
                 }
             }
         }
@@ -223,8 +255,11 @@ impl Outline {
     }
 
     pub(crate) fn count(&mut self, object: &ObjectName, bytes: u64) {
-        (self.objects, self.bytes) = (self.objects + 1, self.bytes.saturating_add(bytes));
-        self.first.extend((self.first.len() < SAMPLES).then(|| object.clone()));
+        self.objects += 1;
+        self.bytes = self.bytes.saturating_add(bytes);
+        if self.first.len() < SAMPLES {
+            self.first.push(object.clone());
+        }
         self.last.truncate(SAMPLES - 1);
         self.last.push_front(object.clone());
     }
@@ -261,28 +296,29 @@ impl Pages {
 
 /// Classifies an entry of a listing. An object is returned, the start of an epoch is added to `starts`, and any other
 /// entry that is not hidden is counted in `ignored`.
-fn sort(
+fn classify(
     entry: Entry,
     starts: &mut Vec<EpochStart>,
     ignored: &mut Option<(usize, String)>,
 ) -> Option<ObjectName> {
-    match (object(&entry), EpochStart::parse(&entry.name)) {
-        (Some(object), _) => return Some(object),
-        (None, Some(start)) => starts.push(start),
-        _ if entry.is_hidden() => {}
-        _ => {
-            let (count, example) = ignored.get_or_insert_with(|| (0, entry.name.clone()));
-            *count += 1;
-            if !names::resembles_object(example) {
-                *example = entry.name;
-            }
+    if let Some(object) = object(&entry) {
+        return Some(object);
+    }
+    if let Some(start) = EpochStart::parse(&entry.name) {
+        starts.push(start);
+    } else if !entry.is_hidden() {
+        let (count, example) = ignored.get_or_insert_with(|| (0, entry.name.clone()));
+        *count += 1;
+        if !names::resembles_object(example) {
+            *example = entry.name;
         }
     }
     None
 }
 
 fn object(entry: &Entry) -> Option<ObjectName> {
-    entry.bytes.and_then(|_| ObjectName::parse(&entry.name))
+    let is_file = entry.bytes.is_some();
+    if is_file { ObjectName::parse(&entry.name) } else { None }
 }
 
 #[cfg(test)]

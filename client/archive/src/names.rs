@@ -62,13 +62,18 @@ impl ObjectName {
     /// Returns none for a name that no archiver gives an object.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-');
-        let mut number = || parts.next()?.parse().ok();
-        let (first, end, epoch) = (number()?, number()?, number()?);
-        let hash = parts
-            .next()
-            .filter(|it| it.len() == 64 && it.bytes().all(|it| it.is_ascii_hexdigit()))?;
+        let first = parts.next()?.parse().ok()?;
+        let end = parts.next()?.parse().ok()?;
+        let epoch = parts.next()?.parse().ok()?;
+        let hash = parts.next()?;
+        let is_hash = hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if !is_hash || first >= end {
+            return None;
+        }
+
+        // The round trip rejects further parts, and numbers that do not have 20 digits.
         let name = Self { first, end, epoch, hash: hash.to_owned() };
-        (first < end && name.to_string() == text).then_some(name)
+        (name.to_string() == text).then_some(name)
     }
 
     /// Returns the object's path in the bucket.

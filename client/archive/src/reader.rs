@@ -29,7 +29,7 @@ type Fetch = JoinSet<Result<Result<ObjectRecords, Error>, Error>>;
 struct Reader {
     archive: Archive,
     /// The log itself, as if it were its own origin, and then the origins that are known.
-    folders: Vec<(Origin, Option<Listing>)>,
+    folders: Vec<Folder>,
     /// The future that finds the log's origins, or `None` once it has run.
     origins: Option<BoxFuture<'static, Result<Vec<Origin>, Error>>>,
     /// The positions that follow the parts.
@@ -42,6 +42,13 @@ struct Reader {
     unusable: Vec<(ObjectName, Error)>,
 }
 
+/// The folder of the log, or of one of its origins.
+struct Folder {
+    origin: Origin,
+    /// The listing, or `None` until the read needs the folder.
+    listing: Option<Listing>,
+}
+
 impl ArchiveSource for Archive {
     fn read(
         &self,
@@ -49,9 +56,10 @@ impl ArchiveSource for Archive {
         origin: BoxFuture<'static, Result<Option<Origin>, Error>>,
         positions: Range<u64>,
     ) -> Batches {
-        let (archive, own) = (self.clone(), log.clone());
+        let archive = self.clone();
+        let own = log.clone();
         let origins = async move { Lineage::origins_of(&archive, &own, origin.await?).await };
-        Reader::start(self, (log, None), origins.boxed(), positions)
+        Reader::start(self, log, None, origins.boxed(), positions)
     }
 }
 
@@ -59,20 +67,21 @@ impl Source {
     /// Yields every record of a range, or an error.
     pub fn read(&self, archive: &Archive, positions: Range<u64>) -> Batches {
         let Self { log, branch, origins } = self.clone();
-        Reader::start(archive, (log, branch), ok(origins).boxed(), positions)
+        Reader::start(archive, log, branch, ok(origins).boxed(), positions)
     }
 }
 
 impl Reader {
     fn start(
         archive: &Archive,
-        (log, branch): (LogIdentity, Option<Branch>),
+        log: LogIdentity,
+        branch: Option<Branch>,
         origins: BoxFuture<'static, Result<Vec<Origin>, Error>>,
         positions: Range<u64>,
     ) -> Batches {
         let reader = Self {
             archive: archive.clone(),
-            folders: vec![(Origin { log, end: u64::MAX, branch }, None)],
+            folders: vec![Folder { origin: Origin { log, end: u64::MAX, branch }, listing: None }],
             origins: Some(origins),
             rest: positions,
             records: Box::new(std::iter::empty()),
@@ -99,8 +108,11 @@ impl Reader {
                 self.plan().await?;
                 continue;
             };
-            let fetched = fetch.join_next().await.and_then(Result::ok);
-            match fetched.ok_or(Error::RuntimeEnded { begun: true })?? {
+
+            let Some(Ok(fetched)) = fetch.join_next().await else {
+                return Err(Error::RuntimeEnded { begun: true });
+            };
+            match fetched? {
                 Ok(records) => {
                     self.records =
                         Box::new(records.filter(move |it| positions.contains(&it.position)));
@@ -109,7 +121,8 @@ impl Reader {
                 // Plan again without the unusable object, because another object may have the same records.
                 Err(error) => {
                     self.unusable.push((object, error));
-                    (self.rest.start, self.parts) = (positions.start, Vec::new().into_iter());
+                    self.rest.start = positions.start;
+                    self.parts = Vec::new().into_iter();
                     self.fetches.clear();
                 }
             }
@@ -118,37 +131,51 @@ impl Reader {
 
     /// Chooses the next parts. Fails if the next position cannot be read.
     async fn plan(&mut self) -> Result<(), Error> {
-        let (from, (index, known_end)) = (self.rest.start, self.window().await?);
+        let from = self.rest.start;
+        let (index, known_end) = self.window().await?;
         let Plan { parts, end, obstacle } = index.plan(from..self.rest.end.min(known_end));
-        if let Some(obstacle) = obstacle.filter(|_| parts.is_empty()) {
+        if let Some(obstacle) = obstacle
+            && parts.is_empty()
+        {
             // If an unusable object covers the position, return its error. The records are not known to be lost.
-            let mut unusable = mem::take(&mut self.unusable).into_iter();
-            let cause = unusable.find(|(it, _)| (it.first..it.end).contains(&from));
-            return Err(cause.map_or(obstacle, |(_, error)| error));
+            for (object, error) in mem::take(&mut self.unusable) {
+                if (object.first..object.end).contains(&from) {
+                    return Err(error);
+                }
+            }
+            return Err(obstacle);
         }
-        (self.parts, self.rest.start) = (parts.into_iter(), end);
+        self.parts = parts.into_iter();
+        self.rest.start = end;
         Ok(())
     }
 
     /// Lists the objects around the next position: in the log's folder, and then in its origins until one has the
-    /// record.
+    /// record. Returns their index, and the position up to which that index is complete.
     async fn window(&mut self) -> Result<(Index, u64), Error> {
-        let (from, log) = (self.rest.start, self.folders[0].0.log.clone());
-        let (mut all, mut known_end) = (Index::new(log, Vec::new(), Vec::new()), u64::MAX);
+        let from = self.rest.start;
+        let log = self.folders[0].origin.log.clone();
+        let mut all = Index::new(log, Vec::new(), Vec::new());
+        let mut known_end = u64::MAX;
         let mut branch = None;
         for depth in 0.. {
-            if let Some(origins) = self.origins.take_if(|_| depth > 0) {
-                self.folders.extend(origins.await?.into_iter().map(|origin| (origin, None)));
+            if depth > 0
+                && let Some(find_origins) = self.origins.take()
+            {
+                for origin in find_origins.await? {
+                    self.folders.push(Folder { origin, listing: None });
+                }
             }
+            let Some(Folder { origin, listing }) = self.folders.get_mut(depth) else { break };
+
             // An origin that ends at or before `from` cannot have the record. It is still listed if no earlier record
             // is known yet, to find out whether `from` is in a hole or before the start of the archive.
-            let is_hole = !all.is_empty() && all.positions().start < from;
-            let is_needed = |end: u64| from < end || !is_hole && end > 0;
-            let Some((origin, listing)) =
-                self.folders.get_mut(depth).filter(|it| is_needed(it.0.end))
-            else {
+            let has_earlier_record = !all.is_empty() && all.positions().start < from;
+            let is_needed = from < origin.end || (!has_earlier_record && origin.end > 0);
+            if !is_needed {
                 break;
-            };
+            }
+
             let listing = match listing {
                 Some(listing) => listing,
                 None => listing.insert(Listing::open(&self.archive, &origin.log).await?),
@@ -159,9 +186,14 @@ impl Reader {
             }
             let (index, end) = listing.window(from.min(origin.end - 1)).await?;
             let mut index = index.resolve(branch);
-            self.unusable.iter().for_each(|(object, _)| index.exclude(object));
+            for (object, _) in &self.unusable {
+                index.exclude(object);
+            }
+
             all.inherit(&index, origin.end);
-            known_end = known_end.min(if end < origin.end { end } else { u64::MAX });
+            if end < origin.end {
+                known_end = known_end.min(end);
+            }
             if all.next_record(from) == Some(from) {
                 break;
             }
@@ -171,8 +203,9 @@ impl Reader {
 
     fn fetch_ahead(&mut self) {
         for part in self.parts.by_ref().take(FETCHES_MAX - self.fetches.len()) {
-            let (archive, log, object) =
-                (self.archive.clone(), LogIdentity::clone(&part.log), part.object.clone());
+            let archive = self.archive.clone();
+            let log = LogIdentity::clone(&part.log);
+            let object = part.object.clone();
             let mut fetch = Fetch::new();
             fetch.spawn(async move { archive.fetch(log, object).await });
             self.fetches.push_back((part, fetch));

@@ -58,8 +58,14 @@ struct Outage {
 
 impl Requests {
     pub(crate) fn new(bucket: Arc<dyn Bucket>, url: Arc<str>, on_wait: Option<OnWait>) -> Self {
-        let (listed, has_begun) = (AtomicUsize::new(0), AtomicBool::new(false));
-        Self { bucket, url, listed, on_wait, has_begun, outages: Mutex::default() }
+        Self {
+            bucket,
+            url,
+            listed: AtomicUsize::new(0),
+            on_wait,
+            has_begun: AtomicBool::new(false),
+            outages: Mutex::default(),
+        }
     }
 
     pub(crate) async fn create(&self) -> Result<(), Error> {
@@ -89,7 +95,10 @@ impl Requests {
     pub(crate) async fn get(&self, path: &str) -> Result<Option<Bytes>, Error> {
         let get = || async {
             let found = self.bucket.get(path, OBJECT_BYTES_MAX).await?;
-            self.check_mounted(found.is_none()).await.map(|()| found)
+            if found.is_none() {
+                self.check_mounted().await?;
+            }
+            Ok(found)
         };
         self.repeat(Kind::Get, &format!("read {path}"), get).await
     }
@@ -103,20 +112,22 @@ impl Requests {
     ) -> Result<Vec<Entry>, Error> {
         let list = || async {
             let entries = self.bucket.list(folder, after, limit).await?;
-            self.check_mounted(entries.is_empty()).await.map(|()| entries)
+            if entries.is_empty() {
+                self.check_mounted().await?;
+            }
+            Ok(entries)
         };
         let page = self.repeat(Kind::List, &format!("list {folder}"), list).await?;
         self.listed.fetch_add(page.len(), Ordering::Relaxed);
         Ok(page)
     }
 
-    /// Fails if a request has found nothing only because the directory is not mounted.
-    async fn check_mounted(&self, has_nothing: bool) -> Result<(), BucketError> {
-        let may_be_unmounted = has_nothing && !self.bucket.is_remote();
-        match may_be_unmounted && self.bucket.get(MARKER, OBJECT_BYTES_MAX).await?.is_none() {
-            true => Err(unmounted()),
-            false => Ok(()),
+    /// Fails if the bucket is a directory that is not mounted, which would explain why a request has found nothing.
+    async fn check_mounted(&self) -> Result<(), BucketError> {
+        if !self.bucket.is_remote() && self.bucket.get(MARKER, OBJECT_BYTES_MAX).await?.is_none() {
+            return Err(unmounted());
         }
+        Ok(())
     }
 
     async fn repeat<T, F: Future<Output = Result<T, BucketError>>>(
@@ -125,7 +136,8 @@ impl Requests {
         what: &str,
         request: impl Fn() -> F,
     ) -> Result<T, Error> {
-        let (began, mut backoff) = (Instant::now(), BACKOFF);
+        let began = Instant::now();
+        let mut backoff = BACKOFF;
         let text = |why| format!("the archive {}: cannot {what}: {why}", self.url);
         loop {
             let (why, has_responded) = match self.attempt(kind, request()).await {
@@ -141,9 +153,12 @@ impl Requests {
                 Err(BucketError::Busy(why)) => (why, true),
             };
             let error = Error::ArchiveUnavailable(text(why));
+
+            // A request to a remote bucket is always retried briefly. A longer wait needs a sign that the URL is right.
             let is_brief = self.bucket.is_remote() && began.elapsed() < BRIEF_PATIENCE;
-            let is_right_place = has_responded || self.has_begun.load(Ordering::Relaxed);
-            if !(is_brief || is_right_place && self.keeps_waiting(kind, &error)) {
+            let is_url_right = has_responded || self.has_begun.load(Ordering::Relaxed);
+            let should_retry = is_brief || (is_url_right && self.keeps_waiting(kind, &error));
+            if !should_retry {
                 return Err(error);
             }
             backoff.wait().await;
@@ -155,8 +170,10 @@ impl Requests {
         kind: Kind,
         request: impl Future<Output = Result<T, BucketError>>,
     ) -> Result<T, BucketError> {
+        if self.bucket.is_remote() {
+            return request.await;
+        }
         let deadline = match kind {
-            _ if self.bucket.is_remote() => return request.await,
             Kind::List => PAGE_TIMEOUT,
             _ => OBJECT_TIMEOUT,
         };
@@ -167,7 +184,8 @@ impl Requests {
     /// Records a failure, and returns whether the command should keep retrying. Reports the wait at intervals.
     fn keeps_waiting(&self, kind: Kind, error: &Error) -> bool {
         let Some(on_wait) = &self.on_wait else { return false };
-        let (now, mut outages) = (Instant::now(), self.outages.lock());
+        let now = Instant::now();
+        let mut outages = self.outages.lock();
         let outage = outages[kind as usize].get_or_insert(Outage { since: now, reported_at: None });
         let keeps_waiting = now - outage.since < PATIENCE;
         if keeps_waiting && outage.reported_at.is_none_or(|at| now - at >= REPORT_INTERVAL) {

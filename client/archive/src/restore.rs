@@ -60,7 +60,9 @@ impl Restore {
         plan: RestorePlan,
         saved: Option<&SavedLog>,
     ) -> Result<Option<Self>, Error> {
-        let (catalog, first, mut is_new) = (client.catalog(), plan.positions().start, false);
+        let catalog = client.catalog();
+        let first = plan.positions().start;
+        let mut is_new = false;
         for _ in 0..TRIES_MAX {
             let Some(known) = catalog.log(log.name()).await? else {
                 is_new = log.create_for_restore(first, plan.state(), &plan.origin, saved).await?;
@@ -80,7 +82,8 @@ impl Restore {
                     restored => restored?,
                 }
             }
-            let (client, LogMetadata { id, epoch, .. }) = (client.clone(), known.value);
+            let client = client.clone();
+            let LogMetadata { id, epoch, .. } = known.value;
             return Ok(Some(Self { plan, client, log, id, epoch, writer: None }));
         }
         Err(stalled(&log))
@@ -96,11 +99,14 @@ impl Restore {
         mut report: impl FnMut(u64),
         stop: impl Future,
     ) -> Result<bool, Error> {
-        let (mut stop, mut furthest, mut tries) = (pin!(stop), 0, 0);
+        let mut stop = pin!(stop);
+        let mut furthest = 0;
+        let mut tries = 0;
         while tries < TRIES_MAX {
             let known = self.read_log().await?;
             let Some(state) = known.value.restoring else {
-                return self.check_complete().await.map(|()| true);
+                self.check_complete().await?;
+                return Ok(true);
             };
             let Some((last, count)) = self.close_last(&known).await? else {
                 tries += 1;
@@ -110,14 +116,22 @@ impl Restore {
             if !self.plan.reaches(end) {
                 return Err(self.fenced());
             }
-            (furthest, tries) = (end.max(furthest), if end > furthest { 0 } else { tries + 1 });
+            if end > furthest {
+                furthest = end;
+                tries = 0;
+            } else {
+                tries += 1;
+            }
             report(self.plan.records_before(end));
+
             let Some(range) = self.plan.next_range(end) else {
                 if self.end(&known, &last, end, None).await? {
                     return Ok(true);
                 }
                 continue;
             };
+
+            // Unless a writer would begin exactly at the range, under this plan's state, put an empty segment there.
             let is_ready = known.value.last().first + count == range.start
                 && last.value.forced_end.is_none()
                 && state == self.plan.state();
@@ -128,6 +142,7 @@ impl Restore {
                 self.commit(&change, ChangeDetails::based_on(&last)).await?;
                 continue;
             }
+
             let writer = self.writer.insert(self.log.take_over_for_restore(self.epoch).await?);
             self.epoch = LedgerId::new(writer.epoch()).expect("an epoch is the id of a ledger");
             tokio::select! {
@@ -206,12 +221,15 @@ impl Restore {
     ) -> Result<bool, Error> {
         let ending = if restoring.is_some() { Ending::Gap } else { self.plan.ending };
         let position = self.plan.last_segment_at(end, ending);
-        let is_there = last.value.entry_count().map(|count| known.value.last().first + count);
-        let (version, log) = (Some(known.version), known.value.clone());
-        let mut change = match is_there == Some(position) && last.value.forced_end.is_none() {
-            true => LogTransaction { version, log: Some(log), ledgers: Vec::new() },
-            false => self.continue_at(known, log, last, position).await?,
+        let log_end = last.value.entry_count().map(|count| known.value.last().first + count);
+        let ends_at_position = log_end == Some(position) && last.value.forced_end.is_none();
+        let log = known.value.clone();
+        let mut change = if ends_at_position {
+            LogTransaction { version: Some(known.version), log: Some(log), ledgers: Vec::new() }
+        } else {
+            self.continue_at(known, log, last, position).await?
         };
+
         change.log = change.log.map(|log| match ending {
             Ending::Gap => LogMetadata { restoring, ..log },
             Ending::NoGap => LogMetadata { restoring, restored: None, ..log },
@@ -255,7 +273,8 @@ impl Restore {
         &self,
         known: &VersionedLog,
     ) -> Result<Option<(VersionedLedger, u64)>, Error> {
-        let (catalog, ledger) = (self.client.catalog(), known.value.last().ledger);
+        let catalog = self.client.catalog();
+        let ledger = known.value.last().ledger;
         let mut last = catalog.existing_ledger(ledger).await?;
         if last.as_ref().is_some_and(|last| last.value.entry_count().is_none()) {
             match self.client.recover_ledger(ledger).await {
@@ -274,9 +293,12 @@ impl Restore {
     /// Fails unless the log has all planned records. A missing restore state does not prove that, because a trim of an
     /// unlocked log removes the state too.
     async fn check_complete(&self) -> Result<(), Error> {
-        let is_complete =
-            self.log.origin(self.id).await? == Some(self.plan.link(self.plan.positions().end));
-        is_complete.then_some(()).ok_or_else(|| self.fenced())
+        let origin = self.log.origin(self.id).await?;
+        let complete_link = self.plan.link(self.plan.positions().end);
+        if origin != Some(complete_link) {
+            return Err(self.fenced());
+        }
+        Ok(())
     }
 
     fn fenced(&self) -> Error {
@@ -291,9 +313,11 @@ impl RestorePlan {
         log: &Log,
         known: &LogMetadata,
     ) -> Result<(), Error> {
-        let (origin, first) = (log.origin(known.id).await?, known.first());
-        let (origin, state) =
-            origin.zip(known.restoring).ok_or_else(|| Error::LogDeleted(log.name().to_owned()))?;
+        let origin = log.origin(known.id).await?;
+        let first = known.first();
+        let (Some(origin), Some(state)) = (origin, known.restoring) else {
+            return Err(Error::LogDeleted(log.name().to_owned()));
+        };
         if first < self.index.positions().start {
             return Err(Error::Invalid(format!(
                 "log {} is an unfinished restore from position {first}, which the archive no longer has: delete it, and \
@@ -341,11 +365,14 @@ async fn copy(
                 let appended = writer.append(bytes).await?.position();
                 assert_eq!(appended, position, "a restored record has got another position");
             }
-            end.into_iter().for_each(|end| report(plan.records_before(end)));
+            if let Some(end) = end {
+                report(plan.records_before(end));
+            }
         }
     }
     writer.flush().await?;
-    writer.close().await.map(drop)
+    writer.close().await?;
+    Ok(())
 }
 
 fn stalled(log: &Log) -> Error {

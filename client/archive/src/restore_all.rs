@@ -117,28 +117,44 @@ impl<'a> RestoreAll<'a> {
     ) -> Result<Self, Error> {
         let contents = &archive.contents(None).await?;
         let mut names = BTreeSet::from_iter(contents.logs.iter().map(|log| log.name.clone()));
-        names.extend(backup.iter().flat_map(|it| it.logs.keys()).cloned());
+        if let Some(backup) = backup {
+            names.extend(backup.logs.keys().cloned());
+        }
         let patterns = &selection.patterns;
         names.retain(|name| patterns.is_empty() || patterns.iter().any(|it| it.matches(name)));
-        let (mut outcomes, mut jobs, total) = (BTreeMap::new(), Vec::new(), names.len());
+        let total = names.len();
+
         // Report every unreadable folder as a failure, whatever the patterns are: it may belong to a selected log.
-        let unreadable = contents.unreadable.iter().cloned();
-        outcomes.extend(unreadable.map(|(path, error)| (path, Outcome::Failed(error))));
+        let mut outcomes = BTreeMap::new();
+        for (path, error) in &contents.unreadable {
+            outcomes.insert(path.clone(), Outcome::Failed(error.clone()));
+        }
+
         let planner =
             Planner { client, archive, archive_id: archive.id().await?, backup, selection };
         let plan =
             |name: String| async move { (planner.plan(&name, contents).await, name) }.boxed();
         let plans = stream::iter(Vec::from_iter(names.into_iter().map(plan)));
-        let mut plans = plans.buffer_unordered(LOGS_MAX).enumerate();
-        while let Some((done, (planned, name))) = plans.next().await {
-            if let Some((outcome, job)) =
-                planned.unwrap_or_else(|error| Some((Outcome::Failed(error), None)))
-            {
-                outcomes.insert(name, outcome);
-                jobs.extend(job);
+        let mut plans = plans.buffer_unordered(LOGS_MAX);
+        let mut jobs = Vec::new();
+        let mut done = 0;
+        while let Some((planned, name)) = plans.next().await {
+            match planned {
+                Ok(Some((outcome, job))) => {
+                    outcomes.insert(name, outcome);
+                    if let Some(job) = job {
+                        jobs.push(job);
+                    }
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    outcomes.insert(name, Outcome::Failed(error));
+                }
             }
-            report(done + 1, total);
+            done += 1;
+            report(done, total);
         }
+
         let is_whole = patterns.is_empty() || patterns.iter().any(Pattern::is_any);
         Ok(Self { client, archive, backup, outcomes, is_whole, jobs })
     }
@@ -146,21 +162,40 @@ impl<'a> RestoreAll<'a> {
     /// Carries the plans out. Reports how many of the records are copied. If it is cancelled, the unfinished logs stay
     /// locked.
     pub async fn run(&mut self, report: impl Fn(u64, u64) + Sync) -> Result<(), Error> {
-        let (client, archive, jobs) = (self.client, self.archive, mem::take(&mut self.jobs));
+        let client = self.client;
+        let jobs = mem::take(&mut self.jobs);
         if self.backup.is_some() && self.may_have_wrong_backup() {
             let why = "nothing was changed, because the backup fits none of the archived logs";
-            let planned = self.outcomes.values_mut().filter(|it| matches!(it, Outcome::Planned(_)));
-            planned.for_each(|outcome| *outcome = Outcome::Failed(Error::Invalid(why.to_owned())));
+            for outcome in self.outcomes.values_mut() {
+                if matches!(outcome, Outcome::Planned(_)) {
+                    *outcome = Outcome::Failed(Error::Invalid(why.to_owned()));
+                }
+            }
             return Ok(());
         }
+
         // Restore the ACLs only into another cluster. The cluster that the backup came from has newer ones.
-        if let Some(backup) = self.backup.filter(|it| Some(it.cluster) != client.cluster_id()) {
+        if let Some(backup) = self.backup
+            && Some(backup.cluster) != client.cluster_id()
+        {
             client.catalog().restore_access(backup).await?;
         }
         // Pause retention, because the backup's policies and cursors may be outdated, and could delete needed records.
         if jobs.iter().any(|job| job.adds_policy) {
             client.catalog().pause_retention().await?;
         }
+
+        let restores = self.create_logs(jobs).await;
+        self.copy_logs(restores, &report).await;
+        if self.is_whole && !self.has_failures() {
+            client.catalog().note_all_restored(self.archive.id().await?).await?;
+        }
+        Ok(())
+    }
+
+    /// Creates and locks the logs. Returns the restores that have begun, and records the outcomes of the other logs.
+    async fn create_logs(&mut self, jobs: Vec<Job>) -> Vec<Restore> {
+        let client = self.client;
         let begin =
             |job: Job| async move { (job.log.name().to_owned(), job.begin(client).await) }.boxed();
         let mut restores = Vec::new();
@@ -169,26 +204,41 @@ impl<'a> RestoreAll<'a> {
         while let Some((name, restore)) = begun.next().await {
             match restore {
                 Ok(Some(restore)) => restores.push(restore),
-                Ok(None) => drop(self.outcomes.insert(name, Outcome::Present(None))),
-                Err(error) => drop(self.outcomes.insert(name, Outcome::Failed(error))),
+                Ok(None) => {
+                    self.outcomes.insert(name, Outcome::Present(None));
+                }
+                Err(error) => {
+                    self.outcomes.insert(name, Outcome::Failed(error));
+                }
             }
         }
+        restores
+    }
+
+    /// Copies the records of the logs, and records the outcome of each log.
+    async fn copy_logs(&mut self, mut restores: Vec<Restore>, report: &(impl Fn(u64, u64) + Sync)) {
         // Restore the small logs first, so that they do not wait for the large ones.
-        restores.sort_by_key(|it| (it.plan.records(), it.name().to_owned()));
+        restores.sort_by_key(|restore| (restore.plan.records(), restore.name().to_owned()));
         let total = restores.iter().map(|restore| restore.plan.records()).sum();
-        let (copied, report) = (&AtomicU64::new(0), &report);
+
+        let archive = self.archive;
+        let copied_by_all = &AtomicU64::new(0);
         let copy = |mut restore: Restore| {
+            // A restore reports how many records its own log has, so only the increase is added to the sum.
             let mut counted = 0;
             let count = move |records: u64| {
-                let more = records.saturating_sub(counted);
-                counted += more;
-                report(copied.fetch_add(more, Ordering::Relaxed) + more, total);
+                let increase = records.saturating_sub(counted);
+                counted += increase;
+                let before = copied_by_all.fetch_add(increase, Ordering::Relaxed);
+                report(before + increase, total);
             };
             async move {
-                (restore.run(archive, count, pending::<()>()).await, restore.name().to_owned())
+                let copied = restore.run(archive, count, pending::<()>()).await;
+                (copied, restore.name().to_owned())
             }
             .boxed()
         };
+
         let copies = stream::iter(Vec::from_iter(restores.into_iter().map(copy)));
         let mut copies = copies.buffer_unordered(LOGS_MAX);
         while let Some((copied, name)) = copies.next().await {
@@ -199,10 +249,10 @@ impl<'a> RestoreAll<'a> {
             };
             self.outcomes.insert(name, outcome);
         }
-        if self.is_whole && !self.outcomes.values().any(|it| matches!(it, Outcome::Failed(_))) {
-            client.catalog().note_all_restored(archive.id().await?).await?;
-        }
-        Ok(())
+    }
+
+    fn has_failures(&self) -> bool {
+        self.outcomes.values().any(|outcome| matches!(outcome, Outcome::Failed(_)))
     }
 
     /// Returns whether the backup may belong to another archive: some log cannot be restored, and no log shows that the
@@ -210,9 +260,9 @@ impl<'a> RestoreAll<'a> {
     fn may_have_wrong_backup(&self) -> bool {
         let fits = |outcome: &Outcome| match outcome {
             Outcome::Planned(summary) => summary.has_settings && summary.time.is_some(),
-            outcome => matches!(outcome, Outcome::Present(_)),
+            Outcome::Present(_) => true,
+            _ => false,
         };
-        let outcomes = || self.outcomes.values();
-        outcomes().any(|it| matches!(it, Outcome::Failed(_))) && !outcomes().any(fits)
+        self.has_failures() && !self.outcomes.values().any(fits)
     }
 }

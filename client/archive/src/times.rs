@@ -2,12 +2,11 @@
 //!
 //! A restored record has the time of its restore, so the oldest origin that has a position decides its time.
 
-use std::ops::Range;
 use std::time::SystemTime;
 
 use futures::stream::TryStreamExt;
 use inkfast::Error;
-use inkfast::internal::{Branch, LogIdentity};
+use inkfast::internal::{Branch, LogIdentity, Origin};
 
 use crate::Archive;
 use crate::lineage::Lineage;
@@ -20,8 +19,12 @@ impl Lineage {
         (log, branch): (&LogIdentity, Option<Branch>),
         position: u64,
     ) -> Result<Option<SystemTime>, Error> {
-        for (log, branch, _) in self.oldest_first(log, branch).filter(|it| position < it.2) {
-            match self.source(&log, branch).read(archive, position..position + 1).try_next().await {
+        for origin in self.oldest_first(log, branch) {
+            if position >= origin.end {
+                continue;
+            }
+            let source = self.source(&origin.log, origin.branch);
+            match source.read(archive, position..position + 1).try_next().await {
                 Ok(Some(records)) => return Ok(records.first().map(|record| record.time)),
                 Err(error) if error.is_retryable() => return Err(error),
                 _ => {}
@@ -39,11 +42,13 @@ impl Lineage {
     ) -> Result<u64, Error> {
         self.check_origins()?;
         let mut low = 0;
-        for (log, branch, end) in self.oldest_first(log, branch) {
-            let (index, source) = (self.index(&log, branch), self.source(&log, branch));
-            let Range { end: mut high, .. } = index.positions();
+        for origin in self.oldest_first(log, branch) {
+            let index = self.index(&origin.log, origin.branch);
+            let source = self.source(&origin.log, origin.branch);
+
+            // Bisect the positions that the older origins have not ruled out. Not every position has a record.
+            let mut high = index.positions().end.min(origin.end);
             let mut found = None;
-            high = high.min(end);
             while low < high {
                 let middle = low + (high - low) / 2;
                 let Some(position) = index.next_record(middle).filter(|it| *it < high) else {
@@ -51,9 +56,11 @@ impl Lineage {
                     continue;
                 };
                 let batch = source.read(archive, position..position + 1).try_next().await?;
-                match batch.iter().flatten().any(|record| record.time >= time) {
-                    true => (found, high) = (Some(position), middle),
-                    false => low = position + 1,
+                if batch.iter().flatten().any(|record| record.time >= time) {
+                    found = Some(position);
+                    high = middle;
+                } else {
+                    low = position + 1;
                 }
             }
             if let Some(position) = found {
@@ -69,11 +76,11 @@ impl Lineage {
         &self,
         log: &LogIdentity,
         mut branch: Option<Branch>,
-    ) -> impl Iterator<Item = (LogIdentity, Option<Branch>, u64)> + use<> {
-        let mut chain = vec![(log.clone(), branch, u64::MAX)];
+    ) -> impl Iterator<Item = Origin> + use<> {
+        let mut chain = vec![Origin { log: log.clone(), branch, end: u64::MAX }];
         for origin in self.origins(log) {
             branch = origin.branch.or(branch);
-            chain.push((origin.log, branch, origin.end));
+            chain.push(Origin { branch, ..origin });
         }
         chain.into_iter().rev()
     }

@@ -82,6 +82,23 @@ struct Encoded {
     payload_bytes: usize,
 }
 
+/// The result of reading the records for one object.
+struct Filled {
+    /// The object, or `None` if there was no record.
+    object: Option<Encoded>,
+    stream: StreamState,
+}
+
+/// The state of the stream of records after an object.
+enum StreamState {
+    /// The next record belongs in another object.
+    Continues,
+    Ended,
+    /// The bookies have not returned the next record in time.
+    Stalled,
+    Failed(Error),
+}
+
 /// What to do after a read has failed.
 #[derive(Debug, PartialEq, Eq)]
 enum AfterError {
@@ -112,10 +129,13 @@ impl LogCopy<'_> {
             return Ok(Ending::Stalled(progress.position));
         };
         let (end, has_unconfirmed) = found?;
-        self.unconfirmed.lock().extend(has_unconfirmed.then(|| self.name.to_owned()));
+        if has_unconfirmed {
+            self.unconfirmed.lock().insert(self.name.to_owned());
+        }
         if end <= progress.position {
             return Ok(Ending::Finished);
         }
+
         // If all copy slots are taken, check that the log is readable before queueing for one. Unreadable logs would
         // otherwise each hold a slot until their timeout, and delay the others.
         if self.archiver.copies.available_permits() == 0
@@ -123,7 +143,8 @@ impl LogCopy<'_> {
         {
             return Ok(Ending::Stalled(progress.position));
         }
-        let _turn = self.archiver.copies.acquire().await;
+        let _slot = self.archiver.copies.acquire().await;
+
         let known = reader.pin().await?;
         let identity = log.identity(known.value.id)?;
         self.check_archive(&identity, &mut progress).await?;
@@ -149,7 +170,8 @@ impl LogCopy<'_> {
                     // A restored log begins after its origin's records, and a gap follows the restore. Neither is a
                     // loss, so neither is reported as skipped.
                     let is_of_restore = header.origin.is_some() && skipped.start == inherited;
-                    if !(skipped.is_empty() || is_of_restore && is_gap(&skipped)) {
+                    let is_expected = skipped.is_empty() || (is_of_restore && is_gap(&skipped));
+                    if !is_expected {
                         (self.report)(Copied::Skipped(self.name, skipped));
                     }
                 }
@@ -177,18 +199,22 @@ impl LogCopy<'_> {
     /// Reads the cursor, or creates it at 0. The log's first position would not do, because a trim may change it at any
     /// moment.
     async fn read_cursor(&self, reader: &LogReader) -> Result<Progress, Error> {
-        let (client, cursor) = (&self.archiver.client, archive_cursor(self.archive));
+        let client = &self.archiver.client;
+        let cursor = archive_cursor(self.archive);
         let log = VersionedLog::clone(&*reader.pin().await?);
         // Do not archive a log during its restore. Each object stores the link to the log's origin and is immutable,
         // but the end of that link is not final yet.
         if log.value.restoring.is_some() {
             return Err(Error::Restoring(self.name.to_owned()));
         }
-        let (id, found) = (log.value.id, client.catalog().cursor(log.value.id, &cursor).await?);
+        let id = log.value.id;
+        let found = client.catalog().cursor(log.value.id, &cursor).await?;
         let (version, position) = found.unzip();
         let written = self.archiver.written.lock().get(self.name).copied();
-        let has_later =
-            written.filter(|it| Some(it.version) == version).is_none_or(|it| it.has_later);
+        let has_later = match written {
+            Some(written) if Some(written.version) == version => written.has_later,
+            _ => true,
+        };
         let position = position.unwrap_or_default();
         let mut progress = Progress { log, version, position, has_later, compared: None };
         if version.is_none() {
@@ -232,54 +258,61 @@ impl LogCopy<'_> {
         end: u64,
     ) -> Result<Ending, Error> {
         let mut records = reader.read(progress.position..end).peekable();
-        let (mut object, mut ended) = self.fill(header, &mut records).await?;
+        let mut filled = self.fill(header, &mut records).await?;
         // The next object is read and encoded while this one is stored.
-        while ended.is_none() && self.deadline.is_none_or(|deadline| Instant::now() < deadline) {
-            let next = self.fill(header, &mut records);
-            (_, (object, ended)) =
-                try_join(self.store(&header.log, progress, object), next).await?;
+        while matches!(filled.stream, StreamState::Continues)
+            && self.deadline.is_none_or(|deadline| Instant::now() < deadline)
+        {
+            let store = self.store(&header.log, progress, filled.object);
+            let fill_next = self.fill(header, &mut records);
+            let ((), next) = try_join(store, fill_next).await?;
+            filled = next;
         }
-        self.store(&header.log, progress, object).await?;
-        Ok(match ended.transpose()? {
-            None => Ending::Deadline,
-            Some(true) => Ending::Finished,
-            Some(false) => Ending::Stalled(progress.position),
-        })
+        self.store(&header.log, progress, filled.object).await?;
+
+        match filled.stream {
+            StreamState::Continues => Ok(Ending::Deadline),
+            StreamState::Ended => Ok(Ending::Finished),
+            StreamState::Stalled => Ok(Ending::Stalled(progress.position)),
+            StreamState::Failed(error) => Err(error),
+        }
     }
 
-    /// Encodes the next object, unless there is no record. The second value is `None` while the stream continues,
-    /// `Ok(true)` at its end, and `Ok(false)` if it has stalled.
+    /// Reads the records for the next object, and encodes it.
     async fn fill(
         &self,
         header: &Header,
         records: &mut Peekable<Records>,
-    ) -> Result<(Option<Encoded>, Option<Result<bool, Error>>), Error> {
-        let (mut records, mut object) = (Pin::new(records), ObjectBuilder::default());
-        let ended = loop {
+    ) -> Result<Filled, Error> {
+        let mut records = Pin::new(records);
+        let mut object = ObjectBuilder::default();
+        let stream = loop {
             // Most records are buffered already, so start the stall timer only if the next record is not.
             if records.as_mut().peek().now_or_never().is_none()
                 && self.unless_stalled(records.as_mut().peek()).await.is_none()
             {
-                break Some(Ok(false));
+                break StreamState::Stalled;
             }
             if matches!(records.as_mut().peek().await, Some(Ok(next)) if !object.accepts(next)) {
-                break None;
+                break StreamState::Continues;
             }
-            match records.next().await.transpose() {
-                Ok(Some(record)) => {
+            match records.next().await {
+                Some(Ok(record)) => {
                     object.push(&record);
                     self.archiver.pace(record.bytes.len()).await;
                 }
-                ended => break Some(ended.map(|_| true)),
+                Some(Err(error)) => break StreamState::Failed(error),
+                None => break StreamState::Ended,
             }
         };
         if object.is_empty() {
-            return Ok((None, ended));
+            return Ok(Filled { object: None, stream });
         }
-        let (Header { log, origin }, payload_bytes) = (header.clone(), object.payload_bytes());
+        let Header { log, origin } = header.clone();
+        let payload_bytes = object.payload_bytes();
         let (name, bytes) =
             compute(payload_bytes, move || object.finish(&log, origin.as_ref())).await?;
-        Ok((Some(Encoded { name, bytes, payload_bytes }), ended))
+        Ok(Filled { object: Some(Encoded { name, bytes, payload_bytes }), stream })
     }
 
     async fn store(
@@ -316,17 +349,20 @@ impl LogCopy<'_> {
             let path = format!("{}/{}", folder(log), EpochStart { epoch, first });
             archive.store(self.archive, &path, Bytes::new()).await?;
         }
-        (progress.has_later, progress.compared) = (first < index.positions().end, Some(epoch));
+        progress.has_later = first < index.positions().end;
+        progress.compared = Some(epoch);
         Ok(())
     }
 
     async fn move_cursor(&self, progress: &mut Progress, position: u64) -> Result<(), Error> {
-        let (catalog, cursor) = (self.archiver.client.catalog(), archive_cursor(self.archive));
+        let catalog = self.archiver.client.catalog();
+        let cursor = archive_cursor(self.archive);
         let log = (self.name, &progress.log);
         let version = catalog.change_cursor(log, &cursor, progress.version, Some(position)).await?;
         let written = Written { version, has_later: progress.has_later };
         self.archiver.written.lock().insert(self.name.to_owned(), written);
-        (progress.version, progress.position) = (Some(version), position);
+        progress.version = Some(version);
+        progress.position = position;
         Ok(())
     }
 }

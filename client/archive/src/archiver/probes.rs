@@ -17,33 +17,48 @@ struct Probe {
     task: JoinSet<Result<(), Error>>,
 }
 
+/// Why a log may be copied now.
+pub(super) enum Probed {
+    /// The log has no probe.
+    NotNeeded,
+    /// The log had stalled, and its probe has succeeded.
+    Succeeded,
+}
+
 impl Probes {
     /// Starts a background read of the record at a position. Returns the error to report for the log until it succeeds.
     pub(super) fn start(&self, log: Log, position: u64) -> Error {
-        let (name, mut task) = (log.name().to_owned(), JoinSet::new());
+        let name = log.name().to_owned();
+        let mut task = JoinSet::new();
         task.spawn(async move { probe(&log, position).await });
         self.0.lock().insert(name, Probe { position, task });
         stalled(position)
     }
 
-    /// Returns true if the log's probe has succeeded, and false if the log has no probe. Fails while the probe is
-    /// running, and restarts a probe that has failed.
-    pub(super) fn check(&self, log: &Log) -> Result<bool, Error> {
+    /// Fails while the log's probe is running. If the probe has failed, restarts it and returns its error.
+    pub(super) fn check(&self, log: &Log) -> Result<Probed, Error> {
         let mut probes = self.0.lock();
-        let Some(Probe { position, task }) = probes.get_mut(log.name()) else { return Ok(false) };
-        let (position, outcome) =
-            (*position, task.try_join_next().ok_or_else(|| stalled(*position))?);
+        let Some(probe) = probes.get_mut(log.name()) else { return Ok(Probed::NotNeeded) };
+        let position = probe.position;
+        let Some(outcome) = probe.task.try_join_next() else { return Err(stalled(position)) };
         probes.remove(log.name());
         drop(probes);
         let outcome = outcome.unwrap_or(Err(Error::RuntimeEnded { begun: true }));
-        outcome.map(|()| true).inspect_err(|_| drop(self.start(log.clone(), position)))
+        if let Err(error) = outcome {
+            self.start(log.clone(), position);
+            return Err(error);
+        }
+        Ok(Probed::Succeeded)
     }
 
     /// Waits for all reads, and returns their outcomes.
-    pub(super) async fn finish(&self) -> Vec<(String, Result<(), Error>)> {
+    pub(super) async fn finish(&self) -> Vec<(String, Result<Probed, Error>)> {
         let finish = async |(name, mut probe): (String, Probe)| {
-            let outcome = probe.task.join_next().await.and_then(Result::ok);
-            (name, outcome.unwrap_or(Err(Error::RuntimeEnded { begun: true })))
+            let outcome = match probe.task.join_next().await {
+                Some(Ok(read)) => read.map(|()| Probed::Succeeded),
+                _ => Err(Error::RuntimeEnded { begun: true }),
+            };
+            (name, outcome)
         };
         let probes = mem::take(&mut *self.0.lock());
         join_all(probes.into_iter().map(finish)).await
@@ -61,7 +76,10 @@ pub(super) async fn probe(log: &Log, position: u64) -> Result<(), Error> {
         log.read(position..position.saturating_add(1)).next().await.transpose()
     };
     // A permanent error, such as `Trimmed`, counts as a success here. The copy gets the same error and handles it.
-    read.await.map(drop).or_else(|error| if error.is_retryable() { Err(error) } else { Ok(()) })
+    match read.await {
+        Err(error) if error.is_retryable() => Err(error),
+        _ => Ok(()),
+    }
 }
 
 fn stalled(position: u64) -> Error {

@@ -39,7 +39,10 @@ impl Bucket for Directory {
             let written =
                 write(&partial, &bytes).and_then(|()| fs::rename(&partial, root.join(path)));
             // Remove the partial file after a failure, so that retries on a full disk do not leave one file each.
-            written.inspect_err(|_| drop(fs::remove_file(&partial)))?;
+            if let Err(error) = written {
+                let _ = fs::remove_file(&partial);
+                return Err(error);
+            }
             File::open(folder)?.sync_all()
         })
         .await
@@ -64,15 +67,18 @@ impl Bucket for Directory {
     ) -> Result<Vec<Entry>, BucketError> {
         let after = after.to_owned();
         self.run(folder, move |root, folder| {
-            let (path, is_of_name) = (root.join(folder), folder.parent() == Some(Path::new(LOGS)));
+            let path = root.join(folder);
+            let is_logs_folder = folder == Path::new(LOGS);
+            let is_name_folder = folder.parent() == Some(Path::new(LOGS));
             // A dangling link here hides all logs, or those with one name. One level down, an error would stop the
             // reads of the name's other logs, so the link is listed as a file.
-            if (is_of_name || folder == Path::new(LOGS)) && path.is_symlink() && !path.try_exists()? {
+            if (is_logs_folder || is_name_folder) && path.is_symlink() && !path.try_exists()? {
                 let why = "it is a symbolic link without a target: mount that, or remove the link to give \
                            its records up";
                 return Err(io::Error::new(ErrorKind::NotADirectory, why));
             }
-            page(&path, &after, limit, |link| if is_of_name { link.is_dir() } else { !link.is_file() })
+            let is_folder = |link: &Path| if is_name_folder { link.is_dir() } else { !link.is_file() };
+            page(&path, &after, limit, is_folder)
         })
         .await
     }
@@ -91,11 +97,11 @@ fn page(
         let name = entry.file_name();
         let mut key = name.to_string_lossy().into_owned();
         // Skip hidden files and files that have vanished: a partial file may be renamed at any moment.
-        let Some(kind) = unless_missing(entry.file_type())?.filter(|_| !key.starts_with('.'))
-        else {
+        let Some(kind) = unless_missing(entry.file_type())? else { continue };
+        if key.starts_with('.') {
             continue;
-        };
-        if kind.is_dir() || kind.is_symlink() && is_folder(&entry.path()) {
+        }
+        if kind.is_dir() || (kind.is_symlink() && is_folder(&entry.path())) {
             key.push('/');
         }
         if key.as_str() > after {
@@ -123,7 +129,8 @@ impl Directory {
         path: &str,
         work: impl FnOnce(&Path, &Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, BucketError> {
-        let (root, path) = (self.0.clone(), PathBuf::from(path));
+        let root = self.0.clone();
+        let path = PathBuf::from(path);
         let done = spawn_blocking(move || work(&root, &path)).await;
         done.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| {
             match error.kind() {

@@ -42,7 +42,8 @@ impl Rejection {
                 .replace(char::is_control, " ");
             Some(text.chars().take(MESSAGE_CHARS_MAX).collect())
         };
-        let [code, message] = ["Code", "Message"].map(|name| element(name).unwrap_or_default());
+        let code = element("Code").unwrap_or_default();
+        let message = element("Message").unwrap_or_default();
         Self { status, code, message }
     }
 
@@ -115,10 +116,13 @@ impl Rejection {
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "status {}", self.status)?;
-        [(" ", &self.code), (": ", &self.message)]
-            .iter()
-            .filter(|(_, text)| !text.is_empty())
-            .try_for_each(|(separator, text)| write!(f, "{separator}{text}"))
+        if !self.code.is_empty() {
+            write!(f, " {}", self.code)?;
+        }
+        if !self.message.is_empty() {
+            write!(f, ": {}", self.message)?;
+        }
+        Ok(())
     }
 }
 

@@ -120,7 +120,9 @@ impl Bucket for S3 {
         match self.store.get(&self.path(path)?).await {
             Err(error) if rejection(&error).is_some_and(|it| it.code == "NoSuchKey") => Ok(None),
             found => {
-                Ok(found?.bytes().await.map(|it| Some(it.slice(..it.len().min(bytes_max))))?)
+                let mut bytes = found?.bytes().await?;
+                bytes.truncate(bytes_max);
+                Ok(Some(bytes))
             }
         }
     }
@@ -139,27 +141,28 @@ impl Bucket for S3 {
             max_keys: Some(limit.min(PAGE_MAX)),
             ..PaginatedListOptions::default()
         };
-        let (mut entries, mut is_sorted) = (Vec::new(), true);
+        let mut entries = Vec::new();
+        let mut is_sorted = true;
         for _ in 0..PAGES_MAX {
             let listed =
                 self.store.list_paginated(Some(&format!("{folder}/")), options.clone()).await;
             let PaginatedListResult { result, page_token } = listed?;
             // Some servers end a listing with an empty token.
             let page_token = page_token.filter(|token| !token.is_empty());
-            let folders = result.common_prefixes.into_iter().map(|path| (path, None));
-            let objects = result.objects.into_iter().map(|it| (it.location, Some(it.size)));
-            let entry = |(path, bytes): (Path, _)| {
-                // Some tools store an empty object for the folder itself.
-                Some(Entry { name: path.filename().filter(|_| path != folder)?.to_owned(), bytes })
-            };
-            let folders = Vec::from_iter(folders.filter_map(entry));
-            for page in [folders, Vec::from_iter(objects.filter_map(entry))] {
+
+            let folders =
+                result.common_prefixes.iter().filter_map(|path| entry_in(&folder, path, None));
+            let objects = result
+                .objects
+                .iter()
+                .filter_map(|object| entry_in(&folder, &object.location, Some(object.size)));
+            for page in [Vec::from_iter(folders), Vec::from_iter(objects)] {
                 is_sorted &= page.is_sorted_by_key(Entry::key);
                 // A server that ignores the offset repeats the earlier entries.
                 entries.extend(page.into_iter().filter(|entry| entry.key().as_str() > after));
             }
             // If the server does not sort, any later page may have the first entries.
-            if page_token.is_none() || is_sorted && !entries.is_empty() {
+            if page_token.is_none() || (is_sorted && !entries.is_empty()) {
                 entries.sort_by_cached_key(Entry::key);
                 entries.dedup();
                 return Ok(entries);
@@ -167,26 +170,40 @@ impl Bucket for S3 {
             if page_token == options.page_token {
                 break;
             }
-            (options.page_token, options.max_keys) = (page_token, Some(PAGE_MAX));
+            options.page_token = page_token;
+            options.max_keys = Some(PAGE_MAX);
         }
         Err(BucketError::Busy("the server does not end a listing".to_owned()))
     }
 }
 
+/// Returns the entry for a path in the listing of a folder.
+fn entry_in(folder: &Path, path: &Path, bytes: Option<u64>) -> Option<Entry> {
+    // Some tools store an empty object for the folder itself.
+    if path == folder {
+        return None;
+    }
+    Some(Entry { name: path.filename()?.to_owned(), bytes })
+}
+
 /// Rejects the values at which `object_store` would panic, or fail only after its retries. The error never quotes the
 /// value, which may be a secret.
 fn check_variable(name: &str, value: &str, allows_http: bool) -> Result<(), String> {
+    if name.ends_with("_REGION") {
+        return check_label(name, value);
+    }
+    if name.ends_with("_FILE") {
+        return Ok(());
+    }
+    if value.contains(|character: char| character.is_control() || !character.is_ascii()) {
+        return Err(format!("{name} contains a line break, or a character outside ASCII"));
+    }
     let is_url = name.contains("_ENDPOINT") || name.ends_with("_FULL_URI");
-    let url = Url::parse(value).ok().filter(|url| url.has_host() && url.password().is_none());
-    let is_clean =
-        value.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(&byte));
-    match url.as_ref().filter(|_| is_clean && value.contains("://")).map(Url::scheme) {
-        _ if name.ends_with("_REGION") => check_label(name, value),
-        _ if name.ends_with("_FILE") => Ok(()),
-        _ if value.contains(|it: char| it.is_control() || !it.is_ascii()) => {
-            Err(format!("{name} contains a line break, or a character outside ASCII"))
-        }
-        _ if !is_url => Ok(()),
+    if !is_url {
+        return Ok(());
+    }
+
+    match parse_endpoint(value).as_ref().map(Url::scheme) {
         Some("http") if name.starts_with("AWS_ENDPOINT") && !allows_http => {
             Err(format!("{name} is not encrypted: use https://, or set AWS_ALLOW_HTTP=true"))
         }
@@ -195,11 +212,22 @@ fn check_variable(name: &str, value: &str, allows_http: bool) -> Result<(), Stri
     }
 }
 
+/// Parses a URL that has a scheme and a host, and neither a password nor a character that needs escaping.
+fn parse_endpoint(value: &str) -> Option<Url> {
+    let is_clean =
+        value.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(&byte));
+    if !is_clean || !value.contains("://") {
+        return None;
+    }
+    Url::parse(value).ok().filter(|url| url.has_host() && url.password().is_none())
+}
+
 fn check_label(what: &str, text: &str) -> Result<(), String> {
     let is_valid = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
-    is_valid
-        .then_some(())
-        .ok_or_else(|| format!("{what} may contain only letters, digits, dots and dashes"))
+    if !is_valid {
+        return Err(format!("{what} may contain only letters, digits, dots and dashes"));
+    }
+    Ok(())
 }
 
 impl From<object_store::Error> for BucketError {

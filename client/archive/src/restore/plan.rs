@@ -59,15 +59,21 @@ impl RestorePlan {
                 log.name, all.start, all.end
             )));
         }
-        let (mut ranges, mut next) = (Vec::new(), first);
+
+        // The restore continues after each gap of the original log, and ends at the first hole.
+        let mut ranges = Vec::new();
+        let mut next = first;
         let hole_end = loop {
             let Plan { end, obstacle, .. } = index.plan(next..before);
             ranges.push(next..end);
             match obstacle {
-                Some(Error::Lost { to, .. }) if next < end && to < before && is_gap(&(end..to)) => {
-                    next = to
+                Some(Error::Lost { to, .. }) if next < end => {
+                    let continues_after_gap = to < before && is_gap(&(end..to));
+                    if !continues_after_gap {
+                        break Some(to);
+                    }
+                    next = to;
                 }
-                Some(Error::Lost { to, .. }) if next < end => break Some(to),
                 Some(error) => return Err(error),
                 None => break None,
             }
@@ -141,7 +147,9 @@ impl RestorePlan {
     /// Returns whether this plan can continue a restore with this first position, state and origin.
     pub(crate) fn continues(&self, first: u64, state: Restoring, origin: &Origin) -> bool {
         let Range { start, end } = self.positions();
-        (first, &origin.log, origin.branch) == (start, &self.origin.log, self.origin.branch)
+        first == start
+            && origin.log == self.origin.log
+            && origin.branch == self.origin.branch
             && state.end <= end
     }
 

@@ -29,9 +29,9 @@ impl Candidates<'_> {
     /// Returns the newest log, or the one with an id. Returns `None` if that was deleted before the backup.
     pub(super) fn choose(&self, id: Option<&str>) -> Result<Option<LogIdentity>, Error> {
         let saved = self.saved.as_ref().map(|(log, _)| log);
-        let all = self.archived.iter().chain(saved).cloned().collect();
+        let all: BTreeSet<_> = self.archived.iter().chain(saved).cloned().collect();
         let mut newest = match id {
-            Some(id) => Vec::from_iter(BTreeSet::iter(&all).filter(|log| has_id(log, id))),
+            Some(id) => Vec::from_iter(all.iter().filter(|log| has_id(log, id))),
             None => self.lineage.newest(&all),
         };
         if id.is_none() {
@@ -48,8 +48,10 @@ impl Candidates<'_> {
                 ids.join(", ")
             )));
         };
-        if self.backup.is_some_and(|it| it.cluster != log.cluster && self.is_older(log, it))
-            && id.is_none()
+        if id.is_none()
+            && let Some(backup) = self.backup
+            && backup.cluster != log.cluster
+            && self.is_older(log, backup)
         {
             return Err(Error::Invalid(format!(
                 "the backup is of a later cluster, which may never have had the log: pass a backup of the cluster {}, \
@@ -63,17 +65,22 @@ impl Candidates<'_> {
     /// Returns whether a log that the backup lacks was deleted before the backup was taken. For a log of an earlier
     /// cluster, that is known only if the backup's cluster had restored this whole archive.
     fn precedes_backup(&self, log: &LogIdentity) -> bool {
-        self.backup.is_some_and(|backup| match log.cluster == backup.cluster {
-            true => log.id < backup.next_ledger,
-            false => backup.restored_archives.contains(&self.archive) && self.is_older(log, backup),
-        })
+        let Some(backup) = self.backup else { return false };
+        if log.cluster == backup.cluster {
+            log.id < backup.next_ledger
+        } else {
+            backup.restored_archives.contains(&self.archive) && self.is_older(log, backup)
+        }
     }
 
     /// Returns whether a log of another cluster has ended before the backup. Ids of different clusters cannot be
     /// compared, so this uses the time of the log's last record.
     fn is_older(&self, log: &LogIdentity, backup: &Backup) -> bool {
-        !self.lineage.origins(log).any(|origin| origin.log.cluster == backup.cluster)
-            && (1..backup.time_ms).contains(&self.lineage.time_ms(log))
+        let descends_from_backups_cluster =
+            self.lineage.origins(log).any(|origin| origin.log.cluster == backup.cluster);
+        let time_ms = self.lineage.time_ms(log);
+        let is_time_known = time_ms > 0;
+        !descends_from_backups_cluster && is_time_known && time_ms < backup.time_ms
     }
 
     /// Plans the restore of one of the logs. Returns the settings too, if the backup's apply to it.
@@ -83,28 +90,35 @@ impl Candidates<'_> {
         before: Option<u64>,
         branch: Option<Branch>,
     ) -> Result<(RestorePlan, Option<SavedLog>), Error> {
-        let (lineage, saved) = (self.lineage, self.settings_of(log));
+        let lineage = self.lineage;
+        let settings = self.settings_of(log);
         let index = lineage.index(log, branch);
         let end = index.positions().end.min(before.unwrap_or(u64::MAX));
-        let own_first = lineage.outline(log).index.positions().start;
-        let first =
-            saved.as_ref().map_or(own_first, |(saved, shared)| saved.metadata.first().min(*shared));
-        let first = first.max(index.after_last_hole(end).unwrap_or(0));
+        let wanted_first = match settings {
+            Some((saved, shared_end)) => saved.metadata.first().min(shared_end),
+            None => lineage.outline(log).index.positions().start,
+        };
+        let first = wanted_first.max(index.after_last_hole(end).unwrap_or(0));
         let mut plan = match index.next_record(first).filter(|first| *first < end) {
             Some(first) => RestorePlan::new(lineage, log, branch, (Some(first), before))?,
             None if index.is_empty() => RestorePlan::empty(lineage, log, branch, first),
             None => RestorePlan::empty(lineage, log, branch, end),
         };
+
         if let Some((_, saved)) = self.saved {
             // If the saved log was itself restored, its next writer began after a gap. Avoid those positions too.
             let gap = if saved.metadata.restored.is_some() { GAP } else { 0 };
             plan.avoid(saved.end().saturating_add(gap));
             plan.avoid(saved.consumed_end);
         }
-        let Some((saved, shared)) = saved else { return Ok((plan, None)) };
-        let (mut saved, end) = (saved.clone(), plan.positions().end);
-        saved.cursors.values_mut().for_each(|position| *position = shared.min(*position));
-        if saved.metadata.sealed && end <= saved.end().min(shared) {
+
+        let Some((saved, shared_end)) = settings else { return Ok((plan, None)) };
+        let mut saved = saved.clone();
+        for position in saved.cursors.values_mut() {
+            *position = shared_end.min(*position);
+        }
+        let end = plan.positions().end;
+        if saved.metadata.sealed && end <= saved.end().min(shared_end) {
             plan.ending = Ending::Seal { has_gap: end < saved.end() };
         }
         Ok((plan, Some(saved)))
@@ -114,11 +128,11 @@ impl Candidates<'_> {
     /// same records.
     fn settings_of(&self, log: &LogIdentity) -> Option<(&SavedLog, u64)> {
         let (identity, saved) = self.saved.as_ref()?;
-        let shared = match identity == log {
-            true => u64::MAX,
-            false => self.lineage.origins(log).find(|origin| origin.log == *identity)?.end,
-        };
-        Some((saved, shared))
+        if identity == log {
+            return Some((saved, u64::MAX));
+        }
+        let link = self.lineage.origins(log).find(|origin| origin.log == *identity)?;
+        Some((saved, link.end))
     }
 }
 
