@@ -169,7 +169,10 @@ impl OptionalUrlArg {
 impl ArchiveOption {
     /// Returns the client with the archive, if there is one.
     pub(crate) fn attach(&self, client: &Client) -> Result<Client, CommandError> {
-        Ok(self.open()?.into_iter().fold(client.clone(), Client::with_archive))
+        match self.open()? {
+            Some(archive) => Ok(client.clone().with_archive(archive)),
+            None => Ok(client.clone()),
+        }
     }
 
     fn open(&self) -> Result<Option<Archive>, CommandError> {
@@ -201,7 +204,10 @@ impl HistoryArgs {
         needs_all: bool,
     ) -> Result<(Lineage, LogIdentity), CommandError> {
         let Contents { logs: all, unreadable, .. } = find(archive, Some(name)).await?;
-        unreadable.iter().for_each(|(_, why)| note(format_args!("warning: {why}")));
+        for (_, why) in &unreadable {
+            note(format_args!("warning: {why}"));
+        }
+
         let has_given_id = |log: &&LogIdentity| self.id.as_ref().is_none_or(|id| has_id(log, id));
         let mut chosen = Vec::from_iter(all.iter().filter(has_given_id).cloned());
         let lineage = if needs_all {
@@ -210,12 +216,18 @@ impl HistoryArgs {
         } else {
             Lineage::skim(archive, &chosen).await?
         };
-        lineage.warnings().iter().for_each(|warning| note(format_args!("warning: {warning}")));
-        let is_replaced = |log: &LogIdentity| {
-            let replaces = |it| !lineage.has_objects(log) || lineage.descends_from(it, log);
-            all.iter().filter(|it| lineage.has_objects(it)).any(replaces)
-        };
-        chosen.retain(|log| self.id.is_some() || !is_replaced(log));
+        for warning in lineage.warnings() {
+            note(format_args!("warning: {warning}"));
+        }
+
+        if self.id.is_none() {
+            // A log with objects replaces its origins, and every log without objects.
+            let replaces = |other: &LogIdentity, log: &LogIdentity| {
+                lineage.has_objects(other)
+                    && (!lineage.has_objects(log) || lineage.descends_from(other, log))
+            };
+            chosen.retain(|log| !all.iter().any(|other| replaces(other, log)));
+        }
         let [log] = &chosen[..] else {
             let ids: Vec<_> = all.iter().map(folder_id).collect();
             return Err(CommandError::Failed(format!(
@@ -245,9 +257,13 @@ async fn warn_of_existing_logs(archive: &Archive) {
 
 /// Returns the logs that have had a name, or all logs. Fails if the name is unknown.
 async fn find(archive: &Archive, name: Option<&str>) -> Result<Contents, CommandError> {
-    name.map(inkfast_protocol::log::check_name).transpose().map_err(CommandError::Usage)?;
-    let contents = archive.contents(name).await?;
-    let Some(name) = name.filter(|_| contents.logs.is_empty()) else { return Ok(contents) };
+    let Some(name) = name else { return Ok(archive.contents(None).await?) };
+    inkfast_protocol::log::check_name(name).map_err(CommandError::Usage)?;
+    let contents = archive.contents(Some(name)).await?;
+    if !contents.logs.is_empty() {
+        return Ok(contents);
+    }
+
     if let Some((_, why)) = contents.unreadable.first() {
         return Err(CommandError::Failed(why.to_string()));
     }

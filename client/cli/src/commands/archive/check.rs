@@ -71,7 +71,8 @@ struct Check<'a> {
 
 impl CheckArgs {
     pub(super) async fn run(self) -> Result<(), CommandError> {
-        let (archive, progress) = (&self.archive.open()?, Progress::bar("verifying objects"));
+        let archive = &self.archive.open()?;
+        let progress = Progress::bar("verifying objects");
         let mut view = CheckView::default();
         let check = Check {
             archive,
@@ -82,10 +83,12 @@ impl CheckArgs {
         };
         let check_all = async {
             let contents = find(archive, self.name.as_deref()).await?;
-            let unreadable = contents.unreadable.into_iter();
-            view.problems.extend(unreadable.map(|(path, error)| Problem::of_folder(path, &error)));
-            let ignored = &contents.ignored;
-            view.ignore("logs", ignored.first().map(|path| (ignored.len(), path)));
+            for (path, error) in contents.unreadable {
+                view.problems.push(Problem::of_folder(path, &error));
+            }
+            if let Some(example) = contents.ignored.first() {
+                view.ignore("logs", contents.ignored.len(), example);
+            }
             let mut logs =
                 stream::iter(&contents.logs).map(|log| check.log(log)).buffer_unordered(LOGS_MAX);
             while let Some((outline, problems)) = logs.next().await {
@@ -95,9 +98,11 @@ impl CheckArgs {
         };
         while_listing(archive, &progress, check_all).await?;
         drop(progress);
+
         view.problems.sort_by(|one, other| (&one.log, &one.id).cmp(&(&other.log, &other.id)));
         self.output.print(&view)?;
-        match view.problems.iter().filter(|it| it.kind != "hole" || !self.allow_holes).count() {
+        let is_allowed = |problem: &Problem| self.allow_holes && problem.kind == "hole";
+        match view.problems.iter().filter(|problem| !is_allowed(problem)).count() {
             0 => Ok(()),
             count => Err(CommandError::Failed(format!(
                 "the archive {archive} has {}",
@@ -116,9 +121,11 @@ impl Check<'_> {
             Err(error) => return (None, vec![unreadable(error)]),
         };
         self.listed.fetch_add(outline.objects, Ordering::Relaxed);
-        let mut problems = Vec::from_iter(Problem::of_listing(&outline));
+        let mut problems = Problem::of_listing(&outline);
         let verified = self.verify_all(log, outline.index.positions().end, &mut problems).await;
-        problems.extend(verified.err().map(unreadable));
+        if let Err(error) = verified {
+            problems.push(unreadable(error));
+        }
         (Some(outline), problems)
     }
 
@@ -135,8 +142,11 @@ impl Check<'_> {
             pin!(objects.map_ok(|object| self.verify(log, object)).try_buffered(FETCHES_MAX));
         let mut refusals = 0;
         while let Some(problem) = verified.try_next().await? {
-            refusals += usize::from(problem.as_ref().is_some_and(|it| it.kind == "unreadable"));
-            problems.extend(problem);
+            let Some(problem) = problem else { continue };
+            if problem.kind == "unreadable" {
+                refusals += 1;
+            }
+            problems.push(problem);
             if refusals == REFUSALS_MAX {
                 return Err(Error::Invalid("the further objects were not tried".to_owned()));
             }
@@ -149,7 +159,8 @@ impl Check<'_> {
         log: &LogIdentity,
         object: ObjectName,
     ) -> Result<Option<Problem>, Error> {
-        let (_slot, positions) = (self.fetches.acquire().await, object.first..object.end);
+        let _slot = self.fetches.acquire().await;
+        let positions = object.first..object.end;
         let fetched = self.archive.fetch(log.clone(), object).await;
         let verified = self.verified.fetch_add(1, Ordering::Relaxed) + 1;
         self.progress.set(verified, self.listed.load(Ordering::Relaxed));
@@ -171,28 +182,32 @@ impl CheckView {
     fn add(&mut self, outline: Option<&Outline>, problems: Vec<Problem>) {
         self.logs += 1;
         self.problems.extend(problems);
-        if let Some(Outline { index, objects, bytes, ignored, .. }) = outline {
-            (self.objects, self.bytes) = (self.objects + objects, self.bytes + bytes);
-            self.ignore(&folder(&index.log), ignored.as_ref().map(|(count, name)| (*count, name)));
+        let Some(outline) = outline else { return };
+        self.objects += outline.objects;
+        self.bytes += outline.bytes;
+        if let Some((count, example)) = &outline.ignored {
+            self.ignore(&folder(&outline.index.log), *count, example);
         }
     }
 
-    /// Counts and reports the files in a folder that are not objects. `files` has their number, and one example.
-    fn ignore(&mut self, folder: &str, files: Option<(usize, &String)>) {
-        if let Some((count, name)) = files {
-            self.ignored += count;
-            note(format_args!(
-                "warning: {} in {folder} not understood, such as {name}",
-                counted(count, "file")
-            ));
-        }
+    /// Counts and reports the files in a folder that are not objects.
+    fn ignore(&mut self, folder: &str, count: usize, example: &str) {
+        self.ignored += count;
+        let files = counted(count, "file");
+        note(format_args!("warning: {files} in {folder} not understood, such as {example}"));
     }
 }
 
 impl Problem {
     fn new(log: &LogIdentity, kind: &'static str, positions: Range<u64>, message: String) -> Self {
-        let (log, id) = (log.name.clone(), folder_id(log));
-        Self { log, id, kind, from: positions.start, to: positions.end, message }
+        Self {
+            log: log.name.clone(),
+            id: folder_id(log),
+            kind,
+            from: positions.start,
+            to: positions.end,
+            message,
+        }
     }
 
     fn of_folder(path: String, error: &Error) -> Self {
@@ -200,19 +215,20 @@ impl Problem {
         Self { log: path, id: String::new(), kind: "unreadable", from: 0, to: 0, message }
     }
 
-    fn of_listing(outline: &Outline) -> impl Iterator<Item = Self> {
-        let (index, log) = (&outline.index, &outline.index.log);
-        let hole = |hole| Self::new(log, "hole", hole, "no object has these records".to_owned());
-        let divergence = |Divergence { positions, epochs: [lower, higher] }: &Divergence| {
+    fn of_listing(outline: &Outline) -> Vec<Self> {
+        let log = &outline.index.log;
+        let mut problems = Vec::new();
+        for hole in outline.index.holes() {
+            problems.push(Self::new(log, "hole", hole, "no object has these records".to_owned()));
+        }
+        for Divergence { positions, epochs: [lower, higher] } in outline.index.divergences() {
             let why = format!("the epochs {lower} and {higher} have different histories");
-            Self::new(log, "divergence", positions.clone(), why)
-        };
-        let renamed = outline
-            .check_names()
-            .err()
-            .map(|why| Self::new(log, "unreadable", 0..0, why.to_string()));
-        let holes = index.holes().into_iter().map(hole);
-        holes.chain(index.divergences().iter().map(divergence)).chain(renamed)
+            problems.push(Self::new(log, "divergence", positions.clone(), why));
+        }
+        if let Err(why) = outline.check_names() {
+            problems.push(Self::new(log, "unreadable", 0..0, why.to_string()));
+        }
+        problems
     }
 }
 
@@ -225,7 +241,8 @@ impl fmt::Display for CheckView {
             }
             writeln!(f, ": {}", escaped(message))?;
         }
-        let (objects, logs) = (counted(self.objects, "object"), counted(self.logs, "log"));
+        let objects = counted(self.objects, "object");
+        let logs = counted(self.logs, "log");
         let problems = counted(self.problems.len(), "problem");
         write!(f, "checked {objects} of {logs}, {} bytes: {problems}", self.bytes)
     }

@@ -77,6 +77,16 @@ struct Failed {
     error: String,
 }
 
+/// What the gauges of a daemon report.
+#[derive(Clone, Copy)]
+struct PassState {
+    /// The start of the last complete pass, or of the daemon if there was none.
+    complete_pass_began: Instant,
+    /// The number of logs in the last pass.
+    logs: usize,
+    failed_logs: usize,
+}
+
 impl CopyArgs {
     pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         let archive = self.archive.open()?;
@@ -89,16 +99,21 @@ impl CopyArgs {
         warn_of_wildcards(&self.patterns);
         // Only a client owns cursors, so the command never falls back to the admin's certificate.
         let config = config::required(User::Client, config)?;
-        let serve = async |address| {
-            let hosts = Hosts::new(&[])?;
-            HttpServer::start(HttpConfig { address, hosts, records: RecordAccess::Nobody }).await
+        let http = match self.http {
+            Some(address) => {
+                let http_config =
+                    HttpConfig { address, hosts: Hosts::new(&[])?, records: RecordAccess::Nobody };
+                Some(HttpServer::start(http_config).await?)
+            }
+            None => None,
         };
-        let http = futures::future::OptionFuture::from(self.http.map(serve)).await.transpose()?;
+
         archive.id().await?;
         // A daemon does not wait for a failing bucket. It continues with the other logs, and retries in its next pass.
         let archive =
             if self.every.is_some() { self.archive.open_without_patience()? } else { archive };
-        let (identity, client) = (config.identity.clone(), Client::connect(config.clone()).await?);
+        let identity = config.identity.clone();
+        let client = Client::connect(config.clone()).await?;
         let cluster = client.cluster_id();
         let archiver = Archiver::new(client, archive.clone(), self.patterns, self.rate)?;
         let Some(interval) = self.every else { return run_once(&archiver, &self.output).await };
@@ -106,7 +121,9 @@ impl CopyArgs {
         let mut signals = StopSignals::new()?;
         let address =
             http.as_ref().map(|http| format!(" http={}", http.address())).unwrap_or_default();
-        http.iter().for_each(|http| http.on_client_ready(identity.clone()));
+        if let Some(http) = &http {
+            http.on_client_ready(identity.clone());
+        }
         print_ready(format_args!(
             "ready archiver client={} archive={archive}{address}",
             identity.name().name
@@ -134,34 +151,39 @@ async fn check_cluster(config: &Config, known: Option<Uuid>) -> Result<(), Comma
     let Ok(client) = Client::connect(config.clone()).await else { return Ok(()) };
     let found = client.cluster_id();
     client.close().await;
-    match known.zip(found).filter(|(known, found)| known != found) {
-        Some((known, found)) => Err(CommandError::Failed(format!(
+    match (known, found) {
+        (Some(known), Some(found)) if known != found => Err(CommandError::Failed(format!(
             "the cluster {known} was replaced by the cluster {found}: restart the archiver to archive the new one"
         ))),
-        None => Ok(()),
+        _ => Ok(()),
     }
 }
 
 async fn run_once(archiver: &Archiver, output: &Output) -> Result<(), CommandError> {
-    let (view, progress) = (Mutex::new(PassView::default()), Progress::bar("copying logs"));
-    let report = |event: Copied<'_>| match (event, &mut *view.lock()) {
-        (Copied::Logs { done, total }, _) => progress.set(done, total),
-        (Copied::Object { records, bytes }, view) => {
-            (view.objects, view.records, view.bytes) =
-                (view.objects + 1, view.records + records, view.bytes + bytes);
+    let view = Mutex::new(PassView::default());
+    let progress = Progress::bar("copying logs");
+    let report = |event: Copied<'_>| match event {
+        Copied::Logs { done, total } => progress.set(done, total),
+        Copied::Object { records, bytes } => {
+            let mut view = view.lock();
+            view.objects += 1;
+            view.records += records;
+            view.bytes += bytes;
             progress.describe(format!("copying logs, {} MiB so far", view.bytes >> 20));
         }
-        (Copied::Skipped(log, positions), view) => {
-            let (from, to) = (positions.start, positions.end);
+        Copied::Skipped(log, positions) => {
+            let from = positions.start;
+            let to = positions.end;
             note(format_args!(
                 "warning: log {log} no longer has the positions from {from} and before {to}, so they are skipped"
             ));
-            view.skipped.push(Skipped { log: log.to_owned(), from, to });
+            view.lock().skipped.push(Skipped { log: log.to_owned(), from, to });
         }
     };
     let Pass { logs, unmatched, failed, unconfirmed, restoring, .. } =
         archiver.pass(None, &report).await?;
     drop(progress);
+
     for log in restoring {
         note(format_args!("warning: log {log} is left out until its restore has ended"));
     }
@@ -172,13 +194,15 @@ async fn run_once(archiver: &Archiver, output: &Output) -> Result<(), CommandErr
             command = CommandLine::new("log roll").arg(&log)
         ));
     }
+
     let mut problems: Vec<_> =
         failed.iter().map(|(log, error)| format!("cannot archive log {log}: {error}")).collect();
     for pattern in unmatched {
         let why = format!("no log matches {pattern:?}; `inkfast log list` shows the existing logs");
-        match logs {
-            0 => problems.push(why),
-            _ => note(format_args!("warning: {why}")),
+        if logs == 0 {
+            problems.push(why);
+        } else {
+            note(format_args!("warning: {why}"));
         }
     }
     let failed =
@@ -194,20 +218,24 @@ pub(crate) async fn run_passes(
     may_retry: impl AsyncFn() -> Result<(), CommandError>,
 ) -> CommandError {
     describe();
-    // The start of the last complete pass, and the numbers of logs and failed logs in the last one.
-    let state = Mutex::new((Instant::now(), 0, 0));
+    let state =
+        Mutex::new(PassState { complete_pass_began: Instant::now(), logs: 0, failed_logs: 0 });
     let publish = async {
         loop {
-            let (completed_at, logs, failed) = *state.lock();
-            gauge!("inkfast_archiver_pass_age_seconds").set(completed_at.elapsed().as_secs_f64());
+            let PassState { complete_pass_began, logs, failed_logs } = *state.lock();
+            gauge!("inkfast_archiver_pass_age_seconds")
+                .set(complete_pass_began.elapsed().as_secs_f64());
             gauge!("inkfast_archiver_interval_seconds").set(interval.as_secs_f64());
             gauge!("inkfast_archiver_logs").set(logs as f64);
-            gauge!("inkfast_archiver_failed_logs").set(failed as f64);
+            gauge!("inkfast_archiver_failed_logs").set(failed_logs as f64);
             sleep(PUBLISH_INTERVAL).await;
         }
     };
+
     let copy = async {
-        let (mut unmatched, mut unconfirmed) = (Vec::new(), BTreeSet::new());
+        // The findings of the previous pass, which are not logged again.
+        let mut unmatched = Vec::new();
+        let mut unconfirmed = BTreeSet::new();
         loop {
             let began = Instant::now();
             let pause = match archiver.pass(Some(began + interval), &count).await {
@@ -224,9 +252,15 @@ pub(crate) async fn run_passes(
                             "last records not archived until `log roll` or a takeover confirms them"
                         );
                     }
-                    let completed_at = if pass.is_unfinished { state.lock().0 } else { began };
-                    *state.lock() = (completed_at, pass.logs, pass.failed.len());
-                    (unmatched, unconfirmed) = (pass.unmatched, pass.unconfirmed);
+
+                    let mut state = state.lock();
+                    if !pass.is_unfinished {
+                        state.complete_pass_began = began;
+                    }
+                    state.logs = pass.logs;
+                    state.failed_logs = pass.failed.len();
+                    unmatched = pass.unmatched;
+                    unconfirmed = pass.unconfirmed;
                     if pass.failed.is_empty() { interval } else { interval.min(RETRY_INTERVAL) }
                 }
                 Err(error) => {
@@ -234,7 +268,7 @@ pub(crate) async fn run_passes(
                         return permanent;
                     }
                     tracing::warn!(%error, "cannot archive any log, retrying later");
-                    state.lock().1 = 0;
+                    state.lock().logs = 0;
                     interval.min(RETRY_INTERVAL)
                 }
             };
@@ -255,7 +289,8 @@ fn count(event: Copied<'_>) {
             counter!("inkfast_archiver_bytes_total").increment(bytes);
         }
         Copied::Skipped(log, positions) => {
-            let (from, to) = (positions.start, positions.end);
+            let from = positions.start;
+            let to = positions.end;
             tracing::warn!(log, from, to, "positions skipped, because the log no longer has them");
             counter!("inkfast_archiver_skipped_positions_total").increment(to - from);
         }
@@ -285,14 +320,18 @@ fn describe() {
 
 fn parse_interval(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_millis(100)..=Duration::from_secs(7 * 86_400);
-    let interval = Some(parse_duration(text)?).filter(|interval| allowed.contains(interval));
-    interval.ok_or_else(|| "specify an interval from 100ms to 7d".to_owned())
+    let interval = parse_duration(text)?;
+    if !allowed.contains(&interval) {
+        return Err("specify an interval from 100ms to 7d".to_owned());
+    }
+    Ok(interval)
 }
 
 impl fmt::Display for PassView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let logs = counted(self.logs - self.failed.len(), "log");
-        let (records, objects) = (records(self.records), counted(self.objects, "object"));
+        let records = records(self.records);
+        let objects = counted(self.objects, "object");
         write!(f, "{logs} archived: copied {records}, {} bytes, in {objects}", self.bytes)
     }
 }

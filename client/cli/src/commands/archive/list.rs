@@ -54,15 +54,17 @@ struct LogView {
 
 impl ListArgs {
     pub(super) async fn run(self) -> Result<(), CommandError> {
-        let (archive, progress) = (&self.archive.open()?, Progress::bar("listing logs"));
+        let archive = &self.archive.open()?;
+        let progress = Progress::bar("listing logs");
         let list = async {
             let contents = find(archive, self.name.as_deref()).await?;
-            let (mut views, mut failed) = (Vec::new(), contents.unreadable);
+            let mut views = Vec::new();
+            let mut failed = contents.unreadable;
             let names = contents.logs.chunk_by(|one, other| one.name == other.name);
-            let list = async |logs: &[LogIdentity]| {
+            let list_name = async |logs: &[LogIdentity]| {
                 (logs[0].name.clone(), LogView::read(archive, logs).await)
             };
-            let mut listings = stream::iter(names).map(list).buffered(LOGS_MAX);
+            let mut listings = stream::iter(names).map(list_name).buffered(LOGS_MAX);
             while let Some((name, listed)) = listings.next().await {
                 match listed {
                     Ok(listed) => views.extend(listed),
@@ -75,7 +77,10 @@ impl ListArgs {
         let (views, failed) = while_listing(archive, &progress, list).await?;
         drop(progress);
         self.output.print(&ListView(views))?;
-        failed.iter().for_each(|(what, error)| note(format_args!("warning: {what}: {error}")));
+
+        for (what, error) in &failed {
+            note(format_args!("warning: {what}: {error}"));
+        }
         // A folder whose metadata cannot be decoded gets a warning, but does not fail the command.
         match failed.iter().filter(|(_, error)| !matches!(error, Error::Metadata(_))).count() {
             0 => Ok(()),
@@ -87,13 +92,20 @@ impl ListArgs {
 impl LogView {
     /// Lists the logs that have had one name.
     async fn read(archive: &Archive, logs: &[LogIdentity]) -> Result<Vec<Self>, Error> {
-        let (lineage, mut views) = (Lineage::read(archive, logs).await?, Vec::new());
-        lineage.warnings().iter().for_each(|warning| note(format_args!("warning: {warning}")));
+        let lineage = Lineage::read(archive, logs).await?;
+        for warning in lineage.warnings() {
+            note(format_args!("warning: {warning}"));
+        }
+
         let filled =
             BTreeSet::from_iter(logs.iter().filter(|log| lineage.has_objects(log)).cloned());
         let newest = lineage.newest(&filled);
+        let mut views = Vec::new();
         for log in logs {
             let Outline { index, objects, bytes, .. } = lineage.outline(log);
+            let last_time_ms = lineage.time_ms(log);
+            let may_be_newest = newest.contains(&log);
+            let is_undecided = may_be_newest && newest.len() > 1;
             views.push(Self {
                 log: log.name.clone(),
                 id: folder_id(log),
@@ -104,27 +116,38 @@ impl LogView {
                 bytes: *bytes,
                 folder: folder(log),
                 first_time_ms: lineage.first_time(archive, log).await?.map(to_unix_ms),
-                last_time_ms: Some(lineage.time_ms(log)).filter(|time_ms| *time_ms > 0),
-                newest: Some(newest.contains(&log))
-                    .filter(|is_newest| !is_newest || newest.len() == 1),
+                last_time_ms: if last_time_ms > 0 { Some(last_time_ms) } else { None },
+                newest: if is_undecided { None } else { Some(may_be_newest) },
                 origin: lineage.origins(log).next().map(|origin| folder_id(&origin.log)),
             });
         }
         Ok(views)
     }
+
+    fn row(&self) -> [String; 10] {
+        let newest = match self.newest {
+            Some(true) => "yes",
+            Some(false) => "no",
+            None => "?",
+        };
+        [
+            self.first.to_string(),
+            self.next.to_string(),
+            self.holes.to_string(),
+            self.objects.to_string(),
+            self.bytes.to_string(),
+            self.id.clone(),
+            self.first_time_ms.map_or_else(|| "?".to_owned(), date),
+            self.last_time_ms.map_or_else(|| "?".to_owned(), date),
+            newest.to_owned(),
+            self.log.clone(),
+        ]
+    }
 }
 
 impl fmt::Display for ListView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let row = |it: &LogView| {
-            let [first, next, bytes] = [it.first, it.next, it.bytes].map(|it| it.to_string());
-            let [holes, objects] = [it.holes, it.objects].map(|it| it.to_string());
-            let [from, to] = [it.first_time_ms, it.last_time_ms]
-                .map(|it| it.map_or_else(|| "?".to_owned(), date));
-            let newest = it.newest.map_or("?", |is_newest| if is_newest { "yes" } else { "no" });
-            let (id, log) = (it.id.clone(), it.log.clone());
-            [first, next, holes, objects, bytes, id, from, to, newest.to_owned(), log]
-        };
+        let rows = Vec::from_iter(self.0.iter().map(LogView::row));
         let heads = [
             "FIRST",
             "NEXT",
@@ -137,6 +160,6 @@ impl fmt::Display for ListView {
             "NEWEST",
             "LOG",
         ];
-        f.write_str(&table(heads, 5, &self.0.iter().map(row).collect::<Vec<_>>()))
+        f.write_str(&table(heads, 5, &rows))
     }
 }

@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::time::SystemTime;
 
-use futures::future::OptionFuture;
 use inkfast::internal::{Branch, LogIdentity};
 use inkfast_archive::Archive;
 use inkfast_archive::internal::Lineage;
@@ -26,7 +25,7 @@ pub(super) struct PeriodArgs {
 
 impl PeriodArgs {
     pub(super) fn is_given(&self) -> bool {
-        self.since.or(self.until).is_some()
+        self.since.is_some() || self.until.is_some()
     }
 
     /// Returns the positions at the two times. The lineage must have been listed in full.
@@ -34,30 +33,47 @@ impl PeriodArgs {
         &self,
         archive: &Archive,
         lineage: &Lineage,
-        log: (&LogIdentity, Option<Branch>),
+        log: &LogIdentity,
+        branch: Option<Branch>,
     ) -> Result<(Option<u64>, Option<u64>), CommandError> {
         if !self.is_given() {
             return Ok((None, None));
         }
-        if self.since.zip(self.until).is_some_and(|(since, until)| since > until) {
+        if let Some(since) = self.since
+            && let Some(until) = self.until
+            && since > until
+        {
             return Err(CommandError::Usage("--since is later than --until: swap them".to_owned()));
         }
-        let find = async |time: Option<SystemTime>| {
-            let found =
-                OptionFuture::from(time.map(|time| lineage.position_at(archive, log, time)));
-            found.await.transpose().map_err(with_advice)
+
+        let position_at = async |time| {
+            lineage.position_at(archive, (log, branch), time).await.map_err(with_advice)
         };
-        let (since, until) = (find(self.since).await?, find(self.until).await?);
-        let index = lineage.index(log.0, log.1);
-        let hole_before = |position| index.holes().into_iter().find(|it| Some(it.end) == position);
-        if let Some(Range { start, end }) = hole_before(since) {
+        let since = match self.since {
+            Some(time) => Some(position_at(time).await?),
+            None => None,
+        };
+        let until = match self.until {
+            Some(time) => Some(position_at(time).await?),
+            None => None,
+        };
+
+        let index = lineage.index(log, branch);
+        let holes = index.holes();
+        if let Some(since) = since
+            && let Some(Range { start, end }) = holes.iter().find(|hole| hole.end == since)
+        {
             note(format_args!(
                 "warning: the archive lacks the positions from {start} and before {end}, which may be of this period"
             ));
         }
+        let Some(until) = until else { return Ok((since, None)) };
+
         // If `until` follows a gap of the log, end before the gap, which has no records. If it follows a hole of
         // the archive, keep the hole in the range, because records of the period may be missing there.
-        let end = |at| index.end_before(at).filter(|_| hole_before(until).is_none()).unwrap_or(at);
-        Ok((since, until.map(|at| end(at).max(since.unwrap_or(0)))))
+        let follows_hole = holes.iter().any(|hole| hole.end == until);
+        let end = if follows_hole { until } else { index.end_before(until).unwrap_or(until) };
+        let start = since.unwrap_or(0);
+        Ok((since, Some(end.max(start))))
     }
 }

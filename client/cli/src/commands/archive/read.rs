@@ -38,19 +38,29 @@ pub(crate) struct ReadArgs {
 impl ReadArgs {
     pub(super) async fn run(self) -> Result<(), CommandError> {
         check_range(self.from, self.to)?;
-        let (archive, branch) = (self.archive.open()?, self.history.branch());
+        let archive = self.archive.open()?;
+        let branch = self.history.branch();
         let (lineage, log) =
             self.history.choose(&archive, &self.name, self.period.is_given()).await?;
-        let (since, until) = self.period.positions(&archive, &lineage, (&log, branch)).await?;
+        let (since, until) = self.period.positions(&archive, &lineage, &log, branch).await?;
         let from =
             self.from.or(since).unwrap_or_else(|| lineage.outline(&log).index.positions().start);
-        let end = self.to.map(|to| to.saturating_add(1)).or(until).unwrap_or(u64::MAX);
+        let end = match self.to {
+            Some(last) => last.saturating_add(1),
+            None => until.unwrap_or(u64::MAX),
+        };
         let limited_end = end.min(from.saturating_add(self.limit.unwrap_or(u64::MAX)));
+
         let mut batches = lineage.source(&log, branch).read(&archive, from..limited_end);
-        let (mut printer, mut has_printed) = (Printer::new(&self.format), false);
+        let mut printer = Printer::new(&self.format);
+        let mut has_printed = false;
         loop {
             match batches.try_next().await {
-                Ok(Some(batch)) => batch.iter().try_for_each(|record| printer.print(record))?,
+                Ok(Some(batch)) => {
+                    for record in &batch {
+                        printer.print(record)?;
+                    }
+                }
                 // An error that resumes at `u64::MAX` means that no object follows, so this is the end of the archive.
                 Ok(None)
                 | Err(Error::Lost { to: u64::MAX, .. } | Error::Trimmed { first: u64::MAX, .. }) => {
@@ -61,10 +71,11 @@ impl ReadArgs {
             has_printed = true;
         }
         printer.flush()?;
-        match has_printed || self.limit == Some(0) {
-            true => Ok(()),
-            false => explain_nothing(&archive, &log, branch).await,
+
+        if !has_printed && self.limit != Some(0) {
+            explain_nothing(&archive, &log, branch).await?;
         }
+        Ok(())
     }
 }
 
@@ -75,7 +86,8 @@ async fn explain_nothing(
     branch: Option<Branch>,
 ) -> Result<(), CommandError> {
     let lineage = Lineage::read(archive, std::slice::from_ref(log)).await?;
-    let (name, all) = (&log.name, lineage.index(log, branch).positions());
+    let name = &log.name;
+    let all = lineage.index(log, branch).positions();
     lineage.outline(log).check_names().map_err(with_advice)?;
     if all.is_empty() {
         note(format_args!("warning: the archive has no object of log {name}"));

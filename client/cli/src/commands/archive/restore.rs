@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures::future::OptionFuture;
 use inkfast::internal::Origin;
 use inkfast::{Client, Error};
 use inkfast_archive::Archive;
@@ -105,8 +104,10 @@ struct RestoreView {
 
 impl RestoreArgs {
     pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
+        if self.all {
+            return self.restore_all(config).await;
+        }
         match &self.names[..] {
-            _ if self.all => self.restore_all(config).await,
             [name] => self.restore_one(name, config).await,
             _ => Err(CommandError::Usage("pass --all to restore several logs".to_owned())),
         }
@@ -114,10 +115,12 @@ impl RestoreArgs {
 
     async fn restore_one(&self, source: &str, config: Option<&Path>) -> Result<(), CommandError> {
         let options = self.replication.as_ref().map(ReplicationArgs::log_options).transpose()?;
-        let (archive, name) = (self.archive.open()?, self.target.as_deref().unwrap_or(source));
+        let archive = self.archive.open()?;
+        let name = self.target.as_deref().unwrap_or(source);
         let (plan, before) = self.plan(&archive, source, name).await?;
         let Range { start: first, end: next } = plan.positions();
-        let (records, hole_end) = (plan.records(), plan.hole_end);
+        let records = plan.records();
+        let hole_end = plan.hole_end;
 
         let client = config::connect(User::Admin, config).await?;
         let log = client.log(name).with_options(options.unwrap_or_default());
@@ -148,8 +151,15 @@ impl RestoreArgs {
                 return Err(CommandError::Failed(format!("{error}; {advice}{hint}")));
             }
         }
-        let (log, gap) = (name.to_owned(), !self.no_gap);
-        self.output.print(&RestoreView { log, first, next, records, gap, hole_end })?;
+
+        self.output.print(&RestoreView {
+            log: name.to_owned(),
+            first,
+            next,
+            records,
+            gap: !self.no_gap,
+            hole_end,
+        })?;
         check_end(next, hole_end.zip(newest), before)
     }
 
@@ -161,14 +171,17 @@ impl RestoreArgs {
         name: &str,
     ) -> Result<(RestorePlan, Option<u64>), CommandError> {
         let (lineage, log) = self.history.choose(archive, source, true).await?;
-        let (since, until) =
-            self.period.positions(archive, &lineage, (&log, self.history.branch())).await?;
+        let branch = self.history.branch();
+        let (since, until) = self.period.positions(archive, &lineage, &log, branch).await?;
+        let from = self.from.or(since);
         let before = self.before.or(until);
-        let plan =
-            RestorePlan::new(&lineage, &log, self.history.branch(), (self.from.or(since), before));
-        let mut plan = plan.map_err(with_advice)?;
+
+        let mut plan =
+            RestorePlan::new(&lineage, &log, branch, (from, before)).map_err(with_advice)?;
         if name != source {
-            plan.avoid(Lineage::read(archive, &archive.logs(name).await?).await?.used_end());
+            // The next writer also avoids the positions of the archived logs that have had the new name.
+            let namesakes = archive.logs(name).await?;
+            plan.avoid(Lineage::read(archive, &namesakes).await?.used_end());
         }
         if self.no_gap {
             plan.leave_no_gap();
@@ -179,9 +192,11 @@ impl RestoreArgs {
 
 /// Returns the error for a name that a complete log has.
 async fn exists(client: &Client, name: &str) -> Result<CommandError, Error> {
-    let id = client.catalog().log(name).await?.map(|log| log.value.id);
-    let origin = OptionFuture::from(id.map(|id| client.log(name).origin(id))).await.transpose()?;
-    Ok(CommandError::Failed(match origin.flatten() {
+    let origin = match client.catalog().log(name).await? {
+        Some(known) => client.log(name).origin(known.value.id).await?,
+        None => None,
+    };
+    Ok(CommandError::Failed(match origin {
         Some(Origin { end, .. }) => format!(
             "log {name} exists: it was restored already, up to position {end}; to restore it again, delete it first, \
              or choose another name with --as"
@@ -223,7 +238,8 @@ async fn fill(
     archive: &Archive,
     signals: &mut StopSignals,
 ) -> Result<bool, Error> {
-    let (progress, records) = (Progress::bar("restoring records"), restore.plan.records());
+    let progress = Progress::bar("restoring records");
+    let records = restore.plan.records();
     let report = |done| show(&progress, done, records);
     let (stop, stopped) = oneshot::channel::<()>();
     let abandon = async {
@@ -238,7 +254,8 @@ async fn fill(
 }
 
 fn show(progress: &Progress, done: u64, total: u64) {
-    let [done, total] = [done, total].map(|it| usize::try_from(it).unwrap_or(usize::MAX));
+    let done = usize::try_from(done).unwrap_or(usize::MAX);
+    let total = usize::try_from(total).unwrap_or(usize::MAX);
     progress.set(done, total);
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::Path;
 
 use inkfast::Error;
-use inkfast_archive::internal::{Outcome, Pattern, RestoreAll, Selection, Summary, folder_id};
+use inkfast_archive::internal::{Outcome, RestoreAll, Selection, Summary, folder_id};
 use inkfast_control::text::REVIEW;
 use inkfast_wire::shell::CommandLine;
 use serde::Serialize;
@@ -64,11 +64,15 @@ struct RecordsView {
 
 impl RestoreArgs {
     pub(super) async fn restore_all(&self, config: Option<&Path>) -> Result<(), CommandError> {
-        let (selection, archive) = (self.selection()?, self.archive.open()?);
+        let selection = self.selection()?;
+        let archive = self.archive.open()?;
         archive.id().await?;
         let client = config::connect(User::Admin, config).await?;
         let (file, backup) = match self.settings.clone() {
-            Some(source) => Some(settings_in(source, client.cluster_id()).await?).unzip(),
+            Some(source) => {
+                let (file, backup) = settings_in(source, client.cluster_id()).await?;
+                (Some(file), Some(backup))
+            }
             None => (None, None),
         };
         if backup.is_none() {
@@ -77,6 +81,7 @@ impl RestoreArgs {
                  logs that were deleted come back, and logs that were never archived do not",
             );
         }
+
         let progress = Progress::bar("planning logs");
         let sources = (&client, &archive, backup.as_ref());
         let plan = RestoreAll::plan(sources, &selection, |done, all| progress.set(done, all));
@@ -88,35 +93,17 @@ impl RestoreArgs {
                 command = CommandLine::new("archive list").arg(&archive)
             )));
         }
-        let has_match = |it: &Pattern| restore_all.outcomes.keys().any(|name| it.matches(name));
-        for (_, name) in selection.patterns.iter().zip(&self.names).filter(|it| !has_match(it.0)) {
-            note(format_args!("warning: no log matches {name:?}"));
+        for (pattern, text) in selection.patterns.iter().zip(&self.names) {
+            if !restore_all.outcomes.keys().any(|name| pattern.matches(name)) {
+                note(format_args!("warning: no log matches {text:?}"));
+            }
         }
         for (name, outcome) in &restore_all.outcomes {
-            if let Outcome::Planned(Summary { warnings, .. }) = outcome {
-                warnings.iter().for_each(|warning| note(format_args!("warning: {warning}")));
-            }
-            if let Outcome::Planned(Summary { longer_origin: Some(origin), .. }) = outcome {
-                note(format_args!(
-                    "warning: log {name} was restored earlier without the last records of its origin, and comes back \
-                     without them; for the origin instead, pass the name and --id {}",
-                    folder_id(origin)
-                ));
-            }
-            if let Outcome::Planned(Summary { is_cut_by_hole: true, positions, .. }) = outcome {
-                note(format_args!(
-                    "warning: log {name} begins at position {}, after a hole in the archive; readers with the archive \
-                     still get the earlier records",
-                    positions.start
-                ));
-            }
-            if let Outcome::Planned(Summary { may_lack_snapshot: true, .. }) = outcome {
-                note(format_args!(
-                    "warning: the backup is newer than the archived records of log {name}, so the log may begin after \
-                     its last complete snapshot; if its program needs one, restore it with an older backup"
-                ));
+            if let Outcome::Planned(summary) = outcome {
+                warn_of_plan(name, summary);
             }
         }
+
         if !self.dry_run {
             progress.describe("restoring records".to_owned());
             let mut signals = StopSignals::new()?;
@@ -128,11 +115,16 @@ impl RestoreArgs {
             }
         }
         drop(progress);
+
         let view = RecoveryView {
             settings: file.map(|file| file.display().to_string()),
             dry_run: self.dry_run,
             retention_paused: client.catalog().is_retention_paused().await?,
-            logs: restore_all.outcomes.into_iter().map(LogView::new).collect(),
+            logs: restore_all
+                .outcomes
+                .into_iter()
+                .map(|(log, outcome)| LogView::new(log, outcome))
+                .collect(),
         };
         self.output.print(&view)?;
         view.check()
@@ -156,19 +148,52 @@ impl RestoreArgs {
     }
 }
 
+/// Warns of the records that a planned log may lack.
+fn warn_of_plan(name: &str, summary: &Summary) {
+    for warning in &summary.warnings {
+        note(format_args!("warning: {warning}"));
+    }
+    if let Some(origin) = &summary.longer_origin {
+        note(format_args!(
+            "warning: log {name} was restored earlier without the last records of its origin, and comes back \
+             without them; for the origin instead, pass the name and --id {}",
+            folder_id(origin)
+        ));
+    }
+    if summary.is_cut_by_hole {
+        note(format_args!(
+            "warning: log {name} begins at position {}, after a hole in the archive; readers with the archive \
+             still get the earlier records",
+            summary.positions.start
+        ));
+    }
+    if summary.may_lack_snapshot {
+        note(format_args!(
+            "warning: the backup is newer than the archived records of log {name}, so the log may begin after \
+             its last complete snapshot; if its program needs one, restore it with an older backup"
+        ));
+    }
+}
+
 impl RecoveryView {
     /// Prints what each log lacks, and why it has failed. Fails if one has.
     fn check(&self) -> Result<(), CommandError> {
-        for (log, lacks) in self.logs.iter().filter_map(|it| Some((&it.log, it.lacks?))) {
+        for LogView { log, lacks, .. } in &self.logs {
+            let Some(lacks) = lacks else { continue };
             note(format_args!(
                 "warning: log {log} was restored earlier, and lacks {lacks}: unless that is intended or a writer has \
                  used it since, delete it and repeat the command"
             ));
         }
-        let failed =
-            Vec::from_iter(self.logs.iter().filter_map(|it| Some((&it.log, it.error.as_ref()?))));
-        failed.iter().for_each(|(log, error)| note(format_args!("error: log {log}: {error}")));
-        match failed.len() {
+
+        let mut failed = 0;
+        for LogView { log, error, .. } in &self.logs {
+            if let Some(error) = error {
+                note(format_args!("error: log {log}: {error}"));
+                failed += 1;
+            }
+        }
+        match failed {
             0 => Ok(()),
             count => Err(CommandError::Failed(format!(
                 "cannot restore {}: keep the writers stopped, fix the cause, and repeat the command",
@@ -178,32 +203,44 @@ impl RecoveryView {
     }
 }
 
+impl RecordsView {
+    fn new(summary: &Summary) -> Self {
+        Self {
+            id: folder_id(&summary.source),
+            first: summary.positions.start,
+            next: summary.positions.end,
+            records: summary.records,
+            until_ms: summary.time.map(to_unix_ms),
+            settings: summary.has_settings,
+            sealed: summary.is_sealed,
+            gap: summary.has_gap,
+        }
+    }
+}
+
 impl LogView {
-    fn new((log, outcome): (String, Outcome)) -> Self {
-        let lacks = if let Outcome::Present(lacks) = outcome { lacks } else { None };
-        let (state, summary, error) = match outcome {
-            Outcome::Planned(summary) => ("planned", Some(summary), None),
-            Outcome::Restored(summary) => ("restored", Some(summary), None),
-            Outcome::Present(_) => ("present", None, None),
-            Outcome::Deleted => ("deleted", None, None),
-            Outcome::Failed(Error::Fenced(_)) => ("failed", None, Some(FENCED.to_owned())),
-            Outcome::Failed(error) => ("failed", None, Some(error.to_string())),
-        };
-        let records = summary.map(|it: Summary| RecordsView {
-            id: folder_id(&it.source),
-            first: it.positions.start,
-            next: it.positions.end,
-            records: it.records,
-            until_ms: it.time.map(to_unix_ms),
-            settings: it.has_settings,
-            sealed: it.is_sealed,
-            gap: it.has_gap,
-        });
-        Self { log, state, records, lacks, error }
+    fn new(log: String, outcome: Outcome) -> Self {
+        let with_state = |state| Self { log, state, records: None, lacks: None, error: None };
+        match outcome {
+            Outcome::Planned(summary) => {
+                Self { records: Some(RecordsView::new(&summary)), ..with_state("planned") }
+            }
+            Outcome::Restored(summary) => {
+                Self { records: Some(RecordsView::new(&summary)), ..with_state("restored") }
+            }
+            Outcome::Present(lacks) => Self { lacks, ..with_state("present") },
+            Outcome::Deleted => with_state("deleted"),
+            Outcome::Failed(Error::Fenced(_)) => {
+                Self { error: Some(FENCED.to_owned()), ..with_state("failed") }
+            }
+            Outcome::Failed(error) => {
+                Self { error: Some(error.to_string()), ..with_state("failed") }
+            }
+        }
     }
 
     fn row(&self, has_backup: bool) -> [String; 6] {
-        let Some(it) = &self.records else {
+        let Some(view) = &self.records else {
             let state = match self.state {
                 "present" if self.lacks.is_some() => "present, but differs",
                 "present" => "present already",
@@ -212,17 +249,28 @@ impl LogView {
             };
             return ["-", "-", "-", "-", state, &self.log].map(str::to_owned);
         };
-        let remarks = [
-            (true, self.state),
-            (it.records == 0 && it.until_ms.is_none(), "not in the archive"),
-            (has_backup && !it.settings, "newer than the backup"),
-            (it.sealed, "sealed"),
-            (it.sealed && it.gap, "with a gap"),
-        ];
-        let remarks = Vec::from_iter(remarks.iter().filter(|it| it.0).map(|it| it.1));
-        let [first, next, records] = [it.first, it.next, it.records].map(|it| it.to_string());
-        let until = it.until_ms.map_or_else(|| "-".to_owned(), date);
-        [first, next, records, until, remarks.join(", "), self.log.clone()]
+
+        let mut remarks = vec![self.state];
+        if view.records == 0 && view.until_ms.is_none() {
+            remarks.push("not in the archive");
+        }
+        if has_backup && !view.settings {
+            remarks.push("newer than the backup");
+        }
+        if view.sealed {
+            remarks.push("sealed");
+            if view.gap {
+                remarks.push("with a gap");
+            }
+        }
+        [
+            view.first.to_string(),
+            view.next.to_string(),
+            view.records.to_string(),
+            view.until_ms.map_or_else(|| "-".to_owned(), date),
+            remarks.join(", "),
+            self.log.clone(),
+        ]
     }
 }
 
