@@ -41,7 +41,9 @@ struct State {
 
 impl Object for Call {
     fn on_free(&self) {
-        self.task.get().into_iter().for_each(AbortHandle::abort);
+        if let Some(task) = self.task.get() {
+            task.abort();
+        }
         // Another thread may be waiting.
         self.finish(Err(Failure::BadHandle));
     }
@@ -50,8 +52,8 @@ impl Object for Call {
 impl Call {
     /// Starts an operation, which must keep its runtime alive.
     pub(crate) fn start(runtime: &Handle, work: impl Work) -> Arc<Self> {
-        let (call, work) =
-            (Arc::new(Self::default()), AssertUnwindSafe(Box::pin(work)).catch_unwind());
+        let call = Arc::new(Self::default());
+        let work = AssertUnwindSafe(Box::pin(work)).catch_unwind();
         let finishing = Arc::downgrade(&call);
         let task = runtime.spawn(async move {
             let result = work.await.unwrap_or(Err(Failure::Internal));
@@ -76,7 +78,9 @@ impl Call {
         let queues = std::mem::take(&mut state.queues);
         drop(state);
         self.finished.notify_all();
-        queues.into_iter().for_each(|(queue, handle)| queue.push(handle));
+        for (queue, handle) in queues {
+            queue.push(handle);
+        }
     }
 
     pub(crate) fn notify(&self, queue: Arc<Queue>, handle: u64) {
@@ -91,22 +95,25 @@ impl Call {
         let state = wait_while(&self.finished, lock(&self.state), timeout_ms, |state| {
             state.result.is_none()
         });
-        state
-            .result
-            .as_ref()
-            .map_or(PENDING, |result| result.as_ref().map_or_else(Failure::code, |_| OK))
+        match &state.result {
+            None => PENDING,
+            Some(Ok(_)) => OK,
+            Some(Err(failure)) => failure.code(),
+        }
     }
 
     pub(crate) fn number(&self, name: &str, index: u64) -> Option<u64> {
         match lock(&self.state).result.as_mut()? {
             Ok(fields) => {
                 let value = field(fields, name, index)?;
+                // An object gets its handle when the caller first asks for it.
                 if let Value::Object(object) = value {
                     *value = Value::Number(handles::insert(Arc::clone(object)));
                 }
                 if let Value::Number(number) = value { Some(*number) } else { None }
             }
-            Err(failure) => failure.number(name).filter(|_| index == 0),
+            Err(failure) if index == 0 => failure.number(name),
+            Err(_) => None,
         }
     }
 
@@ -116,13 +123,16 @@ impl Call {
                 Value::Bytes(bytes) => Some(bytes.clone()),
                 _ => None,
             },
-            Err(failure) => ((name, index) == ("message", 0)).then(|| failure.message().into()),
+            Err(failure) if name == "message" && index == 0 => Some(failure.message().into()),
+            Err(_) => None,
         }
     }
 
     /// Returns an object in the result, without giving it a handle.
     pub(crate) fn object(&self, name: &str) -> Option<Arc<dyn Object>> {
-        match field(lock(&self.state).result.as_mut()?.as_mut().ok()?, name, 0)? {
+        let mut state = lock(&self.state);
+        let Some(Ok(fields)) = &mut state.result else { return None };
+        match field(fields, name, 0)? {
             Value::Object(object) => Some(Arc::clone(object)),
             _ => None,
         }
@@ -130,8 +140,10 @@ impl Call {
 }
 
 fn field<'a>(fields: &'a mut Fields, name: &str, index: u64) -> Option<&'a mut Value> {
-    match fields.iter_mut().find(|(found, _)| *found == name)? {
-        (_, Value::List(items)) => items.get_mut(usize::try_from(index).ok()?),
-        (_, value) => (index == 0).then_some(value),
+    let (_, value) = fields.iter_mut().find(|(found, _)| *found == name)?;
+    match value {
+        Value::List(items) => items.get_mut(usize::try_from(index).ok()?),
+        single if index == 0 => Some(single),
+        _ => None,
     }
 }

@@ -55,7 +55,8 @@ impl Input {
 impl Output {
     /// Returns the size of the buffer, and a function that appends to it as far as there is room.
     fn writer(&self, size: u64) -> Result<(usize, impl FnMut(&[u8])), Failure> {
-        let (size, mut written) = (checked_length(self.0, size)?, 0);
+        let size = checked_length(self.0, size)?;
+        let mut written = 0;
         Ok((size, move |bytes: &[u8]| {
             let count = bytes.len().min(size - written);
             if count > 0 {
@@ -68,7 +69,8 @@ impl Output {
 
     /// Copies as many bytes as fit, and returns the number of all.
     fn copy(&self, size: u64, bytes: &[u8]) -> Result<u64, Failure> {
-        self.writer(size)?.1(bytes);
+        let (_, mut write) = self.writer(size)?;
+        write(bytes);
         Ok(bytes.len() as u64)
     }
 }

@@ -41,7 +41,8 @@ pub(crate) async fn end(log: Log) -> CallResult {
 }
 
 pub(crate) async fn created(log: Log) -> CallResult {
-    Ok(log.created().await.map(|()| Vec::new())?)
+    log.created().await?;
+    Ok(Vec::new())
 }
 
 pub(crate) async fn position_at(log: Log, time: Duration) -> CallResult {
@@ -99,7 +100,8 @@ pub(crate) async fn set_properties(
     let mut properties = Properties::at_revision(values, log_id, version)
         .ok_or_else(|| Failure::invalid("read the log's properties before you replace them"))?;
     log.set_properties(&mut properties).await?;
-    Ok(vec![("version", properties.revision().1.into())])
+    let (_, new_version) = properties.revision();
+    Ok(vec![("version", new_version.into())])
 }
 
 pub(crate) async fn seal(log: Log) -> CallResult {
@@ -107,7 +109,8 @@ pub(crate) async fn seal(log: Log) -> CallResult {
 }
 
 pub(crate) async fn delete(log: Log) -> CallResult {
-    Ok(log.delete().await.map(|()| Vec::new())?)
+    log.delete().await?;
+    Ok(Vec::new())
 }
 
 pub(crate) async fn get_options(log: Log) -> CallResult {
@@ -126,7 +129,8 @@ pub(crate) async fn get_options(log: Log) -> CallResult {
 
 /// Returns the options of a log; none if none of them is set.
 pub(crate) fn read_options(options: &mut Options) -> Result<Option<LogOptions>, Failure> {
-    let (count, default) = (options.len(), LogOptions::default());
+    let unread_before = options.len();
+    let default = LogOptions::default();
     let replication = Replication::new(
         options.size("ensemble")?.unwrap_or_else(|| default.replication.ensemble()),
         options.size("write_quorum")?.unwrap_or_else(|| default.replication.write_quorum()),
@@ -141,11 +145,15 @@ pub(crate) fn read_options(options: &mut Options) -> Result<Option<LogOptions>, 
         .with_group(group.map_err(Failure::invalid)?)
         .with_segment_bytes(options.number("segment_bytes")?.unwrap_or(default.segment_bytes))
         .with_segment_age(options.duration("segment_age")?.unwrap_or(default.segment_age));
-    Ok((options.len() < count).then_some(read))
+
+    // Reading an option removes it.
+    let is_any_set = options.len() < unread_before;
+    Ok(is_any_set.then_some(read))
 }
 
 pub(crate) async fn set_options(log: Log, options: Option<LogOptions>) -> CallResult {
-    Ok(log.set_options(options.unwrap_or_default()).await.map(|()| Vec::new())?)
+    log.set_options(options.unwrap_or_default()).await?;
+    Ok(Vec::new())
 }
 
 pub(crate) async fn retention(log: Log) -> CallResult {
@@ -160,13 +168,15 @@ pub(crate) async fn retention(log: Log) -> CallResult {
 
 pub(crate) fn read_retention(options: &mut Options) -> Result<Retention, Failure> {
     let mut retention = Retention::default().with_ignored_cursors(options.flag("ignores_cursors")?);
-    (retention.age, retention.bytes) = (options.duration("age")?, options.number("bytes")?);
+    retention.age = options.duration("age")?;
+    retention.bytes = options.number("bytes")?;
     retention.archived_by = options.text("archived_by")?.as_deref().map(str::parse).transpose()?;
     Ok(retention)
 }
 
 pub(crate) async fn set_retention(log: Log, retention: Retention) -> CallResult {
-    Ok(log.set_retention(retention).await.map(|()| Vec::new())?)
+    log.set_retention(retention).await?;
+    Ok(Vec::new())
 }
 
 pub(crate) async fn cursors(log: Log) -> CallResult {
@@ -187,5 +197,6 @@ pub(crate) async fn cursor_set(log: Log, name: String, position: u64, version: u
 }
 
 pub(crate) async fn cursor_delete(log: Log, name: String) -> CallResult {
-    Ok(log.cursor(&name).delete().await.map(|()| Vec::new())?)
+    log.cursor(&name).delete().await?;
+    Ok(Vec::new())
 }

@@ -126,16 +126,22 @@ impl Reader {
             Source::Stream(items) => Source::Stream(items.fuse().boxed()),
             consumer => consumer,
         };
-        let (queued, buffer, commits_begun, last_commit, freed) = Default::default();
-        let source = source.into();
-        let reader = Self { source, queued, buffer, commits_begun, last_commit, freed, threads };
+        let reader = Self {
+            source: source.into(),
+            queued: watch::Sender::default(),
+            buffer: Mutex::default(),
+            commits_begun: AtomicU64::new(0),
+            last_commit: AtomicU64::new(0),
+            freed: Freed::default(),
+            threads,
+        };
         ("reader", Value::Object(Arc::new(reader)))
     }
 
     async fn ready(&self) -> CallResult {
         let mut queued = self.queued.subscribe();
         let (mut source, mut next) = loop {
-            // The sender is in `self`.
+            // The wait cannot fail, because `self` owns the sender.
             drop(queued.wait_for(|count| *count == 0).await);
             let mut source = self.source.lock().await;
             if let Some(result) = lock(&self.buffer).result() {
@@ -147,11 +153,16 @@ impl Reader {
                 () = queued.wait_for(|count| *count > 0).map(drop) => {}
             }
         };
-        // One lock: if a `take` emptied the buffer in between, size 0 would signal the end of the stream.
+
+        // The lock is held until the result is known. If a `take` emptied the buffer before that, the size 0 would
+        // signal the end of the stream.
         let mut buffer = lock(&self.buffer);
         while let Some(item) = next {
             let has_room = buffer.push(item);
-            next = has_room.then(|| source.next().now_or_never()).flatten().flatten();
+            if !has_room {
+                break;
+            }
+            next = source.next().now_or_never().flatten();
         }
         buffer.result().unwrap_or_else(|| Ok(vec![("size", 0_u64.into())]))
     }
@@ -183,8 +194,11 @@ impl Buffer {
         if self.size > 0 {
             return Some(Ok(vec![("size", self.size.into())]));
         }
-        let error = self.error.take_if(|error| error.is_retryable()).or_else(|| self.error.clone());
-        error.map(|error| Err(error.into()))
+        if let Some(retryable) = self.error.take_if(|error| error.is_retryable()) {
+            return Some(Err(retryable.into()));
+        }
+        let permanent = self.error.clone()?;
+        Some(Err(permanent.into()))
     }
 }
 
@@ -249,7 +263,8 @@ pub(crate) fn take(
     mut write: impl FnMut(&[u8]),
 ) -> Result<usize, Failure> {
     let reader = handles::get::<Reader>(reader)?;
-    let (mut buffer, mut taken) = (lock(&reader.buffer), 0);
+    let mut buffer = lock(&reader.buffer);
+    let mut taken = 0;
     while let Some(item) = buffer.items.pop_front_if(|item| taken + item.size() <= size) {
         item.write(&mut write);
         taken += item.size();

@@ -47,15 +47,17 @@ impl Recorder for OfProcess {
     }
 
     fn register_histogram(&self, key: &Key, metadata: &Metadata<'_>) -> Histogram {
-        process().metrics.get().map_or_else(Histogram::noop, |metrics| {
-            let both = [&metrics.summaries, &metrics.histograms];
-            Histogram::from_arc(Arc::new(Both(both.map(|it| it.register_histogram(key, metadata)))))
-        })
+        let Some(metrics) = process().metrics.get() else { return Histogram::noop() };
+        let summary = metrics.summaries.register_histogram(key, metadata);
+        let histogram = metrics.histograms.register_histogram(key, metadata);
+        Histogram::from_arc(Arc::new(Both([summary, histogram])))
     }
 }
 
 impl HistogramFn for Both {
     fn record(&self, value: f64) {
-        self.0.iter().for_each(|histogram| histogram.record(value));
+        for histogram in &self.0 {
+            histogram.record(value);
+        }
     }
 }

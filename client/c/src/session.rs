@@ -75,27 +75,45 @@ impl Threads {
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        let (runtime, client) = (self.runtime.take(), self.client.take());
+        let runtime = self.runtime.take();
+        let client = self.client.take();
         self.handle.spawn(async move {
             if let Some(client) = client {
                 client.close().await;
             }
-            runtime.into_iter().for_each(Runtime::shutdown_background);
+            if let Some(runtime) = runtime {
+                runtime.shutdown_background();
+            }
         });
     }
 }
 
+/// The options of [`connect`].
+struct ConnectOptions {
+    source: Source,
+    rack: Option<String>,
+    archive: Option<String>,
+    threads: Option<usize>,
+    has_metrics: bool,
+    limits: Limits,
+}
+
+impl ConnectOptions {
+    fn read(options: &mut Options) -> Result<Self, Failure> {
+        Ok(Self {
+            source: Source::of(options)?,
+            rack: options.text("rack")?,
+            archive: options.text("archive")?,
+            threads: options.size("threads")?,
+            has_metrics: options.flag("metrics")?,
+            limits: Limits::read(options)?,
+        })
+    }
+}
+
 pub(crate) fn connect(options: u64) -> Started {
-    let (source, (rack, archive), threads, has_metrics, limits) =
-        Options::read(options, |options| {
-            Ok((
-                Source::of(options)?,
-                (options.text("rack")?, options.text("archive")?),
-                options.size("threads")?,
-                options.flag("metrics")?,
-                limits(options)?,
-            ))
-        })?;
+    let ConnectOptions { source, rack, archive, threads, has_metrics, limits } =
+        Options::read(options, ConnectOptions::read)?;
     let threads = Threads::start(threads.unwrap_or(1))?;
     // The first connection initializes the process-wide values of the dependencies.
     Ok(Arc::clone(&threads).call(polled_without_fork(async move {
@@ -103,18 +121,23 @@ pub(crate) fn connect(options: u64) -> Started {
             tokio::spawn(recorder::enable().keep_up());
         }
         let mut config = source.load()?;
-        let (deadlines, budgets) = limits(config.deadlines, config.budgets);
-        (config.deadlines, config.budgets) = (deadlines, budgets);
+        limits.apply(&mut config.deadlines, &mut config.budgets);
+        let deadlines = config.deadlines;
+        let budgets = config.budgets;
+
         let archive = match archive.as_deref() {
             Some("") => None,
             Some(url) => Some(Archive::open(url)?),
             None => Archive::from_env()?,
         };
-        let client = match rack {
+        let mut client = match rack {
             Some(rack) => Client::connect_in_rack(config, &rack).await?,
             None => Client::connect(config).await?,
         };
-        let client = archive.into_iter().fold(client, Client::with_archive);
+        if let Some(archive) = archive {
+            client = client.with_archive(archive);
+        }
+
         threads.client.get_or_init(|| client.clone());
         let session = Session { client, deadlines, budgets, threads };
         Ok(vec![("client", Value::Object(Arc::new(session)))])
@@ -189,32 +212,51 @@ impl Source {
     }
 }
 
-/// Returns a function that overrides the configured deadlines and budgets.
-fn limits(
-    options: &mut Options,
-) -> Result<impl FnOnce(Deadlines, Budgets) -> (Deadlines, Budgets) + use<>, Failure> {
-    let mut durations = Vec::new();
-    for name in ["add", "read", "metastore", "quorum", "close", "recovery"] {
-        match options.duration(&format!("{name}_deadline"))? {
-            Some(Duration::ZERO) => {
-                return Err(Failure::invalid(format!("`{name}_deadline` must be positive")));
-            }
-            duration => durations.push(duration.map(|duration| duration.min(DURATION_MAX))),
-        }
+/// The options that override the configured deadlines and budgets.
+struct Limits {
+    add: Option<Duration>,
+    read: Option<Duration>,
+    metastore: Option<Duration>,
+    quorum: Option<Duration>,
+    close: Option<Duration>,
+    recovery: Option<Duration>,
+    unconfirmed_bytes: Option<usize>,
+    backlog_bytes: Option<usize>,
+}
+
+impl Limits {
+    fn read(options: &mut Options) -> Result<Self, Failure> {
+        Ok(Self {
+            add: read_deadline(options, "add_deadline")?,
+            read: read_deadline(options, "read_deadline")?,
+            metastore: read_deadline(options, "metastore_deadline")?,
+            quorum: read_deadline(options, "quorum_deadline")?,
+            close: read_deadline(options, "close_deadline")?,
+            recovery: read_deadline(options, "recovery_deadline")?,
+            unconfirmed_bytes: options.size("unconfirmed_bytes")?,
+            backlog_bytes: options.size("backlog_bytes")?,
+        })
     }
-    let sizes = [options.size("unconfirmed_bytes")?, options.size("backlog_bytes")?];
-    Ok(move |mut deadlines: Deadlines, mut budgets: Budgets| {
-        let Deadlines { add, read, metastore, quorum, close, recovery, .. } = &mut deadlines;
-        for (deadline, given) in
-            [add, read, metastore, quorum, close, recovery].into_iter().zip(durations)
-        {
-            *deadline = given.unwrap_or(*deadline);
-        }
-        for (budget, given) in
-            [&mut budgets.unconfirmed_bytes, &mut budgets.backlog_bytes].into_iter().zip(sizes)
-        {
-            *budget = given.unwrap_or(*budget).min(BUDGET_BYTES_MAX);
-        }
-        (deadlines, budgets)
-    })
+
+    fn apply(&self, deadlines: &mut Deadlines, budgets: &mut Budgets) {
+        deadlines.add = self.add.unwrap_or(deadlines.add);
+        deadlines.read = self.read.unwrap_or(deadlines.read);
+        deadlines.metastore = self.metastore.unwrap_or(deadlines.metastore);
+        deadlines.quorum = self.quorum.unwrap_or(deadlines.quorum);
+        deadlines.close = self.close.unwrap_or(deadlines.close);
+        deadlines.recovery = self.recovery.unwrap_or(deadlines.recovery);
+
+        budgets.unconfirmed_bytes =
+            self.unconfirmed_bytes.unwrap_or(budgets.unconfirmed_bytes).min(BUDGET_BYTES_MAX);
+        budgets.backlog_bytes =
+            self.backlog_bytes.unwrap_or(budgets.backlog_bytes).min(BUDGET_BYTES_MAX);
+    }
+}
+
+fn read_deadline(options: &mut Options, name: &str) -> Result<Option<Duration>, Failure> {
+    let Some(deadline) = options.duration(name)? else { return Ok(None) };
+    if deadline.is_zero() {
+        return Err(Failure::invalid(format!("`{name}` must be positive")));
+    }
+    Ok(Some(deadline.min(DURATION_MAX)))
 }

@@ -48,7 +48,8 @@ pub(crate) fn take_over(client: u64, log: &str, options: u64, is_campaign: bool)
         let taken = begin(session.client.log(log));
         async move {
             let writer = taken.await?;
-            let (epoch, next) = (writer.epoch(), writer.status().end);
+            let epoch = writer.epoch();
+            let next = writer.status().end;
             let writer =
                 Arc::new(Writer { writer, freed: Freed::default(), threads: session.threads });
             Ok(vec![
@@ -67,25 +68,40 @@ fn read_takeover(
     options: &mut Options,
     is_campaign: bool,
 ) -> Result<impl FnOnce(Log) -> BoxFuture<'static, Result<LogWriter, Error>> + use<>, Failure> {
-    let (stored, announcement) = (log::read_options(options)?, options.bytes("announce")?);
+    let stored = log::read_options(options)?;
+    let announcement = options.bytes("announce")?;
     let lease = options.duration("lease")?.map(|lease| lease.min(LEASE_MAX));
-    let after = match is_campaign {
-        true if announcement.is_none() => {
-            return Err(Failure::invalid("a campaign needs the option `announce`"));
+    if is_campaign && announcement.is_none() {
+        return Err(Failure::invalid("a campaign needs the option `announce`"));
+    }
+    let is_only_new = !is_campaign && options.flag("only_new")?;
+    let after = if is_campaign || is_only_new { None } else { options.number("after")? };
+
+    Ok(move |mut log: Log| {
+        if let Some(stored) = stored {
+            log = log.with_options(stored);
         }
-        true => None,
-        false if options.flag("only_new")? => Some(None),
-        false => options.number("after")?.map(Some),
-    };
-    Ok(move |log: Log| {
-        let log = stored.into_iter().fold(log, Log::with_options);
         if is_campaign {
-            let campaign = log.campaign(announcement.unwrap_or_default());
-            return lease.into_iter().fold(campaign, |it, lease| it.with_lease(lease)).boxed();
+            let mut campaign = log.campaign(announcement.unwrap_or_default());
+            if let Some(lease) = lease {
+                campaign = campaign.with_lease(lease);
+            }
+            return campaign.boxed();
         }
-        let take_over = after.into_iter().fold(log.take_over(), |it, after| it.after(after));
-        let take_over = announcement.into_iter().fold(take_over, |it, bytes| it.announce(bytes));
-        lease.into_iter().fold(take_over, |it, lease| it.with_lease(lease)).boxed()
+
+        let mut take_over = log.take_over();
+        if is_only_new {
+            take_over = take_over.after(None);
+        } else if let Some(epoch) = after {
+            take_over = take_over.after(epoch);
+        }
+        if let Some(announcement) = announcement {
+            take_over = take_over.announce(announcement);
+        }
+        if let Some(lease) = lease {
+            take_over = take_over.with_lease(lease);
+        }
+        take_over.boxed()
     })
 }
 
@@ -209,12 +225,15 @@ impl Writer {
         call: &Call,
         length: usize,
     ) -> Result<Reserved<'static>, Failure> {
-        let object = call.object("reservation").map(|object| object as Arc<dyn Any + Send + Sync>);
-        let reservation = object.and_then(|object| object.downcast::<Reservation>().ok());
-        let reservation =
-            reservation.filter(|it| it.writer.as_ptr() == Arc::as_ptr(self) && length <= it.length);
-        reservation
-            .and_then(|it| lock(&it.reserved).take())
-            .ok_or_else(|| Failure::invalid("invalid reservation"))
+        let invalid = || Failure::invalid("invalid reservation");
+        let object: Arc<dyn Object> = call.object("reservation").ok_or_else(invalid)?;
+        let object = object as Arc<dyn Any + Send + Sync>;
+        let Ok(reservation) = object.downcast::<Reservation>() else { return Err(invalid()) };
+
+        let is_of_this_writer = reservation.writer.as_ptr() == Arc::as_ptr(self);
+        if !is_of_this_writer || length > reservation.length {
+            return Err(invalid());
+        }
+        lock(&reservation.reserved).take().ok_or_else(invalid)
     }
 }
