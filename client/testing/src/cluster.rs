@@ -149,7 +149,9 @@ impl Cluster {
 
     /// Resumes a paused metastore member.
     pub fn resume_metastore(&mut self, index: usize) {
-        self.metastores[index].server.iter_mut().for_each(Hosted::resume);
+        if let Some(server) = &mut self.metastores[index].server {
+            server.resume();
+        }
     }
 
     /// Restarts a stopped metastore member with the same data and address. Does nothing if it is running.
@@ -185,7 +187,9 @@ impl Cluster {
 
     /// Resumes a paused bookie.
     pub fn resume_bookie(&mut self, index: usize) {
-        self.bookies[index].server.iter_mut().for_each(Hosted::resume);
+        if let Some(server) = &mut self.bookies[index].server {
+            server.resume();
+        }
     }
 
     /// Restarts a stopped bookie with the same data and address. Does nothing if it is running.
@@ -237,7 +241,9 @@ impl Cluster {
         // `client.toml` names the directory, and is used from other working directories.
         let dir = dir.canonicalize().map_err(|error| Error::file(&dir, &error))?;
         let authority = CertificateAuthority::open_or_create(&dir, NAME)?;
-        Role::ALL.into_iter().try_for_each(|role| authority.issue(role, None))?;
+        for role in Role::ALL {
+            authority.issue(role, None)?;
+        }
 
         let metastores = start_metastores(&dir, metastores, racks).await?;
         let addresses: Vec<_> = metastores.iter().map(|slot| slot.address.to_string()).collect();
