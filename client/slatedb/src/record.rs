@@ -73,9 +73,15 @@ fn encode_batch(batch: &[RowEntry]) -> Bytes {
         let creation = if create_ts.is_some() { HAS_CREATION } else { 0 };
         let expiry = if expire_ts.is_some() { HAS_EXPIRY } else { 0 };
         record.put_u8(kind | creation | expiry);
-        create_ts.iter().chain(expire_ts).for_each(|time| record.put_i64_le(*time));
-        // SlateDB accepts no longer keys and values.
-        [key, &value].into_iter().for_each(|part| record.put_u32_le(part.len() as u32));
+        if let Some(time) = create_ts {
+            record.put_i64_le(*time);
+        }
+        if let Some(time) = expire_ts {
+            record.put_i64_le(*time);
+        }
+        // The lengths fit in 32 bits, because SlateDB rejects longer keys and values.
+        record.put_u32_le(key.len() as u32);
+        record.put_u32_le(value.len() as u32);
         record.put_slice(key);
         record.put_slice(&value);
     }

@@ -217,7 +217,9 @@ impl Status {
     fn tell(&self, event: &WalEvent) {
         // Without the lock: a listener may subscribe another one.
         let listeners = self.listeners.lock().clone();
-        listeners.iter().for_each(|listener| listener(event.clone()));
+        for listener in &listeners {
+            listener(event.clone());
+        }
     }
 }
 
