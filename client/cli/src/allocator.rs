@@ -19,7 +19,7 @@ pub(crate) fn limit_arenas() {
 /// time, and takes a page fault for each page of the next ones.
 pub(crate) fn keep_buffers() {
     set("MALLOC_TRIM_THRESHOLD_", M_TRIM_THRESHOLD, 16 << 20);
-    // Setting the first one stops glibc from raising this one as needed.
+    // Once the trim threshold is set, glibc no longer raises the mmap threshold automatically.
     set("MALLOC_MMAP_THRESHOLD_", M_MMAP_THRESHOLD, 4 << 20);
 }
 

@@ -38,8 +38,11 @@ pub(crate) async fn connect(user: User, file: Option<&Path>) -> Result<Client, C
         User::HealthCheck => Client::connect_for_health_checks(required(user, file)?).await,
         User::Client | User::Admin => Client::connect(required(user, file)?).await,
     };
-    let admin = path(file).filter(|_| user != User::Admin);
-    let Some(admin) = admin.and_then(|file| Config::unnamed_admin_of_file(&file)) else {
+    if user == User::Admin {
+        return Ok(connected?);
+    }
+
+    let Some(admin) = path(file).and_then(|file| Config::unnamed_admin_of_file(&file)) else {
         return Ok(connected?);
     };
     let may_be_restricted = match &connected {

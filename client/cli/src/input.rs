@@ -45,16 +45,21 @@ pub(crate) fn parse_size(text: &str) -> Result<usize, String> {
 /// Parses a date with an optional time and offset, or an age. A bare number is refused, because it may be a position.
 pub(crate) fn parse_time(text: &str) -> Result<SystemTime, String> {
     let text = text.trim().trim_end_matches(" UTC");
-    if let Some(age) = parse_duration(text).ok().filter(|_| text.parse::<u64>().is_err()) {
+    let is_bare_number = text.parse::<u64>().is_ok();
+    if !is_bare_number && let Ok(age) = parse_duration(text) {
         return Ok(time_before(age));
     }
-    let complete =
-        |rest| OffsetDateTime::parse(&(text.replacen(' ', "T", 1) + rest), &Rfc3339).ok();
-    ["", "Z", ":00Z", "T00:00:00Z"].into_iter().find_map(complete).map(SystemTime::from).ok_or_else(|| {
-        "use a date and time in UTC such as '2026-12-30 21:55', a time such as 2026-12-30T22:55:00+01:00, or an age \
-         such as 2h"
-            .to_owned()
-    })
+
+    // Complete the text to RFC 3339. It may lack the offset, also the seconds, or the whole time.
+    let text = text.replacen(' ', "T", 1);
+    for suffix in ["", "Z", ":00Z", "T00:00:00Z"] {
+        if let Ok(time) = OffsetDateTime::parse(&format!("{text}{suffix}"), &Rfc3339) {
+            return Ok(time.into());
+        }
+    }
+    let advice = "use a date and time in UTC such as '2026-12-30 21:55', a time such as \
+                  2026-12-30T22:55:00+01:00, or an age such as 2h";
+    Err(advice.to_owned())
 }
 
 /// Returns the time that is `age` ago.
@@ -88,7 +93,8 @@ pub(crate) fn check_range(
 
 /// Rejects a `--chunk-bytes` that no entry can have.
 pub(crate) fn check_chunk_bytes(bytes: Option<usize>) -> Result<(), CommandError> {
-    bytes.map_or(Ok(()), |bytes| check_range("chunk-bytes", bytes, 1..=PAYLOAD_BYTES_MAX))
+    let Some(bytes) = bytes else { return Ok(()) };
+    check_range("chunk-bytes", bytes, 1..=PAYLOAD_BYTES_MAX)
 }
 
 /// Appends standard input in chunks of this size, or else in lines. Fails as soon as an append does. The inner error
@@ -142,7 +148,7 @@ impl<R: AsyncRead + Unpin> InputEntries<R> {
             self.check_line_end().await?;
         }
         self.returned += 1;
-        Ok((!entry.is_empty()).then(|| entry.into()))
+        if entry.is_empty() { Ok(None) } else { Ok(Some(entry.into())) }
     }
 
     /// Fails if a line continues after `bytes_max` bytes without a newline.

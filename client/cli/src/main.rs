@@ -67,30 +67,21 @@ fn main() -> ExitCode {
 }
 
 fn run() -> ExitCode {
-    if let Err(error) = std::env::args_os().try_for_each(|it| check_no_key("an argument", it)) {
-        return fail(&CommandError::Usage(error.to_string()));
+    for argument in std::env::args_os() {
+        if let Err(error) = check_no_key("an argument", argument) {
+            return fail(&CommandError::Usage(error.to_string()));
+        }
     }
-    let is_unsafe = |it: &str| output::escaped(it) != it;
     let arguments = match Arguments::try_parse().map_err(synonyms::suggest) {
         Ok(arguments) => arguments,
         // clap quotes an invalid argument verbatim, so escape the characters that could alter the terminal.
-        Err(error)
-            if error.use_stderr()
-                && std::env::args_os().any(|it| is_unsafe(&it.to_string_lossy())) =>
-        {
-            let arguments = std::env::args_os().map(|it| it.to_string_lossy().into_owned());
-            let escape = |text: String, it: String| {
-                let value = it
-                    .strip_prefix("--")
-                    .and_then(|it| it.split_once('='))
-                    .map_or(&it[..], |it| it.1);
-                text.replace(&format!("'{value}'"), &format!("'{}'", output::escaped(value)))
-            };
-            output::note(arguments.fold(error.to_string(), escape).trim_end());
+        Err(error) if error.use_stderr() && has_unsafe_argument() => {
+            output::note(escape_arguments(error.to_string()).trim_end());
             return ExitCode::from(2);
         }
         Err(error) => error.exit(),
     };
+
     if arguments.starts_servers()
         && let Err(error) = output::daemon::start()
     {
@@ -103,6 +94,7 @@ fn run() -> ExitCode {
     } else if !arguments.starts_servers() {
         allocator::keep_buffers();
     }
+
     let mut runtime = Builder::new_multi_thread();
     if arguments.starts_one_server() {
         runtime.worker_threads(server_threads());
@@ -113,6 +105,7 @@ fn run() -> ExitCode {
             return fail(&CommandError::Failed(format!("cannot start the runtime: {error}")));
         }
     };
+
     // PID 1 of a container receives only the signals that it handles. Servers install their own handlers.
     let needs_handler = std::process::id() == 1 && !arguments.starts_servers();
     let result = runtime.block_on(async {
@@ -124,17 +117,41 @@ fn run() -> ExitCode {
     // Does not wait for a thread that may be blocked in a read of standard input.
     runtime.shutdown_background();
     match result {
-        Ok(result) => result.map_or_else(|error| fail(&error), |()| ExitCode::SUCCESS),
+        Ok(Ok(())) => ExitCode::SUCCESS,
+        Ok(Err(error)) => fail(&error),
         // Shells report a process that was killed by a signal as 128 plus the signal's number.
         Err(signal) => ExitCode::from(128 + signal),
     }
+}
+
+/// Returns whether an argument has characters that could alter the terminal.
+fn has_unsafe_argument() -> bool {
+    std::env::args_os().any(|argument| {
+        let text: &str = &argument.to_string_lossy();
+        output::escaped(text) != text
+    })
+}
+
+/// Escapes the arguments that a message of clap quotes. Of `--option=value`, only the value is replaced.
+fn escape_arguments(mut message: String) -> String {
+    for argument in std::env::args_os() {
+        let argument: &str = &argument.to_string_lossy();
+        let value = match argument.split_once('=') {
+            Some((option, value)) if option.starts_with("--") => value,
+            _ => argument,
+        };
+        message = message.replace(&format!("'{value}'"), &format!("'{}'", output::escaped(value)));
+    }
+    message
 }
 
 /// Waits for SIGINT or SIGTERM, and returns its number.
 async fn stop_signal() -> u8 {
     let received = |kind| async move {
         match signal(kind) {
-            Ok(mut signal) => drop(signal.recv().await),
+            Ok(mut signal) => {
+                signal.recv().await;
+            }
             Err(_) => pending().await,
         }
     };
@@ -155,7 +172,7 @@ fn server_threads() -> usize {
 fn log_to_stderr(default_levels: &str, arguments: &Arguments) {
     let levels = std::env::var("RUST_LOG").ok().and_then(|levels| levels.parse::<Targets>().ok());
     let levels = levels.unwrap_or_else(|| default_levels.parse().unwrap_or_default());
-    // Whatever a reader has selected, it must learn that some of it is missing.
+    // The warning about dropped log lines is printed regardless of `RUST_LOG`.
     let levels = levels.with_target(output::daemon::DROPPED_LINES, Level::WARN);
     let fields = debug_fn(|writer, field, value| {
         let value = format!("{value:?}");

@@ -90,14 +90,26 @@ pub(crate) fn escaped(text: &str) -> Cow<'_, str> {
     if !text.contains(is_unprintable) {
         return text.into();
     }
-    let escape =
-        |it| if is_unprintable(it) { format!("\\u{:04x}", u32::from(it)) } else { it.into() };
-    text.chars().map(escape).collect()
+
+    let mut result = String::new();
+    for character in text.chars() {
+        if is_unprintable(character) {
+            result += &format!("\\u{:04x}", u32::from(character));
+        } else {
+            result.push(character);
+        }
+    }
+    result.into()
 }
 
 /// Escapes everything but the line breaks, and adds a final one.
 fn escaped_lines(text: impl fmt::Display) -> String {
-    text.to_string().split('\n').flat_map(|line| [escaped(line), "\n".into()]).collect()
+    let mut result = String::new();
+    for line in text.to_string().split('\n') {
+        result.push_str(&escaped(line));
+        result.push('\n');
+    }
+    result
 }
 
 /// Formats a Unix time in milliseconds as a UTC date and time.

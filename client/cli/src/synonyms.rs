@@ -15,7 +15,8 @@ const SYNONYMS: [(&str, &[&str]); 6] = [
 /// Replaces the parser's suggestion, which is based on spelling: for `log create`, it would be `read`.
 pub(crate) fn suggest(mut error: clap::Error) -> clap::Error {
     let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
-    let (typed, usage) = (context(ContextKind::InvalidSubcommand), context(ContextKind::Usage));
+    let typed = context(ContextKind::InvalidSubcommand);
+    let usage = context(ContextKind::Usage);
     let parent = usage.split_whitespace().find(|word| matches!(*word, "log" | "ledger"));
     let meant = SYNONYMS.iter().find(|(_, words)| words.contains(&typed.as_str()));
     let (Some(parent), Some((meant, _))) = (parent, meant) else { return error };

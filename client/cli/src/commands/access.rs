@@ -130,8 +130,10 @@ impl AccessCommand {
         match self {
             Self::Grant(args) => args.run(catalog).await,
             Self::Revoke { client: ClientArg { client }, pattern } => {
-                let is_kept =
-                    |grant: &Grant| pattern.as_ref().is_some_and(|it| *it != grant.pattern);
+                let is_kept = |grant: &Grant| match &pattern {
+                    Some(revoked) => grant.pattern != *revoked,
+                    None => false,
+                };
                 let before = catalog.access_rules().await?;
                 let granted = before.clients().get(&client).map(|access| &access.grants[..]);
                 if granted.unwrap_or_default().iter().all(is_kept) {
@@ -179,21 +181,25 @@ impl GrantArgs {
     }
 
     async fn run(self, catalog: &Catalog) -> Result<(), CommandError> {
-        let (client, grant) = (&self.client.client, self.grant());
+        let client = &self.client.client;
+        let grant = self.grant();
         let before = catalog.access_rules().await?;
         let replace = |access: &mut ClientAccess| {
             access.grants.retain(|old| !is_for_same(old, &grant));
             access.grants.push(grant.clone());
         };
         catalog.change_access(client, replace).await?;
-        if grant.pattern.strip_suffix('*').unwrap_or(&grant.pattern).contains('*') {
+
+        let prefix = grant.pattern.strip_suffix('*').unwrap_or(&grant.pattern);
+        if prefix.contains('*') {
             note(format_args!(
                 "warning: in the pattern '{}', a * that is not at the end matches only itself",
                 grant.pattern
             ));
         }
-        let own = before.clients().get(client).into_iter().flat_map(|access| &access.grants);
-        let replaced = own.filter(|old| is_for_same(old, &grant));
+
+        let old_grants = before.clients().get(client).into_iter().flat_map(|access| &access.grants);
+        let replaced = old_grants.filter(|old| is_for_same(old, &grant));
         let lost = names(replaced.flat_map(|old| old.lost_with(&grant)));
         if !lost.is_empty() {
             let subject = subject(self.pattern, self.namespace);
@@ -212,9 +218,11 @@ impl ClientArg {
     /// Fails if no certificate can have the name.
     fn check(&self) -> Result<(), CommandError> {
         let client = &self.client;
-        let Some(error) = check_label(client).err().filter(|_| client != ALL_CLIENTS) else {
+        if client == ALL_CLIENTS {
             return Ok(());
-        };
+        }
+        let Err(error) = check_label(client) else { return Ok(()) };
+
         let lowercase = client.to_ascii_lowercase();
         let advice = match lowercase.parse() {
             Ok(PeerName { name, role: Role::Client, .. }) => {
@@ -261,7 +269,7 @@ async fn check_connected(client: &Client) -> Result<(), CommandError> {
 }
 
 fn is_for_same(one: &Grant, other: &Grant) -> bool {
-    (&one.pattern, one.is_namespace) == (&other.pattern, other.is_namespace)
+    one.pattern == other.pattern && one.is_namespace == other.is_namespace
 }
 
 /// Describes a client's effective permissions.
@@ -271,9 +279,10 @@ fn check(rules: &AccessRules, client: &str, subject: &Subject) -> String {
     }
     let allowed =
         names(Right::ALL.into_iter().filter(|right| rules.check(client, *right, subject).is_ok()));
-    match allowed.is_empty() {
-        true => format!("client {client} may do nothing with {subject}"),
-        false => format!("client {client} may {} {subject}", allowed.join(", ")),
+    if allowed.is_empty() {
+        format!("client {client} may do nothing with {subject}")
+    } else {
+        format!("client {client} may {} {subject}", allowed.join(", "))
     }
 }
 
@@ -320,19 +329,26 @@ impl AccessView {
 
 impl fmt::Display for AccessView {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self.needs_grants {
-            true => "access is denied by default",
-            false => "access is allowed by default (`inkfast access close` enforces the ACLs)",
-        })?;
-        let rows = self.clients.iter().flat_map(|client| {
-            let blocked = client.is_blocked.then(|| "blocked".to_owned());
-            let grants = client.grants.iter().map(|grant| grant.text.clone());
-            blocked.into_iter().chain(grants).map(|may| [client.client.clone(), may])
-        });
-        let rows: Vec<_> = rows.collect();
-        match rows.is_empty() {
-            true => Ok(()),
-            false => write!(formatter, "\n\n{}", table(["CLIENT", "MAY"], 0, &rows)),
+        if self.needs_grants {
+            formatter.write_str("access is denied by default")?;
+        } else {
+            formatter.write_str(
+                "access is allowed by default (`inkfast access close` enforces the ACLs)",
+            )?;
         }
+
+        let mut rows = Vec::new();
+        for ClientView { client, is_blocked, grants } in &self.clients {
+            if *is_blocked {
+                rows.push([client.clone(), "blocked".to_owned()]);
+            }
+            for grant in grants {
+                rows.push([client.clone(), grant.text.clone()]);
+            }
+        }
+        if !rows.is_empty() {
+            write!(formatter, "\n\n{}", table(["CLIENT", "MAY"], 0, &rows))?;
+        }
+        Ok(())
     }
 }

@@ -186,6 +186,13 @@ impl EntriesCommand {
         let before = if is_traced { BookieAdds::ask(client).await? } else { None };
         let Measurement { latencies, elapsed, entries, bytes, replay } =
             self.measure(client).await?;
+        let trace = if is_traced {
+            let after = BookieAdds::ask(client).await?;
+            Some(Trace::new(before, after))
+        } else {
+            None
+        };
+
         Ok(EntriesReport {
             entries_per_second: entries as f64 / elapsed.as_secs_f64(),
             megabytes_per_second: bytes as f64 / elapsed.as_secs_f64() / 1e6,
@@ -193,10 +200,7 @@ impl EntriesCommand {
             replay,
             ratio: None,
             baseline: None,
-            trace: match is_traced {
-                true => Some(Trace::new(before, BookieAdds::ask(client).await?)),
-                false => None,
-            },
+            trace,
         })
     }
 
@@ -228,8 +232,13 @@ impl EntriesCommand {
             Self::Read(read) => interruptible(read.measure_new(client, writers)).await,
             Self::Tail(load) => interruptible(tail::measure(load, client, writers)).await,
         };
-        let deleting = iter(ledgers).map(|ledger| client.delete_ledger(ledger));
-        deleting.buffer_unordered(CONCURRENT_LEDGERS_MAX).try_for_each(async |()| Ok(())).await?;
+
+        let mut deletions = iter(ledgers)
+            .map(|ledger| client.delete_ledger(ledger))
+            .buffer_unordered(CONCURRENT_LEDGERS_MAX);
+        while let Some(deleted) = deletions.next().await {
+            deleted?;
+        }
         measurement
     }
 }
@@ -316,7 +325,9 @@ impl Latencies {
 
     fn merged(all: impl IntoIterator<Item = Self>) -> Self {
         let mut merged = Self::default();
-        all.into_iter().for_each(|part| merged.merge(&part));
+        for part in all {
+            merged.merge(&part);
+        }
         merged
     }
 
@@ -329,8 +340,12 @@ impl Latencies {
     }
 
     fn quantiles(&self) -> Quantiles {
-        let [p50, p99, p999] = [0.5, 0.99, 0.999].map(|it| self.0.value_at_quantile(it));
-        Quantiles { p50, p99, p999, max: self.0.max() }
+        Quantiles {
+            p50: self.0.value_at_quantile(0.5),
+            p99: self.0.value_at_quantile(0.99),
+            p999: self.0.value_at_quantile(0.999),
+            max: self.0.max(),
+        }
     }
 }
 

@@ -193,14 +193,14 @@ impl BookieCommand {
                 let impact =
                     ImpactView::read(&config::connect(User::Client, config).await?, &ids).await?;
                 output.print(&impact)?;
-                match impact.is_harmful() {
-                    true => Err(CommandError::Failed(
+                if impact.is_harmful() {
+                    return Err(CommandError::Failed(
                         "ledgers would become unavailable: drain the bookies first, or stop them \
                          one at a time"
                             .to_owned(),
-                    )),
-                    false => Ok(()),
+                    ));
                 }
+                Ok(())
             }
             Self::ReadOnly { bookie, state, force } => {
                 let bookie = resolve(&catalog, &bookie).await?;
@@ -249,12 +249,18 @@ async fn set_repairs(
 ) -> Result<(), CommandError> {
     let mut settings = catalog.repair_settings().await?;
     let before = settings;
-    settings.delay_ms = delay.map(to_ms).or(settings.delay_ms);
-    settings.bytes_per_second = rate.map(|it| u64::from(it) << 20).or(settings.bytes_per_second);
+    if let Some(delay) = delay {
+        settings.delay_ms = Some(to_ms(delay));
+    }
+    if let Some(mebibytes) = rate {
+        settings.bytes_per_second = Some(u64::from(mebibytes) << 20);
+    }
     if settings != before {
         catalog.set_repair_settings(&settings).await?;
     }
-    let (delay, rate) = (settings.delay().as_secs(), settings.rate() >> 20);
+
+    let delay = settings.delay().as_secs();
+    let rate = settings.rate() >> 20;
     Ok(print_line(format_args!("delay {delay} s, rate {rate} MiB/s per bookie"))?)
 }
 
@@ -269,34 +275,61 @@ pub(super) async fn resolve(catalog: &Catalog, bookie: &str) -> Result<BookieId,
 /// Like [`resolve`], but a host stands for all bookies on it.
 async fn resolve_all(catalog: &Catalog, bookie: &str) -> Result<Vec<BookieId>, CommandError> {
     let roster = catalog.roster().await?;
-    let is_at = |entry: &RosterEntry| entry.registration.addresses.iter().any(|it| it == bookie);
-    let named = Vec::from_iter(roster.select(|entry| is_at(entry) || entry.cookie.name == bookie));
-    let running = roster.select(|entry| entry.is_running && is_at(entry)).next();
-    let found = match (Uuid::parse_str(bookie).map(BookieId), running, named.len()) {
-        (Ok(id), ..) => Vec::from_iter(roster.bookies.contains_key(&id).then_some(id)),
-        (_, Some(running), _) => vec![running],
-        (.., 0) => on_host(&roster, bookie).await,
-        (.., 1) => named,
-        _ => return Err(several(bookie, &named)),
-    };
-    match found.is_empty() {
-        true => {
-            Err(CommandError::Failed(format!("bookie {bookie} not found; see `inkfast status`")))
+    let not_found =
+        || CommandError::Failed(format!("bookie {bookie} not found; see `inkfast status`"));
+
+    if let Ok(id) = Uuid::parse_str(bookie).map(BookieId) {
+        if !roster.bookies.contains_key(&id) {
+            return Err(not_found());
         }
-        false => Ok(found),
+        return Ok(vec![id]);
     }
+
+    // If several bookies have had an address, it stands for the one that is running.
+    let has_address =
+        |entry: &RosterEntry| entry.registration.addresses.iter().any(|address| address == bookie);
+    if let Some(running) = roster.select(|entry| entry.is_running && has_address(entry)).next() {
+        return Ok(vec![running]);
+    }
+
+    let named: Vec<_> =
+        roster.select(|entry| has_address(entry) || entry.cookie.name == bookie).collect();
+    if named.len() > 1 {
+        return Err(several(bookie, &named));
+    }
+    if named.len() == 1 {
+        return Ok(named);
+    }
+
+    let hosted = on_host(&roster, bookie).await;
+    if hosted.is_empty() {
+        return Err(not_found());
+    }
+    Ok(hosted)
 }
 
 /// Returns the bookies whose last addresses are on a host, under any of its names. A bookie that another one has replaced
 /// is left out.
 async fn on_host(roster: &Roster, host: &str) -> Vec<BookieId> {
-    let wanted = &Address::resolve(host).await;
-    let current = roster.bookies.iter().filter(|(_, entry)| !entry.is_replaced);
-    let addresses = current
-        .flat_map(|(id, entry)| entry.registration.addresses.iter().map(move |it| (*id, it)));
-    let found =
-        addresses.map(async |(id, it)| wanted.includes(&Address::resolve(it).await).then_some(id));
-    Vec::from_iter(BTreeSet::from_iter(join_all(found).await.into_iter().flatten()))
+    let wanted = Address::resolve(host).await;
+
+    let mut lookups = Vec::new();
+    for (&id, entry) in &roster.bookies {
+        if entry.is_replaced {
+            continue;
+        }
+        for address in &entry.registration.addresses {
+            lookups.push(async move { (id, Address::resolve(address).await) });
+        }
+    }
+
+    let mut found = BTreeSet::new();
+    for (id, address) in join_all(lookups).await {
+        if wanted.includes(&address) {
+            found.insert(id);
+        }
+    }
+    found.into_iter().collect()
 }
 
 fn several(text: &str, bookies: &[BookieId]) -> CommandError {

@@ -48,16 +48,28 @@ struct Verdict {
     unverified_bookies: Vec<String>,
 }
 
+/// Each address that a daemon advertises, with what it resolves to.
+type Hosts<'a> = BTreeMap<&'a str, Address<'a>>;
+
+/// Where a daemon runs, as far as that is known.
+struct Location<'a> {
+    host: Option<&'a Address<'a>>,
+    rack: Option<String>,
+}
+
 impl CanStopArgs {
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
-        let (mut checkup, mut wait) = (Checkup::new(config)?, Wait::new(self.wait));
+        let mut checkup = Checkup::new(config)?;
+        let mut wait = Wait::new(self.wait);
         loop {
             let verdict = match checkup.read(StopCheck::read).await {
                 Ok(check) => self.verdict(&check).await?,
                 Err(reasons) => Verdict { reasons, ..Verdict::default() },
             };
             if verdict.can_stop || !wait.pause(&verdict.reasons).await {
-                verdict.warnings.iter().for_each(|it| note(format_args!("warning: {it}")));
+                for warning in &verdict.warnings {
+                    note(format_args!("warning: {warning}"));
+                }
                 // Report a refusal before a print error, so that a closed pipe cannot turn the refusal into exit code
                 // 0.
                 let printed = self.output.print(&verdict);
@@ -86,89 +98,139 @@ impl CanStopArgs {
 
     /// Returns the daemons that the arguments name. Daemons of one machine may advertise different names for it.
     async fn find(&self, health: &Health) -> Result<Daemons, CommandError> {
-        let (bookies, members) = (&health.bookies, &health.members.all);
-        let known = bookies.iter().flat_map(|bookie| &bookie.entry.registration.addresses);
-        let known: BTreeSet<_> = known.chain(members.iter().map(|it| &it.address)).collect();
-        let texts = self.daemons.iter().chain(known.iter().copied());
-        let resolved = join_all(texts.map(|text| Address::resolve(text))).await;
-        let (wanted, resolved) = resolved.split_at(self.daemons.len());
-        let mut found =
-            self.in_racks(health, &known.iter().map(|it| it.as_str()).zip(resolved).collect())?;
-        for (text, wanted) in self.daemons.iter().zip(wanted) {
-            let addresses = || known.iter().zip(resolved);
-            let named = bookies
-                .iter()
-                .filter(|it| it.entry.registration.certificate.as_ref() == Some(text));
-            let named: BTreeSet<_> =
-                named.flat_map(|it| &it.entry.registration.addresses).collect();
-            let hosts = addresses().filter(|(text, _)| named.contains(**text));
-            let is_on_named_host = |it| hosts.clone().any(|(_, host)| host.has_host_of(it));
-            let matching =
-                addresses().filter(|(_, it)| wanted.includes(it) || is_on_named_host(it));
-            let matching: BTreeSet<_> = matching.map(|(address, _)| *address).collect();
-            let bookies = bookies.iter().filter(|it| {
-                let own = &it.entry.registration.addresses;
-                it.id.to_string() == *text || own.iter().any(|address| matching.contains(address))
-            });
-            let members = members.iter();
-            let members =
-                members.filter(|it| it.id.to_string() == *text || matching.contains(&it.address));
-            if bookies.clone().count() + members.clone().count() == 0 {
-                let known: Vec<_> = known.iter().map(|address| address.as_str()).collect();
+        let mut advertised = BTreeSet::new();
+        for bookie in health.bookies.iter() {
+            advertised.extend(bookie.entry.registration.addresses.iter().map(String::as_str));
+        }
+        for member in &health.members.all {
+            advertised.insert(member.address.as_str());
+        }
+
+        // Resolve the arguments and the advertised addresses at the same time, because each lookup may time out.
+        let (arguments, resolved) = tokio::join!(
+            join_all(self.daemons.iter().map(|text| Address::resolve(text))),
+            join_all(advertised.iter().map(|text| Address::resolve(text))),
+        );
+        let hosts: Hosts<'_> = advertised.iter().copied().zip(resolved).collect();
+
+        let mut found = self.in_racks(health, &hosts)?;
+        for (text, wanted) in self.daemons.iter().zip(&arguments) {
+            let named = daemons_named(health, &hosts, text, wanted);
+            if named.bookies.is_empty() && named.members.is_empty() {
                 return Err(CommandError::Failed(format!(
                     "{text} is not a bookie, a metastore member or their host; the cluster has {}",
-                    known.join(", ")
+                    Vec::from_iter(advertised).join(", ")
                 )));
             }
-            found.bookies.extend(bookies.map(|bookie| bookie.id));
-            found.members.extend(members.map(|member| member.id));
+            found.bookies.extend(named.bookies);
+            found.members.extend(named.members);
         }
         Ok(found)
     }
 
     /// Returns the daemons that may be in the given racks.
-    fn in_racks(
-        &self,
-        health: &Health,
-        hosts: &BTreeMap<&str, &Address<'_>>,
-    ) -> Result<Daemons, CommandError> {
-        let of_bookie = |it: &'_ Bookie| {
-            (it.entry.registration.addresses.first().cloned(), it.entry.registration.rack.clone())
-        };
-        let of_member = |it: &Member| {
-            let rack = it.report.as_ref().ok().and_then(|it| rack_label(it.rack.as_ref()?));
-            (Some(it.address.clone()), rack)
-        };
-        let all =
-            health.bookies.iter().map(of_bookie).chain(health.members.all.iter().map(of_member));
-        let labelled: Vec<_> = all.filter_map(|(address, rack)| address.zip(rack)).collect();
-        let racks: BTreeSet<_> = labelled.iter().map(|(_, rack)| rack.as_str()).collect();
-        let wanted = Vec::from_iter(self.rack.iter().map(|it| rack_label(it).unwrap_or_default()));
-        if let Some(unknown) = wanted.iter().find(|rack| !racks.contains(rack.as_str())) {
-            return Err(CommandError::Failed(match racks.is_empty() {
-                true => "no daemon has a rack label: start the daemons with --rack".to_owned(),
-                false => format!(
-                    "no daemon is in rack '{unknown}'; the cluster has {}",
-                    Vec::from_iter(racks).join(", ")
-                ),
-            }));
+    fn in_racks(&self, health: &Health, hosts: &Hosts<'_>) -> Result<Daemons, CommandError> {
+        let mut locations = Vec::new();
+        for bookie in health.bookies.iter() {
+            locations.push(Location::of_bookie(bookie, hosts));
         }
-        let is_included = |(address, rack): (Option<String>, Option<String>)| {
-            let host = address.map(|address| hosts[address.as_str()]);
-            let neighbours = labelled
-                .iter()
-                .filter(|(it, _)| host.is_some_and(|own| own.has_host_of(hosts[it.as_str()])));
-            let racks: Vec<_> = rack
-                .as_ref()
-                .map_or_else(|| neighbours.map(|(_, it)| it).collect(), |own| vec![own]);
-            wanted.iter().any(|wanted| racks.is_empty() || racks.contains(&wanted))
+        for member in &health.members.all {
+            locations.push(Location::of_member(member, hosts));
+        }
+        locations.retain(|location| location.host.is_some());
+        let racks: BTreeSet<_> =
+            locations.iter().filter_map(|location| location.rack.as_deref()).collect();
+
+        let mut found = Daemons::default();
+        for rack in &self.rack {
+            let rack = rack_label(rack).unwrap_or_default();
+            if racks.is_empty() {
+                let why = "no daemon has a rack label: start the daemons with --rack";
+                return Err(CommandError::Failed(why.to_owned()));
+            }
+            if !racks.contains(rack.as_str()) {
+                return Err(CommandError::Failed(format!(
+                    "no daemon is in rack '{rack}'; the cluster has {}",
+                    Vec::from_iter(racks).join(", ")
+                )));
+            }
+
+            for bookie in health.bookies.in_use() {
+                if Location::of_bookie(bookie, hosts).may_be_in(&rack, &locations) {
+                    found.bookies.insert(bookie.id);
+                }
+            }
+            for member in &health.members.all {
+                if Location::of_member(member, hosts).may_be_in(&rack, &locations) {
+                    found.members.insert(member.id);
+                }
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// Returns the daemons that the argument `text` names. `wanted` is what the argument resolves to as an address.
+fn daemons_named(health: &Health, hosts: &Hosts<'_>, text: &str, wanted: &Address<'_>) -> Daemons {
+    // The name in a bookie's certificate stands for all daemons on that bookie's host.
+    let mut named_hosts = Vec::new();
+    for bookie in health.bookies.iter() {
+        let registration = &bookie.entry.registration;
+        if registration.certificate.as_deref() == Some(text) {
+            for address in &registration.addresses {
+                named_hosts.push(&hosts[address.as_str()]);
+            }
+        }
+    }
+    let is_named = |address: &String| {
+        let resolved = &hosts[address.as_str()];
+        wanted.includes(resolved) || named_hosts.iter().any(|host| host.has_host_of(resolved))
+    };
+
+    let mut found = Daemons::default();
+    for bookie in health.bookies.iter() {
+        let addresses = &bookie.entry.registration.addresses;
+        if bookie.id.to_string() == text || addresses.iter().any(is_named) {
+            found.bookies.insert(bookie.id);
+        }
+    }
+    for member in &health.members.all {
+        if member.id.to_string() == text || is_named(&member.address) {
+            found.members.insert(member.id);
+        }
+    }
+    found
+}
+
+impl<'a> Location<'a> {
+    fn of_bookie(bookie: &Bookie, hosts: &'a Hosts<'a>) -> Self {
+        let registration = &bookie.entry.registration;
+        let host = registration.addresses.first().map(|address| &hosts[address.as_str()]);
+        Self { host, rack: registration.rack.clone() }
+    }
+
+    fn of_member(member: &Member, hosts: &'a Hosts<'a>) -> Self {
+        let rack = match &member.report {
+            Ok(report) => report.rack.as_deref().and_then(rack_label),
+            Err(_) => None,
         };
-        let bookies = health.bookies.in_use().filter(|it| is_included(of_bookie(it)));
-        let members = health.members.all.iter().filter(|it| is_included(of_member(it)));
-        Ok(Daemons {
-            bookies: bookies.map(|it| it.id).collect(),
-            members: members.map(|it| it.id).collect(),
-        })
+        Self { host: Some(&hosts[member.address.as_str()]), rack }
+    }
+
+    /// Returns whether the daemon may be in a rack. A daemon without a label is in the racks of the other daemons on
+    /// its host. If those have no label either, it may be in any rack.
+    fn may_be_in(&self, rack: &str, all: &[Self]) -> bool {
+        if let Some(own_rack) = &self.rack {
+            return own_rack == rack;
+        }
+        let Some(own_host) = self.host else { return true };
+
+        let racks_on_host: Vec<_> = all
+            .iter()
+            .filter(|other| other.host.is_some_and(|host| own_host.has_host_of(host)))
+            .filter_map(|other| other.rack.as_deref())
+            .collect();
+        racks_on_host.is_empty() || racks_on_host.contains(&rack)
     }
 }
 
@@ -176,10 +238,13 @@ impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let bookies = self.bookies.iter().map(|address| format!("bookie {address}"));
         let members = self.members.iter().map(|address| format!("metastore member {address}"));
-        match (self.can_stop, bookies.chain(members).collect::<Vec<_>>().join(", ")) {
-            (true, daemons) => write!(f, "yes: you can stop {daemons}"),
-            (false, daemons) if daemons.is_empty() => f.write_str("no: the cluster is unavailable"),
-            (false, daemons) => write!(f, "no: do not stop {daemons}"),
+        let daemons = bookies.chain(members).collect::<Vec<_>>().join(", ");
+        if self.can_stop {
+            write!(f, "yes: you can stop {daemons}")
+        } else if daemons.is_empty() {
+            f.write_str("no: the cluster is unavailable")
+        } else {
+            write!(f, "no: do not stop {daemons}")
         }
     }
 }

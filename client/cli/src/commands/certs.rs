@@ -186,6 +186,8 @@ fn renew(args: RenewArgs) -> Result<(), CommandError> {
         }
     }
     print_line("next: copy the new .pem and .key files to the machines that use them")?;
+
+    // The certificates without a role are those of CAs.
     let is_rotating = found.iter().filter(|it| it.role.is_none()).count() > 1;
     if is_rotating && names.is_empty() {
         print_line(format_args!(
@@ -199,9 +201,10 @@ fn renew(args: RenewArgs) -> Result<(), CommandError> {
 
 fn rotate(args: &RotateArgs) -> Result<(), CommandError> {
     let dir = args.dir.display();
-    let has_changed = match args.finish {
-        false => CertificateAuthority::begin_rotation(&args.dir)?,
-        true => CertificateAuthority::finish_rotation(&args.dir)?,
+    let has_changed = if args.finish {
+        CertificateAuthority::finish_rotation(&args.dir)?
+    } else {
+        CertificateAuthority::begin_rotation(&args.dir)?
     };
     let outcome = match (args.finish, has_changed) {
         (false, true) => "now contains both the old and the new CA",
@@ -221,7 +224,8 @@ fn rotate(args: &RotateArgs) -> Result<(), CommandError> {
 }
 
 fn print_certificate(dir: &Path, role: Role, name: Option<&str>, outcome: &str) -> io::Result<()> {
-    let (dir, stem) = (dir.display(), stem(role, name));
+    let dir = dir.display();
+    let stem = stem(role, name);
     print_line(format_args!("{role} certificate: {dir}/{stem}.pem and .key, {outcome}"))
 }
 

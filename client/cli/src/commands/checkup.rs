@@ -61,9 +61,11 @@ impl<'a> Checkup<'a> {
         if matches!(&error, CommandError::Client(error) if error.is_metastore_unavailable())
             && let Ok(members) = Members::read(&self.store).await
         {
-            let findings = members.findings().into_iter();
-            causes
-                .extend(findings.filter(|it| it.severity == Severity::Unhealthy).map(|it| it.text));
+            for finding in members.findings() {
+                if finding.severity == Severity::Unhealthy {
+                    causes.push(finding.text);
+                }
+            }
         }
         causes.push(error.to_string());
         Err(causes)
@@ -72,8 +74,12 @@ impl<'a> Checkup<'a> {
 
 impl Wait {
     pub(super) fn new(limit: Option<Duration>) -> Self {
-        let (limit, backoff) = (limit.unwrap_or_default(), Backoff::from_millis(200, 2000));
-        Self { began: Instant::now(), limit, backoff, note_after: Duration::ZERO }
+        Self {
+            began: Instant::now(),
+            limit: limit.unwrap_or_default(),
+            backoff: Backoff::from_millis(200, 2000),
+            note_after: Duration::ZERO,
+        }
     }
 
     /// Waits before the next check, and now and then prints why. Returns false at once if the time is up.
@@ -83,7 +89,9 @@ impl Wait {
             return false;
         }
         if waited >= self.note_after {
-            reasons.iter().for_each(|reason| note(format_args!("waiting: {reason}")));
+            for reason in reasons {
+                note(format_args!("waiting: {reason}"));
+            }
             self.note_after = waited + NOTE_INTERVAL;
         }
         self.backoff.wait().await;
@@ -94,6 +102,8 @@ impl Wait {
 /// Fails with one line for each reason, if there is any.
 pub(super) fn fail_with(mut reasons: Vec<String>) -> Result<(), CommandError> {
     let Some(last) = reasons.pop() else { return Ok(()) };
-    reasons.iter().for_each(|reason| note(format_args!("error: {reason}")));
+    for reason in reasons {
+        note(format_args!("error: {reason}"));
+    }
     Err(CommandError::Failed(last))
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use futures::FutureExt;
-use inkfast::{Append, Log, PAYLOAD_BYTES_MAX, Record, Records};
+use inkfast::{Log, PAYLOAD_BYTES_MAX, Record, Records};
 use inkfast_testing::{BOOKIES_DEFAULT, Cluster};
 use tokio::fs::File;
 
@@ -89,14 +89,20 @@ async fn write_without_closing(log: &Log, file: &Path) -> Result<u64, CommandErr
         appends.push(writer.append(record).await?);
     }
     let records = appends.len();
-    // Confirmations come in order: that of a record is also that of all before it.
+
+    // Wait for the first half. Records are confirmed in order, so it is enough to await the last one of them.
     let rest = appends.split_off(records.div_ceil(2));
     if let Some(last) = appends.pop() {
         last.await?;
     }
-    let mut newest_first = rest.into_iter().rev();
-    let is_confirmed = |append: Append| matches!(append.now_or_never(), Some(Ok(_)));
-    let unconfirmed = newest_first.position(is_confirmed).unwrap_or(records / 2);
+    let mut unconfirmed = 0;
+    for append in rest.into_iter().rev() {
+        let is_confirmed = matches!(append.now_or_never(), Some(Ok(_)));
+        if is_confirmed {
+            break;
+        }
+        unconfirmed += 1;
+    }
     drop(writer);
     print_step(since, format_args!("wrote {}: {records} records, {bytes} bytes", file.display()))?;
     let confirmed = records - unconfirmed;

@@ -97,17 +97,14 @@ fn examine(dirs: &[PathBuf], output: &Output) -> Result<(), CommandError> {
     if problems.peek().is_none() {
         return Ok(());
     }
-    let message = match problems.any(|problem| problem.in_journal) {
-        true => {
-            "the journal is corrupt: the lost entries remain only on other bookies. You can still \
-             start this bookie: it serves the other entries and accepts new ledgers. Once other \
-             bookies have replicas of all its ledgers, start it with empty directories and \
-             --rejoin-empty"
-        }
-        false => {
-            "the journal is intact, so no entry is lost. To repair the index, run `inkfast doctor \
-             bookie --dir DIR rebuild-index`"
-        }
+    let message = if problems.any(|problem| problem.in_journal) {
+        "the journal is corrupt: the lost entries remain only on other bookies. You can still \
+         start this bookie: it serves the other entries and accepts new ledgers. Once other \
+         bookies have replicas of all its ledgers, start it with empty directories and \
+         --rejoin-empty"
+    } else {
+        "the journal is intact, so no entry is lost. To repair the index, run `inkfast doctor \
+         bookie --dir DIR rebuild-index`"
     };
     Err(CommandError::Failed(message.to_owned()))
 }

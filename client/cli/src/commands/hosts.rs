@@ -19,12 +19,19 @@ pub(super) struct Address<'a> {
 
 impl<'a> Address<'a> {
     pub(super) async fn resolve(text: &'a str) -> Self {
-        let is_host = text.parse::<IpAddr>().is_ok() || text.ends_with(']');
-        let parts = text.rsplit_once(':').filter(|_| !is_host);
-        let (host, port) = parts.map_or((text, None), |(host, port)| (host, Some(port)));
+        // The colons of an IPv6 address such as `::1` or `[::1]` do not separate a port.
+        let is_bare_ip = text.parse::<IpAddr>().is_ok() || text.ends_with(']');
+        let (host, port) = match text.rsplit_once(':') {
+            Some((host, port)) if !is_bare_ip => (host, Some(port)),
+            _ => (text, None),
+        };
         let host = host.trim_matches(['[', ']']);
-        let found = timeout(LOOKUP_TIMEOUT, lookup_host((host, 0))).await;
-        Self { host, port, ips: found.into_iter().flatten().flatten().map(|it| it.ip()).collect() }
+
+        let ips = match timeout(LOOKUP_TIMEOUT, lookup_host((host, 0))).await {
+            Ok(Ok(addresses)) => addresses.map(|address| address.ip()).collect(),
+            Ok(Err(_)) | Err(_) => BTreeSet::new(),
+        };
+        Self { host, port, ips }
     }
 
     /// Returns whether another address is this one, or is on this host if no port was given.

@@ -219,13 +219,14 @@ fn ledgers(
 
 /// Closes all ledgers that are in recovery. Prints those that fail, and continues.
 async fn recover_all(client: &Client) -> Result<(), CommandError> {
-    let in_recovery = ledgers(client, None).try_filter_map(|metadata| {
-        let is_in_recovery = metadata.state == LedgerState::InRecovery;
-        ready(Ok(is_in_recovery.then_some(metadata.ledger)))
-    });
+    let in_recovery = ledgers(client, None)
+        .try_filter(|metadata| ready(metadata.state == LedgerState::InRecovery))
+        .map_ok(|metadata| metadata.ledger);
     let recover = async |ledger| Ok::<_, Error>((ledger, client.recover_ledger(ledger).await));
     let mut recovered = pin!(in_recovery.map_ok(recover).try_buffer_unordered(RECOVERIES_MAX));
-    let (mut closed, mut failed) = (0, 0);
+
+    let mut closed = 0;
+    let mut failed = 0;
     while let Some((ledger, outcome)) = recovered.try_next().await? {
         match outcome {
             Ok(_) => closed += 1,

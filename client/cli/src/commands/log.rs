@@ -212,10 +212,11 @@ impl LogCommand {
             Self::Show { name, output } => {
                 let view = LogView::read(client, &client.log(&name), Duration::MAX).await?;
                 output.print(&view)?;
-                view.error.map_or(Ok(()), |error| {
+                if let Some(error) = view.error {
                     let why = format!("the end and the size of log {name} are unknown: {error}");
-                    Err(CommandError::Failed(why))
-                })
+                    return Err(CommandError::Failed(why));
+                }
+                Ok(())
             }
             Self::Stats(args) => args.run(client, config).await,
             Self::Takeovers { name, output } => {
@@ -366,40 +367,26 @@ async fn list(client: &Client, order: LogOrder, output: &Output) -> Result<(), C
 async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandError> {
     let log = client.log(name);
     let read = async || Ok::<_, Error>(client.catalog().log(name).await?.map(|log| log.value));
-    let mut kept = None;
+
+    let mut archive_folder = None;
     // If there is no log, skip the prompt. The deletion below then reports the error.
-    if let Some(known) =
-        log.needing(&[Right::Delete], read()).await?.filter(|known| !known.deleting)
+    if let Some(known) = log.needing(&[Right::Delete], read()).await?
+        && !known.deleting
     {
-        let first = known.first();
-        // The end and the size are only for the prompt. The deletion proceeds even if they cannot be determined.
-        let (end, info) = tokio::join!(
-            timeout(END_TIMEOUT, log.end_and_unconfirmed()),
-            timeout(END_TIMEOUT, log.info_of_metadata())
-        );
-        let (end, has_unconfirmed) = end.ok().and_then(Result::ok).unzip();
-        if has_unconfirmed == Some(true) {
-            note(format_args!(
-                "warning: the bookies have further records, probably of a writer that has crashed; they are neither \
-                 counted nor archived until `{command}` recovers them",
-                command = CommandLine::new("log roll").arg(name)
-            ));
-        }
-        let mut size = match end {
-            Some(next) if first < next => format!("positions {first} to {}", next - 1),
-            _ => format!("positions from {first}"),
-        };
-        let positions = end
-            .zip(info.ok().and_then(Result::ok))
-            .map(|(end, info)| Positions { end, ..info.positions });
-        size.extend(positions.as_ref().map(|it| format!(", {}", records(it.records()))));
+        let (mut size, positions) = describe_size(&log, known.first()).await;
         if let Ok(Some(archived)) = archived_before(client, name, known.id).await {
-            size += &match positions.map(|it| it.records_from(archived)) {
-                Some(0) => ", all archived".to_owned(),
-                missing => format!(", of which {} are not archived", view::figure(missing)),
-            };
-            kept = Some(folder(&log.identity(known.id)?)).filter(|_| archived > 0);
+            let unarchived = positions.map(|positions| positions.records_from(archived));
+            if unarchived == Some(0) {
+                size += ", all archived";
+            } else {
+                size += &format!(", of which {} are not archived", view::figure(unarchived));
+            }
+            let identity = log.identity(known.id)?;
+            if archived > 0 {
+                archive_folder = Some(folder(&identity));
+            }
         }
+
         confirm(format_args!("log {name}, {size}: it will be permanently deleted"), yes)?;
         if read().await?.is_some_and(|now| now.id != known.id) {
             let why = format!(
@@ -408,11 +395,40 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
             return Err(CommandError::Failed(why));
         }
     }
+
     log.delete().await?;
-    if let Some(folder) = kept {
+    if let Some(folder) = archive_folder {
         note(format_args!("the archive keeps its records, in {folder}/"));
     }
     Ok(print_line(format_args!("log {name} deleted"))?)
+}
+
+/// Describes the size of a log for the prompt of `delete`, and returns its positions if they are known. Leaves out what
+/// cannot be read in time, so that the deletion proceeds anyway.
+async fn describe_size(log: &Log, first: u64) -> (String, Option<Positions>) {
+    let (end, info) = tokio::join!(
+        timeout(END_TIMEOUT, log.end_and_unconfirmed()),
+        timeout(END_TIMEOUT, log.info_of_metadata())
+    );
+    let Ok(Ok((end, has_unconfirmed))) = end else {
+        return (format!("positions from {first}"), None);
+    };
+    if has_unconfirmed {
+        note(format_args!(
+            "warning: the bookies have further records, probably of a writer that has crashed; they are neither \
+             counted nor archived until `{command}` recovers them",
+            command = CommandLine::new("log roll").arg(log.name())
+        ));
+    }
+
+    let range = if first < end {
+        format!("positions {first} to {}", end - 1)
+    } else {
+        format!("positions from {first}")
+    };
+    let Ok(Ok(info)) = info else { return (range, None) };
+    let positions = Positions { end, ..info.positions };
+    (format!("{range}, {}", records(positions.records())), Some(positions))
 }
 
 /// Parses a duration. A number of seconds may be of any size.

@@ -98,7 +98,9 @@ impl Printer {
         if self.format.headers {
             let Record { position, epoch, .. } = record;
             write!(self.output, "{position}\t{epoch}\t{}\t", to_unix_ms(record.time))?;
-            index.into_iter().try_for_each(|index| write!(self.output, "{index}\t"))?;
+            if let Some(index) = index {
+                write!(self.output, "{index}\t")?;
+            }
         }
         self.output.write_all(bytes)
     }
@@ -108,7 +110,9 @@ impl Printer {
         let positions = log.info().await?.positions;
         let mut ranges = positions.last(count).into_iter().peekable();
         while let Some(range) = ranges.next() {
-            let (from, to) = (range.end, ranges.peek().map_or(positions.end, |next| next.start));
+            // The positions between this range and the next one are a gap.
+            let from = range.end;
+            let to = ranges.peek().map_or(positions.end, |next| next.start);
             self.print_all(log.read(range)).await?;
             if from < to {
                 let lost = inkfast::Error::Lost { log: log.name().to_owned(), from, to };
@@ -145,10 +149,13 @@ pub(super) async fn next_or_flush<T>(
 
 /// Rejects a first position after the last one.
 pub(crate) fn check_range(from: Option<u64>, to: Option<u64>) -> Result<(), CommandError> {
-    match from.zip(to).filter(|(from, to)| from > to) {
-        Some((from, to)) => {
-            Err(CommandError::Usage(format!("--from {from} is greater than --to {to}: swap them")))
-        }
-        None => Ok(()),
+    if let Some(from) = from
+        && let Some(to) = to
+        && from > to
+    {
+        return Err(CommandError::Usage(format!(
+            "--from {from} is greater than --to {to}: swap them"
+        )));
     }
+    Ok(())
 }

@@ -36,25 +36,32 @@ pub(crate) struct StatusArgs {
 
 impl StatusArgs {
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
-        let (mut checkup, mut wait) = (Checkup::new(config)?, Wait::new(self.wait));
+        let mut checkup = Checkup::new(config)?;
+        let mut wait = Wait::new(self.wait);
         if self.watch {
             return self.watch(checkup).await;
         }
-        let least = if self.ignore_warnings { Severity::Unhealthy } else { Severity::Certificate };
+
+        // Severities are ordered from the most severe to the mildest.
+        let mildest =
+            if self.ignore_warnings { Severity::Unhealthy } else { Severity::Certificate };
         loop {
-            let (view, problems) = match checkup
-                .read(async |client, store| Health::read(client, store).await)
-                .await
-            {
+            let checked =
+                checkup.read(async |client, store| Health::read(client, store).await).await;
+            let (view, problems) = match checked {
                 Ok(health) => {
-                    let problems = health.findings.iter().filter(|it| it.severity <= least);
+                    let problems =
+                        health.findings.iter().filter(|finding| finding.severity <= mildest);
                     (Some(ClusterView::new(&health)), problems.map(|it| it.text.clone()).collect())
                 }
                 Err(causes) => (None, causes),
             };
             if problems.is_empty() || !wait.pause(&problems).await {
                 // A closed pipe must not hide a problem.
-                let printed = view.map_or(Ok(()), |view| self.output.print(&view));
+                let printed = match view {
+                    Some(view) => self.output.print(&view),
+                    None => Ok(()),
+                };
                 fail_with(problems)?;
                 return Ok(printed?);
             }
@@ -68,22 +75,32 @@ impl StatusArgs {
             match checkup.read(async |client, store| Health::read(client, store).await).await {
                 Ok(health) => {
                     let mut view = ClusterView::new(&health);
-                    let (now, under_replicated) = (Instant::now(), health.under_replicated.len());
-                    view.repaired_per_second =
-                        before.replace((now, under_replicated)).map(|(at, count)| {
-                            count.saturating_sub(under_replicated) as f64 / (now - at).as_secs_f64()
-                        });
+                    let now = Instant::now();
+                    let under_replicated = health.under_replicated.len();
+                    if let Some((checked_at, under_replicated_before)) = before {
+                        let repaired = under_replicated_before.saturating_sub(under_replicated);
+                        let seconds = (now - checked_at).as_secs_f64();
+                        view.repaired_per_second = Some(repaired as f64 / seconds);
+                    }
+                    before = Some((now, under_replicated));
+
                     if io::stdout().is_terminal() {
                         // Clears the screen.
                         io::stdout().write_all(b"\x1b[2J\x1b[H\n")?;
                     }
                     write_line(self.output.format(&view)?)?;
-                    let unhealthy =
-                        health.findings.iter().filter(|it| it.severity == Severity::Unhealthy);
-                    unhealthy.for_each(|finding| note(format_args!("error: {}", finding.text)));
+                    for finding in &health.findings {
+                        if finding.severity == Severity::Unhealthy {
+                            note(format_args!("error: {}", finding.text));
+                        }
+                    }
                 }
                 Err(causes) if before.is_none() => return fail_with(causes),
-                Err(causes) => causes.iter().for_each(|cause| note(format_args!("error: {cause}"))),
+                Err(causes) => {
+                    for cause in causes {
+                        note(format_args!("error: {cause}"));
+                    }
+                }
             }
             sleep(WATCH_INTERVAL).await;
         }

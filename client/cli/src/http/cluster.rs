@@ -81,7 +81,8 @@ impl Cluster {
 
     /// Checks the daemon's readiness, until it is dropped.
     pub(super) async fn check_readiness(self: Arc<Self>, mut readiness: Readiness) {
-        let (mut backoff, mut was_ready) = (Backoff::from_millis(100, 2000), false);
+        let mut backoff = Backoff::from_millis(100, 2000);
+        let mut was_ready = false;
         loop {
             let checked = readiness.check(&self.client, &self.metastore).await;
             match (&checked, was_ready) {
@@ -91,10 +92,13 @@ impl Cluster {
             }
             was_ready = checked.is_ok();
             drop(self.readiness.send_replace(checked));
+
             if was_ready {
                 backoff.reset();
+                sleep(READY_INTERVAL).await;
+            } else {
+                sleep(backoff.next_delay()).await;
             }
-            sleep(if was_ready { READY_INTERVAL } else { backoff.next_delay() }).await;
         }
     }
 
@@ -107,12 +111,16 @@ impl Cluster {
     async fn health(&self) -> Evaluation {
         let called = Instant::now();
         let mut latest = self.health.lock().await;
-        if let Some((_, evaluation)) = latest.as_ref().filter(|(began, _)| *began >= called) {
+        if let Some((began, evaluation)) = &*latest
+            && *began >= called
+        {
             return evaluation.clone();
         }
         let began = Instant::now();
         let health = within(HEALTH_TIMEOUT, Health::read(&self.client, &self.metastore)).await;
-        latest.insert((began, health.map(Arc::new))).1.clone()
+        let evaluation = health.map(Arc::new);
+        *latest = Some((began, evaluation.clone()));
+        evaluation
     }
 
     /// Returns the JSON that the console asks for.

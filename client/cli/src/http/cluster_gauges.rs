@@ -13,8 +13,10 @@ pub(super) fn publish(health: Option<&Health>) {
     };
     let count =
         |severity| health.findings.iter().filter(|it| it.severity == severity).count() as f64;
-    let [unhealthy, certificate, warning] =
-        [Severity::Unhealthy, Severity::Certificate, Severity::Warning].map(count);
+    let unhealthy = count(Severity::Unhealthy);
+    let certificate = count(Severity::Certificate);
+    let warning = count(Severity::Warning);
+
     gauge!("inkfast_cluster_unhealthy").set(unhealthy);
     gauge!("inkfast_cluster_warnings").set(certificate + warning);
     gauge!("inkfast_cluster_problems").set(unhealthy + certificate);

@@ -140,8 +140,9 @@ impl Parameters {
 
     /// Parses a parameter. `expected` describes a valid value.
     fn get<T: FromStr>(&self, name: &str, expected: &str) -> Result<Option<T>, QueryError> {
-        let parse = |text: &str| text.parse().map_err(|_| invalid(name, text, expected));
-        self.text(name).map(parse).transpose()
+        let Some(text) = self.text(name) else { return Ok(None) };
+        let value = text.parse().map_err(|_| invalid(name, text, expected))?;
+        Ok(Some(value))
     }
 
     /// Returns the parameter `from`, or 0 if it is not a number, as earlier releases do.

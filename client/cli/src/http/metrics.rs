@@ -55,16 +55,19 @@ impl Metrics {
         suspended.increment(0.0);
         let mut upkeep_at = Instant::now();
         loop {
-            let since = Instant::now();
-            if since >= upkeep_at {
+            let now = Instant::now();
+            if now >= upkeep_at {
                 self.totals.handle().run_upkeep();
-                upkeep_at = since + UPKEEP_INTERVAL;
+                upkeep_at = now + UPKEEP_INTERVAL;
             }
+
             // Randomize the interval. A fixed one could synchronize with the period of a container's CPU limit, and
             // bias the samples.
-            let (since, interval) = (Instant::now(), TICK_INTERVAL.mul_f64(0.5 + fastrand::f64()));
+            let interval = TICK_INTERVAL.mul_f64(0.5 + fastrand::f64());
+            let since = Instant::now();
             sleep(interval).await;
-            suspended.increment(paused(interval, since.elapsed().saturating_sub(interval)));
+            let late = since.elapsed().saturating_sub(interval);
+            suspended.increment(paused(interval, late));
         }
     }
 }
@@ -72,10 +75,12 @@ impl Metrics {
 /// Estimates for how long the process was paused during a sleep that ended late. Short pauses fit between two checks, so
 /// each check is a sample that stands for its whole interval.
 fn paused(interval: Duration, late: Duration) -> Duration {
-    match late {
-        _ if late > TICK_INTERVAL => late,
-        _ if late > PAUSE_MIN => late + interval,
-        _ => Duration::ZERO,
+    if late > TICK_INTERVAL {
+        late
+    } else if late > PAUSE_MIN {
+        late + interval
+    } else {
+        Duration::ZERO
     }
 }
 

@@ -34,7 +34,7 @@ pub(super) struct Routes {
     records: RecordAccess,
     /// The cluster, once the daemon has started.
     cluster: OnceLock<Arc<Cluster>>,
-    /// Its place is taken by the identity of a daemon that is only a client, and has no console.
+    /// The identity of a daemon that is only a client. Such a daemon has no `cluster`, and no console.
     client: OnceLock<Identity>,
 }
 
@@ -61,9 +61,10 @@ impl Routes {
         match request.uri().path() {
             "/metrics" => text(StatusCode::OK, self.metrics()),
             "/healthz" => text(StatusCode::OK, "ok\n"),
-            "/readyz" => {
-                self.readiness().map_or_else(unavailable, |()| text(StatusCode::OK, "ready\n"))
-            }
+            "/readyz" => match self.readiness() {
+                Ok(()) => text(StatusCode::OK, "ready\n"),
+                Err(why) => unavailable(why),
+            },
             _ if self.client.get().is_some() => {
                 text(StatusCode::NOT_FOUND, "not found; the metrics are at /metrics\n")
             }

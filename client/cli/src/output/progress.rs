@@ -42,15 +42,17 @@ impl Progress {
     }
 
     fn start(what: String, template: &str) -> Self {
-        Self(io::stderr().is_terminal().then(|| {
-            let style = ProgressStyle::with_template(template).expect("the templates are valid");
-            let style = style.tick_chars("|/-\\ ").progress_chars("=> ");
-            let bar = ProgressBar::hidden().with_style(style).with_message(what);
-            let bar = BARS.get_or_init(MultiProgress::new).add(bar);
-            // A thread redraws the bar, so it also moves while the command blocks.
-            bar.enable_steady_tick(REDRAW_INTERVAL);
-            bar
-        }))
+        if !io::stderr().is_terminal() {
+            return Self(None);
+        }
+
+        let style = ProgressStyle::with_template(template).expect("the templates are valid");
+        let style = style.tick_chars("|/-\\ ").progress_chars("=> ");
+        let bar = ProgressBar::hidden().with_style(style).with_message(what);
+        let bar = BARS.get_or_init(MultiProgress::new).add(bar);
+        // A thread redraws the bar, so it also moves while the command blocks.
+        bar.enable_steady_tick(REDRAW_INTERVAL);
+        Self(Some(bar))
     }
 
     /// Reports how much of the work is done.

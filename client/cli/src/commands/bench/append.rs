@@ -64,7 +64,8 @@ pub(super) async fn measure_logs(
     client: &Client,
     count: usize,
 ) -> Result<Measurement, CommandError> {
-    let (run, options) = (Uuid::new_v4(), load.replication.log_options()?);
+    let run = Uuid::new_v4();
+    let options = load.replication.log_options()?;
     let log = |number| client.log(&format!("bench-{run}-{number}")).with_options(options);
     let logs: Vec<_> = (0..count).map(log).collect();
     let writers = iter(&logs).map(Log::take_over).buffer_unordered(CONCURRENT_LEDGERS_MAX);
@@ -81,20 +82,22 @@ pub(super) async fn measure<W: Writer>(
 ) -> Result<Measurement, CommandError> {
     let writers = Vec::from_iter(writers.into_iter().map(Arc::new));
     let payload = Bytes::from(vec![b'x'; load.entry_bytes]);
+
     // One append each opens the connections and streams before the measurement.
-    let warm_up = |index: usize| writers[index].append(payload.clone()).try_flatten();
-    iter(0..writers.len())
-        .map(warm_up)
-        .buffer_unordered(CONCURRENT_LEDGERS_MAX)
-        .try_for_each(async |_| Ok(()))
-        .await?;
+    let mut warm_ups = iter(0..writers.len())
+        .map(|index| writers[index].append(payload.clone()).try_flatten())
+        .buffer_unordered(CONCURRENT_LEDGERS_MAX);
+    while let Some(confirmed) = warm_ups.next().await {
+        confirmed?;
+    }
+
     let start = Instant::now();
     let schedule = Arc::new(Schedule::start(load.duration(), load.rate));
     let parts = cores().min(writers.len()).min(load.window);
     let in_turn = |part| {
         let writers = writers.iter().skip(part).step_by(parts).cloned().collect();
         let window = share(load.window, parts, part);
-        // Without a rate, all of a burst count from its start: a clock costs a tenth of an append.
+        // Reading the clock costs a tenth of an append. So without a rate, a burst of appends shares one start time.
         let burst = if load.rate.is_some() { 1 } else { BURST };
         append_in_turn(writers, payload.clone(), Arc::clone(&schedule), window, burst)
     };
@@ -103,11 +106,13 @@ pub(super) async fn measure<W: Writer>(
         None => Latencies::merged(run_all((0..parts).map(in_turn)).await?),
     };
     let elapsed = start.elapsed();
-    iter(0..writers.len())
+
+    let mut closes = iter(0..writers.len())
         .map(|index| writers[index].close())
-        .buffer_unordered(CONCURRENT_LEDGERS_MAX)
-        .try_for_each(async |()| Ok(()))
-        .await?;
+        .buffer_unordered(CONCURRENT_LEDGERS_MAX);
+    while let Some(closed) = closes.next().await {
+        closed?;
+    }
     Ok(Measurement::of_entries(latencies, elapsed, load.entry_bytes))
 }
 
@@ -121,8 +126,10 @@ async fn append_from_tasks<W: Writer>(
     // A histogram for each task would not fit into the processor's cache.
     let latencies = Arc::new(Mutex::new(Latencies::default()));
     let handlers = writers.iter().cycle().take(tasks).map(|writer| {
-        let (writer, payload) = (Arc::clone(writer), payload.clone());
-        let (schedule, latencies) = (Arc::clone(schedule), Arc::clone(&latencies));
+        let writer = Arc::clone(writer);
+        let payload = payload.clone();
+        let schedule = Arc::clone(schedule);
+        let latencies = Arc::clone(&latencies);
         async move {
             while let Some(since) = schedule.next().await {
                 writer.append(payload.clone()).await?.await?;
@@ -153,9 +160,12 @@ async fn append_in_turn<W: Writer>(
             biased;
             confirmed = pending.confirmed(&mut latencies), if pending.count > 0 => confirmed?,
             since = schedule.next(), if !over && pending.count < window => {
-                over = since.is_none();
+                let Some(since) = since else {
+                    over = true;
+                    continue;
+                };
                 let burst = burst.min(window - pending.count);
-                for (since, ledger) in since.into_iter().cycle().zip(&mut ledgers).take(burst) {
+                for ledger in ledgers.by_ref().take(burst) {
                     let append = writers[ledger].append(payload.clone()).await?;
                     pending.push(PendingAppend { ledger, append, since });
                 }
@@ -179,12 +189,22 @@ struct PendingAppend<W: Writer> {
     since: Instant,
 }
 
+struct FinishedAppend {
+    ledger: usize,
+    since: Instant,
+    result: Result<(), Error>,
+}
+
 impl<W: Writer> Future for PendingAppend<W> {
-    type Output = (usize, Instant, Result<(), Error>);
+    type Output = FinishedAppend;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let confirmed = ready!(self.append.poll_unpin(context));
-        Poll::Ready((self.ledger, self.since, confirmed.map(drop)))
+        Poll::Ready(FinishedAppend {
+            ledger: self.ledger,
+            since: self.since,
+            result: confirmed.map(drop),
+        })
     }
 }
 
@@ -207,21 +227,23 @@ impl<W: Writer> PendingAppends<W> {
 
     /// Waits until a ledger confirms, and records the latencies of all its confirmed appends.
     async fn confirmed(&mut self, latencies: &mut Latencies) -> Result<(), Error> {
-        let Some((ledger, mut since, mut confirmed)) = self.first.next().await else {
+        let Some(mut finished) = self.first.next().await else {
             return Ok(());
         };
+        let ledger = finished.ledger;
         let now = Instant::now();
         loop {
-            confirmed?;
+            finished.result?;
             self.count -= 1;
-            latencies.record(now - since);
+            latencies.record(now - finished.since);
+
             let next = self.later[ledger].as_mut().and_then(VecDeque::pop_front);
             let Some(mut next) = next else {
                 self.later[ledger] = None;
                 return Ok(());
             };
             match (&mut next).now_or_never() {
-                Some(ready) => (_, since, confirmed) = ready,
+                Some(ready) => finished = ready,
                 None => {
                     self.first.push(next);
                     return Ok(());

@@ -55,7 +55,11 @@ pub(super) async fn with_logs<T>(
     let measured = interruptible(measurement).await;
     let deleting = iter(logs).map(delete_if_created).buffer_unordered(CONCURRENT_LOGS);
     let deleted = deleting.try_collect::<()>().await;
-    measured.and_then(|measured| Ok(deleted.map(|()| measured)?))
+
+    // If both have failed, report the error of the measurement.
+    let measured = measured?;
+    deleted?;
+    Ok(measured)
 }
 
 fn interrupted() -> CommandError {

@@ -66,25 +66,34 @@ impl IdleArgs {
     async fn measure(&self, logs: &[Log]) -> Result<IdleReport, Error> {
         let start = Instant::now();
         let open = async |log: &Log| {
-            let writer = match (&self.campaign, self.announce) {
-                (Some(_), _) => log.campaign(ANNOUNCEMENT).await?,
-                (None, true) => log.take_over().announce(ANNOUNCEMENT).await?,
-                (None, false) => log.take_over().await?,
+            let writer = if self.campaign.is_some() {
+                log.campaign(ANNOUNCEMENT).await?
+            } else if self.announce {
+                log.take_over().announce(ANNOUNCEMENT).await?
+            } else {
+                log.take_over().await?
             };
-            writer.append("first").await?.await.map(|_| writer)
+            writer.append("first").await?.await?;
+            Ok::<_, Error>(writer)
         };
         // A standby waits for all of its logs.
         let at_once = if self.campaign.is_some() { logs.len() } else { CONCURRENT_LOGS };
         let opening = iter(logs).map(open).buffer_unordered(at_once);
         let writers: Vec<_> = opening.try_collect().await?;
         let opened_per_second = logs.len() as f64 / start.elapsed().as_secs_f64();
+
         note(format_args!("{} writers are idle for {} s", writers.len(), self.seconds));
         let before = cpu_time();
         sleep(Duration::from_secs(self.seconds.into())).await;
         let cpu_percent =
             cpu_time().saturating_sub(before).as_secs_f64() / f64::from(self.seconds) * 100.0;
-        let closing = iter(writers).map(async |writer| writer.close().await);
-        closing.buffer_unordered(CONCURRENT_LOGS).try_for_each(async |_| Ok(())).await?;
+
+        let mut closes = iter(writers)
+            .map(async |writer| writer.close().await)
+            .buffer_unordered(CONCURRENT_LOGS);
+        while let Some(closed) = closes.next().await {
+            closed?;
+        }
         Ok(IdleReport { opened_per_second, cpu_percent })
     }
 }

@@ -152,7 +152,8 @@ async fn measure<M: Metastore + 'static>(
     let figures = run_clients(operation, store, keys, value, duration).await;
     let removed = remove_keys(store.as_ref(), &prefix).await;
     let figures = figures?;
-    removed.map(|()| figures)
+    removed?;
+    Ok(figures)
 }
 
 /// Creates a key for each client, and lets all clients run at the same time.
@@ -229,9 +230,12 @@ impl<M: Metastore> BenchClient<M> {
 async fn remove_keys(store: &impl Metastore, prefix: &str) -> Result<(), inkfast::Error> {
     loop {
         let page = store.scan(Scan::new(prefix)).await?;
-        let keys = page.entries.into_iter().map(|entry| entry.key);
         // The keys of a page fit into one transaction.
-        store.commit(keys.fold(Transaction::new(), Transaction::delete)).await?;
+        let mut transaction = Transaction::new();
+        for entry in page.entries {
+            transaction = transaction.delete(entry.key);
+        }
+        store.commit(transaction).await?;
         if !page.more {
             return Ok(());
         }

@@ -108,7 +108,10 @@ impl ReadArgs {
     }
 
     pub(super) fn drop_caches(&self) -> Result<(), CommandError> {
-        self.drop_caches.iter().try_for_each(|dir| drop_caches(dir))
+        for dir in &self.drop_caches {
+            drop_caches(dir)?;
+        }
+        Ok(())
     }
 
     /// Measures reads of the ledgers given by `--ledger`.
@@ -160,7 +163,8 @@ impl Reads {
             let (reader, entries) = &self.ledgers[ledger];
             let run = self.run.min(*entries);
             let turn = if self.is_random { fastrand::u64(..) } else { operation / ledgers };
-            let first = turn % (entries / run) * run;
+            let runs_in_ledger = entries / run;
+            let first = (turn % runs_in_ledger) * run;
             let range = EntryId::new(first)..=EntryId::new(first + run - 1);
             let mut read = Box::pin(reader.read(range));
             while let Some(entry) = read.try_next().await? {

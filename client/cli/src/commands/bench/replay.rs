@@ -50,16 +50,17 @@ impl ReplayArgs {
         let measured = async {
             self.fill(read, &logs[..count]).await?;
             read.drop_caches()?;
-            self.replay(read, client, &logs[..self.replayed.unwrap_or(count)], logs.get(count))
-                .await
+            let replayed = &logs[..self.replayed.unwrap_or(count)];
+            let appended_to = logs.get(count);
+            self.replay(read, client, replayed, appended_to).await
         };
         with_logs(&logs, measured).await
     }
 
     /// Appends to the logs in turn. Several logs wait for each round, so that their records are interleaved on disk.
     async fn fill(&self, read: &ReadArgs, logs: &[Log]) -> Result<(), Error> {
-        let [small, large] =
-            [read.load.entry_bytes, LARGE_BYTES].map(|it| Bytes::from(vec![b'x'; it]));
+        let small = Bytes::from(vec![b'x'; read.load.entry_bytes]);
+        let large = Bytes::from(vec![b'x'; LARGE_BYTES]);
         let record_bytes =
             small.len() as u64 + self.large_every.map_or(0, |n| LARGE_BYTES as u64 / n);
         let records = read.entries_each(record_bytes, logs.len());
@@ -77,8 +78,13 @@ impl ReplayArgs {
                 try_join_all(appends).await?;
             }
         }
-        let closing = iter(&writers).map(LogWriter::close).buffer_unordered(CONCURRENT_LEDGERS_MAX);
-        closing.try_for_each(async |_| Ok(())).await
+
+        let mut closes =
+            iter(&writers).map(LogWriter::close).buffer_unordered(CONCURRENT_LEDGERS_MAX);
+        while let Some(closed) = closes.next().await {
+            closed?;
+        }
+        Ok(())
     }
 
     async fn replay(
@@ -92,18 +98,22 @@ impl ReplayArgs {
         if let Some((log, rate)) = other.zip(self.append_rate) {
             writer = Some((log.take_over().await?, rate));
         }
-        let (mut latencies, mut append_latencies) = (Latencies::default(), Latencies::default());
-        let (mut entries, mut bytes) = (0, 0);
+
+        let mut latencies = Latencies::default();
+        let mut append_latencies = Latencies::default();
+        let mut entries = 0;
+        let mut bytes = 0;
         let read_before = read_bytes(client).await?;
         let start = Instant::now();
         let replays = iter(logs).map(|log| tokio::spawn(read_all(log.clone())));
         let replaying = async {
             let mut replays = replays.buffer_unordered(read.load.window);
             while let Some(replayed) = replays.next().await {
-                let (took, records, size) =
+                let replayed =
                     replayed.map_err(|error| CommandError::Failed(error.to_string()))??;
-                latencies.record(took);
-                (entries, bytes) = (entries + records, bytes + size);
+                latencies.record(replayed.elapsed);
+                entries += replayed.records;
+                bytes += replayed.bytes;
             }
             Ok::<_, CommandError>(())
         };
@@ -121,13 +131,23 @@ impl ReplayArgs {
     }
 }
 
-/// Returns the time that reading a log takes, its number of records, and their bytes.
-async fn read_all(log: Log) -> Result<(Duration, u64, u64), Error> {
-    let (since, mut records, mut count, mut bytes) = (Instant::now(), log.read(..), 0, 0);
+struct ReplayedLog {
+    elapsed: Duration,
+    records: u64,
+    bytes: u64,
+}
+
+/// Reads a whole log, and measures how long that takes.
+async fn read_all(log: Log) -> Result<ReplayedLog, Error> {
+    let since = Instant::now();
+    let mut records = log.read(..);
+    let mut count = 0;
+    let mut bytes = 0;
     while let Some(record) = records.try_next().await? {
-        (count, bytes) = (count + 1, bytes + record.bytes.len() as u64);
+        count += 1;
+        bytes += record.bytes.len() as u64;
     }
-    Ok((since.elapsed(), count, bytes))
+    Ok(ReplayedLog { elapsed: since.elapsed(), records: count, bytes })
 }
 
 /// Appends at a rate, if there is a writer, until an append fails.
@@ -138,7 +158,11 @@ async fn keep_appending(writer: Option<(LogWriter, u32)>, latencies: &mut Latenc
     loop {
         ticks.tick().await;
         let since = Instant::now();
-        match async { writer.append("a small record").await?.await }.await {
+        let append = match writer.append("a small record").await {
+            Ok(append) => append,
+            Err(error) => return error,
+        };
+        match append.await {
             Ok(_) => latencies.record_since(since),
             Err(error) => return error,
         }

@@ -47,7 +47,10 @@ impl Schedule {
         // Reading the flag first keeps the cores from competing for it.
         let owes = &self.owes_operation;
         let is_first = owes.load(Ordering::Relaxed) && owes.swap(false, Ordering::Relaxed);
-        due.or_else(|| is_first.then(Instant::now))
+        if due.is_none() && is_first {
+            return Some(Instant::now());
+        }
+        due
     }
 
     async fn next_in_time(&self) -> Option<Instant> {
@@ -56,7 +59,10 @@ impl Schedule {
             None => None,
         };
         let now = Instant::now();
-        (now < self.end && check_interrupt().is_ok()).then(|| due.unwrap_or(now))
+        if now >= self.end || check_interrupt().is_err() {
+            return None;
+        }
+        Some(due.unwrap_or(now))
     }
 }
 

@@ -40,19 +40,25 @@ pub(super) async fn measure(
     let start = Instant::now();
     let schedule =
         Arc::new(Schedule::start(load.duration(), Some(load.rate.unwrap_or(RATE_DEFAULT))));
-    let (total, parts) = (ledgers.len(), cores().min(ledgers.len()));
+
+    // Each part of the ledgers has one loop that appends, and a follower for each ledger.
+    let total = ledgers.len();
+    let parts = cores().min(total);
     let mut ledgers = ledgers.into_iter();
     let mut drive = |part| {
-        let (mut writers, mut followers) = (Vec::new(), Vec::new());
+        let mut writers = Vec::new();
+        let mut followers = Vec::new();
         for (writer, tail) in ledgers.by_ref().take(share(total, parts, part)) {
-            let (writer, (appended, appends)) = (Arc::new(writer), mpsc::channel(load.window));
+            let writer = Arc::new(writer);
+            let (appended, appends) = mpsc::channel(load.window);
             let (confirmed, confirmations) = mpsc::channel(UNDELIVERED_MAX);
             writers.push((Arc::clone(&writer), appended));
             let closing = async move {
                 await_confirmations(appends, confirmed).await?;
                 writer.close().await
             };
-            followers.push(try_join(closing, follow(tail, confirmations)).map_ok(|(_, it)| it));
+            let following = follow(tail, confirmations);
+            followers.push(try_join(closing, following).map_ok(|(_, latencies)| latencies));
         }
         let appending =
             append_in_turn(writers, payload.clone(), Arc::clone(&window), Arc::clone(&schedule));

@@ -13,7 +13,7 @@ pub(super) fn cores() -> usize {
     available_parallelism().map_or(1, NonZeroUsize::get)
 }
 
-/// Returns the size of one of some parts of a total. The sizes differ by at most one.
+/// Splits `total` into `parts` sizes that differ by at most one, and returns the size with the index `part`.
 pub(super) const fn share(total: usize, parts: usize, part: usize) -> usize {
     (total + part) / parts
 }
@@ -24,7 +24,8 @@ pub(super) const fn share(total: usize, parts: usize, part: usize) -> usize {
 pub(super) async fn run_all<T: Send + 'static>(
     loads: impl IntoIterator<Item = impl Future<Output = Result<T, Error>> + Send + 'static>,
 ) -> Result<Vec<T>, CommandError> {
-    let (mut tasks, mut results) = (JoinSet::from_iter(loads), Vec::new());
+    let mut tasks = JoinSet::from_iter(loads);
+    let mut results = Vec::new();
     while let Some(ended) = tasks.join_next().await {
         let failed = |error| CommandError::Failed(format!("the benchmark failed: {error}"));
         results.push(ended.map_err(failed)??);

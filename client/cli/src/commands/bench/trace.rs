@@ -65,14 +65,20 @@ impl BookieAdds {
     pub(super) async fn ask(client: &Client) -> Result<Option<Self>, Error> {
         let bookies = client.catalog().registrations().await?;
         let loads = join_all(bookies.iter().map(|(bookie, _)| client.bookie_load(*bookie))).await;
-        Ok(loads.into_iter().try_fold(Self { count: 0, micros: 0 }, |sum, load| {
-            let load = load.ok()?;
-            Some(Self { count: sum.count + load.adds, micros: sum.micros + load.add_micros })
-        }))
+
+        let mut sum = Self { count: 0, micros: 0 };
+        for load in loads {
+            let Ok(load) = load else { return Ok(None) };
+            sum.count += load.adds;
+            sum.micros += load.add_micros;
+        }
+        Ok(Some(sum))
     }
 
     fn mean_us_since(&self, before: &Self) -> Option<u64> {
-        self.micros.checked_sub(before.micros)?.checked_div(self.count.checked_sub(before.count)?)
+        let micros = self.micros.checked_sub(before.micros)?;
+        let count = self.count.checked_sub(before.count)?;
+        micros.checked_div(count)
     }
 }
 
@@ -101,9 +107,11 @@ impl Trace {
 impl fmt::Display for Trace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:<28}{:>9}{:>9}", "time from the call to", "p50 us", "p99 us")?;
-        let queued = self.queued_us.iter().map(|times| ("entry queued".to_owned(), times));
-        let names = (1..).map(|number| format!("acknowledgement {number}"));
-        for (name, Quantiles { p50, p99, .. }) in queued.chain(names.zip(&self.acknowledged_us)) {
+        if let Some(Quantiles { p50, p99, .. }) = &self.queued_us {
+            write!(f, "\n{:<28}{p50:>9}{p99:>9}", "entry queued")?;
+        }
+        for (index, Quantiles { p50, p99, .. }) in self.acknowledged_us.iter().enumerate() {
+            let name = format!("acknowledgement {}", index + 1);
             write!(f, "\n{name:<28}{p50:>9}{p99:>9}")?;
         }
         match self.in_bookie_us {

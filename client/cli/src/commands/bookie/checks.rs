@@ -37,21 +37,24 @@ pub(crate) struct Force {
 impl Force {
     /// Fails if there is a harm, unless the command is forced.
     fn refuse(self, harm: Option<&str>) -> Result<(), CommandError> {
-        match harm.filter(|_| !self.force) {
-            Some(harm) => {
-                Err(CommandError::Failed(format!("{harm}: {ADVICE} first, or pass --force")))
-            }
-            None => Ok(()),
+        if let Some(harm) = harm
+            && !self.force
+        {
+            return Err(CommandError::Failed(format!("{harm}: {ADVICE} first, or pass --force")));
         }
+        Ok(())
     }
 
     /// Fails if a drain does a harm that is more than a warning.
     fn refuse_drain(self, found: &Withdrawal, is_down: bool) -> Result<(), CommandError> {
         let is_terminal = io::stdin().is_terminal();
-        let is_needed = found.is_needed_for_its_rack || !is_down && is_terminal;
-        let is_violation = found.violates_strict_rule || found.violates_rule && is_terminal;
-        self.refuse(found.blocked.as_deref().filter(|_| is_needed))?;
-        self.refuse(found.misplaced.as_deref().filter(|_| is_violation))
+        if found.is_needed_for_its_rack || (!is_down && is_terminal) {
+            self.refuse(found.blocked.as_deref())?;
+        }
+        if found.violates_strict_rule || (found.violates_rule && is_terminal) {
+            self.refuse(found.misplaced.as_deref())?;
+        }
+        Ok(())
     }
 }
 
@@ -62,9 +65,13 @@ pub(super) async fn check_read_only(
     force: Force,
     config: Option<&Path>,
 ) -> Result<(), CommandError> {
-    let Withdrawal { blocked, .. } =
-        Withdrawal::assess(catalog, &*catalog.roster().await?, bookie, &[bookie]).await?;
-    let Some(blocked) = blocked.filter(|_| !force.force) else { return Ok(()) };
+    let roster = catalog.roster().await?;
+    let withdrawal = Withdrawal::assess(catalog, &roster, bookie, &[bookie]).await?;
+    let Some(blocked) = withdrawal.blocked else { return Ok(()) };
+    if force.force {
+        return Ok(());
+    }
+
     if io::stdin().is_terminal() && is_up(catalog, bookie, config).await? {
         force.refuse(Some(&blocked))?;
     }
@@ -84,8 +91,9 @@ pub(super) async fn check_drain(
     config: Option<&Path>,
 ) -> Result<(), CommandError> {
     let mut watch = RosterWatch::start(catalog);
+    // The bookies that were down in the previous round.
     let mut waiting_for = BTreeSet::new();
-    // The metastore has had a request for these bookies.
+    // The bookies whose drain request this command has seen in the metastore.
     let mut stored = BTreeSet::new();
     let mut is_waiting = false;
     loop {
@@ -95,8 +103,11 @@ pub(super) async fn check_drain(
                 "no other bookie is writable: start one first".to_owned(),
             ));
         }
-        let (mut warnings, mut down) = (Vec::new(), BTreeSet::new());
-        let (mut is_blocking, mut has_no_target) = (false, false);
+
+        let mut warnings = Vec::new();
+        let mut down = BTreeSet::new();
+        let mut is_blocking = false;
+        let mut has_no_target = false;
         for (index, &bookie) in bookies.iter().enumerate() {
             if stored.contains(&bookie) && was_stopped(catalog, bookie).await? {
                 return Err(cancelled(bookie));
@@ -104,27 +115,44 @@ pub(super) async fn check_drain(
             if roster.bookies.get(&bookie).is_none_or(|it| it.is_drained) {
                 continue;
             }
+
             // Judge each bookie as if the earlier ones were drained already.
             let earlier = &bookies[..index];
-            let by_then = roster.with(|id, it| it.is_drained |= earlier.contains(&id));
+            let by_then = roster.with(|id, entry| entry.is_drained |= earlier.contains(&id));
             let found = Withdrawal::assess(catalog, &by_then, bookie, bookies).await?;
             let may_matter = found.blocked.is_some() || bookies.len() > 1;
             let is_down = may_matter && !is_up(catalog, bookie, config).await?;
             force.refuse_drain(&found, is_down)?;
-            down.extend(is_down.then_some(bookie));
+
+            if is_down {
+                down.insert(bookie);
+            }
             is_blocking |= found.blocked.is_some();
             has_no_target |= found.has_no_target;
-            warnings.extend(found.blocked.into_iter().chain(found.misplaced));
+            if let Some(blocked) = found.blocked {
+                warnings.push(blocked);
+            }
+            if let Some(misplaced) = found.misplaced {
+                warnings.push(misplaced);
+            }
         }
+
         // Running bookies are drained at once. But if a bookie has returned during the wait, the command keeps waiting.
-        if !(is_blocking && has_no_target && (is_waiting || !down.is_empty())) {
-            warnings.into_iter().for_each(warn);
+        let needs_spare = is_blocking && has_no_target;
+        let must_wait = needs_spare && (is_waiting || !down.is_empty());
+        if !must_wait {
+            for warning in warnings {
+                warn(warning);
+            }
             return Ok(());
         }
+
         // Store the request only once for each outage, so that it does not overwrite a concurrent `stop-drain`.
         for &bookie in down.difference(&waiting_for) {
             catalog.await_drain(bookie).await?;
-            stored.extend(catalog.has_drain_request(bookie).await?.then_some(bookie));
+            if catalog.has_drain_request(bookie).await? {
+                stored.insert(bookie);
+            }
             note(format_args!(
                 "waiting: bookie {bookie} is down, and its ledgers have no bookie to move to: {ADVICE}; the drain \
                  begins only then, so that logs can be taken over meanwhile; if you interrupt this command, the ledgers \
@@ -136,15 +164,20 @@ pub(super) async fn check_drain(
                 "bookie {bookie} has returned: interrupt this command to keep it, or it is drained once there is a spare"
             ));
         }
-        (is_waiting, waiting_for) = (true, down);
-        drop(timeout(RECHECK_INTERVAL, watch.next()).await);
+
+        is_waiting = true;
+        waiting_for = down;
+        let _ = timeout(RECHECK_INTERVAL, watch.next()).await;
     }
 }
 
 /// Returns whether `stop-drain` has deleted the request for a bookie. Another drain, or a removal, deletes it too.
 async fn was_stopped(catalog: &Catalog, bookie: BookieId) -> Result<bool, CommandError> {
-    Ok(!catalog.has_drain_request(bookie).await?
-        && catalog.roster().await?.bookies.get(&bookie).is_some_and(|it| !it.is_drained))
+    if catalog.has_drain_request(bookie).await? {
+        return Ok(false);
+    }
+    let roster = catalog.roster().await?;
+    Ok(roster.bookies.get(&bookie).is_some_and(|entry| !entry.is_drained))
 }
 
 pub(super) fn cancelled(bookie: BookieId) -> CommandError {

@@ -91,8 +91,8 @@ impl fmt::Display for BookieDetails {
         }
         write!(f, "ledgers  {ledgers}")?;
         if self.incomplete_ledgers > 0 {
-            let (ledgers, bytes) =
-                (counted(self.incomplete_ledgers, "ledger"), mebibytes(self.missing_bytes));
+            let ledgers = counted(self.incomplete_ledgers, "ledger");
+            let bytes = mebibytes(self.missing_bytes);
             write!(f, "\nmissing  entries of {ledgers}, up to {bytes}")?;
         }
         for DirectoryView { log, starts, incomplete_below } in &self.directories {

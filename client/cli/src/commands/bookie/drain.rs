@@ -114,8 +114,10 @@ pub(super) async fn drain(
     }
     for &bookie in bookies {
         // Wait until the bookie is registered as read-only. Until then, clients still choose it for new ledgers.
-        wait_for_registration(catalog, bookie, |it| it.is_none_or(|it| it.read_only.is_some()))
-            .await?;
+        let is_read_only_or_down = |found: Option<Registration>| {
+            found.is_none_or(|registration| registration.read_only.is_some())
+        };
+        wait_for_registration(catalog, bookie, is_read_only_or_down).await?;
         watch_drain(bookie, config).await?;
     }
     Ok(())
@@ -135,8 +137,9 @@ pub(super) async fn stop_drain(catalog: &Catalog, bookie: BookieId) -> Result<()
 async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), CommandError> {
     let client = config::connect(User::Client, config).await?;
     let progress = Progress::bar("moving ledgers");
-    let mut before = None;
-    let mut moved = BTreeSet::new();
+    let mut previous_count = None;
+    // All ledgers that the bookie has had during the drain.
+    let mut seen = BTreeSet::new();
     let mut reported = String::new();
     loop {
         let bookies = audited_bookies(&client).await?;
@@ -144,14 +147,16 @@ async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), Comm
         if !ledgers.is_empty() && bookies.get(bookie).is_some_and(|it| !it.entry.is_drained) {
             return Err(cancelled(bookie));
         }
-        moved.extend(ledgers);
+
+        seen.extend(ledgers);
         let count = ledgers.len();
         let incomplete = bookies.incomplete(|_| true);
         let is_unfinished = |ledger: &&LedgerId| {
             ledgers.binary_search(ledger).is_ok() || incomplete.contains_key(ledger)
         };
-        let unfinished = moved.iter().filter(is_unfinished).count();
-        progress.set(moved.len() - unfinished, moved.len());
+        let unfinished = seen.iter().filter(is_unfinished).count();
+        progress.set(seen.len() - unfinished, seen.len());
+
         let Some(&first) = ledgers.first() else {
             if unfinished == 0 {
                 return Ok(print_line(format_args!("bookie {bookie} has no ledgers left"))?);
@@ -166,7 +171,10 @@ async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), Comm
         if !progress.replaces_lines() {
             print_line(format_args!("{} left", counted(count, "ledger")))?;
         }
-        if before.replace(count) == Some(count)
+
+        let has_stalled = previous_count == Some(count);
+        previous_count = Some(count);
+        if has_stalled
             && let Ok(Some(obstacle)) = repair::obstacle(client.catalog(), first, bookie).await
             && obstacle != reported
         {

@@ -24,7 +24,7 @@ use crate::output::{Output, Progress, note, print_line};
 
 /// How many ledgers wait for their turn at once.
 const LEDGERS_MAX: usize = 1024;
-/// How many moves a target has in progress. A ledger counts once more for each [`SMALL_BYTES`], up to half of these.
+/// The permits of each target. A move takes one, and one more for each [`SMALL_BYTES`], but at most half of them.
 const TARGET_MOVES_MAX: u32 = 64;
 const SMALL_BYTES: u64 = 256 << 10;
 /// How often the progress is printed if there is no terminal.
@@ -117,51 +117,64 @@ impl RebalanceArgs {
         finished_bytes: &AtomicU64,
     ) -> Result<(), CommandError> {
         let planner = Planner::new(client);
-        let turn = |bookie| (bookie, Semaphore::new(TARGET_MOVES_MAX as usize));
-        let turns: BTreeMap<_, _> = plan.after.keys().map(turn).collect();
+        let mut permits = BTreeMap::new();
+        for bookie in plan.after.keys() {
+            permits.insert(bookie, Semaphore::new(TARGET_MOVES_MAX as usize));
+        }
+
         let all_bytes = plan.moves.values().map(|planned| planned.bytes).sum();
         let transfers = stream::iter(&plan.moves).map(async |(ledger, planned)| {
             let weight = u32::try_from(planned.bytes / SMALL_BYTES + 1).unwrap_or(u32::MAX);
-            let turn = &turns[planned.targets.values().next()?];
-            let _turn = turn.acquire_many(weight.min(TARGET_MOVES_MAX / 2)).await.ok()?;
-            let moved = match self.no_wait {
-                true => {
-                    planner.begin_transfer(*ledger, &planned.targets, all_bytes).await.map(drop)
-                }
-                false => planner.transfer(*ledger, &planned.targets).await,
+            let target = planned.targets.values().next()?;
+            // Ctrl-C closes the semaphores, so a move that has not begun returns `None` here.
+            let _permit =
+                permits[target].acquire_many(weight.min(TARGET_MOVES_MAX / 2)).await.ok()?;
+            let moved = if self.no_wait {
+                planner.begin_transfer(*ledger, &planned.targets, all_bytes).await.map(drop)
+            } else {
+                planner.transfer(*ledger, &planned.targets).await
             };
             finished_bytes.fetch_add(planned.bytes, Relaxed);
             Some(moved.map(|()| planned.bytes))
         });
         let mut transfers = transfers.buffer_unordered(LEDGERS_MAX);
+
         let mut tally = Tally::new(plan.moves.len(), self.no_wait);
         let mut is_interrupted = false;
         loop {
             tokio::select! {
-                outcome = transfers.next() => match outcome {
-                    Some(outcome) => outcome.into_iter().for_each(|it| tally.add(it)),
-                    None => break,
-                },
+                next = transfers.next() => {
+                    let Some(outcome) = next else { break };
+                    if let Some(moved) = outcome {
+                        tally.add(moved);
+                    }
+                }
                 Ok(()) = ctrl_c() => {
-                    if std::mem::replace(&mut is_interrupted, true) {
+                    if is_interrupted {
                         break;
                     }
+                    is_interrupted = true;
                     note("stopping after the moves in progress; press Ctrl-C again to leave them to the bookies");
-                    turns.values().for_each(Semaphore::close);
+                    for semaphore in permits.values() {
+                        semaphore.close();
+                    }
                 }
             }
         }
         tally.print();
-        match tally.failed {
-            _ if is_interrupted => Err(CommandError::Interrupted(
+
+        if is_interrupted {
+            return Err(CommandError::Interrupted(
                 "the rebalance was interrupted: run the command again to continue".to_owned(),
-            )),
-            0 => Ok(()),
-            failed => Err(CommandError::Failed(format!(
-                "{} not moved: check `inkfast status`, and run the command again",
-                counted(failed, "ledger")
-            ))),
+            ));
         }
+        if tally.failed > 0 {
+            return Err(CommandError::Failed(format!(
+                "{} not moved: check `inkfast status`, and run the command again",
+                counted(tally.failed, "ledger")
+            )));
+        }
+        Ok(())
     }
 }
 
@@ -179,13 +192,23 @@ struct Tally {
 impl Tally {
     fn new(ledgers: usize, no_wait: bool) -> Self {
         let verb = if no_wait { "the bookies will move" } else { "moved" };
-        let (progress, noted_at) = (Progress::bar("moving ledgers"), Instant::now());
-        Self { verb, ledgers, moved: 0, bytes: 0, failed: 0, progress, noted_at }
+        Self {
+            verb,
+            ledgers,
+            moved: 0,
+            bytes: 0,
+            failed: 0,
+            progress: Progress::bar("moving ledgers"),
+            noted_at: Instant::now(),
+        }
     }
 
     fn add(&mut self, outcome: Result<u64, inkfast::Error>) {
         match outcome {
-            Ok(bytes) => (self.moved, self.bytes) = (self.moved + 1, self.bytes + bytes),
+            Ok(bytes) => {
+                self.moved += 1;
+                self.bytes += bytes;
+            }
             Err(error) => {
                 self.failed += 1;
                 if self.failed <= FAILURES_MAX {
@@ -202,7 +225,8 @@ impl Tally {
 
     fn print(&self) {
         let Self { verb, moved, .. } = self;
-        let (ledgers, bytes) = (counted(self.ledgers, "ledger"), mebibytes(self.bytes));
+        let ledgers = counted(self.ledgers, "ledger");
+        let bytes = mebibytes(self.bytes);
         note(format_args!("{verb} {moved} of {ledgers} ({bytes})"));
     }
 }
@@ -247,8 +271,10 @@ impl fmt::Display for PlanView {
         for UsageView { address, rack, group, capacity_bytes, bytes_before, bytes_after, .. } in
             &self.bookies
         {
-            let [before, after] = [bytes_before, bytes_after].map(|bytes| bytes.div_ceil(1 << 20));
-            let [rack, group] = [rack, group].map(|label| label.as_deref().unwrap_or("-"));
+            let before = bytes_before.div_ceil(1 << 20);
+            let after = bytes_after.div_ceil(1 << 20);
+            let rack = rack.as_deref().unwrap_or("-");
+            let group = group.as_deref().unwrap_or("-");
             writeln!(
                 f,
                 "{before:>10}  {after:>10}  {:>10}  {rack:<12}  {group:<12}  {address}",

@@ -47,7 +47,10 @@ impl BookiesView {
     /// Returns the name and the release of each running bookie.
     pub(crate) fn versions(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
         let registered = self.0.iter().filter(|it| it.free_bytes.is_some());
-        registered.map(|it| (it.address.as_deref().unwrap_or(&it.id), it.version.as_deref()))
+        registered.map(|bookie| {
+            let name = bookie.address.as_deref().unwrap_or(&bookie.id);
+            (name, bookie.version.as_deref())
+        })
     }
 }
 
@@ -59,15 +62,21 @@ impl BookieView {
         let mut warnings = registration.map(|found| found.warnings.clone()).unwrap_or_default();
         warnings.retain(|warning| !bookie.faults.contains(warning));
         warnings.extend(bookie.faults.iter().cloned());
+
+        let state = if bookie.entry.is_drained && bookie.ledgers.is_empty() {
+            "drained"
+        } else if bookie.entry.is_drained {
+            "draining"
+        } else if bookie.is_down() {
+            "away"
+        } else if reason.is_some() {
+            "read-only"
+        } else {
+            "running"
+        };
         Self {
             id: bookie.id.to_string(),
-            state: match reason {
-                _ if bookie.entry.is_drained && bookie.ledgers.is_empty() => "drained",
-                _ if bookie.entry.is_drained => "draining",
-                _ if bookie.is_down() => "away",
-                Some(_) => "read-only",
-                None => "running",
-            },
+            state,
             reason,
             address: last.addresses.first().cloned(),
             rack: last.rack.clone(),
@@ -103,8 +112,8 @@ impl fmt::Display for BookiesView {
                 write!(f, "  (its drain waits for a spare)")?;
             }
             if view.incomplete_ledgers > 0 {
-                let (ledgers, bytes) =
-                    (counted(view.incomplete_ledgers, "ledger"), up_to(view.missing_bytes));
+                let ledgers = counted(view.incomplete_ledgers, "ledger");
+                let bytes = up_to(view.missing_bytes);
                 write!(f, "  (missing entries of {ledgers}{bytes})")?;
             }
         }

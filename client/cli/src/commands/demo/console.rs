@@ -57,10 +57,11 @@ pub(super) async fn run(address: String) -> Result<(), CommandError> {
 async fn show(cluster: &mut Cluster, http: &mut HttpServer) -> Result<Infallible, CommandError> {
     let admin = Client::connect(cluster.admin_config()).await?;
     let mut settings = admin.catalog().repair_settings().await?;
-    (settings.delay_ms, settings.bytes_per_second) =
-        (Some(REPAIR_DELAY_MS), Some(REPAIR_BYTES_PER_SECOND));
+    settings.delay_ms = Some(REPAIR_DELAY_MS);
+    settings.bytes_per_second = Some(REPAIR_BYTES_PER_SECOND);
     admin.catalog().set_repair_settings(&settings).await?;
-    let (config, client) = (cluster.config(), cluster.client().await?);
+    let config = cluster.config();
+    let client = cluster.client().await?;
 
     let archive =
         Archive::open(&cluster.client_file().with_file_name("archive").to_string_lossy())?;
@@ -85,7 +86,7 @@ async fn show(cluster: &mut Cluster, http: &mut HttpServer) -> Result<Infallible
     let running = WORKLOADS.iter().zip(&crashes);
     let running = running.map(|(workload, crash)| workload.run(&config, &client, crash));
     tokio::select! {
-        failed = cause_failures(cluster, admin.catalog(), (&WORKLOADS[0], &crashes[0])) => failed,
+        failed = cause_failures(cluster, admin.catalog(), &WORKLOADS[0], &crashes[0]) => failed,
         failed = run_passes(&archiver, ARCHIVE_INTERVAL, async || Ok(())) => Err(failed),
         _ = join_all(running) => Err(CommandError::Failed("the demo's writers have ended".to_owned())),
     }
@@ -95,7 +96,8 @@ async fn show(cluster: &mut Cluster, http: &mut HttpServer) -> Result<Infallible
 async fn cause_failures(
     cluster: &mut Cluster,
     catalog: &Catalog,
-    (workload, crash): (&Workload, &Notify),
+    workload: &Workload,
+    crash: &Notify,
 ) -> Result<Infallible, CommandError> {
     let since = Instant::now();
     let say = |what: Arguments<'_>| {

@@ -70,17 +70,22 @@ impl Workload {
     }
 
     async fn append(&self, writer: &LogWriter) -> Result<Infallible, Error> {
-        let (mut ticks, since, mut due) = (interval(TICK), Instant::now(), 0.0);
+        let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
+        let since = Instant::now();
+        // The number of records that are due. A fraction is carried over to the next tick.
+        let mut due = 0.0;
         let mut position = writer.flush().await?;
         loop {
             ticks.tick().await;
+            // The rate swings by 25 % around its mean.
             let wave = (since.elapsed().as_secs_f64() / 9.0 + self.rate).sin();
             due += self.rate * TICK.as_secs_f64() * 0.25_f64.mul_add(wave, 1.0);
             while due >= 1.0 {
                 // A failure also fails the next append.
                 drop(writer.append((self.record)(position) + "\n").await?);
-                (position, due) = (position + 1, due - 1.0);
+                position += 1;
+                due -= 1.0;
             }
         }
     }

@@ -116,7 +116,9 @@ impl ProblemView {
 
 impl fmt::Display for ReportView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.directories.iter().try_for_each(|directory| writeln!(f, "{directory}"))?;
+        for directory in &self.directories {
+            writeln!(f, "{directory}")?;
+        }
         f.write_str(if self.sound { "sound" } else { "NOT SOUND" })
     }
 }
@@ -131,7 +133,9 @@ impl fmt::Display for DirectoryView {
             writeln!(f, "other      {other}, in another directory of the bookie")?;
         }
         writeln!(f, "  {:<20}  {:>10}  {:>10}  {:<16}", "SEGMENT", "BYTES", "LIVE", "VERIFIED")?;
-        self.segments.iter().try_for_each(|segment| writeln!(f, "{segment}"))?;
+        for segment in &self.segments {
+            writeln!(f, "{segment}")?;
+        }
         writeln!(f, "spares     {spares}")?;
         writeln!(f, "entries    {entries}")?;
         writeln!(f, "index      {index}")?;
@@ -142,7 +146,10 @@ impl fmt::Display for DirectoryView {
         if let Some(torn_tail) = &self.torn_tail {
             writeln!(f, "torn tail  {torn_tail}; none of its entries was acknowledged")?;
         }
-        self.problems.iter().try_for_each(|problem| writeln!(f, "PROBLEM    {problem}"))
+        for problem in &self.problems {
+            writeln!(f, "PROBLEM    {problem}")?;
+        }
+        Ok(())
     }
 }
 

@@ -21,7 +21,8 @@ pub(super) async fn force_close(
 ) -> Result<LedgerReader, CommandError> {
     let remains = client.examine_remains(id).await?;
     let entry = |entry: Option<EntryId>| entry.map_or_else(|| "none".to_owned(), |e| e.to_string());
-    let (last, confirmed) = (entry(remains.last), entry(remains.confirmed));
+    let last = entry(remains.last);
+    let confirmed = entry(remains.confirmed);
     let what = format!(
         "ledger {id} cannot be recovered: {why}\n\
          last entry known to be confirmed: {confirmed}\n\
@@ -50,9 +51,10 @@ pub(super) async fn accept(
     if remains.lost != reader.metadata().lost_entries() {
         let lost = describe_lost(client, id, &remains).await?;
         note(format_args!("the entries of ledger {id} that will count as lost:{lost}"));
-        match yes {
-            true => reader = client.accept_losses(&remains).await?,
-            false => note("warning: these entries were not given up: add --yes to accept this"),
+        if yes {
+            reader = client.accept_losses(&remains).await?;
+        } else {
+            note("warning: these entries were not given up: add --yes to accept this");
         }
     }
     warn_of_awaited(id, &remains);
@@ -81,8 +83,9 @@ async fn describe_lost(
             let _ = write!(text, ": positions {} of log {log}", range.display(*first));
         }
     }
-    if let Some(rest @ [_, ..]) = ranges.get(RANGES_MAX..) {
-        let _ = write!(text, "\n  and {} more", rest.iter().map(LostRange::count).sum::<u64>());
+    if ranges.len() > RANGES_MAX {
+        let unlisted: u64 = ranges[RANGES_MAX..].iter().map(LostRange::count).sum();
+        let _ = write!(text, "\n  and {unlisted} more");
     }
     Ok(text)
 }

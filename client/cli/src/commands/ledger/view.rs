@@ -121,9 +121,8 @@ impl<'a> LedgerView<'a> {
     pub(super) fn set_addresses(&mut self, running: &[(BookieId, Registration)]) {
         let bookies = self.fragments.iter().flat_map(|fragment| &fragment.bookies);
         let address = |id: &String| {
-            let mut running = running.iter();
-            let found = running.find(|(bookie, _)| bookie.to_string() == *id);
-            found.and_then(|(_, found)| found.addresses.first().cloned())
+            let (_, registration) = running.iter().find(|(bookie, _)| bookie.to_string() == *id)?;
+            registration.addresses.first().cloned()
         };
         self.addresses = bookies.map(|id| (id.clone(), address(id))).collect();
     }
@@ -143,7 +142,8 @@ impl<'a> LedgerView<'a> {
     /// Returns the ledger as a row of a table.
     pub(super) fn row(&self) -> String {
         let Self { ledger, state, namespace, owner, log, .. } = self;
-        let [last, length] = [self.last_entry, self.length_bytes].map(or_dash);
+        let last = or_dash(self.last_entry);
+        let length = or_dash(self.length_bytes);
         let log = log.unwrap_or("-");
         let note = if self.misplaced == Some(true) { "  (misplaced)" } else { "" };
         format!(
@@ -167,14 +167,20 @@ impl fmt::Display for LedgerView<'_> {
         writeln!(f, "ensemble      {}", self.ensemble)?;
         writeln!(f, "write quorum  {}", self.write_quorum)?;
         write!(f, "ack quorum    {}", self.ack_quorum)?;
-        let group = self.group.as_ref().map(|group| format!("group {group}"));
-        let rules = [
-            self.strict_racks.then_some("strict racks"),
-            self.survive_rack_loss.then_some("survive rack loss"),
-            group.as_deref(),
-            (self.misplaced == Some(true)).then_some("MISPLACED"),
-        ];
-        let rules: Vec<_> = rules.into_iter().flatten().collect();
+
+        let mut rules = Vec::new();
+        if self.strict_racks {
+            rules.push("strict racks".to_owned());
+        }
+        if self.survive_rack_loss {
+            rules.push("survive rack loss".to_owned());
+        }
+        if let Some(group) = &self.group {
+            rules.push(format!("group {group}"));
+        }
+        if self.misplaced == Some(true) {
+            rules.push("MISPLACED".to_owned());
+        }
         if !rules.is_empty() {
             write!(f, "\nplacement     {}", rules.join(", "))?;
         }

@@ -73,8 +73,10 @@ impl WriteArgs {
         if show_progress {
             draw_progress(writer, "\n");
         }
-        let unprinted = writer.last_add_confirmed().filter(|last| printed < Some(*last));
-        if let Some(confirmed) = unprinted.filter(|_| self.confirmations) {
+        if self.confirmations
+            && let Some(confirmed) = writer.last_add_confirmed()
+            && printed < Some(confirmed)
+        {
             print_line(format_args!("confirmed {confirmed}"))?;
         }
         result

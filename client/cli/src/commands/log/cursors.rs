@@ -85,7 +85,8 @@ pub(super) async fn archived_before(
 
 /// Fails if a move would take the cursor of an archive from its archiver, whose policy would then no longer wait for it.
 async fn check_owner(client: &Client, log: &Log, cursor: &str) -> Result<(), CommandError> {
-    let (catalog, caller) = (client.catalog(), client.certificate_name());
+    let catalog = client.catalog();
+    let caller = client.certificate_name();
     if !is_archive_cursor(cursor)
         || caller.role != Role::Client
         || catalog.denies_by_default().await?
@@ -94,12 +95,14 @@ async fn check_owner(client: &Client, log: &Log, cursor: &str) -> Result<(), Com
     }
     let Some(known) = catalog.log(log.name()).await? else { return Ok(()) };
     let owner = catalog.cursor_owners(known.value.id).await?.remove(cursor);
-    match owner.filter(|owner| *owner != caller.name) {
-        Some(owner) => Err(CommandError::Failed(format!(
+    if let Some(owner) = owner
+        && owner != caller.name
+    {
+        return Err(CommandError::Failed(format!(
             "the cursor belongs to the archiver '{owner}': pass that client's configuration with --config"
-        ))),
-        None => Ok(()),
+        )));
     }
+    Ok(())
 }
 
 impl CursorsArgs {
@@ -111,11 +114,13 @@ impl CursorsArgs {
                 "`{position}` is not a valid position: use a number, `start` or `end`, or {why}"
             ))
         };
-        let target = match (position.as_str(), position.parse()) {
-            (_, Ok(position)) => Target::Position(position),
-            ("start", _) => Target::Start,
-            ("end", _) => Target::End,
-            (text, _) => Target::Time(parse_time(text).map_err(invalid)?),
+        let target = match position.as_str() {
+            "start" => Target::Start,
+            "end" => Target::End,
+            text => match text.parse() {
+                Ok(position) => Target::Position(position),
+                Err(_) => Target::Time(parse_time(text).map_err(invalid)?),
+            },
         };
         Ok(Some((cursor, target)))
     }
@@ -219,7 +224,8 @@ async fn set(log: &Log, name: &str, position: u64) -> Result<(), Error> {
     let mut tries = 0;
     loop {
         tries += 1;
-        match cursor.set(position, cursor.get().await?.1).await {
+        let (_, version) = cursor.get().await?;
+        match cursor.set(position, version).await {
             Err(Error::CursorMoved(_)) if tries < 10 => {}
             moved => return moved.map(drop),
         }

@@ -135,15 +135,18 @@ impl OptionsArgs {
         let log = client.log(name);
         let options = self.changes.apply(name, log.options().await?)?;
         options.rule().check()?;
-        if self.logs.dry_run && !(self.changes.is_empty() && self.properties.is_empty()) {
+        let has_changes = !self.changes.is_empty() || !self.properties.is_empty();
+        if self.logs.dry_run && has_changes {
             log.check_permission(Right::Write).await?;
         }
+
         let properties = self.properties.apply(&log, self.logs.dry_run).await?;
         if !self.changes.is_empty() && !self.logs.dry_run {
-            let is_set =
+            let is_replication_set =
                 self.changes.has_replication() || log.replication_warning().await?.is_none();
-            log.store_options(options, is_set).await?;
+            log.store_options(options, is_replication_set).await?;
         }
+
         let catalog = client.catalog();
         let known = catalog.log(name).await?;
         let last = match &known {
@@ -162,9 +165,13 @@ impl OptionsArgs {
                 "warning: the cluster cannot meet these options, so the next takeover of log {name} would fail: {why}"
             ));
         }
-        let (options, is_one_of_many) =
-            (OptionsView::new(&options, last.as_ref()), self.logs.name.is_none());
-        Ok(SettingsView { log: name.to_owned(), options, properties, is_one_of_many })
+
+        Ok(SettingsView {
+            log: name.to_owned(),
+            options: OptionsView::new(&options, last.as_ref()),
+            properties,
+            is_one_of_many: self.logs.name.is_none(),
+        })
     }
 }
 
@@ -174,7 +181,7 @@ impl OptionChanges {
     }
 
     pub(super) fn has_replication(&self) -> bool {
-        self.ensemble.or(self.write_quorum).or(self.ack_quorum).is_some()
+        self.ensemble.is_some() || self.write_quorum.is_some() || self.ack_quorum.is_some()
     }
 
     /// Returns the given replication. The missing numbers have the defaults of a new log, so that the result does not
@@ -191,13 +198,16 @@ impl OptionChanges {
         let replication =
             if self.has_replication() { self.replication()? } else { stored.replication };
         self.warn_if_lowered(log, stored.replication, replication);
+
+        let strict_racks = self.strict_racks || (stored.strict_racks && !self.no_strict_racks);
+        let survive_rack_loss =
+            self.survive_rack_loss || (stored.survive_rack_loss && !self.no_survive_rack_loss);
+        let group = if self.no_group { None } else { self.group.or(stored.group) };
         Ok(stored
             .with_replication(replication)
-            .with_strict_racks(self.strict_racks || (stored.strict_racks && !self.no_strict_racks))
-            .with_survive_rack_loss(
-                self.survive_rack_loss || (stored.survive_rack_loss && !self.no_survive_rack_loss),
-            )
-            .with_group(self.group.or(stored.group).filter(|_| !self.no_group))
+            .with_strict_racks(strict_racks)
+            .with_survive_rack_loss(survive_rack_loss)
+            .with_group(group)
             .with_segment_bytes(self.segment_bytes.unwrap_or(stored.segment_bytes))
             .with_segment_age(self.segment_age.unwrap_or(stored.segment_age)))
     }

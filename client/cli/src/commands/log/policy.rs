@@ -32,14 +32,15 @@ impl PolicyView {
 
     /// Like [`new`](Self::new), for a policy that is not in force.
     pub(crate) fn of(retention: Retention) -> Option<Self> {
-        let age_ms = retention.age.map(to_ms);
-        let (bytes, ignores_cursors) = (retention.bytes, retention.ignores_cursors);
-        let archived_by = retention.archived_by.map(|name| name.to_string());
-        (age_ms.or(bytes).is_some() || archived_by.is_some()).then_some(Self {
-            age_ms,
-            bytes,
-            ignores_cursors,
-            archived_by,
+        let has_limit = retention.age.is_some() || retention.bytes.is_some();
+        if !has_limit && retention.archived_by.is_none() {
+            return None;
+        }
+        Some(Self {
+            age_ms: retention.age.map(to_ms),
+            bytes: retention.bytes,
+            ignores_cursors: retention.ignores_cursors,
+            archived_by: retention.archived_by.map(|name| name.to_string()),
             held_by: None,
             paused: false,
         })
@@ -47,28 +48,40 @@ impl PolicyView {
 
     /// Returns the limits as one word.
     pub(super) fn limits(&self) -> String {
-        let limits = [self.age().map(duration), self.bytes.map(size)];
-        let limits: Vec<_> = limits.into_iter().flatten().collect();
+        let mut limits = Vec::new();
+        if let Some(age) = self.age() {
+            limits.push(duration(age));
+        }
+        if let Some(bytes) = self.bytes {
+            limits.push(size(bytes));
+        }
         if limits.is_empty() { "-".to_owned() } else { limits.join(",") }
     }
 
     /// Returns a line for each thing that keeps the policy from deleting records.
     pub(super) fn obstacles(&self) -> impl Iterator<Item = String> {
-        let paused = "paused since a restore, until `inkfast metastore resume-retention`";
-        self.paused.then(|| paused.to_owned()).into_iter().chain(self.holder())
+        let mut obstacles = Vec::new();
+        if self.paused {
+            let paused = "paused since a restore, until `inkfast metastore resume-retention`";
+            obstacles.push(paused.to_owned());
+        }
+        if let Some(holder) = self.holder() {
+            obstacles.push(holder);
+        }
+        obstacles.into_iter()
     }
 
     /// Says which cursor holds the policy back.
     fn holder(&self) -> Option<String> {
         let cursor = self.held_by.as_ref()?;
-        Some(match self.archived_by.as_ref().filter(|_| cursor == ANY_ARCHIVE) {
-            Some(archiver) => {
-                format!("held back by the archiver {archiver}, which has not begun to copy the log")
-            }
-            None => {
-                format!("held back by the cursor {cursor:?}, which has not passed expired records")
-            }
-        })
+        if cursor == ANY_ARCHIVE
+            && let Some(archiver) = &self.archived_by
+        {
+            return Some(format!(
+                "held back by the archiver {archiver}, which has not begun to copy the log"
+            ));
+        }
+        Some(format!("held back by the cursor {cursor:?}, which has not passed expired records"))
     }
 
     fn age(&self) -> Option<Duration> {
@@ -82,16 +95,25 @@ impl fmt::Display for PolicyView {
             let consumed = "`log trim --consumed` deletes only what";
             return write!(f, "until a trim; {consumed} the client {archiver} has archived");
         }
-        let age = self.age().map(|age| format!("for {}", duration(age)));
-        let bytes = self.bytes.map(|bytes| format!("up to about {bytes} bytes"));
-        f.write_str(&age.into_iter().chain(bytes).collect::<Vec<_>>().join(" and "))?;
-        f.write_str(match self.ignores_cursors {
-            true => ", whatever its cursors need",
-            false => ", and until all cursors have passed them",
-        })?;
-        self.archived_by
-            .iter()
-            .try_for_each(|it| write!(f, "; it deletes only what the client {it} has archived"))
+
+        let mut limits = Vec::new();
+        if let Some(age) = self.age() {
+            limits.push(format!("for {}", duration(age)));
+        }
+        if let Some(bytes) = self.bytes {
+            limits.push(format!("up to about {bytes} bytes"));
+        }
+        f.write_str(&limits.join(" and "))?;
+
+        if self.ignores_cursors {
+            f.write_str(", whatever its cursors need")?;
+        } else {
+            f.write_str(", and until all cursors have passed them")?;
+        }
+        if let Some(archiver) = &self.archived_by {
+            write!(f, "; it deletes only what the client {archiver} has archived")?;
+        }
+        Ok(())
     }
 }
 
@@ -103,16 +125,28 @@ pub(super) fn duration(duration: Duration) -> String {
 
 /// Formats a size as `--bytes` takes it.
 pub(super) fn size(bytes: u64) -> String {
-    let binary = [(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB")];
-    let decimal = [(1_000_000_000_000, "TB"), (1_000_000_000, "GB"), (1_000_000, "MB")];
-    in_largest_unit(bytes.into(), &[&binary[..], &decimal, &[(1 << 10, "KiB"), (1, "B")]].concat())
+    let units = [
+        (1 << 40, "TiB"),
+        (1 << 30, "GiB"),
+        (1 << 20, "MiB"),
+        (1_000_000_000_000, "TB"),
+        (1_000_000_000, "GB"),
+        (1_000_000, "MB"),
+        (1 << 10, "KiB"),
+        (1, "B"),
+    ];
+    in_largest_unit(bytes.into(), &units)
 }
 
 /// Formats a number in the first unit that divides it. The last unit is 1.
 fn in_largest_unit(number: u128, units: &[(u128, &str)]) -> String {
-    let fits = |(unit, _): &&(u128, &str)| number.max(1).is_multiple_of(*unit);
-    let (unit, name) = units.iter().find(fits).unwrap_or(&(1, ""));
-    format!("{}{name}", number / unit)
+    for &(unit, name) in units {
+        // Every unit divides 0, which is printed in the last one.
+        if number.max(1).is_multiple_of(unit) {
+            return format!("{}{name}", number / unit);
+        }
+    }
+    number.to_string()
 }
 
 #[cfg(test)]

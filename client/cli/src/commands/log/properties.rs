@@ -51,9 +51,9 @@ impl PropertyChanges {
                     note(format_args!("warning: log {} has no property {name:?}", log.name()));
                 }
             }
-            properties
-                .values
-                .extend(self.property.iter().cloned().map(|(name, value)| (name, value.into())));
+            for (name, value) in &self.property {
+                properties.values.insert(name.clone(), value.clone().into());
+            }
             properties.check_size()?;
             if !is_dry_run && properties.values != before {
                 tries += 1;
@@ -80,20 +80,20 @@ impl PropertiesView {
 /// Each property begins a new line.
 impl fmt::Display for PropertiesView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|(name, value)| match value {
-            ValueView::Text(text) => {
-                write!(f, "\nproperty       {}={}", escaped(name), escaped(text))
+        for (name, value) in &self.0 {
+            write!(f, "\nproperty       {}=", escaped(name))?;
+            match value {
+                ValueView::Text(text) => write!(f, "{}", escaped(text))?,
+                ValueView::Base64(text) => write!(f, "{text} (base64)")?,
             }
-            ValueView::Base64(text) => {
-                write!(f, "\nproperty       {}={text} (base64)", escaped(name))
-            }
-        })
+        }
+        Ok(())
     }
 }
 
 fn parse_property(text: &str) -> Result<(String, String), String> {
-    let parts = text.split_once('=').filter(|(name, _)| !name.is_empty());
-    parts
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .ok_or_else(|| "use NAME=VALUE, such as schema=7".to_owned())
+    match text.split_once('=') {
+        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
+        _ => Err("use NAME=VALUE, such as schema=7".to_owned()),
+    }
 }

@@ -72,12 +72,13 @@ struct RetainView {
 impl RetainArgs {
     pub(super) async fn run(&self, client: &Client) -> Result<(), CommandError> {
         let new = self.policy()?;
-        self.unit_warnings().for_each(|warning| note(format_args!("warning: {warning}")));
-        let stored = new.filter(|_| !self.logs.dry_run);
+        self.warn_of_missing_units();
+        let to_store = if self.logs.dry_run { None } else { new };
+
         let printed = match &self.logs.name {
             Some(name) => {
                 let view = self.preview(client, name, new).await?;
-                if let Some(new) = stored {
+                if let Some(new) = to_store {
                     if view.expired_records > 0 && !self.yes && io::stdin().is_terminal() {
                         confirm(format_args!("with this policy, {view}"), false)?;
                     }
@@ -85,7 +86,7 @@ impl RetainArgs {
                 }
                 self.output.print(&view).map_err(Into::into)
             }
-            None => self.run_matching(client, new, stored).await,
+            None => self.run_matching(client, new, to_store).await,
         };
         self.logs.note_dry_run();
         printed
@@ -96,18 +97,19 @@ impl RetainArgs {
         &self,
         client: &Client,
         new: Option<Retention>,
-        stored: Option<Retention>,
+        to_store: Option<Retention>,
     ) -> Result<(), CommandError> {
-        let (names, mut batch) = (self.logs.matches(client).await?, Batch::default());
-        let mut views = batch
-            .run(names.iter().map(|name| (name.clone(), self.preview(client, name, new))))
-            .await;
-        if let Some(new) = stored {
+        let names = self.logs.matches(client).await?;
+        let mut batch = Batch::default();
+        let previews = names.iter().map(|name| (name.clone(), self.preview(client, name, new)));
+        let mut views = batch.run(previews).await;
+
+        if let Some(new) = to_store {
             let records: u64 = views.iter().map(|view| view.expired_records).sum();
             let unprotected = views.iter().filter(|view| view.drops_protection).count();
             if records > 0 || unprotected > 0 {
-                let (logs, unprotected) =
-                    (counted(views.len(), "log"), counted(unprotected, "log"));
+                let logs = counted(views.len(), "log");
+                let unprotected = counted(unprotected, "log");
                 confirm(
                     format_args!(
                         "for {logs}, this policy deletes {records} records now, and stops waiting for the archiver or the cursors of \
@@ -117,7 +119,8 @@ impl RetainArgs {
                 )?;
             }
             let store = async |view: RetainView| {
-                Ok(client.log(&view.log).set_retention(new).await.map(|()| view)?)
+                client.log(&view.log).set_retention(new).await?;
+                Ok(view)
             };
             views = batch.run(views.into_iter().map(|view| (view.log.clone(), store(view)))).await;
         }
@@ -149,26 +152,30 @@ impl RetainArgs {
             }
             None => {}
         }
-        let replaced = new.filter(|_| !self.forever);
-        for warning in replaced.into_iter().flat_map(|new| removal_warnings(old, new)) {
-            note(format_args!("warning: log {name}: {warning}"));
+
+        let mut drops_protection = false;
+        if let Some(new) = new
+            && !self.forever
+        {
+            for warning in removal_warnings(old, new) {
+                note(format_args!("warning: log {name}: {warning}"));
+            }
+            let passes_cursors =
+                new.ignores_cursors && !old.ignores_cursors && !log.cursors().await?.is_empty();
+            if passes_cursors {
+                note(format_args!("warning: log {name}: the policy does not wait for its cursors"));
+            }
+            let drops_archiver = old.archived_by.is_some() && new.archived_by != old.archived_by;
+            drops_protection = passes_cursors || drops_archiver;
         }
-        let passes_cursors = replaced
-            .is_some_and(|new| new.ignores_cursors && !old.ignores_cursors)
-            && !log.cursors().await?.is_empty();
-        if passes_cursors {
-            note(format_args!("warning: log {name}: the policy does not wait for its cursors"));
-        }
+
         Ok(RetainView {
             log: name.to_owned(),
             retention: PolicyView::new(&status, is_paused),
             first: status.first,
             expired_records: status.records,
             expired_bytes: status.bytes,
-            drops_protection: passes_cursors
-                || replaced.is_some_and(|new| {
-                    old.archived_by.is_some() && new.archived_by != old.archived_by
-                }),
+            drops_protection,
         })
     }
 
@@ -180,42 +187,61 @@ impl RetainArgs {
                 "--ignore-cursors requires --age or --bytes".to_owned(),
             ));
         }
+        if !self.forever && !has_limit && self.archived_by.is_none() {
+            return Ok(None);
+        }
+
         let mut retention = Retention::default().with_ignored_cursors(self.ignore_cursors);
         retention.archived_by = self.archived_by;
         retention.age = self.age.map(|age| age.value);
         retention.bytes = self.bytes.map(|bytes| bytes.value);
-        Ok((self.forever || has_limit || self.archived_by.is_some()).then_some(retention))
+        Ok(Some(retention))
     }
 
-    fn unit_warnings(&self) -> impl Iterator<Item = String> {
-        let bare_age = self.age.filter(|age| !age.has_unit).map(|age| age.value.as_secs());
-        let bare_bytes = self.bytes.filter(|bytes| !bytes.has_unit).map(|bytes| bytes.value);
-        let warnings = [
-            bare_age.map(|age| format!("--age {age} has no unit, and means {age} seconds")),
-            bare_bytes.map(|bytes| format!("--bytes {bytes} has no unit, and means {bytes} bytes")),
-        ];
-        warnings.into_iter().flatten()
+    fn warn_of_missing_units(&self) {
+        if let Some(Limit { value: age, has_unit: false }) = self.age {
+            let age = age.as_secs();
+            note(format_args!("warning: --age {age} has no unit, and means {age} seconds"));
+        }
+        if let Some(Limit { value: bytes, has_unit: false }) = self.bytes {
+            note(format_args!("warning: --bytes {bytes} has no unit, and means {bytes} bytes"));
+        }
     }
 }
 
 /// Returns a warning for each part of a policy that the new one lacks.
-fn removal_warnings(old: Retention, new: Retention) -> impl Iterator<Item = String> {
+fn removal_warnings(old: Retention, new: Retention) -> Vec<String> {
     let removed = |option: &str, limit: String| {
         format!("the limit of {limit} is removed; to keep it, also pass {option} {limit}")
     };
-    let warnings = [
-        old.age.filter(|_| new.age.is_none()).map(|age| removed("--age", duration(age))),
-        old.bytes.filter(|_| new.bytes.is_none()).map(|it| removed("--bytes", size(it))),
-        old.archived_by.filter(|_| new.archived_by != old.archived_by).map(|it| {
-            format!("the policy no longer waits for the archiver {it}; to keep that, also pass --archived-by {it}")
-        }),
-    ];
-    warnings.into_iter().flatten()
+
+    let mut warnings = Vec::new();
+    if let Some(age) = old.age
+        && new.age.is_none()
+    {
+        warnings.push(removed("--age", duration(age)));
+    }
+    if let Some(bytes) = old.bytes
+        && new.bytes.is_none()
+    {
+        warnings.push(removed("--bytes", size(bytes)));
+    }
+    if let Some(archiver) = old.archived_by
+        && new.archived_by != old.archived_by
+    {
+        warnings.push(format!(
+            "the policy no longer waits for the archiver {archiver}; to keep that, also pass --archived-by {archiver}"
+        ));
+    }
+    warnings
 }
 
 /// Warns if segments from before the policy keep a log far above its size limit.
 async fn warn_of_large_segments(log: &Log, status: &RetentionStatus) {
-    let Some(limit) = status.retention.bytes.filter(|_| status.held_by.is_none()) else { return };
+    if status.held_by.is_some() {
+        return;
+    }
+    let Some(limit) = status.retention.bytes else { return };
     let Some(info) = for_advice(log.info()).await else { return };
     let kept = info.bytes.saturating_sub(status.bytes);
     if kept / 2 > limit.max(1 << 20) {
@@ -244,11 +270,18 @@ async fn warn_of_archiver(client: &Client, log: &str, archiver: ClientName) -> R
     let catalog = client.catalog();
     let Some(known) = catalog.log(log).await? else { return Ok(()) };
     let owners = catalog.cursor_owners(known.value.id).await?;
-    let archivers: Vec<_> =
-        owners.into_iter().filter(|it| is_archive_cursor(&it.0)).map(|it| it.1).collect();
-    if !archivers.iter().any(|it| it == archiver.as_str()) {
-        let other =
-            archivers.first().map(|it| format!(", but the client {it} has")).unwrap_or_default();
+    let mut archivers = Vec::new();
+    for (cursor, owner) in owners {
+        if is_archive_cursor(&cursor) {
+            archivers.push(owner);
+        }
+    }
+
+    if !archivers.iter().any(|owner| owner == archiver.as_str()) {
+        let other = match archivers.first() {
+            Some(owner) => format!(", but the client {owner} has"),
+            None => String::new(),
+        };
         note(format_args!(
             "warning: the client {archiver} has not archived log {log} yet{other}; nothing is deleted until {archiver} runs \
              `inkfast archive copy`"
@@ -284,6 +317,9 @@ impl fmt::Display for RetainView {
                 "the policy deletes {records} records ({bytes} bytes) now: those before position {first}"
             )?,
         }
-        retention.obstacles().try_for_each(|obstacle| write!(f, "\n{obstacle}"))
+        for obstacle in retention.obstacles() {
+            write!(f, "\n{obstacle}")?;
+        }
+        Ok(())
     }
 }

@@ -42,14 +42,14 @@ impl Selection {
     pub(super) async fn matches(&self, client: &Client) -> Result<Vec<String>, CommandError> {
         warn_of_wildcards(&self.matching);
         let mut names = client.list_logs().await?;
-        if let Some(pattern) =
-            self.matching.iter().find(|it| !names.iter().any(|name| it.matches(name)))
-        {
-            let why = format!(
-                "no log matches {:?}, so nothing was changed; see `inkfast log list`",
-                pattern.to_string()
-            );
-            return Err(CommandError::Failed(why));
+        for pattern in &self.matching {
+            if !names.iter().any(|name| pattern.matches(name)) {
+                let why = format!(
+                    "no log matches {:?}, so nothing was changed; see `inkfast log list`",
+                    pattern.to_string()
+                );
+                return Err(CommandError::Failed(why));
+            }
         }
         names.retain(|name| self.matching.iter().any(|it| it.matches(name)));
         Ok(names)
@@ -72,10 +72,13 @@ impl Batch {
         let steps = stream::iter(steps).map(async |(name, step)| (name, step.await));
         let mut results = Vec::new();
         for (name, result) in steps.buffered(LOGS_MAX).collect::<Vec<_>>().await {
-            self.failed += usize::from(result.is_err());
-            results.extend(
-                result.inspect_err(|error| note(format_args!("error: log {name}: {error}"))),
-            );
+            match result {
+                Ok(result) => results.push(result),
+                Err(error) => {
+                    self.failed += 1;
+                    note(format_args!("error: log {name}: {error}"));
+                }
+            }
         }
         results
     }

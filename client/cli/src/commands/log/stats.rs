@@ -91,22 +91,23 @@ pub(super) async fn readable<'a, T: 'a>(
 
 impl fmt::Display for StatsView<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rate = |it: Option<f64>| it.map_or_else(|| "?".to_owned(), |it| format!("{it:.1}"));
+        let rate = |rate: Option<f64>| match rate {
+            Some(rate) => format!("{rate:.1}"),
+            None => "?".to_owned(),
+        };
         let row = |log: &&LogStats| {
-            let replicas = match (log.under_replicated_segments, log.misplaced_segments) {
-                _ if log.unavailable_segments > 0 => "unavailable",
-                (0, 0) => "ok",
-                (_, 0) => "under-replicated",
-                (0, _) => "misplaced",
-                _ => "under-replicated,misplaced",
+            let lag = if log.slowest_cursor.is_some() {
+                figure(log.records_behind)
+            } else {
+                "-".to_owned()
             };
             [
                 figure(log.records),
                 figure(log.bytes),
                 rate(log.records_per_second),
                 rate(log.bytes_per_second),
-                log.slowest_cursor.map_or_else(|| "-".to_owned(), |_| figure(log.records_behind)),
-                replicas.to_owned(),
+                lag,
+                describe_replicas(log).to_owned(),
                 log.log.clone(),
             ]
         };
@@ -115,8 +116,27 @@ impl fmt::Display for StatsView<'_> {
     }
 }
 
+const fn describe_replicas(log: &LogStats) -> &'static str {
+    let is_under_replicated = log.under_replicated_segments > 0;
+    let is_misplaced = log.misplaced_segments > 0;
+    if log.unavailable_segments > 0 {
+        "unavailable"
+    } else if is_under_replicated && is_misplaced {
+        "under-replicated,misplaced"
+    } else if is_under_replicated {
+        "under-replicated"
+    } else if is_misplaced {
+        "misplaced"
+    } else {
+        "ok"
+    }
+}
+
 fn parse_interval(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_secs(1)..=Duration::from_secs(3600);
-    let interval = Some(parse_duration(text)?).filter(|interval| allowed.contains(interval));
-    interval.ok_or_else(|| "specify an interval from 1s to 1h".to_owned())
+    let interval = parse_duration(text)?;
+    if !allowed.contains(&interval) {
+        return Err("specify an interval from 1s to 1h".to_owned());
+    }
+    Ok(interval)
 }

@@ -39,6 +39,21 @@ enum Before {
     Age(Duration),
 }
 
+/// What a trim leaves of a log.
+struct Remainder {
+    first: u64,
+    /// Who has kept `--consumed` from deleting more. It completes the sentence "the records are kept for".
+    holder: Option<String>,
+}
+
+/// How much of a log was archived before the trim.
+struct Archived {
+    /// The records before this position are archived.
+    before: u64,
+    /// All positions of the log.
+    positions: Positions,
+}
+
 fn parse_before(text: &str) -> Result<Before, String> {
     match text.parse() {
         Ok(position) => Ok(Before::Position(position)),
@@ -51,36 +66,46 @@ fn parse_before(text: &str) -> Result<Before, String> {
 impl TrimArgs {
     /// Trims the log, and says what is left.
     pub(super) async fn run(&self, client: &Client) -> Result<(), CommandError> {
-        let (name, log) = (&self.name, client.log(&self.name));
+        let name = &self.name;
+        let log = client.log(name);
         let cursors = log.needing(&[Right::Delete], log.cursors()).await?;
         let known = client.catalog().log(name).await?.filter(|known| !known.value.deleting);
         let known = known.ok_or_else(|| Error::LogNotFound(name.clone()))?.value;
         let archived = match archived_before(client, name, known.id).await? {
-            Some(archived) => Some((archived, log.info_of_metadata().await?.positions)),
+            Some(before) => {
+                Some(Archived { before, positions: log.info_of_metadata().await?.positions })
+            }
             None => None,
         };
         if !self.consumed {
             // Only this warning needs the bookies and the permission to read, not the trim.
             for_advice(self.before.warn_if_total(&log, &known)).await;
         }
-        let (first, holder) = match self.before {
-            _ if self.consumed || self.dry_run => self.trim_to_position(&log, known).await?,
-            Before::Position(position) => (log.trim(position).await?, None),
-            Before::Age(age) => (log.trim_older(time_before(age)).await?, None),
+
+        let Remainder { first, holder } = if self.consumed || self.dry_run {
+            self.trim_to_position(&log, known).await?
+        } else {
+            let first = match self.before {
+                Before::Position(position) => log.trim(position).await?,
+                Before::Age(age) => log.trim_older(time_before(age)).await?,
+            };
+            Remainder { first, holder: None }
         };
-        match self.dry_run {
-            true => print_line(format_args!("log {name} would begin at position {first}"))?,
-            false => print_line(format_args!("log {name} begins at position {first}"))?,
+
+        if self.dry_run {
+            print_line(format_args!("log {name} would begin at position {first}"))?;
+        } else {
+            print_line(format_args!("log {name} begins at position {first}"))?;
         }
-        match (holder, self.before) {
-            (Some(holder), _) => {
-                note(format_args!("the records from position {first} are kept for {holder}"))
-            }
-            (None, Before::Position(before)) if first < before => note(format_args!(
+        if let Some(holder) = holder {
+            note(format_args!("the records from position {first} are kept for {holder}"));
+        } else if let Before::Position(before) = self.before
+            && first < before
+        {
+            note(format_args!(
                 "the records from position {first} are kept: the next segment begins after position \
                  {before}, or theirs is the last one, which `inkfast log roll` ends"
-            )),
-            (None, _) => {}
+            ));
         }
         if !self.consumed {
             self.warn_of_losses(first, archived, cursors);
@@ -88,59 +113,66 @@ impl TrimArgs {
         Ok(())
     }
 
-    /// Carries out `--consumed` and `--dry-run`. Returns the first position, and who needs the records from there.
-    async fn trim_to_position(
-        &self,
-        log: &Log,
-        known: LogMetadata,
-    ) -> Result<(u64, Option<String>), Error> {
+    /// Carries out `--consumed` and `--dry-run`.
+    async fn trim_to_position(&self, log: &Log, known: LogMetadata) -> Result<Remainder, Error> {
         let (known, before) = match self.before {
             Before::Position(position) => (known, position),
             Before::Age(age) => {
-                log.older_than(time_before(age)).await.map(|it| (it.0.value, it.1))?
+                let (current, position) = log.older_than(time_before(age)).await?;
+                (current.value, position)
             }
         };
-        let boundary = |position| known.segments[known.segment_of(position).unwrap_or(0)].first;
+        // A trim deletes only whole segments.
+        let segment_start =
+            |position| known.segments[known.segment_of(position).unwrap_or(0)].first;
+        let requested = segment_start(before);
         if !self.consumed {
-            return Ok((boundary(before), None));
+            // Without `--consumed`, this is a dry run.
+            return Ok(Remainder { first: requested, holder: None });
         }
+
         let holders = log.holders(known.id).await?;
-        let first = match self.dry_run {
-            true => boundary(holders.limit(before)),
-            false => log.trim_consumed_of(known.id, before).await?,
+        let first = if self.dry_run {
+            segment_start(holders.limit(before))
+        } else {
+            log.trim_consumed_of(known.id, before).await?
         };
-        let is_held = first < boundary(before);
-        if is_held && holders.is_paused {
-            return Ok((first, Some("now: run `inkfast metastore resume-retention`".to_owned())));
-        }
-        let holder = holders.slowest.filter(|_| is_held);
-        let describe = |(cursor, position): (String, u64)| match cursor == ANY_ARCHIVE {
-            true => "the archiver, which has not begun to copy the log".to_owned(),
-            false => format!("the cursor {cursor:?} at {position}"),
+
+        let holder = if first >= requested {
+            None
+        } else if holders.is_paused {
+            Some("now: run `inkfast metastore resume-retention`".to_owned())
+        } else {
+            holders.slowest.map(|(cursor, position)| describe_cursor(&cursor, position))
         };
-        Ok((first, holder.map(describe)))
+        Ok(Remainder { first, holder })
     }
 
     /// Warns of the records before `first` that an archive or a consumer has not got.
     fn warn_of_losses(
         &self,
         first: u64,
-        archived: Option<(u64, Positions)>,
+        archived: Option<Archived>,
         cursors: BTreeMap<String, u64>,
     ) {
-        let missing = archived
-            .map_or(0, |(archived, all)| Positions { end: first, ..all }.records_from(archived));
-        match self.dry_run {
-            _ if missing == 0 => {}
-            true => note(format_args!(
-                "warning: {missing} of these records are not archived; --consumed keeps them"
-            )),
-            false => note(format_args!("warning: {missing} trimmed records were not archived")),
+        if let Some(archived) = archived {
+            let trimmed = Positions { end: first, ..archived.positions };
+            let missing = trimmed.records_from(archived.before);
+            if missing > 0 && self.dry_run {
+                note(format_args!(
+                    "warning: {missing} of these records are not archived; --consumed keeps them"
+                ));
+            } else if missing > 0 {
+                note(format_args!("warning: {missing} trimmed records were not archived"));
+            }
         }
-        let is_passed =
-            |(cursor, position): &(String, u64)| *position < first && !is_archive_cursor(cursor);
-        let (is, misses) = if self.dry_run { ("would be", "would miss") } else { ("is", "misses") };
-        for (cursor, position) in cursors.into_iter().filter(is_passed) {
+
+        let is = if self.dry_run { "would be" } else { "is" };
+        let misses = if self.dry_run { "would miss" } else { "misses" };
+        for (cursor, position) in cursors {
+            if position >= first || is_archive_cursor(&cursor) {
+                continue;
+            }
             note(format_args!(
                 "warning: the log {is} trimmed past the cursor {cursor:?} at {position}, so its consumer \
                  {misses} the records before {first}"
@@ -149,21 +181,34 @@ impl TrimArgs {
     }
 }
 
+fn describe_cursor(cursor: &str, position: u64) -> String {
+    if cursor == ANY_ARCHIVE {
+        "the archiver, which has not begun to copy the log".to_owned()
+    } else {
+        format!("the cursor {cursor:?} at {position}")
+    }
+}
+
 impl Before {
     /// Warns if no record is meant to remain, as after a mistyped position or age.
     async fn warn_if_total(self, log: &Log, known: &LogMetadata) -> Result<(), Error> {
-        let (first, last) = (known.first(), known.last().first);
+        // A trim never deletes the last segment.
+        let last_segment_start = known.last().first;
+        if known.first() == last_segment_start {
+            return Ok(());
+        }
+
         let before = match self {
-            _ if first == last => return Ok(()),
             Self::Position(position) => position,
             Self::Age(age) => log.position_at(time_before(age)).await?,
         };
-        if before < last {
+        if before < last_segment_start {
             return Ok(());
         }
         let end = log.end().await?;
         if before >= end {
-            let except = if last < end { " except those of its last segment" } else { "" };
+            let except =
+                if last_segment_start < end { " except those of its last segment" } else { "" };
             note(format_args!(
                 "warning: log {} ends before position {end}, so this deletes all its records{except}",
                 log.name()

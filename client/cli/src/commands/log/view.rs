@@ -232,13 +232,14 @@ impl LogView {
     ) -> Result<Self, Error> {
         let (info, retention) = tokio::join!(timeout(patience, log.info()), log.retention());
         let retention = retention?;
-        let retention = match retention == Retention::default() {
-            true => None,
-            false => PolicyView::new(
-                &log.retention_status(retention).await?,
-                client.catalog().is_retention_paused().await?,
-            ),
+        let retention = if retention == Retention::default() {
+            None
+        } else {
+            let status = log.retention_status(retention).await?;
+            let is_paused = client.catalog().is_retention_paused().await?;
+            PolicyView::new(&status, is_paused)
         };
+
         let error = match info {
             Ok(Err(error @ (Error::NotEnoughBookies(_) | Error::Unreadable { .. }))) => {
                 error.to_string()
@@ -326,7 +327,8 @@ impl fmt::Display for LogView {
         let created = date(self.segment_created_at_ms);
         writeln!(f, "segments  {}, {} bytes", self.segments, figure(self.bytes))?;
         writeln!(f, "          the last one was created {created} UTC")?;
-        if let lost @ 1.. = self.deleted_segments {
+        if self.deleted_segments > 0 {
+            let lost = self.deleted_segments;
             writeln!(f, "lost      the records of {lost} segments, whose ledgers were deleted")?;
         }
         match &self.retention {

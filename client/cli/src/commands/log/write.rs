@@ -50,7 +50,8 @@ impl WriteArgs {
         let writer = say_if_long(&what, log.take_over()).await?;
         let (position, warning) =
             tokio::join!(writer.ensure_linearizable(), for_advice(log.replication_warning()));
-        let (epoch, position) = (writer.epoch(), position?);
+        let epoch = writer.epoch();
+        let position = position?;
         if !self.options.has_replication()
             && let Some(warning) = warning.flatten()
         {
@@ -124,8 +125,12 @@ impl Fates {
         }
         let fate = self.next.as_mut()?.await;
         self.next = None;
-        self.confirmed += u64::from(fate.is_ok());
-        self.unknown += u64::from(matches!(fate, Err(Error::Unknown { .. })));
+        match fate {
+            Ok(_) => self.confirmed += 1,
+            Err(Error::Unknown { .. }) => self.unknown += 1,
+            Err(_) => {}
+        }
+
         Some(match fate {
             Ok(position) if self.print => {
                 print_line(format_args!("confirmed {position}")).map_err(Into::into)

@@ -80,13 +80,14 @@ pub(crate) async fn write_scheduled(
     part: &Path,
     readers: Readers,
 ) -> Result<PathBuf, CommandError> {
-    // If it stays, creating it fails.
+    // Remove the file of an earlier attempt. If that fails, `receive` reports that it cannot create the file.
     let _ = fs::remove_file(part).await;
     receive(&mut store.backup().await.map_err(request_error)?, part, readers).await?;
     let summary = check_backup(part).await?;
     let name = ScheduledName { cluster: summary.cluster, revision: summary.revision.get() };
     let file = part.with_file_name(name.file_name());
-    rename_durably(part, &file).await.map(|()| file)
+    rename_durably(part, &file).await?;
+    Ok(file)
 }
 
 /// Backs up the directory of a stopped member.

@@ -104,7 +104,10 @@ impl fmt::Display for BackupView {
         for (client, acl) in &self.access {
             write!(f, "\nACL            {client}: {acl}")?;
         }
-        self.logs.iter().try_for_each(|log| write!(f, "\n\n{log}"))
+        for log in &self.logs {
+            write!(f, "\n\n{log}")?;
+        }
+        Ok(())
     }
 }
 
@@ -114,8 +117,12 @@ impl fmt::Display for LogView {
         writeln!(f, "log            {log}{}", if self.sealed { ", sealed" } else { "" })?;
         writeln!(f, "positions      from {first}, next {known_end} or later")?;
         write!(f, "segments       {segments}")?;
-        self.options.iter().try_for_each(|options| write!(f, "\n{options}"))?;
-        self.retention.iter().try_for_each(|policy| write!(f, "\nretention      {policy}"))?;
+        if let Some(options) = &self.options {
+            write!(f, "\n{options}")?;
+        }
+        if let Some(policy) = &self.retention {
+            write!(f, "\nretention      {policy}")?;
+        }
         for (cursor, position) in &self.cursors {
             write!(f, "\ncursor         {} at {position}", escaped(cursor))?;
         }

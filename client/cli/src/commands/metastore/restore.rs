@@ -63,6 +63,13 @@ pub(crate) struct RestoreArgs {
     yes: bool,
 }
 
+/// The first member of a new metastore, which a recovery has created.
+struct Recovered {
+    dir: PathBuf,
+    summary: RestoreSummary,
+    report: Report,
+}
+
 impl RecoverArgs {
     pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         if self.sources.is_empty() && self.bookies.is_empty() {
@@ -72,7 +79,7 @@ impl RecoverArgs {
         }
         let endpoint = config::endpoint(User::Admin, config)?;
         match self.recover(&endpoint, "recovered").await? {
-            Some((dir, _, report)) => print_steps(&dir, &report),
+            Some(Recovered { dir, report, .. }) => print_steps(&dir, &report),
             None => Ok(()),
         }
     }
@@ -82,7 +89,7 @@ impl RecoverArgs {
         self,
         endpoint: &Endpoint,
         verb: &str,
-    ) -> Result<Option<(PathBuf, RestoreSummary, Report)>, CommandError> {
+    ) -> Result<Option<Recovered>, CommandError> {
         let Self { sources, dir, bookies, dry_run, accept_loss } = self;
         let mut request = Request {
             bookies: addresses("--bookies", bookies)?,
@@ -100,11 +107,17 @@ impl RecoverArgs {
         {
             // Bind the endpoint to the backup's cluster, so that bookies of another cluster are refused.
             endpoint.adopt_or_match_cluster(summary.cluster);
-            (source, request.backup) = (Some(path), snapshot);
+            source = Some(path);
+            request.backup = snapshot;
         }
+
         // Prepare the directory first, so that an unusable one fails the command before any writer is fenced.
-        let dir = dir.filter(|_| !dry_run);
-        let member = dir.as_ref().map(|dir| prepare_member(&Disks::Os, dir)).transpose()?;
+        let dir = if dry_run { None } else { dir };
+        let member = match &dir {
+            Some(dir) => Some(prepare_member(&Disks::Os, dir)?),
+            None => None,
+        };
+
         let found = prepare(endpoint, request).await?;
         let report = found.plan.report();
         drop(progress);
@@ -123,15 +136,19 @@ impl RecoverArgs {
                 counted(report.unsure_count, "bookie")
             )));
         }
+
         let (Some(member), Some(dir), Some(cluster)) = (member, dir, endpoint.cluster()) else {
-            return print_dry_run(&report).map(|()| None);
+            print_dry_run(&report)?;
+            return Ok(None);
         };
         let Prepared { plan, first_number, .. } = found;
         let create = move || member.create(cluster, first_number, |rows| plan.write(rows));
         let summary = blocking(create).await?;
-        let (ledgers, logs) = (counted(report.ledgers, "ledger"), counted(report.logs, "log"));
+
+        let ledgers = counted(report.ledgers, "ledger");
+        let logs = counted(report.logs, "log");
         print_line(format_args!("{verb} {} with {ledgers} and {logs}", dir.display()))?;
-        Ok(Some((dir, summary, report)))
+        Ok(Some(Recovered { dir, summary, report }))
     }
 }
 
@@ -152,7 +169,9 @@ impl RestoreArgs {
                        after the backup are missing, so that their writers start again at position 0; use `inkfast \
                        metastore recover` instead, which can also undo this for each log until it is taken over";
         confirm(warning, self.yes || self.dry_run || !io::stdin().is_terminal())?;
-        let Some(dir) = self.dir.filter(|_| !self.dry_run) else {
+
+        let dir = if self.dry_run { None } else { self.dir };
+        let Some(dir) = dir else {
             print_in_force(&in_force)?;
             return Ok(print_line(
                 "this was a dry run, and nothing was changed: a restore would leave a gap in every log",
@@ -192,10 +211,11 @@ impl RestoreArgs {
         let Self { dir, dry_run, accept_loss, .. } = self;
         let sources = Vec::from_iter(file.map(Path::to_owned));
         let args = RecoverArgs { sources, dir, bookies, dry_run, accept_loss };
-        let created = args.recover(&endpoint, if file.is_some() { "restored" } else { "rebuilt" });
-        created
-            .await?
-            .map_or(Ok(()), |(_, summary, report)| print_next_step(&summary, &report.in_force))
+        let verb = if file.is_some() { "restored" } else { "rebuilt" };
+        if let Some(recovered) = args.recover(&endpoint, verb).await? {
+            print_next_step(&recovered.summary, &recovered.report.in_force)?;
+        }
+        Ok(())
     }
 }
 

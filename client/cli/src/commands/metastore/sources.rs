@@ -24,6 +24,13 @@ pub(super) struct Backup {
     next_ledger: u64,
 }
 
+/// A path to read a [`Backup`] from.
+struct Source {
+    path: PathBuf,
+    /// Whether the path was found in a directory of backups, instead of being named by the user.
+    is_one_of_many: bool,
+}
+
 impl Backup {
     pub(super) async fn read(path: PathBuf) -> Result<Self, CommandError> {
         let file = path.clone();
@@ -36,10 +43,10 @@ impl Backup {
     /// Like [`read`](Self::read), but names the source in the error. One of a directory's backups is skipped if it is
     /// corrupt, and added to `unreadable` if it may not be read.
     async fn read_source(
-        path: PathBuf,
-        is_one_of_many: bool,
+        source: Source,
         unreadable: &mut Vec<Unreadable>,
     ) -> Result<Option<Self>, CommandError> {
+        let Source { path, is_one_of_many } = source;
         if is_one_of_many && let Some(file) = Unreadable::examine(&path) {
             unreadable.push(file);
             return Ok(None);
@@ -93,11 +100,13 @@ pub(super) async fn best_of(
 ) -> Result<Option<Backup>, CommandError> {
     let mut best = None::<Backup>;
     let mut unreadable = Vec::new();
-    for (path, is_one_of_many) in sources.into_iter().flat_map(expand) {
-        let Some(next) = Backup::read_source(path, is_one_of_many, &mut unreadable).await? else {
+    for source in sources.into_iter().flat_map(expand) {
+        let Some(next) = Backup::read_source(source, &mut unreadable).await? else {
             continue;
         };
-        if let Some(other) = best.as_ref().filter(|it| it.summary.cluster != next.summary.cluster) {
+        if let Some(other) = &best
+            && other.summary.cluster != next.summary.cluster
+        {
             return Err(CommandError::Failed(format!(
                 "{} and {} belong to different clusters: pass only the sources of the lost one",
                 other.path.display(),
@@ -123,18 +132,26 @@ pub(crate) async fn settings_in(
 ) -> Result<(PathBuf, Settings), CommandError> {
     let mut best = BTreeMap::<Uuid, Backup>::new();
     let mut unreadable = Vec::new();
-    for (path, is_one_of_many) in expand(source.clone()) {
-        let Some(next) = Backup::read_source(path, is_one_of_many, &mut unreadable).await? else {
+    for file in expand(source.clone()) {
+        let Some(next) = Backup::read_source(file, &mut unreadable).await? else {
             continue;
         };
         if best.get(&next.summary.cluster).is_none_or(|best| next.rank() > best.rank()) {
             best.insert(next.summary.cluster, next);
         }
     }
-    let decode = |backup: Backup| backup.settings().map(|settings| (backup, settings));
-    let all = best.into_values().map(decode).collect::<Result<Vec<_>, _>>()?;
+
+    let mut all = Vec::new();
+    for backup in best.into_values() {
+        let settings = backup.settings()?;
+        all.push((backup, settings));
+    }
     // Prefer a backup with logs. A newer cluster may have been started for a restore, and lost while still empty.
-    let rank = |it: &Settings| (Some(it.cluster) != current, !it.logs.is_empty(), it.time_ms);
+    let rank = |settings: &Settings| {
+        let is_of_other_cluster = Some(settings.cluster) != current;
+        let has_logs = !settings.logs.is_empty();
+        (is_of_other_cluster, has_logs, settings.time_ms)
+    };
     let Some((backup, settings)) = all.into_iter().max_by_key(|(_, settings)| rank(settings))
     else {
         check_superseded(&unreadable, None)?;
@@ -150,14 +167,21 @@ pub(crate) async fn settings_in(
     Ok((backup.path, settings))
 }
 
-/// Returns the backups in a directory, or else the path itself. Each says whether it is one of a directory's.
-fn expand(path: PathBuf) -> Vec<(PathBuf, bool)> {
-    let files = fs::read_dir(&path).into_iter().flatten().flatten().map(|entry| entry.path());
-    let backups = files.filter(|it| it.extension().is_some_and(|it| it == "backup"));
-    match Vec::from_iter(backups.map(|it| (it, true))) {
-        backups if backups.is_empty() => vec![(path, false)],
-        backups => backups,
+/// Returns the backups in a directory, or else the path itself.
+fn expand(path: PathBuf) -> Vec<Source> {
+    let mut sources = Vec::new();
+    if let Ok(entries) = fs::read_dir(&path) {
+        for entry in entries.flatten() {
+            let file = entry.path();
+            if file.extension().is_some_and(|extension| extension == "backup") {
+                sources.push(Source { path: file, is_one_of_many: true });
+            }
+        }
     }
+    if sources.is_empty() {
+        sources.push(Source { path, is_one_of_many: false });
+    }
+    sources
 }
 
 pub(super) async fn blocking<T: Send + 'static>(

@@ -49,14 +49,17 @@ impl StatusView {
         let view = |Member { id, address, is_voter, report }: &Member| {
             let report = report.as_ref().ok();
             let status = report.map(|report| &report.status);
+            let role = if !is_voter {
+                "learner"
+            } else if members.leader == Some(*id) {
+                "leader"
+            } else {
+                "follower"
+            };
             MemberView {
                 id: id.to_string(),
                 address: address.clone(),
-                role: match is_voter {
-                    true if members.leader == Some(*id) => "leader",
-                    true => "follower",
-                    false => "learner",
-                },
+                role,
                 reachable: status.is_some(),
                 term: status.map(|status| status.term),
                 log: status.and_then(|status| status.log),
@@ -95,7 +98,9 @@ impl fmt::Display for StatusView {
         for member in &self.members {
             let MemberView { id, address, role, reachable, .. } = member;
             let reachable = if *reachable { "yes" } else { "no" };
-            let [term, log, applied] = [member.term, member.log, member.applied].map(or_dash);
+            let term = or_dash(member.term);
+            let log = or_dash(member.log);
+            let applied = or_dash(member.applied);
             write!(f, "\n{role:<8}  {reachable:<9}  {term:>6}  {log:>12}  {applied:>12}")?;
             write!(f, "  {address}  {id}")?;
         }

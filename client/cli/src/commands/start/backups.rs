@@ -84,20 +84,24 @@ impl Schedule {
         if let Some((_, written)) = self.list(cluster).await?.pop() {
             *self.newest.lock() = Some(written);
             // A time in the future is from a wrong clock, and must not postpone the backup.
-            if let Some(left) =
-                written.elapsed().ok().and_then(|age| self.interval.checked_sub(age))
+            if let Ok(age) = written.elapsed()
+                && let Some(left) = self.interval.checked_sub(age)
             {
                 return Ok(left);
             }
         }
+
         let began = Instant::now();
         let file = write_scheduled(store, part, self.readers).await?;
         *self.newest.lock() = Some(SystemTime::now());
         tracing::info!(file = %file.display(), "backup written");
-        for (old, _) in
-            self.list(cluster).await?.iter().rev().skip(self.kept).filter(|(it, _)| *it != file)
-        {
-            tokio::fs::remove_file(old).await.map_err(|error| self.failed(&error))?;
+
+        let backups = self.list(cluster).await?;
+        let newest_first = backups.iter().rev();
+        for (old, _) in newest_first.skip(self.kept) {
+            if *old != file {
+                tokio::fs::remove_file(old).await.map_err(|error| self.failed(&error))?;
+            }
         }
         Ok(self.interval.saturating_sub(began.elapsed()))
     }

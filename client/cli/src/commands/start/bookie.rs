@@ -185,7 +185,9 @@ impl BookieSettings {
         let config = self.config()?;
         let mut signals = StopSignals::new()?;
         let mut http = serve_http(http, config.advertise.iter().chain([&config.listen])).await?;
-        let (metastore, identity) = (config.metastore.clone(), config.identity.clone());
+
+        let metastore = config.metastore.clone();
+        let identity = config.identity.clone();
         let starting = async {
             let (config, options) = match lost {
                 Some(lost) => LostBookie::apply(lost, config, options).await?,
@@ -217,16 +219,20 @@ impl BookieSettings {
 
     fn config(self) -> Result<Config, CommandError> {
         let certs = required(self.certs, "certs")?;
-        self.dir.iter().try_for_each(|dir| check_dir(dir))?;
+        for dir in &self.dir {
+            check_dir(dir)?;
+        }
+
         let usable = crate::config::skip_invalid(&self.metastore);
         let metastore = addresses("--metastore", usable.unwrap_or(self.metastore))?;
-        let metastore = (!metastore.is_empty()).then_some(metastore);
+        let metastore = if metastore.is_empty() { None } else { Some(metastore) };
+        let dirs = if self.dir.is_empty() { None } else { Some(self.dir) };
         Ok(Config {
             rejoin_empty: None,
             min_free: self.min_free,
             memory_bytes: self.memory,
             scrub_rate: self.scrub_rate,
-            dirs: required((!self.dir.is_empty()).then_some(self.dir), "dir")?,
+            dirs: required(dirs, "dir")?,
             listen: required(self.listen, "listen")?,
             advertise: addresses("--advertise", self.advertise)?,
             metastore: required(metastore, "metastore")?,
@@ -300,10 +306,10 @@ fn lease_in_file<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>,
 }
 
 fn check_lease(lease: Duration) -> Result<Duration, String> {
-    match (LEASE_MIN..=LEASE_TTL_MAX).contains(&lease) {
-        true => Ok(lease),
-        false => Err(format!("{lease:?} is out of range: use 1s to 1d")),
+    if !(LEASE_MIN..=LEASE_TTL_MAX).contains(&lease) {
+        return Err(format!("{lease:?} is out of range: use 1s to 1d"));
     }
+    Ok(lease)
 }
 
 #[cfg(test)]

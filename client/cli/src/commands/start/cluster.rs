@@ -90,11 +90,15 @@ fn read_lines() -> Receiver<String> {
     let (sender, lines) = channel(1);
     thread::spawn(move || {
         let read = || stdin().lock().take(LINE_BYTES_MAX).lines().next()?.ok();
-        // A longer line is no command, and ends the input.
-        let lines = std::iter::from_fn(read);
-        lines
-            .take_while(|line| (line.len() as u64) < LINE_BYTES_MAX)
-            .try_for_each(|line| sender.blocking_send(line))
+        while let Some(line) = read() {
+            // A line that reaches the limit is not a command, and ends the input.
+            if line.len() as u64 >= LINE_BYTES_MAX {
+                break;
+            }
+            if sender.blocking_send(line).is_err() {
+                break;
+            }
+        }
     });
     lines
 }
@@ -142,9 +146,10 @@ fn print_usage(
         },
         bookies.len(),
         cluster.dir().display(),
-        match is_temporary {
-            true => "The data is deleted when the cluster stops. Use --dir DIR to keep it.\n",
-            false => "",
+        if is_temporary {
+            "The data is deleted when the cluster stops. Use --dir DIR to keep it.\n"
+        } else {
+            ""
         },
     ))?;
     print_ready(format_args!(

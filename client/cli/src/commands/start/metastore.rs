@@ -143,7 +143,9 @@ impl MetastoreSettings {
         let config = self.config()?;
         let mut signals = StopSignals::new()?;
         let mut http = serve_http(http, config.advertise.iter().chain([&config.listen])).await?;
-        let (advertise, identity) = (config.advertise.clone(), config.identity.clone());
+
+        let advertise = config.advertise.clone();
+        let identity = config.identity.clone();
         let mut members = config.join.clone();
         let metastore = tokio::select! {
             started = MetastoreServer::start_with(config, options) => started?,
@@ -182,24 +184,30 @@ impl MetastoreSettings {
 
     fn schedule(&self) -> Result<Option<Schedule>, CommandError> {
         let usage = |why: &str| Err(CommandError::Usage(why.to_owned()));
+        let Some(dir) = &self.backup_dir else {
+            if self.backup_group_readable {
+                return usage("--backup-group-readable needs --backup-dir");
+            }
+            if self.backup_interval.is_some() || self.backup_keep.is_some() {
+                return usage("--backup-interval and --backup-keep need --backup-dir");
+            }
+            return Ok(None);
+        };
+
         let interval = self.backup_interval.unwrap_or(backups::DEFAULT_INTERVAL);
+        if interval < Duration::from_secs(1) {
+            return usage("--backup-interval must be at least 1s");
+        }
+        if self.dir.as_ref().is_some_and(|data| dir.starts_with(data)) {
+            return usage(
+                "--backup-dir must be outside the data directory, with which it would be lost",
+            );
+        }
+
         let kept = self.backup_keep.map_or(backups::DEFAULT_KEPT, NonZeroUsize::get);
         let readers =
             if self.backup_group_readable { Readers::OwnerAndGroup } else { Readers::Owner };
-        match &self.backup_dir {
-            None if self.backup_group_readable => {
-                usage("--backup-group-readable needs --backup-dir")
-            }
-            None if self.backup_interval.is_none() && self.backup_keep.is_none() => Ok(None),
-            None => usage("--backup-interval and --backup-keep need --backup-dir"),
-            Some(_) if interval < Duration::from_secs(1) => {
-                usage("--backup-interval must be at least 1s")
-            }
-            Some(dir) if self.dir.as_ref().is_some_and(|data| dir.starts_with(data)) => usage(
-                "--backup-dir must be outside the data directory, with which it would be lost",
-            ),
-            Some(dir) => Ok(Some(Schedule::new(dir.clone(), interval, kept, readers))),
-        }
+        Ok(Some(Schedule::new(dir.clone(), interval, kept, readers)))
     }
 
     fn config(self) -> Result<Config, CommandError> {
@@ -231,10 +239,10 @@ fn backup_interval_in_file<'de, D: Deserializer<'de>>(
 
 fn check_round_trip(longest: Duration) -> Result<Duration, String> {
     let maximum = Options::ROUND_TRIP_MAX;
-    match longest <= maximum {
-        true => Ok(longest),
-        false => Err(format!("{longest:?} is out of range: the maximum is {maximum:?}")),
+    if longest > maximum {
+        return Err(format!("{longest:?} is out of range: the maximum is {maximum:?}"));
     }
+    Ok(longest)
 }
 
 #[cfg(test)]

@@ -81,7 +81,8 @@ impl ClusterView {
         let down: BTreeSet<_> = down.map(|bookie| bookie.id).collect();
         let mut counts = BTreeMap::<usize, usize>::new();
         for under_replicated in health.under_replicated.values() {
-            *counts.entry(under_replicated.intersection(&down).count()).or_default() += 1;
+            let bookies_down = under_replicated.intersection(&down).count();
+            *counts.entry(bookies_down).or_default() += 1;
         }
         // Leave out the ledgers that have incomplete replicas, but no bookie that is down.
         counts.remove(&0);
@@ -92,6 +93,15 @@ impl ClusterView {
         };
         let mut archived_logs = health.archived_logs.clone();
         archived_logs.sort_by_key(|log| Reverse(log.unarchived_records.unwrap_or(u64::MAX)));
+        let rebalance = if health.rebalances.is_empty() {
+            None
+        } else {
+            Some(Rebalance {
+                planned_bytes: health.rebalances.iter().map(|it| it.planned_bytes).sum(),
+                finished_bytes: health.rebalances.iter().map(|it| it.finished_bytes).sum(),
+            })
+        };
+
         Self {
             archived_logs,
             archive_lag_ms: health.archive_lag.as_ref().map(|lag| to_ms(lag.age)),
@@ -109,10 +119,7 @@ impl ClusterView {
                 missing_bytes: health.incomplete.values().sum(),
             },
             misplaced_ledgers: health.misplaced.len(),
-            rebalance: (!health.rebalances.is_empty()).then(|| Rebalance {
-                planned_bytes: health.rebalances.iter().map(|it| it.planned_bytes).sum(),
-                finished_bytes: health.rebalances.iter().map(|it| it.finished_bytes).sum(),
-            }),
+            rebalance,
             blocked_logs: health.blocked_logs.len(),
             missing_since_restore: health
                 .missing_since_restore
@@ -155,7 +162,8 @@ impl fmt::Display for ClusterView {
             write!(f, "\n{:<7}  {kind} {name}", version.unwrap_or("-"))?;
         }
         for DegradedLedgers { bookies_away, ledgers } in &self.degraded_ledgers {
-            let (ledgers, down) = (counted(*ledgers, "ledger"), counted(*bookies_away, "bookie"));
+            let ledgers = counted(*ledgers, "ledger");
+            let down = counted(*bookies_away, "bookie");
             write!(f, "\n\n{ledgers} with {down} down")?;
         }
         if let Some(down) = &self.down {
@@ -166,7 +174,8 @@ impl fmt::Display for ClusterView {
         }
         let IncompleteLedgers { count, missing_bytes } = self.incomplete_ledgers;
         if count > 0 {
-            let (ledgers, bytes) = (counted(count, "ledger"), up_to(missing_bytes));
+            let ledgers = counted(count, "ledger");
+            let bytes = up_to(missing_bytes);
             write!(f, "\n\nbookies are missing entries of {ledgers}{bytes}")?;
         }
         if self.misplaced_ledgers > 0 {
@@ -184,8 +193,9 @@ impl fmt::Display for ClusterView {
         }
         let degraded: usize = self.degraded_ledgers.iter().map(|degraded| degraded.ledgers).sum();
         let under_replicated = degraded.max(count);
-        if let Some(rate) =
-            self.repaired_per_second.filter(|rate| *rate > 0.0 && under_replicated > 0)
+        if let Some(rate) = self.repaired_per_second
+            && rate > 0.0
+            && under_replicated > 0
         {
             let left = under_replicated as f64 / rate;
             write!(f, "\nrepairing {rate:.0} ledgers/s, {left:.0} s left")?;

@@ -59,13 +59,13 @@ pub(super) fn bookie(monitor: &Monitor, parameters: &Parameters) -> Json {
     };
     let bookie = health.bookies.get(id).ok_or_else(unknown)?;
     let replica = |ledger: &LedgerId| {
-        let (known, under_replicated) =
-            (survey.ledgers.get(ledger)?, health.under_replicated.get(ledger));
+        let known = survey.ledgers.get(ledger)?;
+        let under_replicated = health.under_replicated.get(ledger);
         Some(ReplicaView {
             ledger: ledger.get(),
             log: known.log.as_deref(),
             open: !matches!(known.state, LedgerState::Closed { .. }),
-            bytes: known.size.map(|_| known.bytes_on(id)),
+            bytes: if known.size.is_some() { Some(known.bytes_on(id)) } else { None },
             missing: under_replicated.is_some_and(|bookies| bookies.contains(&id)),
             under_replicated: under_replicated.is_some(),
             misplaced: health.misplaced.contains_key(ledger),

@@ -43,7 +43,8 @@ const FILES: &[(&str, &str)] = embed![
 pub(in crate::http) fn file(path: &str) -> Option<(&'static str, &'static str)> {
     let wanted = if path == "/" { "index.html" } else { path.strip_prefix('/')? };
     let (name, contents) = FILES.iter().find(|(name, _)| *name == wanted)?;
-    let kind = match name.rsplit_once('.')?.1 {
+    let (_, extension) = name.rsplit_once('.')?;
+    let kind = match extension {
         "html" => "text/html; charset=utf-8",
         "css" => "text/css; charset=utf-8",
         _ => "text/javascript; charset=utf-8",

@@ -84,7 +84,8 @@ pub(super) async fn stats(monitor: &Monitor, parameters: &Parameters) -> Json {
         "misplaced" => |log| log.misplaced_segments > 0,
         other => return Err(invalid("only", other, "under-replicated or misplaced")),
     };
-    let (find, from) = (parameters.text("find").unwrap_or_default().to_owned(), parameters.from());
+    let find = parameters.text("find").unwrap_or_default().to_owned();
+    let from = parameters.from();
     let survey = survey(monitor)?;
     // Filtering and sorting 100,000 logs takes too long for the daemon's async worker threads.
     spawn_blocking(move || {
@@ -98,7 +99,8 @@ pub(super) async fn stats(monitor: &Monitor, parameters: &Parameters) -> Json {
 
 /// Lists the cursors whose names or logs contain `find`, with the largest lag first, from number `from` on.
 pub(super) async fn cursors(monitor: &Monitor, parameters: &Parameters) -> Json {
-    let (find, from) = (parameters.text("find").unwrap_or_default().to_owned(), parameters.from());
+    let find = parameters.text("find").unwrap_or_default().to_owned();
+    let from = parameters.from();
     let survey = survey(monitor)?;
     spawn_blocking(move || {
         let found =

@@ -66,24 +66,31 @@ impl Events {
     }
 
     pub(super) fn compare(&mut self, previous: &Survey, survey: &Survey) {
-        let takeovers = survey
+        let mut changes: Vec<_> = survey
             .logs
             .iter()
-            .filter(|log| previous.log(&log.log).is_some_and(|it| it.epoch != log.epoch));
-        let takeovers =
-            takeovers.map(|log| Change::Takeover { log: log.log.clone(), epoch: log.epoch });
-        let [was_whole, is_whole] =
-            [previous, survey].map(|it| it.health.under_replicated.is_empty());
-        let [was_running, running] = [previous, survey].map(|it| !it.health.rebalances.is_empty());
-        let is_recovered = previous.health.first_ledger != survey.health.first_ledger;
-        let changes = takeovers
+            .filter(|log| previous.log(&log.log).is_some_and(|before| before.epoch != log.epoch))
+            .map(|log| Change::Takeover { log: log.log.clone(), epoch: log.epoch })
             .take(TAKEOVERS_MAX)
-            .chain(of_members(previous, survey))
-            .chain(of_bookies(previous, survey))
-            .chain((running != was_running).then_some(Change::Rebalance { running }))
-            .chain(is_recovered.then_some(Change::Recovered))
-            .chain((is_whole && !was_whole).then_some(Change::Repaired));
-        changes.for_each(|change| self.0.push_front(Event { time_ms: survey.time_ms, change }));
+            .collect();
+        changes.extend(of_members(previous, survey));
+        changes.extend(of_bookies(previous, survey));
+
+        let before = &previous.health;
+        let now = &survey.health;
+        if before.rebalances.is_empty() != now.rebalances.is_empty() {
+            changes.push(Change::Rebalance { running: !now.rebalances.is_empty() });
+        }
+        if before.first_ledger != now.first_ledger {
+            changes.push(Change::Recovered);
+        }
+        if !before.under_replicated.is_empty() && now.under_replicated.is_empty() {
+            changes.push(Change::Repaired);
+        }
+
+        for change in changes {
+            self.0.push_front(Event { time_ms: survey.time_ms, change });
+        }
         self.0.truncate(EVENTS_MAX);
     }
 }
@@ -99,7 +106,8 @@ fn of_bookies(previous: &Survey, survey: &Survey) -> Vec<Change> {
 }
 
 fn of_members(previous: &Survey, survey: &Survey) -> Vec<Change> {
-    let (before, now) = (&previous.health.members, &survey.health.members);
+    let before = &previous.health.members;
+    let now = &survey.health.members;
     let mut changes = Vec::new();
     for Member { id, address, report, .. } in &now.all {
         if !before.all.iter().any(|it| it.id == *id && it.report.is_ok() == report.is_ok()) {

@@ -93,9 +93,17 @@ pub(super) fn of_members(previous: &Survey, survey: &Survey) -> MemberLoads {
         member.report.as_ref().ok()?.status.applied
     };
     let seconds = (survey.taken_at - previous.taken_at).as_secs_f64();
-    let load =
-        |id| Some((id, applied(survey, id)?.checked_sub(applied(previous, id)?)? as f64 / seconds));
-    survey.health.members.all.iter().filter_map(|member| load(member.id)).collect()
+
+    let mut loads = MemberLoads::new();
+    for member in &survey.health.members.all {
+        if let Some(before) = applied(previous, member.id)
+            && let Some(now) = applied(survey, member.id)
+            && now >= before
+        {
+            loads.insert(member.id, (now - before) as f64 / seconds);
+        }
+    }
+    loads
 }
 
 impl LoadReader {
@@ -105,15 +113,23 @@ impl LoadReader {
             self.bookies = running.into_iter().map(|(bookie, _)| bookie).collect();
         }
         let asking: Vec<_> = self.bookies.iter().map(|bookie| sample(client, *bookie)).collect();
-        let responses: Vec<_> = self.bookies.iter().copied().zip(join_all(asking).await).collect();
-        let silent = responses.iter().filter(|(_, response)| response.is_none());
-        let unresponsive = silent.map(|(bookie, _)| *bookie).collect();
-        let samples = responses.into_iter().filter_map(|(bookie, it)| Some((bookie, it?)));
-        Loads { unresponsive, ..self.compare(samples.collect()) }
+        let responses = join_all(asking).await;
+
+        let mut samples = BTreeMap::new();
+        let mut unresponsive = BTreeSet::new();
+        for (&bookie, response) in self.bookies.iter().zip(responses) {
+            if let Some(sample) = response {
+                samples.insert(bookie, sample);
+            } else {
+                unresponsive.insert(bookie);
+            }
+        }
+        Loads { unresponsive, ..self.compare(samples) }
     }
 
     fn compare(&mut self, samples: BTreeMap<BookieId, Sample>) -> Loads {
-        let (mut bookies, mut all) = (BTreeMap::new(), Histogram::default());
+        let mut bookies = BTreeMap::new();
+        let mut all = Histogram::default();
         for (bookie, now) in &samples {
             // The counters begin at zero in a new process.
             let is_same = |it: &&Sample| {
@@ -134,7 +150,9 @@ impl BookieLoad {
             let growth = counter(&now.load).checked_sub(counter(&before?.load))?;
             Some(growth as f64 / (now.at - before?.at).as_secs_f64())
         };
-        let (mut writes, mut journals) = (Histogram::default(), Histogram::default());
+
+        let mut writes = Histogram::default();
+        let mut journals = Histogram::default();
         let directory = |now: &DirectoryLoad| {
             let mut journal = Histogram::default();
             if let Some(before) =

@@ -98,7 +98,7 @@ impl Tasks {
 fn remaining(survey: &Survey, counts: impl Fn(&LedgerId) -> bool) -> Vec<(Kind, Work)> {
     let Survey { health, ledgers, .. } = survey;
     let rebalances = &health.rebalances;
-    let find = |id: &LedgerId| ledgers.get(id).filter(|_| counts(id));
+    let find = |id: &LedgerId| if counts(id) { ledgers.get(id) } else { None };
     let missing = health.under_replicated.iter().filter_map(|(id, bookies)| {
         find(id).map(|ledger| bookies.iter().map(|bookie| ledger.bytes_on(*bookie)).sum())
     });
@@ -119,8 +119,12 @@ fn remaining(survey: &Survey, counts: impl Fn(&LedgerId) -> bool) -> Vec<(Kind, 
 
 impl Work {
     fn of_ledgers(sizes: impl Iterator<Item = u64>) -> Self {
-        let (bytes, ledgers) =
-            sizes.fold((0_u64, 0), |(sum, count), bytes| (sum.saturating_add(bytes), count + 1));
+        let mut bytes = 0_u64;
+        let mut ledgers = 0;
+        for size in sizes {
+            bytes = bytes.saturating_add(size);
+            ledgers += 1;
+        }
         Self { bytes, ledgers: Some(ledgers), done: None }
     }
 
@@ -148,12 +152,16 @@ impl Task {
     }
 
     fn seconds_left(&self) -> Option<f64> {
-        let ((since, first), (now, last)) = (*self.done.front()?, *self.done.back()?);
-        let speed =
-            last.checked_sub(first).filter(|done| *done > 0)? as f64 / (now - since).as_secs_f64();
-        let is_reliable =
-            self.progress() >= ESTIMATE_PROGRESS_MIN || now - since >= ESTIMATE_TIME_MIN;
-        is_reliable.then(|| self.remaining.total() as f64 / speed)
+        let (since, done_before) = *self.done.front()?;
+        let (now, done_now) = *self.done.back()?;
+        let elapsed = now - since;
+        let is_reliable = self.progress() >= ESTIMATE_PROGRESS_MIN || elapsed >= ESTIMATE_TIME_MIN;
+        if done_now <= done_before || !is_reliable {
+            return None;
+        }
+
+        let speed = (done_now - done_before) as f64 / elapsed.as_secs_f64();
+        Some(self.remaining.total() as f64 / speed)
     }
 }
 

@@ -54,7 +54,8 @@ async fn measure_in(
         journal::create(&*journal_disk, settings.journal)?;
         journal::open(journal_disk, settings, None, &mut |_, _, _| Ok(()))
     });
-    let (appender, mut completions) = opened.await?.0.start(Executor::Threads);
+    let (journal, ..) = opened.await?;
+    let (appender, mut completions) = journal.start(Executor::Threads);
     let append_4_kib_us = append(&appender, &mut completions, SMALL_BYTES, duration).await?;
     let append_256_kib_us = append(&appender, &mut completions, LARGE_BYTES, duration).await?;
     // Closes the journal before its directory is removed.

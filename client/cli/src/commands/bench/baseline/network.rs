@@ -109,8 +109,12 @@ async fn count_echoes(
     let start = Instant::now();
     while start.elapsed() < duration {
         let mut frames = FrameBatch::default();
-        (0..to_send).for_each(|_| frames.push(ECHO, body));
+        for _ in 0..to_send {
+            frames.push(ECHO, body);
+        }
         sender.send_encoded(&mut frames.take()).await?;
+
+        // Each frame that comes back frees a place in the window.
         to_send = 0;
         let mut next = receiver.next().await?;
         while next.is_some() {
@@ -162,7 +166,9 @@ async fn respond(Stream { mut sender, mut receiver }: Stream) -> Result<(), Erro
         if frame.kind == REPEAT {
             let count = (SEND_BYTES / frame.body.len().max(1)).max(1);
             loop {
-                (0..count).for_each(|_| frames.push(REPEAT, &frame.body));
+                for _ in 0..count {
+                    frames.push(REPEAT, &frame.body);
+                }
                 sender.send_encoded(&mut frames.take()).await?;
             }
         }

@@ -94,9 +94,10 @@ pub(super) fn print_pause(in_force: &InForce) -> Result<(), CommandError> {
 pub(super) fn print_dry_run(report: &Report) -> Result<(), CommandError> {
     let is_exact =
         report.gaps.is_empty() && report.unknown_ledgers.is_empty() && !report.risks_loss();
-    let outcome = match is_exact {
-        true => "a recovery would bring back every confirmed record, without a gap",
-        false => "a recovery would succeed, with the gaps and losses that are listed above",
+    let outcome = if is_exact {
+        "a recovery would bring back every confirmed record, without a gap"
+    } else {
+        "a recovery would succeed, with the gaps and losses that are listed above"
     };
     Ok(print_line(format_args!("this was a dry run, and nothing was changed: {outcome}"))?)
 }
@@ -117,21 +118,24 @@ pub(super) fn print_steps(dir: &Path, report: &Report) -> Result<(), CommandErro
         "Start the other members with empty directories and --join. Never start an old directory again.".to_owned(),
         "Let the applications take over their logs, and open their consumers again.".to_owned(),
     ];
-    steps.extend(
-        (!report.in_force.policies.is_empty()).then(|| format!("Retention is paused: {REVIEW}.")),
-    );
+    if !report.in_force.policies.is_empty() {
+        steps.push(format!("Retention is paused: {REVIEW}."));
+    }
+
     print_line("\nnext steps:")?;
-    Ok((1..)
-        .zip(steps)
-        .try_for_each(|(number, step)| print_line(format_args!("{number}. {step}")))?)
+    for (index, step) in steps.iter().enumerate() {
+        print_line(format_args!("{}. {step}", index + 1))?;
+    }
+    Ok(())
 }
 
 /// Prints the number of items and the first ones, unless there are none.
 fn list(title: &str, items: impl IntoIterator<Item = impl Display>) -> Result<(), CommandError> {
     let mut items = items.into_iter();
     let first: Vec<_> = items.by_ref().take(LISTED_MAX).map(|item| item.to_string()).collect();
-    let (count, names) = (first.len() + items.count(), first.join(", "));
+    let count = first.len() + items.count();
     if count > 0 {
+        let names = first.join(", ");
         let more = if count > LISTED_MAX { ", ..." } else { "" };
         print_line(format_args!("{title} ({count}): {names}{more}"))?;
     }
