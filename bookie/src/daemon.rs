@@ -108,6 +108,7 @@ impl Bookie {
         let members = config.metastore.clone();
         let remote = Arc::new(RemoteMetastore::new(&metastore, members, DEFAULT_TIMEOUT));
         let catalog = Catalog::new(Arc::clone(&remote) as Arc<dyn Metastore>);
+
         let (claimed, predecessor, history) =
             claim_directories(&config, options, &metastore, &remote, &catalog).await?;
         let (bookie, OpenedDirectories { directories, store_tasks, monitor }) =
@@ -116,7 +117,8 @@ impl Bookie {
         // This check must come before we serve any request, because a stale directory would report lost entries as
         // absent.
         let (states, writers) =
-            check_directories(&remote, (predecessor, options), process, &directories).await?;
+            check_directories(&remote, predecessor, options, process, &directories).await?;
+
         retention::begin(&catalog).await;
         let client = repair_client(&metastore, &remote, &config);
         let replicas = OwnReplicas {
@@ -131,8 +133,15 @@ impl Bookie {
         let mut maintenance = start_maintenance(&replicas, config.scrub_rate);
         let (failures, unenforced) = watch::channel(Vec::new());
         maintenance.extend(start_repairs(replicas.clone(), failures));
-        let endpoints = (endpoint.clone(), metastore.clone(), catalog.clone());
-        let service = serve_clients(endpoints, replicas.clone(), unenforced, options);
+        let service = serve_clients(
+            endpoint.clone(),
+            metastore.clone(),
+            catalog.clone(),
+            replicas.clone(),
+            unenforced,
+            options,
+        );
+
         let registrar = Registrar {
             metastore: remote,
             bookie: bookie.id,
@@ -147,8 +156,9 @@ impl Bookie {
             started: started_with(&directories, &states),
             directories: directories.clone(),
         };
-        let [(registered, is_registered), (stop_registrar, stop), (stop_batches, last_batches)] =
-            std::array::from_fn(|_| oneshot::channel());
+        let (registered, is_registered) = oneshot::channel();
+        let (stop_registrar, stop) = oneshot::channel();
+        let (stop_batches, last_batches) = oneshot::channel();
         let batches = stale_directories::publish_batches(
             catalog,
             bookie.id,
@@ -227,7 +237,9 @@ impl Bookie {
 
 /// Serves clients, subject to the ACLs.
 async fn serve_clients(
-    (endpoint, metastore, catalog): (Endpoint, Endpoint, Catalog),
+    endpoint: Endpoint,
+    metastore: Endpoint,
+    catalog: Catalog,
     OwnReplicas { directories, writers, history, .. }: OwnReplicas,
     unenforced: watch::Receiver<Vec<UnenforcedPolicy>>,
     options: Options,
@@ -299,8 +311,8 @@ impl Newer {
         name: &'static str,
         task: impl Future<Output = Result<(), Error>> + Send + 'static,
     ) -> Task {
-        let Self { endpoint, error: errors } = self;
-        let (endpoint, errors) = (endpoint.clone(), errors.clone());
+        let endpoint = self.endpoint.clone();
+        let errors = self.error.clone();
         let task = async move {
             if let Err(error) = task.await {
                 tracing::error!(%error, "bookie replaced by another process");
@@ -350,13 +362,13 @@ fn new_ledger_ids(catalog: Catalog) -> NewLedgerId {
 
 fn start_maintenance(replicas: &OwnReplicas, scrub_rate: Option<u64>) -> Vec<Task> {
     let OwnReplicas { client, history, bookie, directories, .. } = replicas;
-    let (catalog, bookie) = (client.catalog(), *bookie);
+    let catalog = client.catalog();
     let mirror = Task::new(
         "catalog mirror",
         tokio::spawn(mirror::run(catalog.clone(), history.clone(), directories.clone())),
     );
     let collection =
-        garbage_collection::run(catalog.clone(), history.clone(), bookie, directories.clone());
+        garbage_collection::run(catalog.clone(), history.clone(), *bookie, directories.clone());
     let mut tasks = vec![mirror, Task::new("garbage collection", tokio::spawn(collection))];
     for (store, free_space) in directories.stores_with_free_space() {
         let compaction = compaction::run(store.clone(), free_space);
@@ -388,7 +400,9 @@ fn repair_client(metastore: &Endpoint, remote: &RemoteMetastore, config: &Config
             .with_unconfirmed_bytes(REPAIR_BUDGET_BYTES)
             .with_backlog_bytes(REPAIR_BUDGET_BYTES),
     );
-    config.rack.iter().for_each(|rack| client.set_rack(rack.clone()));
+    if let Some(rack) = &config.rack {
+        client.set_rack(rack.clone());
+    }
     client
 }
 
@@ -403,7 +417,8 @@ fn start_repairs(
     let checks = replica_checks::run(replicas.clone(), awaiting);
     let retention = retention::run(client, planner.roster.clone(), bookie, unenforced);
     let placement = placement::run(planner.clone(), bookie);
-    let (claims, (abandon, abandoned)) = (Claims::default(), mpsc::channel(ABANDONED_PULLS_MAX));
+    let claims = Claims::default();
+    let (abandon, abandoned) = mpsc::channel(ABANDONED_PULLS_MAX);
     let pulls = pulls::run(replicas.clone(), planner.clone(), claims.clone(), abandon);
     let removal = moved_replicas::run(replicas.clone(), claims, abandoned);
     let operator = read_only::run(planner.roster.clone(), bookie, directories);

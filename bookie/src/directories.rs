@@ -135,6 +135,7 @@ impl LedgerDirectories {
         for error in &unavailable {
             tracing::error!(%error, "directory unavailable: refusing new ledgers");
         }
+
         let open: Arc<[OpenDirectory]> = open.into();
         let by_operator = watch::Sender::new(false);
         let wanted = by_operator.subscribe();
@@ -144,6 +145,7 @@ impl LedgerDirectories {
         monitor.measure_space().await;
         let read_only = monitor.read_only();
         let space = monitor.space();
+
         let (monitored, ended) = oneshot::channel();
         let directories = Self(Arc::new(Shared {
             open,
@@ -172,15 +174,15 @@ impl LedgerDirectories {
         ledger: impl Into<LedgerIdentity>,
     ) -> Result<LedgerStore, Refusal> {
         let ledger = ledger.into();
-        let store = match self.is_single() {
-            true => self.ledger_store(0, None),
-            false => {
-                let assignment = self.0.assignments.lock().hold(ledger.id);
-                let number = *assignment.get_or_try_init(|| self.find_or_choose(ledger.id)).await?;
-                self.ledger_store(number, Some(assignment))
-            }
+        let store = if self.is_single() {
+            self.ledger_store(0, None)
+        } else {
+            let assignment = self.0.assignments.lock().hold(ledger.id);
+            let number = *assignment.get_or_try_init(|| self.find_or_choose(ledger.id)).await?;
+            self.ledger_store(number, Some(assignment))
         };
-        store.verify(ledger).await.map(|()| store)
+        store.verify(ledger).await?;
+        Ok(store)
     }
 
     /// Returns the store of a ledger, to read there. An unknown ledger has none: any healthy store
@@ -193,7 +195,8 @@ impl LedgerDirectories {
     ) -> Result<LedgerStore, Refusal> {
         let ledger = ledger.into();
         let store = self.find_by_id(ledger.id).await?;
-        store.verify(ledger).await.map(|()| store)
+        store.verify(ledger).await?;
+        Ok(store)
     }
 
     async fn find_by_id(&self, ledger: LedgerId) -> Result<LedgerStore, Refusal> {
@@ -263,9 +266,14 @@ impl LedgerDirectories {
     pub(crate) async fn fence_writers_below(&self, first: LedgerId) -> Result<(), Refusal> {
         let fencing = self.stores().map(|store| store.fence_writers_below(first));
         let fenced = join_all(fencing.map(|fencing| timeout(RESPONSE_TIMEOUT, fencing))).await;
-        let late =
-            || Refusal::Unknown("a disk has not finished the adds before the fence".to_owned());
-        fenced.into_iter().try_for_each(|fenced| fenced.map_err(|_| late())?)
+        for outcome in fenced {
+            let Ok(result) = outcome else {
+                let why = "a disk has not finished the adds before the fence";
+                return Err(Refusal::Unknown(why.to_owned()));
+            };
+            result?;
+        }
+        Ok(())
     }
 
     /// Sets whether writers are refused because an operator wants that.

@@ -63,10 +63,10 @@ impl Error {
         if unavailable.len() == 1 {
             return unavailable.remove(0);
         }
-        let errors: Vec<_> = unavailable.iter().map(ToString::to_string).collect();
-        match errors.is_empty() {
-            true => Self::NoDirectory("none was specified".to_owned()),
-            false => Self::NoDirectory(errors.join("; ")),
+        if unavailable.is_empty() {
+            return Self::NoDirectory("none was specified".to_owned());
         }
+        let errors: Vec<_> = unavailable.iter().map(ToString::to_string).collect();
+        Self::NoDirectory(errors.join("; "))
     }
 }

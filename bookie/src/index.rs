@@ -134,13 +134,16 @@ impl Index {
             // We write the rows of ledgers and entries before those of segments, because they determine how the live
             // bytes of each segment change.
             let mut delta = LiveBytesDelta::default();
-            checkpoint.corrupt.iter().for_each(|segment| delta.pin_corrupt(*segment));
+            for segment in &checkpoint.corrupt {
+                delta.pin_corrupt(*segment);
+            }
             let mut ledgers = tables.open_table(LEDGERS)?;
             for (id, ledger) in &checkpoint.ledgers {
                 rows::set_ledger(&mut ledgers, *id, ledger, &mut delta)?;
             }
             let highest = ledgers.last()?.map_or(0, |(id, _)| id.value());
             self.0.ledgers_end.fetch_max(highest.saturating_add(1), Ordering::SeqCst);
+
             let mut table = tables.open_table(LOCATIONS)?;
             for ledger in &checkpoint.emptied {
                 location_rows::remove(&mut table, *ledger, &mut delta)?;
@@ -268,7 +271,9 @@ impl Index {
             let mut last = None;
             loop {
                 let locations = self.locations(ledger, last, LOCATIONS_AT_ONCE)?;
-                locations.iter().for_each(|(entry, location)| visit(ledger, *entry, *location));
+                for &(entry, location) in &locations {
+                    visit(ledger, entry, location);
+                }
                 last = locations.last().map(|(entry, _)| *entry);
                 if locations.len() < LOCATIONS_AT_ONCE {
                     break;

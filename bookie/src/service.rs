@@ -128,11 +128,10 @@ type Served = Result<(), inkfast_wire::Error>;
 impl BookieService {
     pub(crate) fn new(directories: LedgerDirectories, access: LedgerAccess) -> Self {
         let unsent = Arc::new(UnsentBudget::new());
-        let (writers, clients) = Default::default();
         Self {
             directories,
-            writers,
-            clients,
+            writers: Writers::default(),
+            clients: Connected::default(),
             access,
             unsent,
             is_standby: false,
@@ -168,9 +167,10 @@ impl BookieService {
         let request: Fence = decode(request)?;
         let identity = request.parse()?;
         // A client that deletes a ledger needs its status and must fence it, so the delete permission is enough here.
-        let store = match request.fence {
-            true => self.fenced_store(identity, &[Right::Write, Right::Delete]).await?,
-            false => self.store_for(identity, &[Right::Read, Right::Delete]).await?,
+        let store = if request.fence {
+            self.fenced_store(identity, &[Right::Write, Right::Delete]).await?
+        } else {
+            self.store_for(identity, &[Right::Read, Right::Delete]).await?
         };
         let ledger = identity.id;
         // We check this before we read the status. A refill may end in between, and we would then take a status from
@@ -179,7 +179,8 @@ impl BookieService {
         // Even a bookie that may have lost entries can give a safe last add confirmed if the writer has reconnected:
         // all entries before `resumed_at` are confirmed, and the later ones were sent to the current disk.
         let resumed_at =
-            self.writers.resumes_at(ledger).filter(|_| may_miss_entries && !request.fence);
+            if may_miss_entries && !request.fence { self.writers.resumes_at(ledger) } else { None };
+
         let status = store.status(ledger).await?;
         tracing::debug!(%ledger, fenced = status.fenced, "ledger status read");
         let last_add_confirmed =

@@ -152,13 +152,14 @@ impl Store {
         let index_bytes = memory.index_bytes;
         let mut opened = executor.run(move || replay::open(opening, journal, index_bytes)).await?;
         let report = mem::take(&mut opened.report);
+
         let refuses_all = opened.durable.omission.is_some_and(|omission| omission.concerns_all());
         let (index_sender, index) = watch::channel(Some(opened.index.clone()));
         let (omission_sender, omission) = watch::channel(opened.durable.omission);
         let (read_only_sender, read_only) = watch::channel(refuses_all);
-        let [writers_fenced_below, durable_batch] = <[Arc<AtomicU64>; 2]>::default();
+        let writers_fenced_below = Arc::new(AtomicU64::new(0));
+        let durable_batch = Arc::new(AtomicU64::new(opened.durable.position.sequence));
         let limbo = Arc::<Limbo>::default();
-        durable_batch.store(opened.durable.position.sequence, Ordering::Relaxed);
         let supervisor = Supervisor {
             disk,
             journal,
@@ -176,6 +177,7 @@ impl Store {
             },
             new_ledger_id,
         };
+
         let (commands, received) = mpsc::channel(COMMANDS_MAX);
         let task = tokio::spawn(supervisor.run(opened, received));
         let store = Self {
@@ -214,12 +216,15 @@ impl Store {
         let shared = u32::try_from(bytes.min(SHARE_BYTES)).unwrap_or(u32::MAX);
         let shared =
             Arc::clone(&share.0).acquire_many_owned(shared).await.map_err(|_| stopped())?;
+
         // Requests that exceed the whole budget wait until all of it is free.
         let bytes = u32::try_from(bytes.min(self.budget_bytes)).unwrap_or(u32::MAX);
         // We time only adds with entries: a last add confirmed alone does not wait for the disk.
-        let timer = adds.iter().any(|add| add.entries.is_some()).then(|| self.metrics.start_add());
+        let has_entries = adds.iter().any(|add| add.entries.is_some());
+        let timer = has_entries.then(|| self.metrics.start_add());
         let budget = Arc::clone(&self.budget).acquire_many_owned(bytes).await;
         let budget = Arc::new((budget.map_err(|_| stopped())?, shared, timer));
+
         let slot = self.commands.reserve().await.map_err(|_| stopped())?;
         self.metrics.count_added(adds.iter().flat_map(AddRequest::runs));
         slot.send(Command::Add { adds: mem::take(adds), outcomes: outcomes.clone(), budget });
@@ -283,7 +288,8 @@ impl Store {
     pub(crate) async fn presence(&self, ledger: LedgerId) -> Result<Presence, Refusal> {
         let unsure = self.ask(|reply| Command::Presence { ledger, reply }).await?;
         let Some((index, unindexed)) = unsure else { return Ok(Presence::Present) };
-        Ok(self.indexed(index, ledger).await?.map_or(unindexed, |_| Presence::Present))
+        let is_indexed = self.indexed(index, ledger).await?.is_some();
+        Ok(if is_indexed { Presence::Present } else { unindexed })
     }
 
     async fn indexed(
@@ -291,10 +297,10 @@ impl Store {
         index: Index,
         ledger: LedgerId,
     ) -> Result<Option<StoredLedger>, Refusal> {
-        match index.may_have(ledger) {
-            true => self.query(index, move |index| index.ledger(ledger)).await,
-            false => Ok(None),
+        if !index.may_have(ledger) {
+            return Ok(None);
         }
+        self.query(index, move |index| index.ledger(ledger)).await
     }
 
     /// Follows the progress of a ledger, which need not exist yet. The channel ends with the store.

@@ -69,6 +69,7 @@ impl Fetcher {
         let slots = if range_bytes(&known.value, &range) > SMALL_BYTES { RANGES_MAX } else { 1 };
         // The semaphore is never closed, so this cannot fail.
         let _slots = self.slots.acquire_many(slots).await;
+
         // The reader must fail quickly if an entry has no readable replica, so that it does not hold up other ledgers.
         let reader =
             self.client.reader(known.clone()).without_patience().for_replica(place, self.bookie);
@@ -78,11 +79,12 @@ impl Fetcher {
         let mut entries = pin!(reader.read(range));
         let mut transfer = Transfer::new(self.client.bookies(), self.bookie, session);
         let mut is_read = false;
+
         while !(is_read && transfer.are_written()) {
             tokio::select! {
                 took = transfer.written() => self.pace.on_written(took?),
-                entry = entries.next(), if !is_read && transfer.has_room() => match entry.transpose()? {
-                    Some(entry) => self.pace.take(transfer.send(entry)).await,
+                entry = entries.next(), if !is_read && transfer.has_room() => match entry {
+                    Some(entry) => self.pace.take(transfer.send(entry?)).await,
                     None => is_read = true,
                 }
             }
@@ -104,6 +106,7 @@ impl Fetcher {
             }
             None => return Ok(plain),
         };
+
         let link = match &ledger.log {
             Some(log) => self.link(log, ledger.ledger).await?,
             None => None,
@@ -111,6 +114,7 @@ impl Fetcher {
         if link.is_some() != ledger.log.is_some() {
             return Ok(plain);
         }
+
         let label = Some(LedgerLabel::new(ledger, link));
         let fragment =
             FragmentDescriptor { label, ..FragmentDescriptor::new(ledger.replication, fragment) };
@@ -123,7 +127,9 @@ impl Fetcher {
             return Ok(Some(link));
         }
         let Some(log) = self.client.catalog().log(name).await? else { return Ok(None) };
-        let (link, mut logs) = (log.value.link_of(ledger), self.logs.lock());
+        let link = log.value.link_of(ledger);
+
+        let mut logs = self.logs.lock();
         if logs.len() == LOGS_MAX {
             logs.clear();
         }
@@ -143,6 +149,7 @@ pub(super) async fn next_missing(
     let entries_max = RANGE_BYTES / range_bytes(ledger, &(span.first..=span.first)).max(1);
     let due = span.entries(ledger.replication, span.first);
     let mut due = due.filter(|entry| !lost.contains(*entry)).peekable();
+
     let mut range: Option<RangeInclusive<EntryId>> = None;
     while due.peek().is_some() {
         let missing = store.missing(ledger.ledger, due.by_ref().take(STEP_ENTRIES).collect()).await;
@@ -164,12 +171,17 @@ pub(super) async fn next_missing(
 /// Returns about how many bytes a range within one fragment has.
 pub(super) fn range_bytes(ledger: &LedgerMetadata, range: &RangeInclusive<EntryId>) -> u64 {
     let fragment = ledger.fragment_of(*range.start());
-    let last =
-        ledger.fixed_fragments().find(|(it, _)| it.first == fragment.first).and_then(|it| it.1);
-    let count = last.map(|last| last.get() - fragment.first.get() + 1);
-    let entry_bytes =
-        count.map_or(ENTRY_BYTES_GUESS, |count| ledger.payload_bytes(fragment) / count);
-    (range.end().get() - range.start().get() + 1).saturating_mul(entry_bytes.max(1))
+    let fixed = ledger.fixed_fragments().find(|(fixed, _)| fixed.first == fragment.first);
+    let entry_bytes = match fixed {
+        Some((_, Some(last))) => {
+            let fragment_entries = last.get() - fragment.first.get() + 1;
+            ledger.payload_bytes(fragment) / fragment_entries
+        }
+        _ => ENTRY_BYTES_GUESS,
+    };
+
+    let range_entries = range.end().get() - range.start().get() + 1;
+    range_entries.saturating_mul(entry_bytes.max(1))
 }
 
 pub(super) fn not_examined(ledger: LedgerId, refusal: &Refusal) -> Error {

@@ -108,10 +108,16 @@ impl Collector {
             (page, _) = self.catalog.deleted_ledgers(Some(last)).await.map_err(error)?;
         }
         self.check_complete()?;
-        if collected.is_none_or(|(_, at)| at.elapsed() >= LATE_MAX)
-            && let Some((upto, _)) = collected.replace((read_at, Instant::now()))
-        {
-            self.remove_records(upto).await.map_err(error)?;
+
+        // An entry may arrive up to `LATE_MAX` after its ledger was deleted. So a deletion record is given up only when
+        // a second round, at least that much later, has collected the ledger again.
+        match *collected {
+            None => *collected = Some((read_at, Instant::now())),
+            Some((earlier_revision, reached_at)) if reached_at.elapsed() >= LATE_MAX => {
+                *collected = Some((read_at, Instant::now()));
+                self.remove_records(earlier_revision).await.map_err(error)?;
+            }
+            Some(_) => {}
         }
         Ok(())
     }
@@ -131,10 +137,10 @@ impl Collector {
 
     /// Fails if a store was skipped, after the others were collected.
     fn check_complete(&self) -> Result<(), String> {
-        match self.has_skipped_store.swap(false, Ordering::Relaxed) {
-            true => Err("a data directory has failed or timed out".to_owned()),
-            false => Ok(()),
+        if self.has_skipped_store.swap(false, Ordering::Relaxed) {
+            return Err("a data directory has failed or timed out".to_owned());
         }
+        Ok(())
     }
 
     async fn collect(&self, deleted: &[DeletedLedger]) -> Result<(), String> {
@@ -165,15 +171,22 @@ impl Collector {
     /// ledger, or would still take some.
     async fn due(&self, deleted: &[DeletedLedger]) -> Vec<DeletedLedger> {
         let ledgers: Vec<LedgerId> = deleted.iter().map(|deleted| deleted.ledger).collect();
-        let (mut due, mut kept) = (BTreeSet::new(), BTreeSet::new());
+        let mut due = BTreeSet::new();
+        let mut kept = BTreeSet::new();
         for store in self.directories.stores() {
             let live = BTreeSet::from_iter(self.live_ledgers(store, ledgers.clone()).await);
-            let live = deleted.iter().filter(|it| live.contains(&it.ledger));
-            for (ledger, is_same) in join_all(live.map(|it| self.is_same(store, it))).await {
-                if is_same { &mut due } else { &mut kept }.insert(ledger);
+            let live_deletions = deleted.iter().filter(|deletion| live.contains(&deletion.ledger));
+            let comparisons = live_deletions.map(|deletion| self.is_same(store, deletion));
+            for (ledger, is_same) in join_all(comparisons).await {
+                if is_same {
+                    due.insert(ledger);
+                } else {
+                    kept.insert(ledger);
+                }
             }
         }
         due.retain(|ledger| !kept.contains(ledger));
+
         for DeletedLedger { ledger, bookies, .. } in deleted {
             if bookies.contains(&self.bookie) && self.is_absent(*ledger).await {
                 due.insert(*ledger);
@@ -205,8 +218,8 @@ impl Collector {
     /// Returns whether the bookie certainly has no record of a ledger, not even its tombstone.
     /// While that is uncertain, the writer of the ledger is refused anyway.
     async fn is_absent(&self, ledger: LedgerId) -> bool {
-        let presence = async { self.directories.find(ledger).await?.presence(ledger).await };
-        presence.await == Ok(Presence::Absent)
+        let Ok(store) = self.directories.find(ledger).await else { return false };
+        store.presence(ledger).await == Ok(Presence::Absent)
     }
 
     async fn delete(&self, ledgers: Vec<LedgerId>) -> Result<(), Refusal> {

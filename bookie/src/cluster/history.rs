@@ -33,9 +33,15 @@ struct Shared {
     catalog: Catalog,
     disks: Mutex<Vec<Arc<dyn Disk>>>,
     executor: Executor,
-    /// The latest state that the bookie has seen, and the latest history that has passed.
-    known: Mutex<(HistoryPoint, History)>,
+    known: Mutex<Known>,
     is_refusing: watch::Sender<bool>,
+}
+
+struct Known {
+    /// The latest state that the bookie has seen.
+    seen: HistoryPoint,
+    /// The latest history that has passed the check.
+    verified: History,
 }
 
 impl HistoryCheck {
@@ -45,14 +51,19 @@ impl HistoryCheck {
         disks: Vec<Arc<dyn Disk>>,
         executor: Executor,
     ) -> Self {
-        let read = disks.clone();
-        let seen =
-            executor.run(move || read.iter().filter_map(|it| mirror_file::point(&**it)).max());
-        let known = Mutex::new((seen.await.unwrap_or_default(), History::default()));
-        let (catalog, is_refusing) =
-            (Catalog::new(Arc::clone(&metastore)), watch::Sender::new(false));
-        let disks = Mutex::new(disks);
-        Self(Arc::new(Shared { metastore, catalog, disks, executor, known, is_refusing }))
+        let mirror_disks = disks.clone();
+        let newest_point =
+            move || mirror_disks.iter().filter_map(|disk| mirror_file::point(&**disk)).max();
+        let seen = executor.run(newest_point).await.unwrap_or_default();
+
+        Self(Arc::new(Shared {
+            catalog: Catalog::new(Arc::clone(&metastore)),
+            metastore,
+            disks: Mutex::new(disks),
+            executor,
+            known: Mutex::new(Known { seen, verified: History::default() }),
+            is_refusing: watch::Sender::new(false),
+        }))
     }
 
     /// Sets the directories that record a rollback, once the new ones are formatted.
@@ -64,18 +75,21 @@ impl HistoryCheck {
     pub(crate) async fn verify(&self) -> Result<History, Error> {
         // We take `seen` before the read. The mirror may advance during the read, and the response would then look like
         // a rollback.
-        let seen = self.0.known.lock().0;
+        let seen = self.0.known.lock().seen;
         let history = self.0.catalog.history().await?;
         let is_lacking = !history.includes(seen);
         if !is_lacking && !history.is_rolled_back {
             let mut known = self.0.known.lock();
-            if history.point() >= known.1.point() {
-                *known = (known.0.max(history.point()), history.clone());
+            if history.point() >= known.verified.point() {
+                known.seen = known.seen.max(history.point());
+                known.verified = history.clone();
             }
-            self.0.is_refusing.send_if_modified(std::mem::take);
+            self.set_refusing(false);
             return Ok(history);
         }
-        if self.0.is_refusing.send_if_modified(|it| !std::mem::replace(it, true)) {
+
+        let has_begun_refusing = self.set_refusing(true);
+        if has_begun_refusing {
             tracing::error!(?seen, found = ?history.point(), "{ROLLED_BACK}");
         }
         self.remember(seen, is_lacking).await;
@@ -85,17 +99,29 @@ impl HistoryCheck {
         Err(Error::Invalid(ROLLED_BACK.to_owned()))
     }
 
+    /// Publishes whether the bookie refuses the metastore, and returns whether that has changed.
+    fn set_refusing(&self, is_refusing: bool) -> bool {
+        self.0.is_refusing.send_if_modified(|published| {
+            let has_changed = *published != is_refusing;
+            *published = is_refusing;
+            has_changed
+        })
+    }
+
     /// Like [`verify`](Self::verify), for a probe whose client is waiting.
     pub(crate) async fn verify_in_time(&self) -> Result<History, String> {
-        let verified = timeout(READ_TIMEOUT, self.verify()).await;
-        let late = |_| "cannot compare the metastore with the mirror: it has timed out".to_owned();
-        verified.map_err(late)?.map_err(|error| error.to_string())
+        match timeout(READ_TIMEOUT, self.verify()).await {
+            Ok(verified) => verified.map_err(|error| error.to_string()),
+            Err(_) => {
+                Err("cannot compare the metastore with the mirror: it has timed out".to_owned())
+            }
+        }
     }
 
     /// Refuses a session unless its ledger is from the history that the bookie follows. This asks the metastore only
     /// about an era that is new to the bookie. Recoveries, repairs and earlier releases name no era.
     pub(crate) async fn admit(&self, era: u64) -> Result<(), Refusal> {
-        let is_known = era == 0 || self.0.known.lock().1.has_era(era);
+        let is_known = era == 0 || self.0.known.lock().verified.has_era(era);
         if is_known && !*self.0.is_refusing.borrow() {
             return Ok(());
         }
@@ -106,8 +132,8 @@ impl HistoryCheck {
 
     /// Notes a state that the mirror has reached.
     pub(crate) fn on_mirrored(&self, point: HistoryPoint) {
-        let seen = &mut self.0.known.lock().0;
-        *seen = point.max(*seen);
+        let mut known = self.0.known.lock();
+        known.seen = point.max(known.seen);
     }
 
     /// Watches whether the bookie refuses the metastore.
@@ -117,9 +143,10 @@ impl HistoryCheck {
 
     /// Describes what the bookie has last heard from the metastore.
     pub(crate) fn describe(&self) -> String {
-        match *self.0.is_refusing.borrow() {
-            true => ROLLED_BACK.to_owned(),
-            false => self.0.metastore.describe_members(),
+        if *self.0.is_refusing.borrow() {
+            ROLLED_BACK.to_owned()
+        } else {
+            self.0.metastore.describe_members()
         }
     }
 
@@ -127,13 +154,20 @@ impl HistoryCheck {
     /// first verdict since a restore counts. A bookie that has followed a rolled-back metastore would otherwise take
     /// the original members for a rollback when they return, because they lack what it has seen.
     async fn remember(&self, seen: HistoryPoint, is_original: bool) {
-        let mut files = [FOLLOWED_ROLLBACK, REFUSED_ROLLBACK];
-        files.rotate_left(usize::from(is_original));
+        let (verdict, opposite) = if is_original {
+            (REFUSED_ROLLBACK, FOLLOWED_ROLLBACK)
+        } else {
+            (FOLLOWED_ROLLBACK, REFUSED_ROLLBACK)
+        };
         let disks = self.0.disks.lock().clone();
         for disk in disks {
-            let write = move || match files.iter().any(|it| it.read(&*disk) > seen.first_ledger) {
-                true => Ok(()),
-                false => files[0].raise(&*disk, seen.revision),
+            let write = move || {
+                let has_verdict = verdict.read(&*disk) > seen.first_ledger
+                    || opposite.read(&*disk) > seen.first_ledger;
+                if has_verdict {
+                    return Ok(());
+                }
+                verdict.raise(&*disk, seen.revision)
             };
             if let Err(error) = self.0.executor.run(write).await {
                 tracing::warn!(%error, "cannot record the rollback of the metastore");

@@ -41,6 +41,7 @@ async fn write_one(
     directories: &LedgerDirectories,
 ) -> Result<(), String> {
     let began_in = verify(check, |_| true).await?;
+
     // We prefer a writable directory, but write the mirror even if all are low on space. That is when operators add
     // bookies, and a restore must know those bookies.
     let directory = directories.open_directories().min_by_key(|it| it.is_read_only());
@@ -48,7 +49,9 @@ async fn write_one(
     let failed = |error| format!("cannot write to {}: {error}", directory.path().display());
     directories.follow_restore(&began_in, directory.path()).await.map_err(failed)?;
     let mut writer = directory.on_disk(MirrorWriter::create).await.map_err(failed)?;
-    let (mut feed, mut mirrored) = (catalog.mirror(), History::default());
+
+    let mut feed = catalog.mirror();
+    let mut mirrored = History::default();
     while !writer.is_bloated()
         && let Some(batch) = feed.next().await.map_err(|error| error.to_string())?
     {
@@ -58,12 +61,16 @@ async fn write_one(
         if history.point().first_ledger != began_in.point().first_ledger {
             break;
         }
+
         batch.advance(&mut mirrored);
-        let (revision, is_small) = (batch.revision, batch.encoded_len() < BACKLOG_BYTES);
-        writer = directory
-            .on_disk(move |_| writer.append(&batch).map(|()| writer))
-            .await
-            .map_err(failed)?;
+        let revision = batch.revision;
+        let is_small = batch.encoded_len() < BACKLOG_BYTES;
+        let append = move |_| {
+            writer.append(&batch)?;
+            Ok(writer)
+        };
+        writer = directory.on_disk(append).await.map_err(failed)?;
+
         if revision > 0 {
             check.on_mirrored(mirrored.point());
             directories.set_mirrored(Some(revision));

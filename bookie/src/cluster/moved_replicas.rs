@@ -36,7 +36,27 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) struct Claims(Arc<Mutex<BTreeSet<LedgerId>>>);
 
 /// A member of the [`Claims`], until this is dropped.
-pub(super) struct Claim(Claims, LedgerId);
+pub(super) struct Claim {
+    claims: Claims,
+    ledger: LedgerId,
+}
+
+/// What happens to the replica of a ledger that has left this bookie.
+enum Decision {
+    Keep,
+    /// The ledger is judged again in the next round.
+    Retry,
+    Erase {
+        bytes: u64,
+        guards: Guards,
+    },
+}
+
+/// Keeps pulls and repairs away from a ledger while its entries are erased.
+struct Guards {
+    _claim: Claim,
+    _refused_repairs: Box<dyn Send + Sync>,
+}
 
 struct Removal {
     replicas: OwnReplicas,
@@ -92,7 +112,11 @@ pub(crate) async fn run(
 impl Claims {
     /// Claims a ledger, unless it is claimed.
     fn claim(&self, ledger: LedgerId) -> Option<Claim> {
-        self.0.lock().insert(ledger).then(|| Claim(self.clone(), ledger))
+        let mut claimed = self.0.lock();
+        if !claimed.insert(ledger) {
+            return None;
+        }
+        Some(Claim { claims: self.clone(), ledger })
     }
 
     /// Claims a ledger as soon as it is free.
@@ -109,7 +133,7 @@ impl Claims {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        self.0.0.lock().remove(&self.1);
+        self.claims.0.lock().remove(&self.ledger);
     }
 }
 
@@ -125,9 +149,10 @@ impl Removal {
                 }
                 Ok::<_, Failure>(())
             };
-            let removed = removed.await.inspect_err(
-                |error| tracing::warn!(%error, "cannot remove moved replicas, retrying"),
-            );
+            let removed = removed.await;
+            if let Err(error) = &removed {
+                tracing::warn!(%error, "cannot remove moved replicas, retrying");
+            }
             self.must_scan[number] = removed.is_err();
         }
     }
@@ -137,7 +162,9 @@ impl Removal {
         let needed = self.replicas.client.catalog().all_ledgers_of(self.replicas.bookie).await?;
         // The scan reads the index, so we first write the latest entries to it with a checkpoint.
         store.checkpoint().await?;
-        let (mut unneeded, mut after) = (Vec::new(), None);
+
+        let mut unneeded = Vec::new();
+        let mut after = None;
         loop {
             let (found, last) = store.ledgers_with_entries(after).await?;
             unneeded.extend(found.into_iter().filter(|it| needed.binary_search(it).is_err()));
@@ -148,54 +175,80 @@ impl Removal {
         }
     }
 
+    /// Decides whether a store's entries of a ledger may be erased now.
+    async fn judge(&self, store: &Store, ledger: LedgerId) -> Result<Decision, Failure> {
+        let catalog = self.replicas.client.catalog();
+        let erasure = match catalog.judge_erasure(self.replicas.bookie, ledger).await? {
+            Verdict::Keep => return Ok(Decision::Keep),
+            Verdict::Wait => return Ok(Decision::Retry),
+            Verdict::Erase(erasure) => erasure,
+        };
+        let metadata = &*erasure.ledger;
+        match store.verify(metadata.into()).await {
+            Err(Refusal::OtherWriter) => return Ok(Decision::Keep),
+            verified => verified?,
+        }
+
+        let Some(claim) = self.claims.claim(ledger) else { return Ok(Decision::Retry) };
+        let refused_repairs = self.replicas.writers.refuse_repairs(ledger);
+        let guards = Guards { _claim: claim, _refused_repairs: Box::new(refused_repairs) };
+        if !catalog.confirm_erasure(&erasure).await? {
+            return Ok(Decision::Retry);
+        }
+
+        let bytes =
+            metadata.fragments.iter().map(|fragment| metadata.payload_bytes(fragment)).sum();
+        Ok(Decision::Erase { bytes, guards })
+    }
+
+    /// Erases a store's entries of those among `ledgers` whose replicas are spare.
     async fn remove(&mut self, store: &Store, mut ledgers: Vec<LedgerId>) -> Result<(), Failure> {
         if ledgers.is_empty() {
             return Ok(());
         }
-        let Self { replicas: OwnReplicas { client, bookie, writers, history, .. }, claims, .. } =
-            &*self;
-        let catalog = client.catalog();
-        let first = catalog.first_ledger_since_restore().await?;
+        let first = self.replicas.client.catalog().first_ledger_since_restore().await?;
         ledgers.retain(|ledger| Some(*ledger) >= first);
-        let judged = stream::iter(ledgers).map(|ledger| async move {
-            let erasure = match catalog.judge_erasure(*bookie, ledger).await? {
-                Verdict::Keep => return Ok(None),
-                Verdict::Wait => return Ok(Some((ledger, None))),
-                Verdict::Erase(erasure) => erasure,
-            };
-            match store.verify((&*erasure.ledger).into()).await {
-                Err(Refusal::OtherWriter) => return Ok(None),
-                verified => verified?,
-            }
-            let Some(claim) = claims.claim(ledger) else { return Ok(Some((ledger, None))) };
-            let guards = (claim, writers.refuse_repairs(ledger));
-            let is_confirmed = catalog.confirm_erasure(&erasure).await?;
-            Ok::<_, Failure>(Some((ledger, is_confirmed.then_some((erasure.ledger, guards)))))
+
+        let removal = &*self;
+        let judging = stream::iter(ledgers).map(|ledger| async move {
+            removal.judge(store, ledger).await.map(|decision| (ledger, decision))
         });
-        let outcomes: Vec<_> = judged.buffer_unordered(REQUESTS_MAX).try_collect().await?;
+        let decisions: Vec<_> = judging.buffer_unordered(REQUESTS_MAX).try_collect().await?;
+
         // The metastore may have been restored or rolled back meanwhile.
-        let first = LedgerId::new(history.verify().await?.point().first_ledger);
-        let (mut ledgers, mut guards, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for (id, confirmed) in outcomes.into_iter().flatten().filter(|(id, _)| Some(*id) >= first) {
-            let Some((ledger, guard)) = confirmed else {
-                self.departed.insert(id);
+        let history = self.replicas.history.verify().await?;
+        let first = LedgerId::new(history.point().first_ledger);
+        let mut ledgers = Vec::new();
+        let mut held_guards = Vec::new();
+        let mut moved_bytes = 0;
+        for (ledger, decision) in decisions {
+            if Some(ledger) < first {
                 continue;
-            };
-            bytes += ledger.fragments.iter().map(|it| ledger.payload_bytes(it)).sum::<u64>();
-            ledgers.push(id);
-            guards.push(guard);
+            }
+            match decision {
+                Decision::Keep => {}
+                Decision::Retry => {
+                    self.departed.insert(ledger);
+                }
+                Decision::Erase { bytes, guards } => {
+                    ledgers.push(ledger);
+                    held_guards.push(guards);
+                    moved_bytes += bytes;
+                }
+            }
         }
         if ledgers.is_empty() {
             return Ok(());
         }
+
         let count = ledgers.len();
         if let Err(refusal) = store.remove_entries(ledgers).await {
             // The removal may still take effect despite the error. We leak the guards, so that no move relies on these
             // entries before the bookie restarts.
-            mem::forget(guards);
+            mem::forget(held_guards);
             return Err(refusal.into());
         }
-        store.note_moved(bytes);
+        store.note_moved(moved_bytes);
         tracing::info!(ledgers = count, "removed replicas that were moved to other bookies");
         Ok(())
     }

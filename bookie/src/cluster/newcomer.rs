@@ -70,9 +70,10 @@ impl NewBookie<'_> {
                 _ => down.push((bookie, has_name)),
             }
         }
+
         for (bookie, has_name) in down {
             let last = self.catalog.last_registration(bookie).await?.unwrap_or_default();
-            let is_here = has_name && !is_name_shared || !self.shared_addresses(&last).is_empty();
+            let is_here = (has_name && !is_name_shared) || !self.shared_addresses(&last).is_empty();
             if is_here && !self.catalog.ledgers_of(bookie, None).await?.is_empty() {
                 return Err(self.refuse(bookie, &last));
             }
@@ -81,9 +82,10 @@ impl NewBookie<'_> {
     }
 
     fn refuse(&self, bookie: BookieId, last: &Registration) -> Error {
-        let place = match last.addresses.is_empty() {
-            true => format!("named '{}'", self.name),
-            false => format!("last seen at {}", last.addresses.join(", ")),
+        let place = if last.addresses.is_empty() {
+            format!("named '{}'", self.name)
+        } else {
+            format!("last seen at {}", last.addresses.join(", "))
         };
         let why = format!(
             "the directory is empty, but bookie {bookie} ({place}) is down and stores ledgers. If \

@@ -68,7 +68,8 @@ impl OwnReplicas {
         known: &VersionedLedger,
         end: EntryId,
     ) -> Result<Completion, Error> {
-        let (catalog, ledger) = (self.client.catalog(), known.value.ledger);
+        let catalog = self.client.catalog();
+        let ledger = known.value.ledger;
         let Some(mut record) = catalog.replica_record(self.bookie, ledger).await? else {
             return Ok(Completion::Final);
         };
@@ -81,6 +82,7 @@ impl OwnReplicas {
             }
             found => found.map_err(|refusal| not_examined(ledger, &refusal))?,
         };
+
         let refill_end = known.value.refill_end(self.bookie, self.writers.resumes_at(ledger));
         let end = end.max(refill_end.unwrap_or_else(|| known.value.last_fragment().first));
         let awaits_end = refill_end.is_none() && store.limbo().contains(ledger);
@@ -94,18 +96,22 @@ impl OwnReplicas {
             catalog.mark_replica(self.bookie, ledger).await?;
             return Err(error);
         }
+
         let is_closed = known.value.entry_count().is_some();
-        if let Some(confirmed) = refill_end.and_then(EntryId::previous).filter(|_| !is_closed) {
+        if !is_closed && let Some(confirmed) = refill_end.and_then(EntryId::previous) {
             store.note_refilled(ledger, confirmed).await;
         }
         let must_record =
-            record.missing.is_some() || is_closed && !is_verified(known, record.version);
+            record.missing.is_some() || (is_closed && !is_verified(known, record.version));
         if must_record
             && !catalog.record_complete(self.bookie, self.process, known, record.version).await?
         {
             return Ok(Completion::NotRecorded);
         }
-        self.directories.stores().for_each(|store| store.limbo().release(ledger));
+
+        for store in self.directories.stores() {
+            store.limbo().release(ledger);
+        }
         if !is_closed && known.value.last_fragment().ensemble.contains(&self.bookie) {
             return Ok(Completion::Below(end));
         }
@@ -133,11 +139,15 @@ impl OwnReplicas {
         end: EntryId,
         record: &mut ReplicaRecord,
     ) -> Result<(), Error> {
-        let (catalog, ledger) = (self.client.catalog(), known.value.ledger);
+        let catalog = self.client.catalog();
+        let ledger = known.value.ledger;
         let mut replica = known.value.replica(self.bookie);
-        replica.spans.iter_mut().for_each(|span| span.end = span.end.min(end));
+        for span in &mut replica.spans {
+            span.end = span.end.min(end);
+        }
         let progress = store.progress(&replica, Instant::now() + COMPARISON_TIME).await;
         let from = progress.map_err(|refusal| not_examined(ledger, &refusal))?.complete_below;
+
         for span in replica.spans {
             let mut span = Span { first: span.first.max(from), ..span };
             while let Some(range) = next_missing(store, &known.value, &mut span).await? {
@@ -164,9 +174,11 @@ impl OwnReplicas {
         record: &mut ReplicaRecord,
         bytes: u64,
     ) -> Result<(), Error> {
-        let Some(missing) = record.missing.filter(|_| bytes >= RANGE_BYTES / 2) else {
+        let Some(missing) = record.missing else { return Ok(()) };
+        if bytes < RANGE_BYTES / 2 {
             return Ok(());
-        };
+        }
+
         let missing = MissingEntries { bytes_max: missing.bytes_max.saturating_sub(bytes) };
         let catalog = self.client.catalog();
         // If someone else has marked the replica meanwhile, their mark stays, and the replica is compared once more.
@@ -188,6 +200,7 @@ impl OwnReplicas {
             {
                 corrupt.entry(ledger).or_default().push(entry);
             }
+
             let mut unrepaired = Vec::new();
             for (ledger, entries) in corrupt {
                 if let Err(error) = self.replace(ledger, &entries).await {
@@ -202,11 +215,14 @@ impl OwnReplicas {
     /// Describes the corrupt entries of some ledgers, with the positions of those in the first.
     async fn describe(&self, unrepaired: &[(LedgerId, Vec<EntryId>)]) -> Option<String> {
         let ((ledger, entries), others) = unrepaired.split_first()?;
-        let (first, last) = (entries.iter().min()?.get(), entries.iter().max()?.get());
+        let first = entries.iter().min()?.get();
+        let last = entries.iter().max()?.get();
         let in_log = async {
             let catalog = self.client.catalog();
-            let name = catalog.existing_ledger(*ledger).await.ok()??.value.log?;
-            let offset = catalog.log(&name).await.ok()??.value.link_of(*ledger)?.segment.first;
+            let Ok(Some(known)) = catalog.existing_ledger(*ledger).await else { return None };
+            let name = known.value.log?;
+            let Ok(Some(log)) = catalog.log(&name).await else { return None };
+            let offset = log.value.link_of(*ledger)?.segment.first;
             Some(format!("positions {} to {} of log {name}", offset + first, offset + last))
         };
         let place = in_log.await.unwrap_or_else(|| format!("entries {first} to {last}"));
@@ -235,9 +251,8 @@ impl OwnReplicas {
             entries.retain(|entry| (span.first..end).contains(entry) && !lost.contains(*entry));
             for entries in entries.chunks(READ_ENTRIES_MAX) {
                 // We fetch consecutive entries as one range, because a single corrupt run can have hundreds of them.
-                for range in
-                    self.corrupt(ledger, entries).await.chunk_by(|one, next| one.next() == *next)
-                {
+                let corrupt = self.corrupt(ledger, entries).await;
+                for range in corrupt.chunk_by(|one, next| one.next() == *next) {
                     self.fetch(&known, span.place, range[0]..=range[range.len() - 1]).await?;
                 }
             }
@@ -249,13 +264,21 @@ impl OwnReplicas {
     async fn corrupt(&self, ledger: LedgerId, entries: &[EntryId]) -> Vec<EntryId> {
         let Ok(store) = self.directories.find(ledger).await else { return Vec::new() };
         let located = store.locate(ledger, entries.to_vec()).await.unwrap_or_default();
-        let (runs, mut corrupt) = (into_runs(located), Vec::new());
-        let mut runs = &runs[..];
-        while let Some(next @ [_, ..]) = runs.split_off(..next_read(runs, CHECKED_BYTES_MAX).0) {
+        let runs = into_runs(located);
+
+        let mut corrupt = Vec::new();
+        let mut unread = &runs[..];
+        while !unread.is_empty() {
+            let (count, _bytes) = next_read(unread, CHECKED_BYTES_MAX);
+            let (next, rest) = unread.split_at(count);
             let parts = store.read_runs(ledger, next, ReadOptions::default()).concat().await;
-            let read = parts.into_iter().zip(next.iter().flat_map(LocatedRun::ids));
-            let failed = read.filter(|(part, _)| matches!(part.bytes, Err(Refusal::Corrupt(_))));
-            corrupt.extend(failed.map(|(_, entry)| entry));
+            let ids = next.iter().flat_map(LocatedRun::ids);
+            for (part, entry) in parts.into_iter().zip(ids) {
+                if matches!(part.bytes, Err(Refusal::Corrupt(_))) {
+                    corrupt.push(entry);
+                }
+            }
+            unread = rest;
         }
         corrupt
     }
@@ -272,7 +295,8 @@ impl OwnReplicas {
         place: usize,
         range: RangeInclusive<EntryId>,
     ) -> Result<(), Error> {
-        let (first, last) = (*range.start(), *range.end());
+        let first = *range.start();
+        let last = *range.end();
         self.fetcher.fetch(known, place, range).await?;
         tracing::info!(ledger = %known.value.ledger, %first, %last, "missing entries re-replicated");
         Ok(())

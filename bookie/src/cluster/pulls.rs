@@ -10,7 +10,7 @@ use futures::future::{AbortHandle, abortable};
 use futures::stream::{FuturesUnordered, StreamExt};
 use inkfast::Error;
 use inkfast_catalog::moves::{Intent, Intents, Move, Outcome};
-use inkfast_catalog::roster::{Roster, RosterEntry};
+use inkfast_catalog::roster::Roster;
 use inkfast_control::planner::Planner;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{BookieId, LedgerId, MetadataVersion, Versioned};
@@ -67,15 +67,18 @@ pub(crate) async fn run(
         running: Default::default(),
         done: Default::default(),
     };
-    let (replicas, claims, abandoned) = (&replicas, &claims, &abandoned);
+    let abandoned = &abandoned;
     let mut tasks = FuturesUnordered::new();
-    let (mut latest, mut look_at) = (None::<Arc<Roster>>, None);
+    let mut latest_roster: Option<Arc<Roster>> = None;
+    // When the intents are examined next, if anything has changed since the last time.
+    let mut look_at = None;
     let mut pause = Duration::ZERO;
     loop {
         while let Some(pull) = pulls.next() {
             let Some(intent) = intents.borrow().all.get(&pull.ledger).cloned() else { continue };
-            let (ledger, version) = (pull.ledger, intent.version);
-            let (pulling, handle) = abortable(replicas.pull(ledger, intent, claims));
+            let ledger = pull.ledger;
+            let version = intent.version;
+            let (pulling, handle) = abortable(replicas.pull(ledger, intent, &claims));
             pulls.running.insert(ledger, (pull, handle));
             tasks.push(async move {
                 match pulling.await {
@@ -84,25 +87,32 @@ pub(crate) async fn run(
                         tracing::warn!(%ledger, %error, "cannot record a move, retrying");
                         sleep(ERROR_PAUSE).await;
                     }
-                    _ => sleep(CONFLICT_PAUSE).await,
+                    // The replica was not published, or the pull was aborted.
+                    Ok(Ok(false)) | Err(_) => sleep(CONFLICT_PAUSE).await,
                 }
                 // The send cannot fail, because the receiver lives as long as the bookie.
                 let _ = abandoned.send(ledger).await;
                 (ledger, None)
             });
         }
+
         tokio::select! {
             Some((ledger, published)) = tasks.next() => {
                 pulls.running.remove(&ledger);
-                pulls.done.extend(published.map(|version| (ledger, version)));
+                if let Some(version) = published {
+                    pulls.done.insert(ledger, version);
+                }
             }
             Ok(()) = intents.changed() => {}
-            changed = roster.next() => latest = Some(changed),
+            changed = roster.next() => latest_roster = Some(changed),
             () = sleep_until(look_at.unwrap_or_else(Instant::now)), if look_at.is_some() => {
                 let intents = intents.borrow_and_update();
                 // A process can store and publish entries only while it is registered.
-                let is_own = |it: &RosterEntry| it.is_running && it.registration.process == replicas.process.to_string();
-                if let Some(roster) = latest.as_ref().filter(|it| it.bookies.get(&pulls.bookie).is_some_and(is_own)) {
+                if let Some(roster) = &latest_roster
+                    && let Some(own) = roster.bookies.get(&pulls.bookie)
+                    && own.is_running
+                    && own.registration.process == replicas.process.to_string()
+                {
                     pulls.on_intents(&intents);
                     let running = roster.select(|entry| entry.is_running).count();
                     let share = share(&intents, pulls.bookie, running);
@@ -113,35 +123,53 @@ pub(crate) async fn run(
                 continue;
             }
         }
-        look_at.get_or_insert_with(|| Instant::now() + pause);
+        if look_at.is_none() {
+            look_at = Some(Instant::now() + pause);
+        }
     }
 }
 
 /// Returns the multiple of the repair rate that a bookie may use. The cluster's budget is one rate for each running
 /// bookie, but at most one for each ledger in repair. The targets of the repairs share that budget equally.
 fn share(intents: &Intents, bookie: BookieId, running: usize) -> u64 {
-    let repairs = || intents.all.values().map(|it| &it.value).filter(|it| it.urgency > 0);
-    let targets: BTreeSet<_> = repairs().flat_map(|it| &it.moves).map(|it| it.target).collect();
-    match targets.contains(&bookie) {
-        true => (running.min(repairs().count()) / targets.len()).max(1) as u64,
-        false => 1,
+    let mut ledgers_in_repair = 0;
+    let mut targets = BTreeSet::new();
+    for intent in intents.all.values() {
+        let is_repair = intent.value.urgency > 0;
+        if is_repair {
+            ledgers_in_repair += 1;
+            targets.extend(intent.value.moves.iter().map(|planned| planned.target));
+        }
     }
+    if !targets.contains(&bookie) {
+        return 1;
+    }
+
+    let cluster_budget = running.min(ledgers_in_repair);
+    (cluster_budget / targets.len()).max(1) as u64
 }
 
 impl Pulls {
     /// Queues the intents that wait for the bookie, and aborts the pulls that were cancelled.
     fn on_intents(&mut self, intents: &Intents) {
-        let is_wanted = |it: &Versioned<Intent>| own_moves(&it.value, self.bookie).next().is_some();
-        self.done
-            .retain(|ledger, done| intents.all.get(ledger).is_some_and(|it| it.version == *done));
+        let is_wanted =
+            |intent: &Versioned<Intent>| own_moves(&intent.value, self.bookie).next().is_some();
+        self.done.retain(|ledger, version| {
+            intents.all.get(ledger).is_some_and(|intent| intent.version == *version)
+        });
+
         self.queue.clear();
-        for (&ledger, intent) in intents.all.iter().rev().filter(|(_, it)| is_wanted(it)) {
-            if !self.done.contains_key(&ledger) && !self.running.contains_key(&ledger) {
+        for (&ledger, intent) in intents.all.iter().rev() {
+            if is_wanted(intent)
+                && !self.done.contains_key(&ledger)
+                && !self.running.contains_key(&ledger)
+            {
                 let bytes = intent.value.bytes(|target| target == self.bookie);
                 self.queue.push(Pull { ledger, urgency: intent.value.urgency, bytes });
             }
         }
         self.queue.sort_by_key(|pull| pull.urgency);
+
         for (ledger, (_, handle)) in &self.running {
             if !intents.all.get(ledger).is_some_and(is_wanted) {
                 handle.abort();
@@ -151,11 +179,17 @@ impl Pulls {
 
     /// Takes the next pull from the queue, if it may begin.
     fn next(&mut self) -> Option<Pull> {
-        self.queue.pop_if(|next| {
-            let rivals = self.running.values().filter(|(it, _)| it.urgency >= next.urgency);
-            let bytes = rivals.fold(0_u64, |sum, (it, _)| sum.saturating_add(it.bytes));
-            self.running.len() < LEDGERS_MAX && bytes < BYTES_MAX
-        })
+        let next = self.queue.last()?;
+        let mut rival_bytes: u64 = 0;
+        for (running, _) in self.running.values() {
+            if running.urgency >= next.urgency {
+                rival_bytes = rival_bytes.saturating_add(running.bytes);
+            }
+        }
+        if self.running.len() >= LEDGERS_MAX || rival_bytes >= BYTES_MAX {
+            return None;
+        }
+        self.queue.pop()
     }
 }
 
@@ -169,26 +203,33 @@ impl OwnReplicas {
         claims: &Claims,
     ) -> Result<bool, Error> {
         let claim = timeout(CLAIM_TIMEOUT, claims.wait_for(ledger)).await;
-        let (catalog, mut rest) = (self.client.catalog(), Intent::default());
-        if let Some(known) = catalog.existing_ledger(ledger).await? {
-            let refuse = |why: &str| Err(Error::Invalid(why.to_owned()));
-            let is_withdrawn = *self.directories.read_only_by_operator().borrow();
-            let fetched = match claim {
-                Err(_) => refuse("the erasure of an earlier replica does not end"),
-                Ok(_) if is_withdrawn => refuse(BY_OPERATOR),
-                Ok(_) => self.fetch_moves(&known, &intent.value).await,
-            };
-            let Err(error) = fetched else {
-                let target = (self.bookie, self.process);
-                return Ok(catalog.publish_moves(target, &known, &intent).await?);
-            };
-            tracing::warn!(%ledger, %error, "cannot pull a replica");
-            rest = intent.value;
-            for own in rest.moves.iter_mut().filter(|it| it.target == self.bookie) {
-                own.outcome = Some(Outcome::Failed(format!("bookie {}: {error}", self.bookie)));
+        let catalog = self.client.catalog();
+        let Some(known) = catalog.existing_ledger(ledger).await? else {
+            catalog.replace_intent(ledger, intent.version, &Intent::default()).await?;
+            return Ok(false);
+        };
+
+        let is_withdrawn = *self.directories.read_only_by_operator().borrow();
+        let fetched = if claim.is_err() {
+            Err(Error::Invalid("the erasure of an earlier replica does not end".to_owned()))
+        } else if is_withdrawn {
+            Err(Error::Invalid(BY_OPERATOR.to_owned()))
+        } else {
+            self.fetch_moves(&known, &intent.value).await
+        };
+        let Err(error) = fetched else {
+            let target = (self.bookie, self.process);
+            return Ok(catalog.publish_moves(target, &known, &intent).await?);
+        };
+
+        tracing::warn!(%ledger, %error, "cannot pull a replica");
+        let mut failed = intent.value;
+        for planned in &mut failed.moves {
+            if planned.target == self.bookie {
+                planned.outcome = Some(Outcome::Failed(format!("bookie {}: {error}", self.bookie)));
             }
         }
-        catalog.replace_intent(ledger, intent.version, &rest).await?;
+        catalog.replace_intent(ledger, intent.version, &failed).await?;
         Ok(false)
     }
 
@@ -201,8 +242,10 @@ impl OwnReplicas {
             while let Some(range) = next_missing(&store, &known.value, &mut span).await? {
                 // If the first missing entry is well inside the fragment, we are resuming a pull. Its earlier entries
                 // already take up space, so we skip the check for room.
-                has_room |= range.start().get()
-                    > planned.fragment.get() + known.value.replication.ensemble() as u64;
+                let ensemble_size = known.value.replication.ensemble() as u64;
+                if range.start().get() > planned.fragment.get() + ensemble_size {
+                    has_room = true;
+                }
                 if !has_room {
                     return Err(Error::Invalid("too little free space for the replica".to_owned()));
                 }

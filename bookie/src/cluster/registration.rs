@@ -148,7 +148,15 @@ impl Registrar {
         // later.
         let is_read_only = *self.read_only.borrow_and_update()
             || *self.directories.read_only_by_operator().borrow();
-        let refusal = self.is_refusing.borrow_and_update().then(|| ROLLED_BACK.to_owned());
+        let is_refusing = *self.is_refusing.borrow_and_update();
+        let why_read_only = if is_refusing {
+            Some(ROLLED_BACK)
+        } else if is_read_only {
+            // There is no reason if the bookie has just become writable again. The next update then follows at once.
+            Some(self.directories.why_read_only().unwrap_or("temporarily"))
+        } else {
+            None
+        };
         let certificate = self.certificate.as_ref().map(Identity::certificate_state);
         let registration = Registration {
             addresses: self.addresses.clone(),
@@ -158,12 +166,7 @@ impl Registrar {
             free_bytes,
             room_bytes: Some(self.directories.room_bytes()),
             knows_archivers: true,
-            read_only: refusal.or_else(|| {
-                // There is no reason if the bookie has just become writable again. The next update then follows at
-                // once.
-                let why = self.directories.why_read_only().unwrap_or("temporarily");
-                is_read_only.then(|| why.to_owned())
-            }),
+            read_only: why_read_only.map(str::to_owned),
             process: self.process.to_string(),
             certificate: self.certificate.as_ref().map(|it| it.name().name.clone()),
             certificate_ends_at_ms: certificate.as_ref().map(|it| it.ends_at_ms),
@@ -173,6 +176,7 @@ impl Registrar {
             release: Some(env!("CARGO_PKG_VERSION").to_owned()),
             ..Registration::default()
         };
+
         let catalog = Catalog::new(Arc::clone(&self.metastore));
         if let Some(registered) = registered
             && !differs_notably(&registered.registration, &registration)
@@ -180,20 +184,23 @@ impl Registrar {
         {
             return Ok(());
         }
+
         if registered.is_none() {
             // We check for a restore only after the lease was granted, so that we cannot miss one: a metastore that is
             // restored after the check does not know the lease, and refuses the registration.
             let was_restored = fence_writers(&catalog, &self.directories).await?;
             let last = catalog.last_registration(self.bookie).await?;
-            if let Some(rack) = last.and_then(|it| it.rack).filter(|_| registration.rack.is_none())
+            if registration.rack.is_none()
+                && let Some(rack) = last.and_then(|last| last.rack)
             {
                 tracing::warn!("the bookie was in rack {rack}, and has started without --rack");
             }
             // The backup may be older than this bookie, and then lacks its cookie.
-            if let Some(name) = registration.certificate.as_ref().filter(|_| was_restored) {
+            if was_restored && let Some(name) = &registration.certificate {
                 add_cookie(&catalog, self.bookie, name).await?;
             }
         }
+
         // An update keeps the lease, so that the bookie is registered all the time.
         let outcome =
             catalog.register_process(self.bookie, &registration, lease, &self.started).await?;

@@ -16,7 +16,6 @@ use inkfast_catalog::incomplete::ReplicaUpdate;
 use inkfast_catalog::subscription::Update;
 use inkfast_control::audit::confirmed_ends;
 use inkfast_control::bookies::Bookies;
-use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
 use inkfast_wire::Backoff;
 use tokio::sync::{mpsc, watch};
@@ -75,9 +74,14 @@ pub(crate) async fn run(replicas: OwnReplicas, awaiting_end: watch::Sender<BTree
     let rebuilt = join_all(replicas.directories.stores().map(Store::rebuilt));
     let _ = timeout(SCAN_INTERVAL, rebuilt).await;
     let (reached, scanned) = mpsc::channel(SCAN_LEDGERS);
-    let (pending, awake, to_refill) = Default::default();
-    let mut checks =
-        Checks { replicas: replicas.clone(), pending, awake, to_refill, scanned, awaiting_end };
+    let mut checks = Checks {
+        replicas: replicas.clone(),
+        pending: BTreeMap::new(),
+        awake: BTreeSet::new(),
+        to_refill: BTreeSet::new(),
+        scanned,
+        awaiting_end,
+    };
     tokio::join!(checks.follow_ledgers(), scan(&replicas, reached));
 }
 
@@ -111,13 +115,15 @@ impl Checks {
             Ok(Update::Snapshot(unverified)) => {
                 self.pending.extend(unverified.iter().map(|ledger| (*ledger, Pending::new())));
                 self.awake.extend(&unverified);
-                // Not only the marked ones: a restored metastore has forgotten the marks.
+                // Unmarked replicas are refilled too, because a restored metastore has forgotten the marks.
                 let limbo_end = self.replicas.directories.limbo_end();
                 self.to_refill =
                     unverified.into_iter().filter(|it| Some(*it) < limbo_end).collect();
             }
             Ok(Update::Changes(changes)) => {
-                changes.iter().for_each(|(ledger, now)| self.on_change(*ledger, now.as_ref()));
+                for (ledger, metadata) in &changes {
+                    self.on_change(*ledger, metadata.as_ref());
+                }
             }
             Err(error) => {
                 tracing::warn!(%error, "replicas not listed, retrying");
@@ -153,13 +159,17 @@ impl Checks {
             self.pending.entry(ledger).or_insert_with(Pending::new);
             self.awake.insert(ledger);
         }
+
         let mut due = self.due();
-        if due.iter().filter(|ledger| self.to_refill.contains(ledger)).count() > 1
+        let due_refills = due.iter().filter(|ledger| self.to_refill.contains(ledger)).count();
+        if due_refills > 1
             && let Ok(bookies) = Bookies::read(self.replicas.client.catalog()).await
         {
             let missing = bookies.under_replicated();
-            due.sort_by_key(|it| std::cmp::Reverse(missing.get(it).map_or(0, BTreeSet::len)));
+            let missing_replicas = |ledger: &LedgerId| missing.get(ledger).map_or(0, BTreeSet::len);
+            due.sort_by_key(|ledger| std::cmp::Reverse(missing_replicas(ledger)));
         }
+
         // Checks that have failed take turns behind the others, and end the round when a whole batch fails again.
         let (mut retries, due): (Vec<_>, _) = due.into_iter().partition(|it| self.is_retry(*it));
         retries.sort_by_key(|ledger| self.pending[ledger].retry_at);
@@ -172,11 +182,13 @@ impl Checks {
                 break;
             }
         }
+
         self.to_refill.retain(|ledger| self.pending.contains_key(ledger));
         let awaits_end = |ledger: &LedgerId| {
             self.pending.get(ledger).is_some_and(|it| it.outcome == Some(Completion::AwaitsEnd))
         };
         self.awaiting_end.send_replace(self.awake.iter().copied().filter(awaits_end).collect());
+
         let is_in_limbo = self.replicas.directories.limbo_end().is_some();
         if is_in_limbo
             && self.to_refill.is_empty()
@@ -192,30 +204,39 @@ impl Checks {
         }
     }
 
-    /// Returns whether the last check of a ledger has failed, and no writer can tell more since.
+    /// Returns whether the last check of a ledger has failed. If that check only lacked the ledger's end, and the
+    /// writer is connected now, the next check does not count as a retry.
     fn is_retry(&self, ledger: LedgerId) -> bool {
-        self.pending.get(&ledger).is_some_and(|it| {
-            let has_writer = self.replicas.writers.resumes_at(ledger).is_some();
-            it.has_failed && !(has_writer && it.outcome == Some(Completion::AwaitsEnd))
-        })
+        let Some(pending) = self.pending.get(&ledger) else { return false };
+        let has_writer = self.replicas.writers.resumes_at(ledger).is_some();
+        let has_learned_end = has_writer && pending.outcome == Some(Completion::AwaitsEnd);
+        pending.has_failed && !has_learned_end
     }
 
     /// Returns the ledgers to check now.
     fn due(&mut self) -> Vec<LedgerId> {
-        let (now, mut due, writers) = (Instant::now(), Vec::new(), &self.replicas.writers);
+        let now = Instant::now();
+        let writers = &self.replicas.writers;
         for ledger in writers.take_changed() {
             if let Some(pending) = self.pending.get_mut(&ledger) {
                 pending.poll_at = now + WRITER_GRACE;
                 self.awake.insert(ledger);
             }
         }
+
+        let mut due = Vec::new();
         self.awake.retain(|&ledger| {
             let Some(pending) = self.pending.get(&ledger) else { return false };
-            if matches!(pending.outcome, Some(Completion::Below(end)) if writers.watch(ledger, end))
+            // If the writer sends all further entries, the ledger sleeps until a session of the writer begins or ends.
+            if let Some(Completion::Below(end)) = pending.outcome
+                && writers.watch(ledger, end)
             {
                 return false;
             }
-            due.extend(pending.is_due(writers.resumes_at(ledger).is_some(), now).then_some(ledger));
+            let has_writer = writers.resumes_at(ledger).is_some();
+            if pending.is_due(has_writer, now) {
+                due.push(ledger);
+            }
             true
         });
         due
@@ -224,7 +245,9 @@ impl Checks {
     fn on_checked(&mut self, ledger: LedgerId, outcome: Result<Completion, Error>) {
         let Some(pending) = self.pending.get_mut(&ledger) else { return };
         match outcome {
-            Ok(Completion::Final) => drop(self.pending.remove(&ledger)),
+            Ok(Completion::Final) => {
+                self.pending.remove(&ledger);
+            }
             Ok(completion @ Completion::Below(_)) => {
                 // A writer that cannot reach this bookie may still append.
                 let is_growing = pending.outcome != Some(completion);
@@ -250,15 +273,16 @@ impl Pending {
     }
 
     fn is_due(&self, has_writer: bool, now: Instant) -> bool {
-        match (has_writer, self.outcome) {
-            (true, Some(Completion::AwaitsEnd)) => true,
-            (true, _) => now >= self.retry_at,
-            (false, _) => now >= self.retry_at.max(self.poll_at),
+        if has_writer {
+            self.outcome == Some(Completion::AwaitsEnd) || now >= self.retry_at
+        } else {
+            now >= self.retry_at && now >= self.poll_at
         }
     }
 
     fn back_off(&mut self, outcome: Option<Completion>) {
-        (self.outcome, self.has_failed) = (outcome, true);
+        self.outcome = outcome;
+        self.has_failed = true;
         self.retry_at = Instant::now() + self.backoff.next_delay();
     }
 }
@@ -272,14 +296,19 @@ async fn check(
     let read = stream::iter(ledgers)
         .map(|ledger| async move { (ledger, catalog.existing_ledger(ledger).await) });
     let read: Vec<_> = read.buffered(LEDGERS_IN_FLIGHT).collect().await;
-    let is_unbounded = |known: &&VersionedLedger| {
+
+    // If neither the metadata nor a connected writer tells where a replica ends, we ask the ledger's bookies.
+    let mut unbounded = Vec::new();
+    for (_, known) in &read {
+        let Ok(Some(known)) = known else { continue };
         let resumes_at = replicas.writers.resumes_at(known.value.ledger);
-        known.value.refill_end(replicas.bookie, resumes_at).is_none()
-    };
-    let found = read.iter().filter_map(|(_, known)| known.as_ref().ok()?.as_ref());
-    let unbounded: Vec<_> = found.filter(is_unbounded).map(|known| known.value.clone()).collect();
+        if known.value.refill_end(replicas.bookie, resumes_at).is_none() {
+            unbounded.push(known.value.clone());
+        }
+    }
     let ends = &confirmed_ends(&replicas.client, &unbounded).await;
-    let complete = |(ledger, known): (LedgerId, Result<Option<VersionedLedger>, CatalogError>)| async move {
+
+    let completions = stream::iter(read).map(|(ledger, known)| async move {
         let end = ends.get(&ledger).copied().unwrap_or(EntryId::FIRST);
         let completion = match known {
             Ok(Some(known)) => replicas.complete(&known, end).await,
@@ -287,8 +316,8 @@ async fn check(
             Err(error) => Err(error.into()),
         };
         (ledger, completion)
-    };
-    stream::iter(read).map(complete).buffer_unordered(LEDGERS_IN_FLIGHT).collect().await
+    });
+    completions.buffer_unordered(LEDGERS_IN_FLIGHT).collect().await
 }
 
 /// Sends the ids of all ledgers of the bookie, again and again.

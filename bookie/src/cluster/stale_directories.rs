@@ -93,6 +93,7 @@ async fn check_one(
             recorded => recorded,
         }
     };
+
     if is_behind {
         // This directory may have been replaced earlier, and has come back. We record that it is in use again, so that
         // its replacement counts as stale if that ever returns.
@@ -132,6 +133,7 @@ async fn check_one(
             return Ok(None);
         }
     }
+
     if let Some(complete_from) = state.complete_from() {
         directory.enter_limbo(complete_from).await;
         // We mark the replicas before the bookie registers, so that they never count as complete.
@@ -206,14 +208,17 @@ async fn publish_batch(
     if durable_batch == state.durable_batch && !is_final {
         return Ok(Published::Yes);
     }
+
     let (version, known) = catalog.directory(bookie, directory.journal()).await?.unzip();
     if known.is_some_and(|known| known.incarnation > state.incarnation) {
         return Ok(Published::Replaced);
     }
+
     // A metastore that was restored from a backup may know an older state, or none.
     let known = known.filter(|known| known.incarnation == state.incarnation).unwrap_or(*state);
     // We take `incomplete_below` from the metastore, because the directory may have left limbo meanwhile.
-    let (incomplete_below, marked_at_ms) = (known.incomplete_below, (!is_final).then(unix_time_ms));
+    let incomplete_below = known.incomplete_below;
+    let marked_at_ms = if is_final { None } else { Some(unix_time_ms()) };
     let next = DirectoryState { durable_batch, incomplete_below, marked_at_ms, ..*state };
     match catalog.replace_directory(bookie, directory.journal(), version, &next).await {
         // The state has changed since we read it. The next round reads it again.

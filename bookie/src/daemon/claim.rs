@@ -44,16 +44,21 @@ pub(super) async fn claim_directories(
     let dirs = config.dirs.clone();
     let disks = config.disks.clone();
     let executor = disks.executor();
+
     // We check the directories before we wait for the metastore, so that configuration errors are reported at once.
     let rejoined = config.rejoin_empty;
     let check = move || {
         let given = ownership::open(&disks, &dirs)?;
-        let in_place = || options.rejoins_in_place.then(|| ownership::partly_lost(&given))?;
-        let rejoined = rejoined.or_else(in_place);
+        let rejoined = if rejoined.is_none() && options.rejoins_in_place {
+            ownership::partly_lost(&given)
+        } else {
+            rejoined
+        };
         let checked = ownership::check(given, rejoined)?;
         Ok::<_, Error>((checked.generation(), checked))
     };
     let (generation, mut checked) = executor.run(check).await?;
+
     let disks = checked.usable().into_iter().map(|(directory, _)| directory.disk).collect();
     let history = HistoryCheck::load(Arc::clone(metastore) as _, disks, executor).await;
     let search = Search { config, options, endpoint, metastore, history: &history, generation };
@@ -61,17 +66,20 @@ pub(super) async fn claim_directories(
         search.stand_by(&checked).await?;
         let admitted = async {
             let cluster = metastore.cluster().await.map_err(inkfast::Error::from)?;
-            admit(config, options, endpoint, catalog, &mut checked).await.map(|()| cluster)
+            admit(config, options, endpoint, catalog, &mut checked).await?;
+            Ok(cluster)
         };
         match admitted.await {
             Err(Error::Catalog(error)) if error.is_metastore_unavailable() => {}
             admitted => break admitted?,
         }
     };
+
     let own_name = name.clone();
     let claim = move || ownership::claim(checked, cluster, &own_name);
     let claimed = executor.run(claim).await?;
     history.record_on(claimed.usable.iter().map(|(it, _)| Arc::clone(&it.disk)).collect());
+
     let mut predecessor = Predecessor {
         catalog: catalog.clone(),
         endpoint: endpoint.clone(),
@@ -124,7 +132,7 @@ impl Search<'_> {
                 sleep(REFUSAL_INTERVAL).await;
             }
         };
-        standby::serve_until((config, options), checked, (endpoint, history), finding).await
+        standby::serve_until(config, options, checked, endpoint, history, finding).await
     }
 
     /// Waits for the metastore of a cluster, that of the directories if they have one. Members of other clusters,
@@ -158,7 +166,8 @@ async fn admit(
     catalog: &Catalog,
     checked: &mut CheckedDirectories,
 ) -> Result<(), Error> {
-    let (name, addresses) = (&config.identity.name().name, config.own_addresses());
+    let name = &config.identity.name().name;
+    let addresses = config.own_addresses();
     if options.rejoins_in_place && checked.bookie().is_none() {
         checked.rejoined = rejoin::last_at(catalog, &addresses).await?;
     }
@@ -166,6 +175,7 @@ async fn admit(
     let Some(bookie) = checked.bookie() else {
         return place.check(options.checks_place).await;
     };
+
     if catalog.is_decommissioned(bookie).await? {
         return Err(Error::Decommissioned { dir: config.dirs[0].clone(), bookie });
     }
@@ -177,7 +187,8 @@ async fn admit(
     }
     if checked.rejoined.is_some() {
         rejoin::wait_until_absent(catalog, endpoint, bookie, name).await?;
-        let (kept, new) = (checked.journals(), checked.new_journals());
+        let kept = checked.journals();
+        let new = checked.new_journals();
         catalog.replace_lost_directories(bookie, &kept, &new).await?;
     }
     Ok(())
@@ -188,7 +199,8 @@ async fn admit(
 /// writers that may be admitted. Waits for the metastore.
 pub(super) async fn check_directories(
     metastore: &RemoteMetastore,
-    (mut predecessor, options): (Predecessor, Options),
+    mut predecessor: Predecessor,
+    options: Options,
     process: Uuid,
     directories: &LedgerDirectories,
 ) -> Result<(Vec<DirectoryState>, Writers), Error> {
@@ -196,6 +208,7 @@ pub(super) async fn check_directories(
     while let Err(error) = fence_writers(&catalog, directories).await {
         wait_if_unavailable(metastore, error).await?;
     }
+
     // A drained bookie must not register as writable, not even for a moment.
     let roster = loop {
         match catalog.roster().await {
@@ -204,6 +217,7 @@ pub(super) async fn check_directories(
         }
     };
     read_only::apply(&roster, predecessor.bookie, directories);
+
     loop {
         let registration = match predecessor.wait_until_ended().await {
             Ok(registration) => registration,
@@ -216,12 +230,10 @@ pub(super) async fn check_directories(
         let is_copy = was_running || options.is_rolled_back;
         let start = Start { bookie, process, registration, is_copy };
         match check_start(&catalog, start, directories).await {
+            Ok(Some(checked)) => return Ok(checked),
+            Ok(None) => {}
             Err(Error::Catalog(error)) => wait_if_unavailable(metastore, error).await?,
-            checked => {
-                if let Some(history) = checked? {
-                    return Ok(history);
-                }
-            }
+            Err(error) => return Err(error),
         }
     }
 }
@@ -236,9 +248,10 @@ async fn check_start(
     let Some(states) = stale_directories::check(catalog, start, directories).await? else {
         return Ok(None);
     };
-    let admission = match is_new {
-        true => Admission::default(),
-        false => Admission::after_restart(catalog.next_ledger_id().await?),
+    let admission = if is_new {
+        Admission::default()
+    } else {
+        Admission::after_restart(catalog.next_ledger_id().await?)
     };
     Ok(Some((states, Writers::new(catalog.clone(), admission))))
 }

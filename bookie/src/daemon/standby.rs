@@ -23,18 +23,19 @@ const RELEASE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Waits for the metastore. Afterwards the directories and the listen address are free again.
 pub(super) async fn serve_until<T>(
-    (config, options): (&Config, Options),
+    config: &Config,
+    options: Options,
     checked: &CheckedDirectories,
-    (outgoing, history): (&Endpoint, &HistoryCheck),
+    outgoing: &Endpoint,
+    history: &HistoryCheck,
     metastore: impl Future<Output = T>,
 ) -> T {
     let mut metastore = pin!(metastore);
     if let Ok(found) = timeout(DELAY, &mut metastore).await {
         return found;
     }
-    let users =
-        || checked.usable().iter().map(|(it, _)| Arc::strong_count(&it.disk)).sum::<usize>();
-    let before = users();
+
+    let handles_before = disk_handles(checked);
     let found = match open(config, checked).await {
         Ok(Some((endpoint, OpenedDirectories { directories, .. }))) => {
             tracing::info!(
@@ -59,11 +60,17 @@ pub(super) async fn serve_until<T>(
             metastore.await
         }
     };
-    // Two stores must never use one journal.
-    while users() > before {
+
+    // Two stores must never use one journal, so we wait until the standby's stores have released the disks.
+    while disk_handles(checked) > handles_before {
         sleep(RELEASE_INTERVAL).await;
     }
     found
+}
+
+/// Counts the references to the disks of the formatted directories.
+fn disk_handles(checked: &CheckedDirectories) -> usize {
+    checked.usable().iter().map(|(directory, _)| Arc::strong_count(&directory.disk)).sum()
 }
 
 /// Returns `None` if no directory is formatted.
@@ -72,14 +79,12 @@ async fn open(
     checked: &CheckedDirectories,
 ) -> Result<Option<(Endpoint, OpenedDirectories)>, Error> {
     let Some(bookie) = checked.identity() else { return Ok(None) };
-    let (usable, unavailable, executor) =
-        (checked.usable(), checked.missing(), config.disks.executor());
     let opened = LedgerDirectories::open(
-        usable,
-        unavailable,
+        checked.usable(),
+        checked.missing(),
         config.min_free,
         MIN_BYTES,
-        executor,
+        config.disks.executor(),
         no_ledger_ids(),
     );
     let opened = opened.await?;

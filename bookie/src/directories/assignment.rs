@@ -96,12 +96,16 @@ pub(super) async fn find_ledger(
             Err(refusal) => failed = Some(refusal),
         }
     }
-    match (failed, unsure.as_slice()) {
-        (Some(refusal), _) => Err(refusal),
+    if let Some(refusal) = failed {
+        return Err(refusal);
+    }
+
+    match unsure.as_slice() {
+        [] if has_unavailable => Ok(None),
         // If several directories may have lost the ledger, we take the lowest, so that every lookup gets the same one.
-        (None, []) => Ok(lost.into_iter().min().filter(|_| !has_unavailable)),
-        (None, [only]) if !has_unavailable => Ok(Some(*only)),
-        (None, _) => {
+        [] => Ok(lost.into_iter().min()),
+        [only] if !has_unavailable => Ok(Some(*only)),
+        _ => {
             let why = "the ledger may be in any of several directories with incomplete indexes; \
                        wait until they are rebuilt, or read from other bookies";
             Err(Refusal::Unknown(why.to_owned()))

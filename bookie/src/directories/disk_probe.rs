@@ -49,35 +49,42 @@ impl DiskProbe {
 
     /// Returns whether the last test write has failed or is overdue.
     pub(super) fn has_failed(&self) -> bool {
-        self.last.lock().clone().is_some_and(|TestWrite { began, outcome }| {
-            outcome
-                .now_or_never()
-                .map_or_else(|| began.elapsed() >= DISK_PROBE_TIMEOUT, |it| it.is_err())
-        })
+        let last = self.last.lock();
+        let Some(write) = last.as_ref() else { return false };
+        match write.outcome.clone().now_or_never() {
+            Some(outcome) => outcome.is_err(),
+            None => write.began.elapsed() >= DISK_PROBE_TIMEOUT,
+        }
     }
 
     /// Returns whether the directory was removed or replaced since the store was opened.
     pub(super) async fn is_removed(&self) -> io::Result<bool> {
-        let (disk, expected) = (Arc::clone(&self.disk), self.identity_file);
+        let disk = Arc::clone(&self.disk);
+        let expected = self.identity_file;
         self.executor.run(move || is_removed(&*disk, expected)).await
     }
 
+    /// Returns the last test write if it is recent or still running, and otherwise starts a new one.
     fn current(&self) -> TestWrite {
         let mut last = self.last.lock();
-        let is_current = |it: &TestWrite| {
-            it.began.elapsed() < REUSE_TIME || it.outcome.clone().now_or_never().is_none()
-        };
-        let current = last.take().filter(is_current).unwrap_or_else(|| {
-            let (disk, expected) = (Arc::clone(&self.disk), self.identity_file);
-            let write = self.executor.run(move || match test_write(&*disk, expected) {
-                Err(error) if !is_shortage(&error) => {
-                    Err(format!("has failed a test write ({error}): check its disk and mount"))
-                }
-                _ => Ok(()),
-            });
-            TestWrite { began: Instant::now(), outcome: write.boxed().shared() }
+        if let Some(write) = last.as_ref() {
+            let is_recent = write.began.elapsed() < REUSE_TIME;
+            if is_recent || write.outcome.clone().now_or_never().is_none() {
+                return write.clone();
+            }
+        }
+
+        let disk = Arc::clone(&self.disk);
+        let expected = self.identity_file;
+        let write = self.executor.run(move || match test_write(&*disk, expected) {
+            Err(error) if !is_shortage(&error) => {
+                Err(format!("has failed a test write ({error}): check its disk and mount"))
+            }
+            _ => Ok(()),
         });
-        last.insert(current).clone()
+        let current = TestWrite { began: Instant::now(), outcome: write.boxed().shared() };
+        *last = Some(current.clone());
+        current
     }
 }
 

@@ -69,7 +69,7 @@ impl HealthMonitor {
         loop {
             tokio::select! {
                 () = sleep(INTERVAL) => {
-                    // Nothing else would ask: clients avoid a bookie that is read-only.
+                    // Clients avoid a read-only bookie, so no request would repeat a lookup that has failed.
                     join_all(self.directories.iter().map(OpenDirectory::ask_again)).await;
                     for directory in self.directories.iter() {
                         directory.fail_if_removed().await;
@@ -85,7 +85,9 @@ impl HealthMonitor {
         let gauges: Vec<_> = self.directories.iter().map(|directory| &directory.gauge).collect();
         measure(&gauges, self.executor).await;
         self.space.send_replace(total(&gauges));
-        self.directories.iter().for_each(OpenDirectory::publish_metrics);
+        for directory in self.directories.iter() {
+            directory.publish_metrics();
+        }
         self.publish_read_only();
     }
 

@@ -116,7 +116,8 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<IdentityFiles>,
     let refused = |name, why| Err(Error::directory(dir, format!("the file '{name}' {why}")));
     match (read_file(disk, FILE), read_file(disk, COPY)) {
         (Ok(identity), copy) => {
-            let outdated = copy.as_ref().ok().is_none_or(|copy| *copy != identity).then_some(COPY);
+            let is_copy_current = copy.as_ref().is_ok_and(|copy| *copy == identity);
+            let outdated = if is_copy_current { None } else { Some(COPY) };
             let corruption = match copy {
                 Err(why @ (Unusable::Corrupt(_) | Unusable::Unreadable(_))) => {
                     Some(format!("the file '{COPY}' {why}"))
@@ -209,8 +210,10 @@ pub(crate) fn write(
     dir: &Path,
     identity: &DirectoryIdentity,
 ) -> Result<(), Error> {
-    let write = |name| replace_file(disk, name, || encode(identity));
-    [FILE, COPY].into_iter().try_for_each(write).map_err(|error| unusable(dir, &error))
+    for name in [FILE, COPY] {
+        replace_file(disk, name, || encode(identity)).map_err(|error| unusable(dir, &error))?;
+    }
+    Ok(())
 }
 
 /// Replaces a small file as a whole, durably. The contents are asked for when the new file exists as
@@ -241,9 +244,10 @@ fn encode(identity: &DirectoryIdentity) -> Vec<u8> {
         name: bookie.name.clone(),
         log: journal.as_bytes().to_vec(),
         reset_key: bookie.reset_key.to_vec(),
-        logs: match is_single {
-            true => Vec::new(),
-            false => journals.iter().map(|journal| journal.as_bytes().to_vec()).collect(),
+        logs: if is_single {
+            Vec::new()
+        } else {
+            journals.iter().map(|journal| journal.as_bytes().to_vec()).collect()
         },
     };
     let message = message.encode_to_vec();

@@ -87,11 +87,23 @@ impl MirrorReader {
     /// Opens the mirror of a directory, or one that was set aside. Returns its revision too; none if there is no
     /// consistent one.
     pub(crate) fn open(disk: &dyn Disk, set_aside: Option<u64>) -> Option<(u64, Self)> {
-        let name = set_aside.map_or_else(|| FILE.to_owned(), |it| format!("{SET_ASIDE}{it}"));
+        let name = match set_aside {
+            Some(revision) => format!("{SET_ASIDE}{revision}"),
+            None => FILE.to_owned(),
+        };
         let mut reader = Self::at_start(disk, &name)?;
-        let offset = reader.offset;
-        let (revision, _) = std::iter::from_fn(|| reader.next()).last()?;
-        (revision > 0).then_some((revision, Self { offset, ..reader }))
+        let first_offset = reader.offset;
+
+        let mut last_revision = 0;
+        while let Some((revision, _)) = reader.next() {
+            last_revision = revision;
+        }
+        if last_revision == 0 {
+            return None;
+        }
+
+        reader.offset = first_offset;
+        Some((last_revision, reader))
     }
 
     /// Opens a file at its first record. Returns none if it is unreadable, or has an unknown version.
@@ -116,9 +128,13 @@ impl MirrorReader {
         self.file.read_at(self.offset, &mut header).ok()?;
         let (length, rest) = header.split_first_chunk()?;
         let (revision, expected) = rest.split_first_chunk()?;
-        let (length, start) = (u32::from_le_bytes(*length), self.offset + HEADER_BYTES as u64);
-        let end = Some(start + u64::from(length))
-            .filter(|end| self.file.len_bytes().is_ok_and(|it| *end <= it))?;
+        let length = u32::from_le_bytes(*length);
+        let start = self.offset + HEADER_BYTES as u64;
+        let end = start + u64::from(length);
+        if end > self.file.len_bytes().ok()? {
+            return None;
+        }
+
         let mut body = vec![0; length as usize];
         self.file.read_at(start, &mut body).ok()?;
         if checksum(&header[..HEADER_BYTES - 4], &body).to_le_bytes() != expected {
@@ -148,13 +164,18 @@ pub(crate) fn list_set_aside(disk: &dyn Disk) -> io::Result<Vec<u64>> {
 /// restore that has asked the bookies.
 pub(crate) fn follow_restore(disk: &dyn Disk, history: &History) -> io::Result<()> {
     let Some(backup_revision) = history.backup_revision else {
-        let remove = |revision| disk.remove(&format!("{SET_ASIDE}{revision}"));
-        return list_set_aside(disk)?.into_iter().try_for_each(remove);
+        for revision in list_set_aside(disk)? {
+            disk.remove(&format!("{SET_ASIDE}{revision}"))?;
+        }
+        return Ok(());
     };
-    let is_lost = |point: &HistoryPoint| {
-        point.first_ledger < history.point().first_ledger && point.revision > backup_revision
-    };
-    let Some(HistoryPoint { revision, .. }) = point(disk).filter(is_lost) else { return Ok(()) };
+    let Some(HistoryPoint { revision, first_ledger, .. }) = point(disk) else { return Ok(()) };
+    let has_lost_changes =
+        first_ledger < history.point().first_ledger && revision > backup_revision;
+    if !has_lost_changes {
+        return Ok(());
+    }
+
     tracing::warn!(
         revision,
         backup_revision,

@@ -131,7 +131,8 @@ impl OpenDirectory {
 
     /// Returns the end of a limbo that the directory itself knows of.
     pub(crate) async fn stored_limbo_end(&self) -> Option<u64> {
-        Some(self.on_disk(|disk| LIMBO_END.read(&*disk)).await).filter(|end| *end > 0)
+        let end = self.on_disk(|disk| LIMBO_END.read(&*disk)).await;
+        if end > 0 { Some(end) } else { None }
     }
 
     /// Returns whether the directory was in limbo, and its record of the limbo's end is unreadable.
@@ -193,7 +194,10 @@ impl OpenDirectory {
 
     /// Tests the disk with a write. Returns a fault, unless [`fault`](Self::fault) has one already.
     pub(super) async fn probe(&self) -> Option<String> {
-        let why = self.probe.run().await.err().filter(|_| self.fault().is_none())?;
+        let Err(why) = self.probe.run().await else { return None };
+        if self.fault().is_some() {
+            return None;
+        }
         Some(format!("the data directory {} {why}", self.path().display()))
     }
 
@@ -272,12 +276,18 @@ impl OpenDirectory {
 async fn settle(store: &Store, report: &ReplayReport, directory: &Directory) {
     let dir = directory.path.display();
     if let Some(torn_tail) = &report.torn_tail {
-        let (segment, offset, bytes) = (torn_tail.segment, torn_tail.offset, torn_tail.bytes);
-        tracing::info!(%dir, %segment, offset, bytes, "journal truncated after its last complete batch");
+        tracing::info!(
+            %dir,
+            segment = %torn_tail.segment,
+            offset = torn_tail.offset,
+            bytes = torn_tail.bytes,
+            "journal truncated after its last complete batch"
+        );
     }
     for corruption in &report.corruptions {
         tracing::error!(%dir, %corruption, "journal corrupt");
     }
+
     // An omission in the index affects all ledgers until the store gets a new ledger id as its upper bound. The
     // metastore has just responded, so we wait briefly for that id, to avoid starting as read-only.
     let mut omission = store.omission();

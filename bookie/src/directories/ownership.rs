@@ -128,11 +128,11 @@ pub(crate) fn open(disks: &Disks, paths: &[PathBuf]) -> Result<GivenDirectories,
         match disks.open(path).and_then(lock) {
             Ok(disk) => given.opened.push(Directory { path: path.clone(), disk }),
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
-                let is_same = |other: &Directory| {
-                    let resolved = [path, &other.path].map(|path| fs::canonicalize(path).ok());
-                    resolved[0].is_some() && resolved[0] == resolved[1]
-                };
-                let is_twice = given.opened.iter().any(is_same);
+                let is_twice = fs::canonicalize(path).is_ok_and(|resolved| {
+                    let mut others =
+                        given.opened.iter().filter_map(|other| fs::canonicalize(&other.path).ok());
+                    others.any(|other| other == resolved)
+                });
                 let why = if is_twice {
                     "the directory is specified twice".to_owned()
                 } else {
@@ -167,7 +167,9 @@ fn lock(disk: Arc<dyn Disk>) -> io::Result<Arc<dyn Disk>> {
 pub(crate) fn partly_lost(given: &GivenDirectories) -> Option<BookieId> {
     let mut formatted = Vec::new();
     for dir in &given.opened {
-        formatted.extend(identity::load(&*dir.disk, &dir.path).ok()?.map(|it| (dir.clone(), it)));
+        if let Some(identity) = identity::load(&*dir.disk, &dir.path).ok()? {
+            formatted.push((dir.clone(), identity));
+        }
     }
     let has_empty = given.unavailable.is_empty() && formatted.len() < given.opened.len();
     let (_, identity) = formatted.first()?;
@@ -177,7 +179,8 @@ pub(crate) fn partly_lost(given: &GivenDirectories) -> Option<BookieId> {
 /// Checks that the directories belong together. Blocks.
 ///
 /// Fails if they belong to several bookies, if none can be used, or if one that is to be formatted is not
-/// empty. While a directory is missing or unavailable, empty ones are not formatted: an empty one may be the mount point of the missing disk.
+/// empty. While a directory is missing or unavailable, empty ones are not formatted: an empty one may be the mount
+/// point of the missing disk.
 ///
 /// With `rejoined`, empty directories replace the missing ones of that bookie.
 pub(crate) fn check(
@@ -199,6 +202,7 @@ pub(crate) fn check(
             Err(error) => unavailable.push(error),
         }
     }
+
     check_same_bookie(&formatted)?;
     match rejoined {
         Some(bookie) => check_rejoined(bookie, &formatted, &empty, &mut unavailable)?,
@@ -212,7 +216,10 @@ pub(crate) fn check(
     if formatted.is_empty() && empty.is_empty() {
         return Err(Error::no_directory(unavailable));
     }
-    empty.iter().try_for_each(|dir| identity::check_empty(&*dir.disk, &dir.path))?;
+
+    for dir in &empty {
+        identity::check_empty(&*dir.disk, &dir.path)?;
+    }
     let empty = empty.into_iter().map(|dir| (dir, Uuid::new_v4())).collect();
     Ok(CheckedDirectories { formatted, empty, unavailable, rejoined })
 }
@@ -273,8 +280,11 @@ pub(crate) fn claim(
         // Forget the lost journals.
         let journals: BTreeSet<Uuid> =
             formatted.iter().map(|(_, identity)| identity.journal).collect();
-        formatted.iter_mut().for_each(|(_, identity)| identity.journals.clone_from(&journals));
+        for (_, identity) in &mut formatted {
+            identity.journals.clone_from(&journals);
+        }
     }
+
     let ended = formatted.iter().filter_map(|(dir, _)| incarnation::ended_process(&*dir.disk));
     let ended = ended.collect();
     format_empty(&mut formatted, empty, &bookie)?;
@@ -308,9 +318,11 @@ fn missing_journals(formatted: &[(Directory, DirectoryIdentity)]) -> Vec<Error> 
     let mut missing = BTreeSet::new();
     let mut errors = Vec::new();
     for (dir, identity) in formatted {
-        for journal in
-            identity.journals.difference(&present).filter(|journal| missing.insert(**journal))
-        {
+        for journal in identity.journals.difference(&present) {
+            let is_first_mention = missing.insert(*journal);
+            if !is_first_mention {
+                continue;
+            }
             let why = format!(
                 "the file '{}' lists another journal of this bookie, {journal}, whose directory \
                  is not specified or is unusable; if it is lost, pass an empty directory in its place, with \

@@ -49,7 +49,9 @@ pub(super) fn examine(directory: &OfflineDirectory) -> Report {
     examination.open_index(directory);
     if let Some(ReplayReport { torn_tail, corruptions }) = examination.read_journal(directory) {
         examination.report.torn_tail = torn_tail;
-        corruptions.into_iter().for_each(|corruption| examination.add_corruption(corruption));
+        for corruption in corruptions {
+            examination.add_corruption(corruption);
+        }
     }
     examination.compare(directory);
     for description in directory.disk.unreadable() {
@@ -181,6 +183,7 @@ impl Examination {
                 Ok(found) => found,
                 Err(error) => return self.on_index_failed(&error),
             };
+
             for ((_, entry, location), found) in of_ledger.iter().zip(found) {
                 match found {
                     Some(found) if found.record == *location => {
@@ -259,11 +262,16 @@ impl Examination {
         if let Err(error) = summed {
             return self.on_index_failed(&error);
         }
+
         indexed_bytes.retain(|number, bytes| self.located_bytes.get(number) != Some(bytes));
         let incomplete: Vec<_> = indexed_bytes.into_keys().collect();
         for segments in incomplete.chunks(SEGMENTS_AT_ONCE) {
             match find_lost_entries(directory, &index, segments) {
-                Ok(problems) => problems.into_iter().for_each(|it| self.add_problem(it)),
+                Ok(problems) => {
+                    for problem in problems {
+                        self.add_problem(problem);
+                    }
+                }
                 Err(error) => return self.on_index_failed(&error),
             }
         }
@@ -291,8 +299,9 @@ impl Examination {
                 }
             }
             JournalCorruption::Missing { first, last } => {
-                let missing = self.report.segments.range_mut(first..=last);
-                missing.for_each(|(_, segment)| segment.is_whole = false);
+                for (_, segment) in self.report.segments.range_mut(first..=last) {
+                    segment.is_whole = false;
+                }
             }
         }
         self.add_problem(Problem::of_journal(description));
@@ -329,12 +338,13 @@ fn find_lost_entries(
                 stored.insert((location, ledger), batch.first()..=batch.last());
             }
         };
-        let mut from = Some(0).filter(|_| end > 0);
+        let mut from = if end > 0 { Some(0) } else { None };
         while let Some(offset) = from {
             // A read error ends the scan, so the remaining entries of the segment are reported as lost.
             from = reader.scan(*number, offset..end, SCAN_BYTES, &mut visit).unwrap_or(None);
         }
     }
+
     let mut problems = BTreeMap::new();
     for_each_location(index, &mut |ledger, entry, location| {
         let segment = location.record.segment;

@@ -75,10 +75,12 @@ pub fn records(
 ) -> Result<(), Error> {
     let directory = OfflineDirectory::open(dir)?;
     scan(&directory, dir, segment.map(SegmentNumber), &mut |number, item| {
-        let listed = ListedRecord::all(number, &item);
-        let is_wanted =
-            |listed: &ListedRecord| ledger.is_none_or(|it| listed.content.ledger() == Some(it));
-        listed.into_iter().filter(is_wanted).try_for_each(&mut *visit)
+        for listed in ListedRecord::all(number, &item) {
+            if ledger.is_none() || listed.content.ledger() == ledger {
+                visit(listed)?;
+            }
+        }
+        ControlFlow::Continue(())
     })
 }
 

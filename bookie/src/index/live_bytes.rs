@@ -42,8 +42,12 @@ impl LiveBytesDelta {
         from: &BTreeSet<SegmentNumber>,
         to: &BTreeSet<SegmentNumber>,
     ) {
-        from.difference(to).for_each(|segment| self.of(*segment).pins -= 1);
-        to.difference(from).for_each(|segment| self.of(*segment).pins += 1);
+        for segment in from.difference(to) {
+            self.of(*segment).pins -= 1;
+        }
+        for segment in to.difference(from) {
+            self.of(*segment).pins += 1;
+        }
     }
 
     /// Pins a corrupt segment permanently, so that the next rebuild finds the corruption again.

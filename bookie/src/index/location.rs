@@ -24,7 +24,8 @@ impl EntryLocation {
 
     /// Returns an entry's share of the record's bytes. The shares of all its entries add up exactly.
     pub(crate) fn live_bytes(self, entry: EntryId) -> u32 {
-        let (bytes, entries) = (self.record.stored_bytes(), u32::from(self.entries));
+        let bytes = self.record.stored_bytes();
+        let entries = u32::from(self.entries);
         let has_remainder = entry.get() % u64::from(entries) < u64::from(bytes % entries);
         bytes / entries + u32::from(has_remainder)
     }
@@ -32,13 +33,21 @@ impl EntryLocation {
 
 /// Returns the index of an entry in an ascending list of locations.
 pub(crate) fn index_of(locations: &[(EntryId, EntryLocation)], entry: EntryId) -> Option<usize> {
-    // Most lists have consecutive ids, and most reads are near the end.
-    let from_end = usize::try_from(locations.last()?.0.get().checked_sub(entry.get())?).ok()?;
+    // Most lists have consecutive ids, and most reads are near the end. If the last id is 20, entry 17 is then three
+    // places before the last. If ids are skipped, the entry can only be closer to the end than this guess.
+    let (last, _) = locations.last()?;
+    let from_end = usize::try_from(last.get().checked_sub(entry.get())?).ok()?;
     let guess = (locations.len() - 1).saturating_sub(from_end);
-    if locations[guess].0 >= entry {
-        return (locations[guess].0 == entry).then_some(guess);
+    let (guessed_entry, _) = locations[guess];
+    if guessed_entry == entry {
+        return Some(guess);
     }
-    Some(guess + locations[guess..].binary_search_by_key(&entry, |(id, _)| *id).ok()?)
+    if guessed_entry > entry {
+        return None;
+    }
+
+    let after_guess = locations[guess..].binary_search_by_key(&entry, |(id, _)| *id).ok()?;
+    Some(guess + after_guess)
 }
 
 #[cfg(test)]

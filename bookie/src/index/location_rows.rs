@@ -40,7 +40,9 @@ pub(super) fn first_ending_from(
     entry: EntryId,
 ) -> Result<Option<LocationRow>, IndexError> {
     let row = rows.range((ledger.get(), entry.get())..=(ledger.get(), u64::MAX))?.next();
-    row.transpose()?.map(|(key, row)| LocationRow::decode(key.value(), row.value())).transpose()
+    let Some(row) = row else { return Ok(None) };
+    let (key, row) = row?;
+    Ok(Some(LocationRow::decode(key.value(), row.value())?))
 }
 
 /// Visits the entries of a ledger from `first` on, in ascending order, while `visit` returns true.
@@ -53,8 +55,10 @@ pub(super) fn scan(
     for row in rows.range((ledger.get(), first.get())..=(ledger.get(), u64::MAX))? {
         let (key, row) = row?;
         let entries = LocationRow::decode(key.value(), row.value())?.entries.into_iter();
-        if !entries.skip_while(|(entry, _)| *entry < first).all(|(entry, at)| visit(entry, at)) {
-            break;
+        for (entry, location) in entries.skip_while(|(entry, _)| *entry < first) {
+            if !visit(entry, location) {
+                return Ok(());
+            }
         }
     }
     Ok(())
@@ -67,7 +71,10 @@ pub(super) fn insert(
     mut new: &[(EntryId, EntryLocation)],
     delta: &mut LiveBytesDelta,
 ) -> Result<(), IndexError> {
-    new.chunk_by(|one, next| one.1 == next.1).for_each(|entries| delta.add(entries));
+    for of_record in new.chunk_by(|(_, location), (_, next)| location == next) {
+        delta.add(of_record);
+    }
+
     while let Some(&(first, _)) = new.first() {
         // Join the new entries up to the end of the row that `first` falls into. After the last
         // row, they join it or form new rows.
@@ -88,8 +95,10 @@ pub(super) fn insert(
             entries = row.entries;
         }
         merge(&mut entries, joining, |entry, replaced| delta.subtract(entry, replaced));
-        let count = entries.len().div_ceil(ROW_ENTRIES_MAX);
-        for entries in entries.chunks(entries.len().div_ceil(count)) {
+
+        let row_count = entries.len().div_ceil(ROW_ENTRIES_MAX);
+        let entries_per_row = entries.len().div_ceil(row_count);
+        for entries in entries.chunks(entries_per_row) {
             let (key, row) = encode_row(ledger, entries);
             rows.insert(key, row.as_slice())?;
         }
@@ -108,13 +117,18 @@ pub(super) fn remove(
     rows.retain_in((ledger.get(), 0)..=(ledger.get(), u64::MAX), |key, row| {
         match LocationRow::decode(key, row) {
             Ok(row) => {
-                row.entries.iter().for_each(|(entry, location)| delta.subtract(*entry, *location))
+                for (entry, location) in row.entries {
+                    delta.subtract(entry, location);
+                }
             }
             Err(error) => unreadable = Some(error),
         }
         false
     })?;
-    unreadable.map_or(Ok(()), Err)
+    match unreadable {
+        Some(error) => Err(error),
+        None => Ok(()),
+    }
 }
 
 fn last(
@@ -122,7 +136,9 @@ fn last(
     ledger: LedgerId,
 ) -> Result<Option<LocationRow>, IndexError> {
     let row = rows.range((ledger.get(), 0)..=(ledger.get(), u64::MAX))?.next_back();
-    row.transpose()?.map(|(key, row)| LocationRow::decode(key.value(), row.value())).transpose()
+    let Some(row) = row else { return Ok(None) };
+    let (key, row) = row?;
+    Ok(Some(LocationRow::decode(key.value(), row.value())?))
 }
 
 /// Merges two ascending lists. For an entry in both, the new location counts and the old one is
@@ -132,18 +148,20 @@ fn merge(
     new: &[(EntryId, EntryLocation)],
     mut replaced: impl FnMut(EntryId, EntryLocation),
 ) {
-    let is_appended = entries.last().map(|it| it.0) < new.first().map(|it| it.0);
+    let last_old = entries.last().map(|(entry, _)| *entry);
+    let first_new = new.first().map(|(entry, _)| *entry);
+    let is_appended = last_old < first_new;
     entries.extend_from_slice(new);
     if is_appended {
         return;
     }
     // The sort is stable, so the new location comes second. It is fast on two ascending halves.
     entries.sort_by_key(|(entry, _)| *entry);
-    entries.dedup_by(|later, earlier| {
-        let is_same = later.0 == earlier.0;
+    entries.dedup_by(|(entry, new_location), (kept_entry, kept_location)| {
+        let is_same = entry == kept_entry;
         if is_same {
-            replaced(earlier.0, earlier.1);
-            *earlier = *later;
+            replaced(*kept_entry, *kept_location);
+            *kept_location = *new_location;
         }
         is_same
     });
@@ -212,6 +230,7 @@ fn encode(entries: &[(EntryId, EntryLocation)]) -> Vec<u8> {
             previous.next_entry += 1;
             continue;
         }
+
         let RecordLocation { segment, offset, payload_bytes } = location.record;
         let fields = [
             (SKIPS, skipped),
@@ -219,9 +238,18 @@ fn encode(entries: &[(EntryId, EntryLocation)]) -> Vec<u8> {
             (OTHER_LENGTH, zigzag(i64::from(payload_bytes) - previous.payload_bytes)),
             (PACKED, u64::from(location.entries) - 1),
         ];
-        let set = fields.iter().filter(|(_, value)| *value != 0);
-        bytes.push(set.clone().map(|(flag, _)| flag).sum());
-        set.for_each(|(_, value)| encode_varint(*value, &mut bytes));
+        let mut flags = 0;
+        for (flag, value) in fields {
+            if value != 0 {
+                flags |= flag;
+            }
+        }
+        bytes.push(flags);
+        for (_, value) in fields {
+            if value != 0 {
+                encode_varint(value, &mut bytes);
+            }
+        }
         encode_varint(zigzag(i64::from(offset) - previous.end()), &mut bytes);
         previous = PreviousEntry::new(entry, location);
     }
@@ -238,6 +266,7 @@ fn decode(mut bytes: &[u8]) -> Option<Vec<(EntryId, EntryLocation)>> {
             previous.next_entry = previous.next_entry.checked_add(1)?;
             continue;
         }
+
         let mut value =
             |flag| if flags & flag == 0 { Some(0) } else { decode_varint(&mut bytes).ok() };
         let skipped = value(SKIPS)?;
@@ -245,6 +274,7 @@ fn decode(mut bytes: &[u8]) -> Option<Vec<(EntryId, EntryLocation)>> {
         let length = previous.payload_bytes.checked_add(unzigzag(value(OTHER_LENGTH)?))?;
         let packed = u16::try_from(value(PACKED)?).ok()?.checked_add(1)?;
         let offset = previous.end().checked_add(unzigzag(decode_varint(&mut bytes).ok()?))?;
+
         let entry = EntryId::new(previous.next_entry.checked_add(skipped)?);
         let record = RecordLocation {
             segment: SegmentNumber(segment.try_into().ok()?),

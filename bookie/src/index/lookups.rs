@@ -21,9 +21,9 @@ impl Lookups {
 
     /// Returns the state of a ledger.
     pub(crate) fn ledger(&self, id: LedgerId) -> Result<Option<StoredLedger>, IndexError> {
-        let row = self.ledgers.get(id.get())?;
-        let ledger = row.map(|row| rows::ledger(id.get(), row.value())).transpose()?;
-        Ok(ledger.map(|(_, ledger)| ledger))
+        let Some(row) = self.ledgers.get(id.get())? else { return Ok(None) };
+        let (_, ledger) = rows::ledger(id.get(), row.value())?;
+        Ok(Some(ledger))
     }
 
     /// Returns the location of each of some ascending entries of a ledger.

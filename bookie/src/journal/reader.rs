@@ -98,17 +98,20 @@ impl Reader {
     ) -> Vec<Result<BytesMut, ReadError>> {
         let read = move |on_disk: Vec<RecordLocation>| async move {
             let has_long = accesses(&on_disk, SKIPPED_BYTES_MAX).any(is_long);
-            let count =
-                u32::try_from(accesses(&on_disk, SKIPPED_BYTES_MAX).count()).unwrap_or(u32::MAX);
+            let access_count = accesses(&on_disk, SKIPPED_BYTES_MAX).count();
+            let access_count = u32::try_from(access_count).unwrap_or(u32::MAX);
             let admission = self.throttle.admit(has_long).await;
+
+            // The job owns the admission, so that a read still counts if its caller gives up while the disk works.
             let segments = Arc::clone(&self.segments);
-            let read =
+            let job =
                 move || (segments.read_many(&on_disk, headroom, SKIPPED_BYTES_MAX), admission);
-            let ((read, _admission), took) = self.executor.run_timed(read).await;
+            let (output, took) = self.executor.run_timed(job).await;
+            let (payloads, _admission) = output;
             if !has_long {
-                self.throttle.on_accesses(took / count);
+                self.throttle.on_accesses(took / access_count);
             }
-            read
+            payloads
         };
         self.read_cached_or(&locations, headroom, read).await
     }
@@ -160,7 +163,9 @@ impl Reader {
         if !on_disk.is_empty() {
             let read = read(on_disk).await;
             let missing = results.iter_mut().filter(|result| result.is_none());
-            missing.zip(read).for_each(|(missing, read)| *missing = Some(read));
+            for (result, payload) in missing.zip(read) {
+                *result = Some(payload);
+            }
         }
         results.into_iter().flatten().collect()
     }
@@ -251,7 +256,11 @@ impl OpenSegments {
             let payload = read.as_ref().and_then(|(segment, stored)| {
                 stored.payload(segment, *location).map(|payload| buffer.copy(payload))
             });
-            results.push(payload.map_or_else(|| self.read_again(*location, buffer), Ok));
+            let result = match payload {
+                Some(payload) => Ok(payload),
+                None => self.read_again(*location, buffer),
+            };
+            results.push(result);
         }
         if let Some((_, stored)) = read {
             self.recycle(stored.buffer);
@@ -321,13 +330,16 @@ impl OpenSegments {
     fn read_direct(&self, segment: &Segment, start: u32, end: u32) -> io::Result<StoredBytes> {
         let start = start - start % BLOCK;
         let bytes = (end - start).next_multiple_of(BLOCK) as usize;
-        let mut buffer = match bytes {
-            ..=BUFFER_BYTES => {
-                let free = self.free_buffers.lock().pop();
-                ReadBuffer::Reused(free.map_or_else(|| HugeBuffer::new(BUFFER_BYTES), Ok)?)
+        let mut buffer = if bytes <= BUFFER_BYTES {
+            let free = self.free_buffers.lock().pop();
+            match free {
+                Some(buffer) => ReadBuffer::Reused(buffer),
+                None => ReadBuffer::Reused(HugeBuffer::new(BUFFER_BYTES)?),
             }
-            _ => ReadBuffer::Own(AlignedBuffer::zeros(bytes)),
+        } else {
+            ReadBuffer::Own(AlignedBuffer::zeros(bytes))
         };
+
         let read = segment.file.read_blocks(start.into(), &mut buffer.bytes_mut()[..bytes])?;
         if read < (end - start) as usize {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -368,7 +380,9 @@ fn accesses(
     skipped_bytes_max: u32,
 ) -> impl Iterator<Item = &[RecordLocation]> {
     iter::from_fn(move || {
-        locations.first()?;
+        if locations.is_empty() {
+            return None;
+        }
         locations.split_off(..count_adjacent(locations, skipped_bytes_max))
     })
 }

@@ -76,11 +76,14 @@ impl Segment {
         // in it.
         disk.sync_names().map_err(failed)?;
         file.reserve(0, encoded.bytes().len() as u64).map_err(retry)?;
-        file.write_blocks(0, encoded.bytes()).map_err(|error| match is_full(&error) {
+        if let Err(error) = file.write_blocks(0, encoded.bytes()) {
             // Some file systems cannot reserve space. A retry writes the whole header again.
-            true => retry(error),
-            false => failed(error),
-        })?;
+            if is_full(&error) {
+                return Err(retry(error));
+            }
+            return Err(failed(error));
+        }
+
         // The header is durable before the segment gets its name, so a segment always has a header.
         disk.rename(spares::FRESH, &number.to_string()).map_err(retry)?;
         // No retry: a second sync may succeed although the rename is lost.
@@ -109,6 +112,7 @@ impl Segment {
         {
             bytes = read(header_bytes)?;
         }
+
         let header = match SegmentHeader::parse(&bytes) {
             None => return Ok(None),
             Some(ParsedHeader::UnknownFormat(format)) => {

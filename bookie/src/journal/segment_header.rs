@@ -44,17 +44,25 @@ pub(super) enum ParsedHeader {
 impl SegmentHeader {
     /// Encodes the header, padded to whole blocks. Returns none if it lists too many segments.
     pub(super) fn encode(&self) -> Option<AlignedBuffer> {
-        let previous = [0].into_iter().chain(self.earlier.keys().map(|number| number.0));
+        // The number of each earlier segment is stored as its difference from the previous one.
+        let mut differences = Vec::with_capacity(self.earlier.len());
+        let mut previous = 0;
+        for &SegmentNumber(number) in self.earlier.keys() {
+            differences.push(number - previous);
+            previous = number;
+        }
+
         let message = proto::Header {
             log: self.journal.as_bytes().to_vec(),
             number: self.number.0,
-            earlier: self.earlier.keys().zip(previous).map(|(it, before)| it.0 - before).collect(),
+            earlier: differences,
             ends: self.earlier.values().copied().collect(),
         }
         .encode_to_vec();
         if FIXED_BYTES + message.len() > SEGMENT_HEADER_BYTES_MAX {
             return None;
         }
+
         let mut checked = FORMAT.to_le_bytes().to_vec();
         checked.extend_from_slice(&record::length(&message).to_le_bytes());
         checked.extend_from_slice(&message);
@@ -87,6 +95,7 @@ impl SegmentHeader {
         if !FORMATS.contains(&format) {
             return Some(ParsedHeader::UnknownFormat(format));
         }
+
         let message = proto::Header::decode(message).ok()?;
         if message.earlier.len() != message.ends.len() {
             return None;

@@ -115,8 +115,10 @@ impl LedgerAccess {
 
     /// Reports changes of the rules from now on.
     pub(super) fn changes(&self) -> RuleChanges {
-        let rules = self.rules.as_ref().filter(|_| self.client.is_some());
-        RuleChanges(rules.map(|rules| rules.current.subscribe()))
+        match &self.rules {
+            Some(rules) if self.client.is_some() => RuleChanges(Some(rules.current.subscribe())),
+            _ => RuleChanges(None),
+        }
     }
 
     /// Waits until the client is blocked, and returns why. Ready at once if it is blocked already, so that none
@@ -132,7 +134,8 @@ impl LedgerAccess {
 
     /// Returns the rules and the name of the client if it is blocked, or may do only what is granted.
     fn restricted(&self) -> Option<(&Arc<Rules>, &str)> {
-        let (rules, client) = (self.rules.as_ref()?, self.client.as_deref()?);
+        let rules = self.rules.as_ref()?;
+        let client = self.client.as_deref()?;
         let current = rules.current.borrow();
         (current.needs_grants() || current.is_blocked(client)).then_some((rules, client))
     }

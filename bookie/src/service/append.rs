@@ -54,8 +54,8 @@ impl BookieService {
     /// Takes adds and answers them, until the client ends the stream or breaks the protocol.
     pub(super) async fn serve_adds(&self, open: Frame, stream: Stream) -> Served {
         let Stream { mut sender, mut receiver } = stream;
-        // Without a bound of its own: each outcome holds a permit, of its store's memory budget or
-        // of the refusals, until it is received.
+        // The channel needs no bound: until it is received, each outcome holds a permit of its store's memory budget,
+        // or of the refusals.
         let (outcomes, received) = mpsc::unbounded_channel();
         let mut adds = AddStream::new(self, outcomes);
         let ended = tokio::select! {
@@ -91,9 +91,9 @@ pub(super) struct AddStream {
     ended: Vec<AddSession>,
     /// Finds the stores of sessions that were just opened.
     opening: FuturesUnordered<BoxFuture<'static, (u32, Result<Destination, Refusal>)>>,
-    /// Each of them holds a reference while it may be waiting for the metastore.
+    /// Each future in `opening` holds a clone of this while it may be waiting for the metastore.
     lookups: Arc<()>,
-    /// When the client is told about these next.
+    /// When the client is next told that sessions wait for the metastore.
     notice_at: Instant,
     /// What the stream may have in flight in each store.
     shares: BTreeMap<usize, Share>,
@@ -196,7 +196,9 @@ impl AddStream {
             }
             kind::CONFIRMED => {
                 let confirmed = decode_number(&frame.body).map(EntryId::new);
-                confirmed.ok_or_else(|| bad_request("a last add confirmed is too short"))?;
+                if confirmed.is_none() {
+                    return Err(bad_request("a last add confirmed is too short"));
+                }
                 if let Some(session) = self.current_session()? {
                     // It is applied after entries that were sent later. That does no harm: their
                     // own last add confirmed is at least as high.
@@ -213,7 +215,11 @@ impl AddStream {
                 let number = session_number(&frame)?;
                 match self.sessions.get_mut(&number) {
                     Some(session) if session.store.is_none() => session.closed = true,
-                    _ => self.ended.extend(self.sessions.swap_remove(&number)),
+                    _ => {
+                        if let Some(session) = self.sessions.swap_remove(&number) {
+                            self.ended.push(session);
+                        }
+                    }
                 }
             }
             other => {
@@ -249,29 +255,35 @@ impl AddStream {
             let why = format!("a stream is limited to {SESSIONS_MAX} concurrent add sessions");
             return Err(bad_request(why));
         }
+
         self.next_session = number + 1;
         let session = match AddSession::new(open) {
             Ok(session) => session,
             Err(refusal) => return self.refuse(number, refusal),
         };
-        let (directories, access) = (self.directories.clone(), self.access.clone());
-        let (ledger, resumes_at) = (session.ledger, session.resumes_at);
-        let (writers, is_writer) = (self.writers.clone(), session.is_writer());
-        let (history, era) = (self.history.clone(), open.era);
+        let ledger = session.ledger;
+        let resumes_at = session.resumes_at;
+        let is_writer = session.is_writer();
         tracing::debug!(%ledger, "add session opened");
         self.sessions.insert(number, session);
+
         // Finding the store may take a look at every disk, and admitting a writer a read of the metastore. The
         // other sessions must not wait for that.
         if Arc::strong_count(&self.lookups) == 1 {
             self.notice_at = Instant::now() + NOTICE_INTERVAL;
         }
         let lookup = Arc::clone(&self.lookups);
+        let directories = self.directories.clone();
+        let access = self.access.clone();
+        let writers = self.writers.clone();
+        let history = self.history.clone();
+        let era = open.era;
         let find = async move {
             if let Some(history) = history {
                 history.admit(era).await?;
             }
             let is_known = async {
-                // This waits for a disk, for which the bookie is to blame.
+                // This waits for a disk, so the client must not be told that the session waits for the metastore.
                 drop(lookup);
                 directories.knows(ledger).await
             };
@@ -285,6 +297,7 @@ impl AddStream {
             writers.admit(Applicant { ledger, resumes_at, is_in_limbo }).await?;
             Ok(Destination::new(store))
         };
+
         let mut find = async move { (number, find.await) }.boxed();
         match (&mut find).now_or_never() {
             Some((session, store)) => self.on_store_found(session, store).await?,
@@ -304,7 +317,10 @@ impl AddStream {
             numbers.extend(waiting.map(|(number, _)| number));
         }
         let refusal = Refusal::Unknown("new sessions are waiting for the metastore".to_owned());
-        numbers.into_iter().try_for_each(|number| self.refuse(number, refusal.clone()))
+        for number in numbers {
+            self.refuse(number, refusal.clone())?;
+        }
+        Ok(())
     }
 
     /// Refuses the writers among some sessions if an operator has made the bookie read-only or drains it. So
@@ -323,8 +339,9 @@ impl AddStream {
 
     /// Begins to check whether the client may still write the ledgers of its sessions.
     fn check_sessions(&mut self) {
-        for (number, session) in &self.sessions {
-            let (access, number, ledger) = (self.access.clone(), *number, session.ledger);
+        for (&number, session) in &self.sessions {
+            let access = self.access.clone();
+            let ledger = session.ledger;
             let check = async move {
                 (number, access.check_change(ledger, &[Right::Write], ready(true)).await)
             };
@@ -401,15 +418,15 @@ impl AddStream {
             };
             let of_kind = requests.iter().filter(|request| is_of_kind(request));
             let Some(first) = of_kind.clone().next() else { continue };
-            let new_bytes = |request: &AddRequest| match self
-                .sessions
-                .get(&request.session)
-                .filter(|_| is_recovery)
-            {
-                Some(session) => session.new_bytes(request),
-                None => request.entry_bytes(),
-            };
-            let bytes = of_kind.map(new_bytes).sum();
+
+            let mut bytes = 0;
+            for request in of_kind {
+                if is_recovery && let Some(session) = self.sessions.get(&request.session) {
+                    bytes += session.new_bytes(request);
+                } else {
+                    bytes += request.entry_bytes();
+                }
+            }
             if let Err(refusal) = self.directories.store(store).admit(&first.source, bytes) {
                 let refused = requests.extract_if(.., |request| is_of_kind(request)).collect();
                 self.refuse_all(refused, &refusal)?;

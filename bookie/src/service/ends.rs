@@ -1,7 +1,6 @@
 //! Reports how far the bookie has each of many ledgers.
 
 use std::future::ready;
-use std::iter::repeat;
 
 use futures::stream::{self, StreamExt};
 use inkfast_catalog::access::Right;
@@ -20,26 +19,34 @@ impl BookieService {
         if ledgers.len() > ENDS_MAX {
             return Err(bad_request(format!("expected at most {ENDS_MAX} ledgers")));
         }
-        // We look the store up by id alone. `Store::ends` checks the creations later, for all ledgers in one query.
-        let find = |ledger: LedgerIdentity| async move {
-            Some((self.store_for(ledger.id.into(), &[Right::Read]).await.ok()?.number(), ledger))
-        };
-        let ledgers = ledgers.into_iter().zip(creations.into_iter().chain(repeat(Vec::new())));
-        let ledgers =
-            ledgers.filter_map(|(id, creation)| LedgerIdentity::parse(id, &creation).ok());
-        // We leave out replicas that may be missing entries, because we would report too low an end for them.
-        let finding: Vec<_> =
-            ledgers.filter(|it| !self.directories.may_miss_entries(it.id)).map(find).collect();
+
+        let mut lookups = Vec::new();
+        let mut creations = creations.into_iter();
+        for id in ledgers {
+            let creation = creations.next().unwrap_or_default();
+            let Ok(ledger) = LedgerIdentity::parse(id, &creation) else { continue };
+            // We leave out replicas that may be missing entries, because we would report too low an end for them.
+            if self.directories.may_miss_entries(ledger.id) {
+                continue;
+            }
+            // We look the store up by id alone. `Store::ends` checks the creations later, for all ledgers in one query.
+            lookups.push(async move {
+                let store = self.store_for(ledger.id.into(), &[Right::Read]).await.ok()?;
+                Some((store.number(), ledger))
+            });
+        }
         let mut found: Vec<_> =
-            stream::iter(finding).buffer_unordered(LOOKUPS_MAX).filter_map(ready).collect().await;
+            stream::iter(lookups).buffer_unordered(LOOKUPS_MAX).filter_map(ready).collect().await;
         found.sort_unstable();
+
         let mut ends = Ends::default();
-        for ledgers in found.chunk_by(|one, next| one.0 == next.0) {
-            let store = self.directories.store(ledgers[0].0);
+        for in_store in found.chunk_by(|(store, _), (next_store, _)| store == next_store) {
+            let (number, _) = in_store[0];
+            let ledgers = in_store.iter().map(|(_, ledger)| *ledger).collect();
             // If a store fails, we leave its ledgers out. The client then asks their other bookies.
-            ends.ends.extend(
-                store.ends(ledgers.iter().map(|(_, id)| *id).collect()).await.unwrap_or_default(),
-            );
+            if let Ok(of_store) = self.directories.store(number).ends(ledgers).await {
+                ends.ends.extend(of_store);
+            }
         }
         Ok(ends)
     }

@@ -11,7 +11,9 @@ impl BookieService {
         let time = SystemTime::now().duration_since(UNIX_EPOCH).ok();
         let time_ms = time.and_then(|time| time.as_millis().try_into().ok());
         let mut load = Load { clients: self.clients.all(), time_ms, ..Load::default() };
-        load.unenforced_policies.extend(self.unenforced.iter().flat_map(|it| it.borrow().clone()));
+        if let Some(unenforced) = &self.unenforced {
+            load.unenforced_policies = unenforced.borrow().clone();
+        }
         for store in self.directories.stores() {
             store.add_load(&mut load);
         }

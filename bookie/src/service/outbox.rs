@@ -43,6 +43,14 @@ pub(super) struct Outbox<'a> {
     budget: &'a UnsentBudget,
 }
 
+/// The ledger that a stream reads, and how.
+#[derive(Clone, Copy)]
+pub(super) struct ReadSource<'a> {
+    pub(super) store: &'a Store,
+    pub(super) ledger: LedgerId,
+    pub(super) options: ReadOptions,
+}
+
 /// Frames to be sent, with the memory budget of their entries.
 struct Unsent<'a> {
     frames: FrameBatch,
@@ -51,8 +59,10 @@ struct Unsent<'a> {
 
 impl UnsentBudget {
     pub(super) fn new() -> Self {
-        let [long, short] = [UNSENT_BYTES_MAX, SHORT_UNSENT_BYTES_MAX].map(Semaphore::new);
-        Self { long, short }
+        Self {
+            long: Semaphore::new(UNSENT_BYTES_MAX),
+            short: Semaphore::new(SHORT_UNSENT_BYTES_MAX),
+        }
     }
 
     /// Takes the runs of the next read, once there is memory for them. Hold the permit until they are sent.
@@ -63,8 +73,10 @@ impl UnsentBudget {
         let (count, bytes) = next_read(runs, READ_BYTES_MAX);
         let budget = if bytes <= SHORT_BYTES_MAX { &self.short } else { &self.long };
         let bytes = u32::try_from(bytes.min(UNSENT_BYTES_MAX)).unwrap_or(u32::MAX);
-        // It fails only if the semaphore is closed, which it never is.
-        (runs.split_off(..count).unwrap_or_default(), budget.acquire_many(bytes).await.ok())
+        let next = runs.split_off(..count).unwrap_or_default();
+        // The semaphore is never closed, so this cannot fail.
+        let permit = budget.acquire_many(bytes).await.ok();
+        (next, permit)
     }
 }
 
@@ -103,7 +115,7 @@ impl Outbox<'_> {
     /// frames of each part.
     pub(super) async fn read(
         &self,
-        (store, ledger, options): (&Store, LedgerId, ReadOptions),
+        source: ReadSource<'_>,
         runs: &mut &[LocatedRun],
         mut frames: FrameBatch,
         mut encode: impl FnMut(ReadPart, &mut FrameBatch),
@@ -112,15 +124,17 @@ impl Outbox<'_> {
         drop(self.queue.reserve().await);
         let (runs, _budget) = self.budget.reserve(runs).await;
         {
-            let mut parts = pin!(store.read_runs(ledger, runs, options));
+            let mut parts = pin!(source.store.read_runs(source.ledger, runs, source.options));
             let mut flush = pin!(sleep(FLUSH_INTERVAL));
             loop {
                 tokio::select! {
                     biased;
-                    parts = parts.next() => match parts {
-                        Some(parts) => parts.into_iter().for_each(|it| encode(it, &mut frames)),
-                        None => break,
-                    },
+                    parts = parts.next() => {
+                        let Some(parts) = parts else { break };
+                        for part in parts {
+                            encode(part, &mut frames);
+                        }
+                    }
                     // This must not wait for the client, because other reads may queue behind these.
                     () = &mut flush, if !frames.is_empty() => {
                         if let Ok(room) = self.queue.try_reserve() {

@@ -11,10 +11,18 @@ impl BookieService {
     pub(super) async fn probe(&self, request: &Frame) -> Result<ProbeResult, Refusal> {
         let Probe { verifies_history } = decode(request)?;
         let history = self.history.as_ref();
-        let verifying =
-            async { history.filter(|_| verifies_history)?.verify_in_time().await.err() };
-        let (mut faults, unverified) = tokio::join!(self.directories.probe(), verifying);
-        faults.extend(unverified);
+        let verifying = async {
+            if verifies_history && let Some(history) = history {
+                history.verify_in_time().await.err()
+            } else {
+                None
+            }
+        };
+        let (mut faults, history_fault) = tokio::join!(self.directories.probe(), verifying);
+        if let Some(fault) = history_fault {
+            faults.push(fault);
+        }
+
         Ok(ProbeResult {
             is_only_corrupt: self.directories.corruption().is_some_and(|it| faults == [it]),
             faults,

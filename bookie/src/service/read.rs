@@ -6,7 +6,7 @@ use inkfast_protocol::{EntryId, LedgerIdentity, Refusal};
 use inkfast_wire::{Frame, FrameBatch, FrameReceiver, Stream};
 use prost::Message;
 
-use super::outbox::{self, Ended, Outbox, push_entries};
+use super::outbox::{self, Ended, Outbox, ReadSource, push_entries};
 use super::{BookieService, Served, bad_request, decode};
 use crate::directories::LedgerStore;
 use crate::store::{LocatedRun, ReadOptions, ReadPart, into_runs};
@@ -49,12 +49,13 @@ impl BookieService {
                 Ok(located) => located,
                 Err(refusal) => return Ok(Err(refusal)),
             };
-            let (store, mut runs) = (&*last_store.insert(store), &runs[..]);
-            while !runs.is_empty() {
-                let encode = |part, frames: &mut _| encode(part, frames, options);
-                outbox
-                    .read((store, ledger.id, options), &mut runs, FrameBatch::default(), encode)
-                    .await;
+
+            let store = &*last_store.insert(store);
+            let source = ReadSource { store, ledger: ledger.id, options };
+            let mut unread = &runs[..];
+            while !unread.is_empty() {
+                let encode_part = |part, frames: &mut _| encode(part, frames, options);
+                outbox.read(source, &mut unread, FrameBatch::default(), encode_part).await;
             }
             if request.is_none() {
                 request = receiver.next().await?;
@@ -64,9 +65,10 @@ impl BookieService {
     }
 
     async fn locate(&self, ledger: LedgerIdentity, request: Read) -> Result<LocatedRead, Refusal> {
-        let store = match request.fence {
-            true => self.fenced_store(ledger, &[Right::Write]).await?,
-            false => self.store_for(ledger, &[Right::Read]).await?,
+        let store = if request.fence {
+            self.fenced_store(ledger, &[Right::Write]).await?
+        } else {
+            self.store_for(ledger, &[Right::Read]).await?
         };
         let entries = request.entries.into_iter().map(EntryId::new).collect();
         let runs = into_runs(store.locate(ledger.id, entries).await?);
@@ -91,7 +93,9 @@ fn extend(
     receiver: &mut FrameReceiver,
 ) -> Result<Option<Frame>, inkfast_wire::Error> {
     let is_like = |one: &Read, next: &Read| {
-        (one.ledger, one.fence, one.accepts_runs) == (next.ledger, next.fence, next.accepts_runs)
+        one.ledger == next.ledger
+            && one.fence == next.fence
+            && one.accepts_runs == next.accepts_runs
             && one.creation == next.creation
     };
     while read.entries.len() < LOCATED_MAX
@@ -107,7 +111,9 @@ fn extend(
 
 fn encode(ReadPart { count, bytes }: ReadPart, frames: &mut FrameBatch, options: ReadOptions) {
     match bytes {
-        Ok(bytes) => _ = push_entries(frames, count, bytes, options),
+        Ok(bytes) => {
+            push_entries(frames, count, bytes, options);
+        }
         Err(refusal) => frames.push(kind::REFUSED, &refusal.to_message().encode_to_vec().into()),
     }
 }

@@ -31,7 +31,9 @@ impl BookieService {
             tracing::warn!(%first, "fencing all writers for a restore of the metastore");
             // `first` is the generation of the restored metastore. We refuse members of older generations from here on,
             // because they could accept changes that the restored metastore lacks.
-            self.metastore.iter().for_each(|endpoint| endpoint.learn_generation(first.get()));
+            if let Some(endpoint) = &self.metastore {
+                endpoint.learn_generation(first.get());
+            }
             for directory in self.directories.open_directories() {
                 directory.remember_generation(first.get()).await;
             }
@@ -46,7 +48,9 @@ impl BookieService {
             generation: self.metastore.as_ref().map_or(0, Endpoint::newest_generation),
             ..SurveyResult::default()
         };
-        let (mut newest, mut refused_at) = (HistoryPoint::default(), 0);
+
+        let mut newest = HistoryPoint::default();
+        let mut refused_at = 0;
         for directory in self.directories.open_directories() {
             let read = |disk: Arc<dyn Disk>| {
                 (point(&*disk), REFUSED_ROLLBACK.read(&*disk), list_set_aside(&*disk))
@@ -58,8 +62,10 @@ impl BookieService {
             let journal = directory.journal().to_string();
             result.durable_batches.insert(journal, directory.store.durable_batch());
         }
+
         result.has_refused_rollback = refused_at > newest.first_ledger;
-        (result.mirror_revision, result.mirror_era) = (newest.revision, newest.era);
+        result.mirror_revision = newest.revision;
+        result.mirror_era = newest.era;
         result.mirror_first_ledger = newest.first_ledger;
         Ok(result)
     }
@@ -103,7 +109,9 @@ impl BookieService {
         let mut mirrors = Vec::new();
         for directory in self.directories.open_directories() {
             let opened = directory.on_disk(move |disk| MirrorReader::open(&*disk, set_aside)).await;
-            mirrors.extend(opened.map(|(revision, reader)| (revision, reader, directory)));
+            if let Some((revision, reader)) = opened {
+                mirrors.push((revision, reader, directory));
+            }
         }
         mirrors.into_iter().max_by_key(|(revision, ..)| *revision)
     }
@@ -116,10 +124,10 @@ async fn length_through(
     entry: EntryId,
 ) -> Result<Option<u64>, Refusal> {
     let located = store.locate(ledger, vec![entry]).await?;
-    let frame = store.read(ledger, located).await.pop().and_then(Result::ok);
-    let entry =
-        frame.and_then(|it| Entry::decode(Bytes::from(it).slice(FRAME_HEADER_BYTES..)).ok());
-    Ok(entry.map(|entry| entry.header().length))
+    let Some(Ok(frame)) = store.read(ledger, located).await.pop() else { return Ok(None) };
+    let encoded = Bytes::from(frame).slice(FRAME_HEADER_BYTES..);
+    let Ok(entry) = Entry::decode(encoded) else { return Ok(None) };
+    Ok(Some(entry.header().length))
 }
 
 #[cfg(test)]

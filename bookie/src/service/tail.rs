@@ -11,7 +11,7 @@ use prost::Message;
 use tokio::sync::watch;
 use tokio::time::Duration;
 
-use super::outbox::{self, Ended, Outbox, push_entries};
+use super::outbox::{self, Ended, Outbox, ReadSource, push_entries};
 use super::{BookieService, Served, bad_request, decode, finish};
 use crate::directories::LedgerStore;
 use crate::store::{Progress, RangeSearch, ReadOptions, ReadPart, Store};
@@ -64,8 +64,13 @@ impl BookieService {
             Err(refusal) => return Ok(Err(refusal)),
         };
         loop {
-            let now = progress.as_mut().map(|it| *it.borrow_and_update()).unwrap_or_default();
-            let (interval, sent_before) = (tail.notice_interval, (tail.next, tail.reported));
+            let now = match &mut progress {
+                Some(progress) => *progress.borrow_and_update(),
+                None => Progress::default(),
+            };
+            let interval = tail.notice_interval;
+            let next_before = tail.next;
+            let reported_before = tail.reported;
             let pushed = tokio::select! {
                 biased;
                 pushed = tail.push(&store, now, &outbox) => pushed,
@@ -74,11 +79,14 @@ impl BookieService {
             if pushed.is_err() || tail.has_ended() {
                 return Ok(pushed);
             }
+
             // One batch of the journal wakes the tails of many ledgers, so more frames are likely to follow ours. We
             // announce the burst here, because this task sends its frames before it yields.
-            if progress.is_some() && (tail.next, tail.reported) != sent_before {
+            let has_sent = tail.next != next_before || tail.reported != reported_before;
+            if progress.is_some() && has_sent {
                 expect_burst();
             }
+
             let continued = tokio::select! {
                 changed = changed(&mut progress) => changed,
                 frame = receiver.next() => match frame? {
@@ -173,7 +181,8 @@ impl Tail {
         self.report_confirmed(progress, &mut frames);
         while let Some(due) = self.due(progress) {
             let located = store.locate_range(self.ledger.id, due).await?;
-            let (source, mut runs) = ((store, self.ledger.id, self.options), &located[..]);
+            let source = ReadSource { store, ledger: self.ledger.id, options: self.options };
+            let mut runs = &located[..];
             while !runs.is_empty() && self.credit() > 0 {
                 let encode = |part, frames: &mut _| self.encode(part, frames);
                 outbox.read(source, &mut runs, mem::take(&mut frames), encode).await;
@@ -192,7 +201,10 @@ impl Tail {
     /// missing.
     fn due(&self, progress: Progress) -> Option<RangeSearch> {
         let pushable = progress.confirmed.min(progress.durable).map(EntryId::get);
-        let last = self.end.or(pushable).filter(|last| self.next <= *last && self.credit() > 0)?;
+        let last = self.end.or(pushable)?;
+        if self.next > last || self.credit() == 0 {
+            return None;
+        }
         Some(RangeSearch::new(self.next, last, self.stripes, self.credit().min(LOCATED_BYTES_MAX)))
     }
 

@@ -21,16 +21,19 @@ type SessionKey = (LedgerId, Option<EntryId>);
 
 /// Counts a writer as connected until it is dropped.
 pub(super) struct Session {
-    // In this order: the end is reported after it has happened.
+    // Fields are dropped in this order, so the session has ended before its end is reported.
     _connection: Connection<SessionKey>,
     _report: ReportEnd,
 }
 
-struct ReportEnd(LedgerId, Arc<Mutex<Watches>>);
+struct ReportEnd {
+    ledger: LedgerId,
+    watches: Arc<Mutex<Watches>>,
+}
 
 impl Drop for ReportEnd {
     fn drop(&mut self) {
-        self.1.lock().on_change(self.0);
+        self.watches.lock().on_change(self.ledger);
     }
 }
 
@@ -43,7 +46,9 @@ struct Watches {
 
 impl Watches {
     fn on_change(&mut self, ledger: LedgerId) {
-        self.changed.extend(self.watched.take(&ledger));
+        if self.watched.remove(&ledger) {
+            self.changed.push(ledger);
+        }
     }
 }
 
@@ -103,14 +108,16 @@ impl Writers {
     pub(super) fn connect(&self, ledger: LedgerId, resumes_at: Option<EntryId>) -> Session {
         let _connection = self.sessions.insert((ledger, resumes_at));
         self.watches.lock().on_change(ledger);
-        Session { _connection, _report: ReportEnd(ledger, Arc::clone(&self.watches)) }
+        Session { _connection, _report: ReportEnd { ledger, watches: Arc::clone(&self.watches) } }
     }
 
     /// Watches a ledger if its writer is connected and sends all entries from `end` on. Returns whether it is.
     pub(crate) fn watch(&self, ledger: LedgerId, end: EntryId) -> bool {
         let mut watches = self.watches.lock();
         let sends_all = self.resumes_at(ledger).is_some_and(|entry| entry <= end);
-        watches.watched.extend(sends_all.then_some(ledger));
+        if sends_all {
+            watches.watched.insert(ledger);
+        }
         sends_all
     }
 
@@ -126,7 +133,8 @@ impl Writers {
     /// Returns the entry from which the writer sends this bookie all entries of its place. Returns none if the
     /// writer is not connected, or is of an earlier release.
     pub(crate) fn resumes_at(&self, ledger: LedgerId) -> Option<EntryId> {
-        self.latest_session(ledger)?.1
+        let (_, resumes_at) = self.latest_session(ledger)?;
+        resumes_at
     }
 
     fn latest_session(&self, ledger: LedgerId) -> Option<SessionKey> {

@@ -7,7 +7,7 @@ use super::Store;
 use super::commands::Command;
 use super::ledgers::{End, LedgerStatus};
 use super::unpack::StoredEntry;
-use crate::index::Lookups;
+use crate::index::{IndexError, Lookups};
 
 /// The most bytes of entries that are read at once, unless one entry is larger.
 const READ_BYTES_MAX: u64 = 1 << 20;
@@ -21,37 +21,43 @@ impl Store {
     ) -> Result<Vec<LedgerEnd>, Refusal> {
         let asked = ledgers.iter().map(|it| it.id).collect();
         let (in_memory, index) = self.ask(|reply| Command::Ends { ledgers: asked, reply }).await?;
-        let complete = move |index: &Lookups| {
-            let complete = |(ledger, end): (LedgerIdentity, Option<End>)| {
-                let indexed = || index.ledger(ledger.id).map(|it| End(LedgerStatus::of(it), None));
-                let End(status, mut location) = end.map_or_else(indexed, Ok)?;
-                if let (Some(last), None) = (status.last, location) {
-                    location = index.find(ledger.id, &[last])?.pop().flatten();
-                }
-                Ok((ledger, End(status, location)))
-            };
-            ledgers.into_iter().zip(in_memory).map(complete).collect()
+        let look_up = move |index: &Lookups| {
+            let mut found = Vec::new();
+            for (ledger, in_memory) in ledgers.into_iter().zip(in_memory) {
+                found.push((ledger, find_end(index, ledger, in_memory)?));
+            }
+            Ok(found)
         };
-        let mut found: Vec<_> = self.query(index, move |index| index.look_up(complete)).await?;
+        let mut found = self.query(index, move |index| index.look_up(look_up)).await?;
         found.retain(|(ledger, End(status, _))| {
             !status.deleted && ledger.check(status.writer).is_ok()
         });
+
+        // We read the last entries in the order of the journal, so that adjacent ones share an access.
         found.sort_unstable_by_key(|(_, End(_, location))| *location);
-        let last: Vec<_> = found
+        let last_entries: Vec<_> = found
             .iter()
             .filter_map(|(_, End(status, location))| status.last.zip(*location))
             .collect();
-        let mut lengths = self.lengths(&last).await.into_iter();
-        let end = |(ledger, End(status, location)): (LedgerIdentity, End)| {
-            let length = location
-                .and(status.last)
-                .and_then(|_| lengths.next()?)
-                .or_else(|| status.last.is_none().then_some(0));
-            let [confirmed, stored] =
-                [status.last_add_confirmed, status.last].map(|it| EntryId::after(it).get());
-            LedgerEnd { ledger: ledger.id.get(), confirmed, stored, length }
-        };
-        Ok(found.into_iter().map(end).collect())
+        let mut lengths = self.lengths(&last_entries).await.into_iter();
+
+        let mut ends = Vec::with_capacity(found.len());
+        for (ledger, End(status, location)) in found {
+            let length = if status.last.is_none() {
+                Some(0)
+            } else if location.is_some() {
+                lengths.next().flatten()
+            } else {
+                None
+            };
+            ends.push(LedgerEnd {
+                ledger: ledger.id.get(),
+                confirmed: EntryId::after(status.last_add_confirmed).get(),
+                stored: EntryId::after(status.last).get(),
+                length,
+            });
+        }
+        Ok(ends)
     }
 
     /// Returns the length of a ledger up to each of some entries.
@@ -67,10 +73,29 @@ impl Store {
             let records = now.iter().map(|(_, location)| location.record).collect();
             let records = self.reader.read_many(records, 0).await.into_iter();
             lengths.extend(records.zip(now).map(|(record, (entry, _))| {
-                Some(Run::decode(record.ok()?.freeze()).ok()?.get(*entry)?.header().length)
+                let run = Run::decode(record.ok()?.freeze()).ok()?;
+                Some(run.get(*entry)?.header().length)
             }));
             entries = later;
         }
         lengths
     }
+}
+
+/// Returns the end of a ledger. The index provides whatever was not in memory.
+fn find_end(
+    index: &Lookups,
+    ledger: LedgerIdentity,
+    in_memory: Option<End>,
+) -> Result<End, IndexError> {
+    let End(status, mut location) = match in_memory {
+        Some(end) => end,
+        None => End(LedgerStatus::of(index.ledger(ledger.id)?), None),
+    };
+    if location.is_none()
+        && let Some(last) = status.last
+    {
+        location = index.find(ledger.id, &[last])?.pop().flatten();
+    }
+    Ok(End(status, location))
 }

@@ -38,6 +38,7 @@ impl Store {
             Err(Refusal::Deleted) => return Ok(complete(None)),
             status => status?.last,
         };
+
         let mut has_stepped = false;
         for span in &replica.spans {
             let layout = [span.place, replication.ensemble(), replication.write_quorum()];
@@ -46,9 +47,10 @@ impl Store {
             let mut due = span.entries(replication, from).peekable();
             while let Some(&next) = due.peek() {
                 let is_missing = Some(next) > last;
-                if is_missing || has_stepped && Instant::now() >= deadline {
+                if is_missing || (has_stepped && Instant::now() >= deadline) {
                     return Ok(Progress { complete_below: next, is_missing, last });
                 }
+
                 has_stepped = true;
                 let stored = std::iter::from_fn(|| due.next_if(|entry| Some(*entry) <= last));
                 let step: Vec<_> = stored.take(STEP_ENTRIES).collect();
@@ -73,11 +75,13 @@ impl Store {
         let find =
             |reply| Command::Locate { ledger, entries: entries.clone(), is_read: false, reply };
         let Located { locations, missing, index } = self.ask(find).await?;
-        let mut in_memory = locations.iter().map(Option::is_some);
-        entries.retain(|_| in_memory.next() == Some(false));
+        // `locations` has one element for each entry, in the same order. We keep the entries without a location.
+        let mut in_memory = locations.iter();
+        entries.retain(|_| in_memory.next().is_some_and(Option::is_none));
         if entries.is_empty() || missing == Refusal::Deleted {
             return Ok(Vec::new());
         }
+
         // The index has every entry that was not in memory when the task looked.
         let find = move |index: &Index| {
             let mut indexed = index.find(ledger, &entries)?.into_iter();
@@ -95,7 +99,10 @@ impl Store {
     /// Makes the next comparison of a ledger start from its first entry.
     pub(crate) fn forget_progress(&self, ledger: LedgerId) {
         let spans = (ledger, EntryId::FIRST, [0; 3])..=(ledger, EntryId::MAX, [usize::MAX; 3]);
-        self.prefixes.lock().extract_if(spans, |_, _| true).for_each(drop);
+        let mut prefixes = self.prefixes.lock();
+        while let Some((&span, _)) = prefixes.range(spans.clone()).next() {
+            prefixes.remove(&span);
+        }
     }
 
     /// Fails while the index is being rebuilt: it may still find entries that seem to be missing.

@@ -83,7 +83,7 @@ impl LedgerStatus {
     pub(super) fn of(indexed: Option<StoredLedger>) -> Self {
         let StoredLedger { last_add_confirmed, last, fenced, deleted, writer, .. } =
             indexed.unwrap_or_default();
-        Self { last_add_confirmed, last, fenced, deleted, writer: writer.map(|it| it.0) }
+        Self { last_add_confirmed, last, fenced, deleted, writer: writer.map(|(id, _)| id) }
     }
 }
 
@@ -109,8 +109,16 @@ impl DurableLedger {
             Record::Tombstone => stored.state_segments.extend(segments),
             _ if stored.deleted => return,
             Record::Writer { id, fragment } => {
-                stored.writer.take_if(|(first, described)| first == id && described.is_empty());
-                stored.writer.get_or_insert_with(|| (*id, fragment.clone()));
+                // The first writer stays. If it has no fragment description yet, a later record of it may add one.
+                let is_new = match &stored.writer {
+                    Some((first_writer, description)) => {
+                        first_writer == id && description.is_empty()
+                    }
+                    None => true,
+                };
+                if is_new {
+                    stored.writer = Some((*id, fragment.clone()));
+                }
                 stored.state_segments.extend(segments);
             }
             Record::Fence => {
@@ -123,9 +131,9 @@ impl DurableLedger {
                 }
                 stored.last_add_confirmed =
                     stored.last_add_confirmed.max(batch.last_add_confirmed());
-                let (first, last) = (batch.first(), batch.last());
+                let first = batch.first();
                 stored.first = Some(stored.first.map_or(first, |lowest| lowest.min(first)));
-                stored.last = stored.last.max(Some(last));
+                stored.last = stored.last.max(Some(batch.last()));
             }
         }
         *changed = true;
@@ -135,11 +143,13 @@ impl DurableLedger {
     fn take_update(&mut self) -> Option<LedgerUpdate> {
         let emptied = mem::take(&mut self.emptied);
         let changed = mem::take(&mut self.changed);
-        changed.then(|| {
-            let mut entries = mem::take(&mut self.recent);
-            entries.sort();
-            LedgerUpdate { stored: self.stored.clone(), entries: Arc::new(entries), emptied }
-        })
+        if !changed {
+            return None;
+        }
+
+        let mut entries = mem::take(&mut self.recent);
+        entries.sort();
+        Some(LedgerUpdate { stored: self.stored.clone(), entries: Arc::new(entries), emptied })
     }
 }
 
@@ -187,7 +197,7 @@ impl Ledger {
             last: self.durable.stored.last,
             fenced: self.gate.is_fenced(),
             deleted: self.durable.stored.deleted,
-            writer: self.durable.stored.writer.as_ref().map(|it| it.0),
+            writer: self.durable.stored.writer.as_ref().map(|(id, _)| *id),
         }
     }
 
@@ -215,8 +225,12 @@ impl Ledger {
 
     /// Returns the lowest entry in memory that is not below `from`.
     pub(super) fn first_from(&self, from: EntryId) -> Option<EntryId> {
-        let firsts = [&self.durable.recent, &*self.in_checkpoint].map(|it| it.first_from(from));
-        firsts.into_iter().flatten().min().filter(|_| !self.durable.stored.deleted)
+        if self.durable.stored.deleted {
+            return None;
+        }
+        let recent = self.durable.recent.first_from(from);
+        let in_checkpoint = self.in_checkpoint.first_from(from);
+        [recent, in_checkpoint].into_iter().flatten().min()
     }
 }
 
@@ -292,9 +306,11 @@ impl Ledgers {
     pub(super) fn remove_entries(&mut self, id: LedgerId) {
         self.change(id, |DurableLedger { stored, recent, changed, emptied }| {
             stored.moved = true;
-            (stored.first, stored.last) = (None, None);
+            stored.first = None;
+            stored.last = None;
             *recent = Locations::default();
-            (*changed, *emptied) = (true, true);
+            *changed = true;
+            *emptied = true;
         });
     }
 

@@ -12,12 +12,14 @@ pub(crate) struct Limbo(Mutex<Option<(LedgerId, BTreeSet<LedgerId>)>>);
 impl Limbo {
     /// Notes that records of all ledgers below this id may be missing: entries that are not found are unknown.
     pub(crate) fn enter(&self, end: LedgerId) {
-        *self.0.lock() = Some((end, BTreeSet::new())).filter(|_| end.get() > 0);
+        *self.0.lock() = if end.get() > 0 { Some((end, BTreeSet::new())) } else { None };
     }
 
     /// Notes that the store has all records of a ledger again.
     pub(crate) fn release(&self, ledger: LedgerId) {
-        if let Some((_, refilled)) = self.0.lock().as_mut().filter(|(end, _)| ledger < *end) {
+        if let Some((end, refilled)) = self.0.lock().as_mut()
+            && ledger < *end
+        {
             refilled.insert(ledger);
         }
     }

@@ -28,7 +28,8 @@ impl LocatedRun {
     }
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = EntryId> + use<> {
-        let (first, step) = (self.first.get(), self.step);
+        let first = self.first.get();
+        let step = self.step;
         (0..u64::from(self.count)).map(move |index| EntryId::new(first + index * step))
     }
 
@@ -47,7 +48,8 @@ impl LocatedRun {
             && step > 0
             && step.checked_mul(self.count.into()) == Some(distance);
         if is_next {
-            (self.count, self.step) = (self.count + 1, step);
+            self.count += 1;
+            self.step = step;
         }
         is_next
     }
@@ -57,10 +59,13 @@ impl LocatedRun {
 pub(crate) fn into_runs(entries: Vec<LocatedEntry>) -> Vec<LocatedRun> {
     let mut runs = Vec::<LocatedRun>::new();
     for (entry, location) in entries {
-        let joins = runs.last_mut().zip(location.as_ref().ok());
-        if !joins.is_some_and(|(run, location)| run.extend(entry, *location)) {
-            runs.push(LocatedRun::one((entry, location)));
+        if let Some(run) = runs.last_mut()
+            && let Ok(location) = &location
+            && run.extend(entry, *location)
+        {
+            continue;
         }
+        runs.push(LocatedRun::one((entry, location)));
     }
     runs
 }
@@ -90,9 +95,11 @@ impl RangeSearch {
     /// Takes the first entries if they are in memory. Otherwise the search ends before any entry in memory, because
     /// the index may have no location for that one, or an older one.
     pub(super) fn in_memory(&mut self, ledger: &Ledger) {
-        while let Some(location) = ledger.find(self.next())
-            && self.push(Some(location))
-        {}
+        while let Some(location) = ledger.find(self.next()) {
+            if !self.push(Some(location)) {
+                break;
+            }
+        }
         if self.runs.is_empty()
             && let Some(in_memory) = ledger.first_from(self.next())
         {
@@ -103,7 +110,8 @@ impl RangeSearch {
     /// Takes the next entry that the index has. Those that it has skipped are missing. Returns whether to continue.
     pub(super) fn in_index(&mut self, entry: EntryId, location: EntryLocation) -> bool {
         while self.next <= entry.get() {
-            if !self.push((self.next == entry.get()).then_some(location)) {
+            let next_location = if self.next == entry.get() { Some(location) } else { None };
+            if !self.push(next_location) {
                 return false;
             }
         }
@@ -125,8 +133,11 @@ impl RangeSearch {
 
     /// Returns the entries, with this refusal for those that are missing.
     pub(super) fn finish(mut self, missing: &Refusal) -> Vec<LocatedRun> {
-        let refusals = self.runs.iter_mut().filter_map(|run| run.location.as_mut().err());
-        refusals.for_each(|refusal| refusal.clone_from(missing));
+        for run in &mut self.runs {
+            if let Err(refusal) = &mut run.location {
+                refusal.clone_from(missing);
+            }
+        }
         self.runs
     }
 
@@ -136,7 +147,12 @@ impl RangeSearch {
         if self.has_ended {
             return false;
         }
-        if !self.runs.last_mut().zip(location).is_some_and(|(run, at)| run.extend(entry, at)) {
+
+        let has_joined_run = match (self.runs.last_mut(), location) {
+            (Some(run), Some(location)) => run.extend(entry, location),
+            _ => false,
+        };
+        if !has_joined_run {
             if self.bytes_left == 0 {
                 self.has_ended = true;
                 return false;
@@ -147,6 +163,7 @@ impl RangeSearch {
             let location = location.ok_or_else(|| Refusal::Unknown(String::new()));
             self.runs.push(LocatedRun::one((entry, location)));
         }
+
         match self.next.checked_add(self.step).filter(|next| *next <= self.last) {
             Some(next) => self.next = next,
             None => self.has_ended = true,

@@ -28,12 +28,9 @@ impl Locations {
     /// Returns the lowest entry that is not below `from`.
     pub(super) fn first_from(&self, from: EntryId) -> Option<EntryId> {
         let index = self.ascending.partition_point(|(entry, _)| *entry < from);
-        let ascending = self.ascending.get(index).map(|(entry, _)| entry);
-        ascending
-            .into_iter()
-            .chain(self.out_of_order.range(from..).next().map(|it| it.0))
-            .min()
-            .copied()
+        let ascending = self.ascending.get(index).map(|(entry, _)| *entry);
+        let out_of_order = self.out_of_order.range(from..).next().map(|(entry, _)| *entry);
+        [ascending, out_of_order].into_iter().flatten().min()
     }
 
     /// Sets the location of an entry, also if it has one already.
@@ -43,18 +40,22 @@ impl Locations {
         }
         match index_of(&self.ascending, entry) {
             Some(index) => self.ascending[index].1 = location,
-            None => drop(self.out_of_order.insert(entry, location)),
+            None => {
+                self.out_of_order.insert(entry, location);
+            }
         }
     }
 
     /// Sets the location of the entries of a run.
     pub(super) fn insert_run(&mut self, run: &Run, record: RecordLocation) {
         let location = EntryLocation::of(run, record);
-        let entries = run.ids().map(|entry| (entry, location));
+        let ids = run.ids();
         if self.is_after_all(run.first()) {
-            self.ascending.extend(entries);
+            self.ascending.extend(ids.map(|entry| (entry, location)));
         } else {
-            entries.for_each(|(entry, location)| self.insert(entry, location));
+            for entry in ids {
+                self.insert(entry, location);
+            }
         }
     }
 

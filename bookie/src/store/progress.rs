@@ -67,8 +67,11 @@ impl Followers {
 }
 
 fn progress(ledger: &Ledger) -> Progress {
-    let (confirmed, writer) = (ledger.gate.last_add_confirmed(), ledger.gate.writer());
-    Progress { confirmed, durable: ledger.last(), writer }
+    Progress {
+        confirmed: ledger.gate.last_add_confirmed(),
+        durable: ledger.last(),
+        writer: ledger.gate.writer(),
+    }
 }
 
 #[cfg(test)]

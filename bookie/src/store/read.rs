@@ -71,18 +71,24 @@ impl Store {
         mut runs: &'a [LocatedRun],
         options: ReadOptions,
     ) -> impl Stream<Item = Vec<ReadPart>> + Send + 'a {
-        let records = runs.iter().filter_map(|run| Some(run.location.as_ref().ok()?.record));
-        let (records, mut first) = (Vec::from_iter(records), 0);
+        let locations = runs.iter().filter_map(|run| run.location.as_ref().ok());
+        let records: Vec<_> = locations.map(|location| location.record).collect();
+        let mut next_record = 0;
         let jobs = iter::from_fn(move || {
-            runs.first()?;
-            let records = &records[first..];
-            // Urgent reads are concurrent anyway.
-            let count =
-                if options.is_urgent { records.len() } else { self.reader.job_len(records) };
+            if runs.is_empty() {
+                return None;
+            }
+            let unread = &records[next_record..];
+            // An urgent read needs only one job, because the reader makes its accesses concurrently.
+            let count = if options.is_urgent { unread.len() } else { self.reader.job_len(unread) };
+            next_record += count;
+
+            // A run without a location has no record. The job takes all runs before that of the next job's first
+            // record.
             let mut stored = runs.iter().enumerate().filter(|(_, run)| run.location.is_ok());
             let end = stored.nth(count).map_or(runs.len(), |(index, _)| index);
-            first += count;
-            Some(self.read_job(ledger, runs.split_off(..end)?, records[..count].to_vec(), options))
+            let job_runs = runs.split_off(..end)?;
+            Some(self.read_job(ledger, job_runs, unread[..count].to_vec(), options))
         });
         stream::iter(jobs).buffered(SHORT_READS_MAX as usize)
     }
@@ -92,7 +98,7 @@ impl Store {
         self.reader.throttle().completed_reads()
     }
 
-    /// Reads some runs, whose records these are.
+    /// Reads some runs. `records` has the record of each run that has a location, in the same order.
     async fn read_job(
         &self,
         ledger: LedgerId,
@@ -102,11 +108,14 @@ impl Store {
     ) -> Vec<ReadPart> {
         let _timer = Timer::start(&self.metrics.read_seconds);
         let headroom = options.headroom();
-        let records = match options.is_urgent {
-            true => self.reader.read_urgently(&records, headroom, |_, read| read).await,
-            false => self.reader.read_many(records, headroom).await,
+        let records = if options.is_urgent {
+            self.reader.read_urgently(&records, headroom, |_, read| read).await
+        } else {
+            self.reader.read_many(records, headroom).await
         };
-        let (mut records, mut parts) = (records.into_iter(), Vec::with_capacity(runs.len()));
+
+        let mut records = records.into_iter();
+        let mut parts = Vec::with_capacity(runs.len());
         for run in runs {
             let (count, location) = match &run.location {
                 Ok(location) => (run.count, *location),
@@ -129,7 +138,11 @@ impl Store {
                 parts.extend(Box::pin(self.read_again(ledger, &wanted, &error, headroom)).await);
             }
         }
-        let sizes = parts.iter().filter_map(|it| Some((it.count, it.bytes.as_ref().ok()?.len())));
+
+        let sizes = parts.iter().filter_map(|part| {
+            let bytes = part.bytes.as_ref().ok()?;
+            Some((part.count, bytes.len()))
+        });
         self.metrics.count_read(sizes);
         parts
     }
@@ -142,13 +155,16 @@ impl Store {
         error: &ReadError,
         headroom: usize,
     ) -> Vec<ReadPart> {
-        let (mut parts, mut corrupt) = (Vec::new(), None);
+        let mut parts = Vec::new();
+        let mut first_corrupt = None;
         for &entry in wanted {
             let read = self.read_moved(ledger, entry, error, headroom).await;
-            corrupt = corrupt.or_else(|| matches!(read, Err(Refusal::Corrupt(_))).then_some(entry));
+            if first_corrupt.is_none() && matches!(read, Err(Refusal::Corrupt(_))) {
+                first_corrupt = Some(entry);
+            }
             parts.push(ReadPart::one(read));
         }
-        if let Some(entry) = corrupt {
+        if let Some(entry) = first_corrupt {
             self.note_corruption(ledger, entry).await;
         }
         parts
@@ -198,9 +214,14 @@ impl Store {
 
 /// Returns how many runs, at least one, are read at once with about `bytes_max` of memory, and that memory.
 pub(crate) fn next_read(runs: &[LocatedRun], bytes_max: usize) -> (usize, usize) {
-    let (mut count, mut bytes) = (0, 0);
-    while let Some(run) = runs.get(count).filter(|_| count == 0 || bytes < bytes_max) {
-        (count, bytes) = (count + 1, bytes + run.read_bytes());
+    let mut count = 0;
+    let mut bytes = 0;
+    for run in runs {
+        count += 1;
+        bytes += run.read_bytes();
+        if bytes >= bytes_max {
+            break;
+        }
     }
     (count, bytes)
 }
@@ -212,15 +233,22 @@ fn records(stored: &[StoredEntry]) -> Vec<RecordLocation> {
 /// Compares entries with their copies on disk, and returns a result for each, in order.
 pub(super) async fn compare(reader: &Reader, copies: &[(&Entry, EntryLocation)]) -> Vec<Stored> {
     let stored: Vec<_> = copies.iter().map(|(entry, location)| (entry.id(), *location)).collect();
-    let mut rest = copies;
-    let by_record = stored.chunk_by(shares_record);
-    let by_record: Vec<_> = by_record
-        .map(|wanted| (wanted, rest.split_off(..wanted.len()).unwrap_or_default()))
-        .collect();
+
+    // Each record is read once, for all the entries that it holds.
+    let mut by_record = Vec::new();
+    let mut start = 0;
+    for wanted in stored.chunk_by(shares_record) {
+        let end = start + wanted.len();
+        by_record.push((wanted, &copies[start..end]));
+        start = end;
+    }
+
     let compare = |index: usize, record: Result<BytesMut, ReadError>| {
-        let ((wanted, copies), mut results) = (by_record[index], Vec::new());
+        let (wanted, copies) = by_record[index];
+        let mut results = Vec::new();
         let emit = |bytes| {
-            let is_same = bytes == *copies[results.len()].0.bytes();
+            let (entry, _) = copies[results.len()];
+            let is_same = bytes == *entry.bytes();
             results.push(if is_same { Stored::Same } else { Stored::Other });
         };
         match record.and_then(|record| unpack(record, wanted, 0, emit)) {

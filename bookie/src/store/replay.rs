@@ -64,6 +64,7 @@ fn open_with_index(
             (start, omission)
         }
     };
+
     let mut replay = Replay { index, ledgers: BTreeMap::new(), failed: None };
     let space = disk.space().map_err(IndexError::Io)?;
     let segment_bytes_max = journal::segment_bytes(space).min(SEGMENT_BYTES);
@@ -78,6 +79,7 @@ fn open_with_index(
         return Err(error.into());
     }
     let (writer, report) = opened?;
+
     let position = start.map_or(JournalPosition::BEGINNING, |start| start.position);
     // Corruption in segments before the replay's start needs no new omission: the index has their records, or its
     // omission already covers them.
@@ -91,6 +93,7 @@ fn open_with_index(
         let unread_before = omission.and_then(|omission| omission.unread_before);
         Some(IndexOmission { complete_from: None, unread_before, corrupt: true })
     };
+
     let position = position.max(writer.position());
     let durable =
         DurableJournal { segments: writer.segments().clone(), position, omission, corrupt };
@@ -103,8 +106,14 @@ fn open_with_index(
 
 /// Returns the omission of an empty index if the journal is replayed from this position.
 fn omission_before(start: &ReplayStart) -> Option<IndexOmission> {
-    let unread_before = Some(start.position.segment).filter(|_| !start.segments.is_empty());
-    unread_before.map(|_| IndexOmission { complete_from: None, unread_before, corrupt: false })
+    if start.segments.is_empty() {
+        return None;
+    }
+    Some(IndexOmission {
+        complete_from: None,
+        unread_before: Some(start.position.segment),
+        corrupt: false,
+    })
 }
 
 struct Replay {

@@ -203,7 +203,8 @@ impl StoreTask {
                     _ if self.status.limbo.contains(ledger) => Presence::Lost,
                     _ => Presence::Absent,
                 };
-                let _ = reply.send((!is_present).then(|| (self.index.handle(), unindexed)));
+                let unsure = if is_present { None } else { Some((self.index.handle(), unindexed)) };
+                let _ = reply.send(unsure);
             }
             Command::Locate { ledger, entries, is_read, reply } => {
                 if is_read {
@@ -213,7 +214,9 @@ impl StoreTask {
             }
             Command::LocateRange { ledger, mut search, reply } => {
                 self.read_at = Some(Instant::now());
-                self.ledgers.get(ledger).into_iter().for_each(|known| search.in_memory(known));
+                if let Some(known) = self.ledgers.get(ledger) {
+                    search.in_memory(known);
+                }
                 let _ = reply.send((search, self.missing_entry(ledger), self.index.handle()));
             }
             Command::Follow { ledger, reply } => {
@@ -224,7 +227,9 @@ impl StoreTask {
             _ if self.failed.is_some() => {}
             Command::Delete { ledger, reply } => match self.load(ledger).await {
                 Ok(()) => self.ask_gate(ledger, Reply::Delete(reply), Gate::on_delete),
-                Err(refusal) => drop(reply.send(Err(refusal))),
+                Err(refusal) => {
+                    let _ = reply.send(Err(refusal));
+                }
             },
             Command::Refilled { ledger, confirmed } => self.on_refilled(ledger, confirmed).await,
             Command::Fail { reason } => self.fail(&reason),
@@ -294,6 +299,7 @@ impl StoreTask {
         }
         // We release the buffer early, so that the journal can reuse it.
         drop(bytes);
+
         let mut advanced = BTreeSet::new();
         let entries = appends.iter().map(|append| append.token.entries()).sum();
         let mut appends = appends.into_iter();
@@ -320,12 +326,19 @@ impl StoreTask {
                     self.index.on_dropped(segment);
                     self.reader.close_segment(segment);
                 }
-                PendingWrite::Barrier(done) => drop(done.send(())),
+                PendingWrite::Barrier(done) => {
+                    let _ = done.send(());
+                }
             }
         }
-        advanced.into_iter().for_each(|id| self.followers.notify(id, &self.ledgers));
+
+        for id in advanced {
+            self.followers.notify(id, &self.ledgers);
+        }
         if self.index.on_durable(position, entries) {
-            self.journal.push(Append::end_segment(PendingWrite::Barrier(oneshot::channel().0)));
+            // Nobody waits for the end of the segment.
+            let (done, _) = oneshot::channel();
+            self.journal.push(Append::end_segment(PendingWrite::Barrier(done)));
         }
         self.status.durable_batch.store(position.sequence, Ordering::Relaxed);
         self.checkpoint_if_due();
@@ -378,7 +391,9 @@ impl StoreTask {
 
     async fn on_rebuilt(&mut self, part: SegmentPart) {
         let changed = self.rebuild.apply(part, &mut self.ledgers, &mut self.index).await;
-        changed.into_iter().for_each(|id| self.followers.notify(id, &self.ledgers));
+        for id in changed {
+            self.followers.notify(id, &self.ledgers);
+        }
         self.publish_status();
         self.checkpoint_if_due();
     }

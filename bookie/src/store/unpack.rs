@@ -22,18 +22,20 @@ pub(super) fn unpack(
     headroom: usize,
     mut emit: impl FnMut(BytesMut),
 ) -> Result<(), ReadError> {
-    let location = wanted[0].1;
+    let (first, location) = wanted[0];
     if !location.is_packed() {
         emit(record);
         return Ok(());
     }
+
     // The entries get new checksums, so the writer's is verified first.
     let run = Run::decode(record.freeze().slice(headroom..)).ok();
-    let (first, last) = (wanted[0].0, wanted[wanted.len() - 1].0);
+    let (last, _) = wanted[wanted.len() - 1];
     let Some(run) = run.filter(|run| run.first() <= first && last <= run.last()) else {
         let RecordLocation { segment, offset, .. } = location.record;
         return Err(ReadError::Corrupt { file: segment.to_string(), offset });
     };
+
     let entry_bytes = headroom + run.unpacked_bytes().div_ceil(run.count().into());
     let mut buffer = BytesMut::with_capacity(entry_bytes * wanted.len());
     let mut parts = run.parts();

@@ -38,14 +38,13 @@ struct State {
 
 impl Pace {
     pub(super) fn new(bytes_per_second: u64) -> Self {
-        let (free_at, adapted_at) = (Instant::now(), Instant::now());
         Self(Arc::new(Mutex::new(State {
             bytes_per_second,
-            free_at,
+            free_at: Instant::now(),
             parts: PARTS,
             fastest: Duration::MAX,
             fastest_lately: Duration::MAX,
-            adapted_at,
+            adapted_at: Instant::now(),
         })))
     }
 
@@ -60,7 +59,8 @@ impl Pace {
         state.fastest_lately = state.fastest_lately.min(took);
         if state.adapted_at.elapsed() >= ADAPT_INTERVAL {
             let is_slow = state.fastest_lately > (state.fastest * SLOWNESS).max(SLOW_MIN);
-            state.parts = if is_slow { state.parts / 2 } else { state.parts + 1 }.clamp(1, PARTS);
+            let parts = if is_slow { state.parts / 2 } else { state.parts + 1 };
+            state.parts = parts.clamp(1, PARTS);
             state.fastest = state.fastest + state.fastest / 64;
             state.fastest_lately = Duration::MAX;
             state.adapted_at = Instant::now();

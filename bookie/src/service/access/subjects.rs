@@ -55,9 +55,10 @@ impl Subjects {
             }
         };
         if let Some(reply) = new {
-            // In a task of its own, so that a late response still serves the client's next attempt.
+            // The lookup runs in a task of its own, so that a late response still serves the client's next attempt.
             tokio::spawn(Arc::clone(self).look_up(ledger, reply));
         }
+
         let found = receiver.wait_for(Option::is_some).await;
         match found.ok().and_then(|found| found.clone()) {
             Some(Ok(subject)) => Ok(subject),
@@ -76,27 +77,31 @@ impl Subjects {
         let _turn = tokio::select! {
             turn = self.scans.acquire() => turn,
             () = reply.closed() => {
-                self.waiting.lock().extract_if(ledger..=ledger, |_, other| is_own(other)).for_each(drop);
+                let mut waiting = self.waiting.lock();
+                if waiting.get(&ledger).is_some_and(is_own) {
+                    waiting.remove(&ledger);
+                }
                 return;
             }
         };
+
         let taken: BTreeMap<_, _> = {
             let mut waiting = self.waiting.lock();
             if !waiting.get(&ledger).is_some_and(is_own) {
                 return;
             }
-            let [from, to] =
-                [ledger.get().saturating_sub(SCAN_DISTANCE), ledger.get() + SCAN_DISTANCE];
-            let [from, to] = [from, to].map(|id| LedgerId::new(id).unwrap_or(ledger));
+            let from = LedgerId::new(ledger.get().saturating_sub(SCAN_DISTANCE)).unwrap_or(ledger);
+            let to = LedgerId::new(ledger.get() + SCAN_DISTANCE).unwrap_or(ledger);
             waiting.extract_if(from..=to, |_, _| true).collect()
         };
-        let [first, last] =
-            [taken.keys().next(), taken.keys().next_back()].map(|it| *it.unwrap_or(&ledger));
+
+        let first = taken.keys().next().copied().unwrap_or(ledger);
+        let last = taken.keys().next_back().copied().unwrap_or(ledger);
         let scanned = self.catalog.ledgers_between(first, last).await;
         for (ledger, reply) in taken {
             let found = match scanned.as_ref().map(|all| all.get(&ledger)) {
                 Ok(Some(found)) => Ok(Subject::of(found)),
-                // This tells why the ledger is missing.
+                // If the scan has not found the ledger, a direct read tells whether it was deleted.
                 Ok(None) => {
                     self.catalog.ledger(ledger).await.map(|found| Subject::of(&found.value))
                 }
@@ -107,7 +112,8 @@ impl Subjects {
     }
 
     fn remember(&self, ledger: LedgerId, subject: Subject) -> Arc<Subject> {
-        let (mut known, subject) = (self.known.lock(), Arc::new(subject));
+        let subject = Arc::new(subject);
+        let mut known = self.known.lock();
         if known.len() >= KNOWN_MAX {
             known.clear();
         }

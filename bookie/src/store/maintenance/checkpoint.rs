@@ -109,14 +109,20 @@ impl StoreIndex {
     ) -> Result<(), IndexError> {
         let missing = ids.into_iter().filter(|id| ledgers.get(*id).is_none());
         let (missing, new): (Vec<_>, Vec<_>) = missing.partition(|id| self.index.may_have(*id));
-        new.into_iter().for_each(|id| ledgers.insert(id, DurableLedger::new(None)));
+        for id in new {
+            ledgers.insert(id, DurableLedger::new(None));
+        }
         if missing.is_empty() {
             return Ok(());
         }
+
         let index = self.index.clone();
-        let find = move || {
-            let find = |id| Ok((id, DurableLedger::new(index.ledger(id)?)));
-            missing.into_iter().map(find).collect::<Result<Vec<_>, IndexError>>()
+        let find = move || -> Result<_, IndexError> {
+            let mut found = Vec::new();
+            for id in missing {
+                found.push((id, DurableLedger::new(index.ledger(id)?)));
+            }
+            Ok(found)
         };
         for (id, ledger) in self.executor.run(find).await? {
             ledgers.insert(id, ledger);
@@ -160,7 +166,7 @@ impl StoreIndex {
             if position.segment > self.journal.position.segment { 0 } else { self.segment_entries };
         self.segment_entries = before + entries;
         self.journal_bytes += self.journal.advance(position);
-        (before + 1..=self.segment_entries).contains(&SEGMENT_ENTRIES_MAX)
+        before < SEGMENT_ENTRIES_MAX && self.segment_entries >= SEGMENT_ENTRIES_MAX
     }
 
     /// Notes that a segment was dropped.

@@ -80,19 +80,25 @@ impl Maintenance {
         match command {
             MaintenanceCommand::CopyEntries { copies, done } => {
                 if index.load(ledgers, copies.iter().map(|(ledger, _)| *ledger)).await.is_ok() {
-                    copies.into_iter().for_each(|copies| copy_entries(copies, ledgers, journal));
+                    for (id, entries) in copies {
+                        copy_entries(id, entries, ledgers, journal);
+                    }
                     journal.push(barrier(done));
                 }
             }
             MaintenanceCommand::CopyState { ledgers: ids, segment, done } => {
                 if index.load(ledgers, ids.iter().copied()).await.is_ok() {
-                    ids.into_iter().for_each(|id| copy_state(id, segment, ledgers, journal));
+                    for id in ids {
+                        copy_state(id, segment, ledgers, journal);
+                    }
                     journal.push(barrier(done));
                 }
             }
             MaintenanceCommand::RemoveEntries { ledgers: ids, done } => {
                 if index.load(ledgers, ids.iter().copied()).await.is_ok() {
-                    ids.into_iter().for_each(|id| ledgers.remove_entries(id));
+                    for id in ids {
+                        ledgers.remove_entries(id);
+                    }
                     let _ = done.send(());
                 }
             }
@@ -142,7 +148,8 @@ impl Maintenance {
 }
 
 fn copy_entries(
-    (id, entries): EntryCopies,
+    id: LedgerId,
+    entries: Vec<Run>,
     ledgers: &mut Ledgers,
     journal: &Appender<PendingWrite>,
 ) {

@@ -61,7 +61,8 @@ impl FreeSpace {
 /// Compacts the journal of a store for as long as the store is open.
 pub(crate) async fn run(store: Store, free_space: watch::Receiver<FreeSpace>) {
     // Segments with records that cannot be copied.
-    let (mut stuck, mut reclaim) = (BTreeSet::new(), Reclaim::default());
+    let mut stuck = BTreeSet::new();
+    let mut reclaim = Reclaim::default();
     for interval in 1_u32.. {
         sleep(INTERVAL).await;
         if interval.is_multiple_of(RETRY_INTERVALS) {
@@ -95,8 +96,8 @@ async fn compact(
 /// Ends the segment that is being written if free space is low and the segment is worth freeing.
 pub(crate) async fn end_growing_segment(store: &Store, free: FreeSpace) -> Result<(), Refusal> {
     let Some((segments, growing)) = store.segments().await? else { return Ok(()) };
-    let is_worth = |info: &SegmentInfo| info.bytes >= END_EARLY_BYTES_MIN && is_worth(info, free);
-    if free.is_low && segments.get(&growing).is_some_and(is_worth) {
+    let Some(info) = segments.get(&growing) else { return Ok(()) };
+    if free.is_low && info.bytes >= END_EARLY_BYTES_MIN && is_worth(info, free) {
         tracing::info!(segment = %growing, "free disk space low: sealing a journal segment early");
         store.leave_segment().await?;
     }
@@ -115,7 +116,8 @@ pub(crate) async fn free_segment(
     let worth = ended.filter(|(number, info)| is_worth(info, free) && !stuck.contains(number));
     let least_live = worth.min_by_key(|(_, info)| info.live_bytes);
     let Some((segment, info)) = least_live else { return Ok(false) };
-    copy_live_records(store, segment, info, free, stuck).await.map(|()| true)
+    copy_live_records(store, segment, info, free, stuck).await?;
+    Ok(true)
 }
 
 async fn copy_live_records(
@@ -149,13 +151,16 @@ impl Reclaim {
     /// Lists all segments, once enough replicas have moved and no more follow.
     async fn plan(&mut self, store: &Store) -> Result<(), Refusal> {
         let moved_bytes = store.moved_bytes.load(Ordering::Relaxed);
-        let is_quiet = std::mem::replace(&mut self.moved_bytes, moved_bytes) == moved_bytes;
+        let is_quiet = self.moved_bytes == moved_bytes;
+        self.moved_bytes = moved_bytes;
         self.quiet_intervals = if is_quiet { self.quiet_intervals.saturating_add(1) } else { 0 };
         if moved_bytes == 0 || self.quiet_intervals != MOVED_QUIET_INTERVALS {
             return Ok(());
         }
+
         let Some((segments, _)) = store.segments().await? else { return Ok(()) };
-        if moved_bytes > segments.values().map(|it| u64::from(it.bytes)).sum::<u64>() / MOVED_PART {
+        let journal_bytes: u64 = segments.values().map(|info| u64::from(info.bytes)).sum();
+        if moved_bytes > journal_bytes / MOVED_PART {
             store.leave_segment().await?;
             store.moved_bytes.fetch_sub(moved_bytes, Ordering::Relaxed);
             self.segments = segments.into_keys().collect();
@@ -171,12 +176,11 @@ impl Reclaim {
         stuck: &mut BTreeSet<SegmentNumber>,
     ) -> Result<bool, Refusal> {
         let Some(segment) = self.segments.pop() else { return Ok(false) };
-        let info = store
-            .segments()
-            .await?
-            .and_then(|(mut all, growing)| all.remove(&segment).filter(|_| segment < growing));
-        if let Some(info) =
-            info.filter(|info| is_live_below(info, 95, free) && !stuck.contains(&segment))
+        if let Some((segments, growing)) = store.segments().await?
+            && segment < growing
+            && let Some(&info) = segments.get(&segment)
+            && is_live_below(&info, 95, free)
+            && !stuck.contains(&segment)
         {
             copy_live_records(store, segment, info, free, stuck).await?;
         }

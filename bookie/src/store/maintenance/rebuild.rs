@@ -134,7 +134,8 @@ impl Rebuild {
         let executor = self.executor;
         self.running.spawn(async move {
             sleep(delay).await;
-            let (mut backoff, began) = (BACKOFF, Instant::now());
+            let mut backoff = BACKOFF;
+            let began = Instant::now();
             loop {
                 let reader = reader.clone();
                 match executor.run(move || SegmentPart::read(&reader, range)).await {
@@ -158,7 +159,7 @@ impl SegmentPart {
     fn read(reader: &Reader, range: PartRange) -> Result<Self, JournalError> {
         let PartRange { segment, from, segment_end } = range;
         let mut part = Self { range, records: Vec::new(), corrupt: false, next: None };
-        part.next = scrub::scan(reader, segment, (from, segment_end), PART_BYTES, &mut |item| {
+        part.next = scrub::scan(reader, segment, from..segment_end, PART_BYTES, &mut |item| {
             let (offset, why) = match item {
                 ScanItem::Record(location, kind, payload) => match record::decode(kind, payload) {
                     Ok((ledger, record)) => return part.records.push((ledger, record, location)),

@@ -40,8 +40,11 @@ impl Store {
         let find = move |index: &Index| {
             let mut live = Vec::new();
             for (id, in_memory) in ledgers.into_iter().zip(in_memory) {
-                let indexed = || index.ledger(id).map(|it| it.is_some_and(|it| !it.deleted));
-                if in_memory.map_or_else(indexed, Ok)? {
+                let is_live = match in_memory {
+                    Some(is_live) => is_live,
+                    None => index.ledger(id)?.is_some_and(|stored| !stored.deleted),
+                };
+                if is_live {
                     live.push(id);
                 }
             }
@@ -70,7 +73,9 @@ impl Store {
         self.maintain(|done| MaintenanceCommand::RemoveEntries { ledgers: ledgers.clone(), done })
             .await?;
         self.checkpoint().await?;
-        ledgers.into_iter().for_each(|ledger| self.forget_progress(ledger));
+        for ledger in ledgers {
+            self.forget_progress(ledger);
+        }
         Ok(())
     }
 
@@ -131,7 +136,10 @@ impl Store {
             // still being written although it has ended, which is harmless.
             let start = index.replay_start()?;
             let is_rebuilding = index.omission()?.is_some_and(IndexOmission::is_rebuilding);
-            let Some(start) = start.filter(|_| !is_rebuilding) else { return Ok(None) };
+            if is_rebuilding {
+                return Ok(None);
+            }
+            let Some(start) = start else { return Ok(None) };
             Ok(Some((index.segments()?, start.position.segment)))
         };
         self.query(self.index()?, read).await

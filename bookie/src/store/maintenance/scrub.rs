@@ -32,7 +32,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How much is read in one turn of the executor.
 const STEP_BYTES: u32 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
-/// The most damaged entries that are remembered by name. More are only counted.
+/// The most corrupt entries whose ids are remembered. Further ones are only counted.
 const ENTRIES_MAX: usize = if cfg!(test) { 20 } else { 100_000 };
 /// How many ledgers of the index are searched in one turn of the executor.
 const LEDGERS_PER_TURN: usize = 256;
@@ -73,14 +73,14 @@ impl CorruptSegments {
         corrupt.add(entry, entries_max);
     }
 
-    /// Returns all corrupt segments if some entry has no name, and otherwise none.
+    /// If more entries are corrupt than ids are remembered, returns all corrupt segments. Otherwise returns none.
     fn overflowed(&self) -> Vec<SegmentNumber> {
         let segments = self.lock();
         let has_unnamed = segments.values().any(|corrupt| corrupt.unnamed > 0);
-        segments.keys().copied().filter(|_| has_unnamed).collect()
+        if has_unnamed { segments.keys().copied().collect() } else { Vec::new() }
     }
 
-    /// Returns how many entries of a segment may be remembered by name.
+    /// Returns how many ids of corrupt entries a segment may remember: what the others leave of [`ENTRIES_MAX`].
     fn entries_left(&self, segment: SegmentNumber) -> usize {
         let segments = self.lock();
         let others = segments.iter().filter(|(other, _)| **other != segment);
@@ -106,11 +106,12 @@ impl Store {
 pub(super) fn scan(
     reader: &Reader,
     segment: SegmentNumber,
-    (from, end): (u32, u32),
+    offsets: Range<u32>,
     bytes: u32,
     visit: &mut dyn FnMut(ScanItem<'_>),
 ) -> Result<Option<u32>, JournalError> {
-    let error = match reader.scan(segment, from..end, bytes, visit) {
+    let Range { start: from, end } = offsets;
+    let error = match reader.scan(segment, offsets, bytes, visit) {
         Ok(next) => return Ok(next),
         Err(ReadError::Log(error @ JournalError::Io { doing: "open", .. })) => return Err(error),
         Err(error) => error,
@@ -123,7 +124,7 @@ pub(super) fn scan(
     let is_io = matches!(error, ReadError::Log(JournalError::Io { .. }));
     let next = if is_io { end.min(from + bytes) } else { end };
     visit(ScanItem::Corruption { offset: from, bytes: next - from });
-    Ok(Some(next).filter(|next| *next < end))
+    Ok(if next < end { Some(next) } else { None })
 }
 
 pub(crate) struct Scrub {
@@ -164,6 +165,7 @@ impl Scrub {
             self.checkpoint_at = Instant::now();
             unless_stuck(self.store.checkpoint()).await?;
         }
+
         let Some((segments, growing)) = self.store.segments().await? else { return Ok(false) };
         self.read_at_ms.retain(|number, _| segments.contains_key(number));
         self.store.corruption.lock().retain(|number, _| is_live(&segments, *number));
@@ -172,24 +174,17 @@ impl Scrub {
         for number in segments.keys().filter(|number| **number > last_inherited) {
             self.read_at_ms.entry(*number).or_insert(now);
         }
-        let live = segments.iter().filter(|(_, info)| !info.is_dead());
-        let due = live.map(|(number, info)| (self.last_read(*number, info), *number, info.bytes));
-        let overflowed = self.store.corruption.overflowed();
-        let round = |segment| if overflowed.contains(&segment) { OVERFLOW_ROUND } else { ROUND };
-        let Some((_, segment, mut end)) =
-            due.filter(|(at, segment, _)| self.is_due(*at, round(*segment))).min()
-        else {
-            return Ok(false);
-        };
+
+        let Some(segment) = self.longest_due(&segments) else { return Ok(false) };
+        let mut end = segments[&segment].bytes;
         if segment == growing {
             // The result replaces what reads have found in the segment, so it must cover the newest records too.
             unless_stuck(self.store.checkpoint()).await?;
-            let known = self.store.segments().await?;
-            let Some(info) = known.and_then(|(mut all, _)| all.remove(&segment)) else {
-                return Ok(false);
-            };
+            let Some((segments, _)) = self.store.segments().await? else { return Ok(false) };
+            let Some(info) = segments.get(&segment) else { return Ok(false) };
             end = info.bytes;
         }
+
         self.read_at_ms.insert(segment, self.now_ms());
         let Some(corruption) = self.read(segment, end).await? else { return Ok(false) };
         if corruption.is_empty() {
@@ -197,12 +192,32 @@ impl Scrub {
             self.store.set_verified(segment, self.now_ms()).await?;
         } else {
             if segment == growing {
-                // If its header is corrupt, the next start cannot read the repairs and appends that it gets.
+                // If the segment's header is corrupt, the next start could not read records that are added to it.
                 unless_stuck(self.store.leave_segment()).await?;
             }
             self.report(segment, corruption).await?;
         }
         Ok(true)
+    }
+
+    /// Returns the live segment that was read the longest ago, among those that are due.
+    fn longest_due(
+        &self,
+        segments: &BTreeMap<SegmentNumber, SegmentInfo>,
+    ) -> Option<SegmentNumber> {
+        let overflowed = self.store.corruption.overflowed();
+        let mut due = Vec::new();
+        for (&segment, info) in segments {
+            if info.is_dead() {
+                continue;
+            }
+            let last_read = self.last_read(segment, info);
+            let round = if overflowed.contains(&segment) { OVERFLOW_ROUND } else { ROUND };
+            if self.is_due(last_read, round) {
+                due.push((last_read, segment));
+            }
+        }
+        due.into_iter().min().map(|(_, segment)| segment)
     }
 
     /// Reads a segment, and returns its damaged ranges. Returns none if the scrub was paused
@@ -222,7 +237,7 @@ impl Scrub {
             let reader = self.store.reader.clone();
             let work = move || {
                 let mut visit = |item: ScanItem<'_>| corruption.check(item);
-                let next = scan(&reader, segment, (offset, end), STEP_BYTES, &mut visit);
+                let next = scan(&reader, segment, offset..end, STEP_BYTES, &mut visit);
                 (next, corruption)
             };
             let next;

@@ -27,6 +27,7 @@ impl StoreTask {
         let ledgers: Vec<_> = admitted.map(|add| add.ledger).collect();
         let is_all = ledgers.len() == adds.len();
         let are_loaded = self.index.load(&mut self.ledgers, ledgers).await.is_ok() && is_all;
+
         let mut adds = adds.into_iter();
         while let Some(add) = adds.next() {
             if let Some(later) = adds.as_slice().get(LOOKAHEAD) {
@@ -111,8 +112,8 @@ impl StoreTask {
             let mut reply = |batch: &EntryBatch| {
                 let sequences = sequence..sequence + batch.count();
                 sequence = sequences.end;
-                let (first, last) = (batch.first(), batch.last());
-                let written = Written { first, last, sequences, is_followed };
+                let written =
+                    Written { first: batch.first(), last: batch.last(), sequences, is_followed };
                 let budget = Arc::clone(budget);
                 Reply::Add { session, written, outcomes: outcomes.clone(), budget }
             };
@@ -173,15 +174,21 @@ impl StoreTask {
         let mut indexed: Vec<EntryId> = Vec::new();
         for id in ids.filter(|id| Some(*id) <= known.last()) {
             match known.find(id) {
-                Some(location) => drop(found.insert(id, location)),
+                Some(location) => {
+                    found.insert(id, location);
+                }
                 None => indexed.push(id),
             }
         }
         if !indexed.is_empty() {
             indexed.sort_unstable();
             let locations = self.index.find(ledger, indexed.clone()).await;
-            let locations = indexed.into_iter().zip(locations.map_err(index_unreadable)?);
-            found.extend(locations.filter_map(|(id, location)| Some((id, location?))));
+            let locations = locations.map_err(index_unreadable)?;
+            for (id, location) in indexed.into_iter().zip(locations) {
+                if let Some(location) = location {
+                    found.insert(id, location);
+                }
+            }
         }
         Ok(found)
     }

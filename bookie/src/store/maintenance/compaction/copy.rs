@@ -1,6 +1,7 @@
 //! Copies the live records of one segment to the end of the journal.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -40,17 +41,19 @@ pub(super) async fn run(
             && live.count < SORTED_MAX
         {
             let began = Instant::now();
-            (live, from) = scan_part(store, segment, (offset, info.bytes), live).await?;
+            (live, from) = scan_part(store, segment, offset..info.bytes, live).await?;
             if !is_urgent {
                 store.reader.throttle().pace_scan(began, from.unwrap_or(info.bytes) - offset).await;
             }
         }
-        // So that the entries of a ledger are neighbours from now on.
+
+        // We sort the records, so that the copies of a ledger's entries are adjacent in the journal.
         live.entries.sort_unstable();
         let mut rest = &live.entries[..];
         while !rest.is_empty() {
             rest = copy_some(store, rest).await?;
         }
+
         let states: Vec<_> = live.states.into_iter().collect();
         for ledgers in states.chunks(COPIES_MAX) {
             store.copy_state(ledgers.to_vec(), segment).await?;
@@ -83,14 +86,18 @@ struct LiveRecords {
 async fn scan_part(
     store: &Store,
     segment: SegmentNumber,
-    (from, end): (u32, u32),
+    offsets: Range<u32>,
     mut live: LiveRecords,
 ) -> Result<(LiveRecords, Option<u32>), Refusal> {
     let reader = store.reader.clone();
     let scan = move |index: &Index| {
         let mut found = Vec::new();
-        let next =
-            reader.scan(segment, from..end, SCAN_BYTES, &mut |item| found.extend(live.add(item)));
+        let mut visit = |item: ScanItem<'_>| {
+            if let Some(entries) = live.add(item) {
+                found.push(entries);
+            }
+        };
+        let next = reader.scan(segment, offsets, SCAN_BYTES, &mut visit);
         live.add_live_entries(found, index)?;
         Ok((live, next))
     };
@@ -106,14 +113,19 @@ async fn copy_some<'a>(
     store: &Store,
     records: &'a [LiveEntries],
 ) -> Result<&'a [LiveEntries], Refusal> {
-    let (began, mut bytes) = (Instant::now(), 0);
-    let first = records.iter().take(COPIES_MAX).take_while(|live| {
-        let with_it = bytes + u64::from(live.record.stored_bytes());
-        let fits = bytes == 0 || with_it <= COPY_BYTES;
-        bytes = if fits { with_it } else { bytes };
-        fits
-    });
-    let (first, rest) = records.split_at(first.count());
+    let began = Instant::now();
+    let mut count = 0;
+    let mut bytes = 0;
+    for live in records.iter().take(COPIES_MAX) {
+        let record_bytes = u64::from(live.record.stored_bytes());
+        if bytes > 0 && bytes + record_bytes > COPY_BYTES {
+            break;
+        }
+        count += 1;
+        bytes += record_bytes;
+    }
+    let (first, rest) = records.split_at(count);
+
     let read = store.reader.read_many(first.iter().map(|live| live.record).collect(), 0).await;
     let mut copies = BTreeMap::<LedgerId, Vec<Run>>::new();
     for (live, read) in first.iter().zip(read) {
@@ -125,6 +137,7 @@ async fn copy_some<'a>(
             copies.extend(live.ids.iter().filter_map(|id| run.get(*id)).map(Run::from));
         }
     }
+
     store.copy_entries(copies.into_iter().collect()).await?;
     sleep_until(began + Duration::from_micros(bytes * 1_000_000 / COPIED_PER_SECOND)).await;
     Ok(rest)
@@ -146,7 +159,9 @@ impl LiveRecords {
             Ok((ledger, Record::Entries(batch))) => {
                 return Some(LiveEntries { ledger, ids: batch.ids().collect(), record });
             }
-            Ok((ledger, _)) => drop(self.states.insert(ledger)),
+            Ok((ledger, _)) => {
+                self.states.insert(ledger);
+            }
             Err(_) if kind == journal::KIND_DROPPED => {}
             Err(why) => self.undecodable = Some(why),
         }
