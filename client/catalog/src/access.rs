@@ -198,7 +198,9 @@ impl AccessRules {
         if !self.needs_grants() || rights.iter().any(|right| has(*right)) {
             return Ok(());
         }
-        let (right, command) = (rights[0], self.grant_command(client, &rights[..1], subject));
+
+        let right = rights[0];
+        let command = self.grant_command(client, &[right], subject);
         // The client chooses the name. If it asks for the log `*`, the advised grant is one for all logs.
         let (Subject::Log(name) | Subject::Namespace(name)) = subject;
         let caveat = if name.ends_with('*') {

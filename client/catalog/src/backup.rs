@@ -68,15 +68,20 @@ impl Backup {
     pub fn new(cluster: Uuid, next_ledger: u64, snapshot: &Snapshot) -> Result<Self, CatalogError> {
         let mut logs = BTreeMap::new();
         for (key, value) in snapshot.of_kind(Kind::Log) {
-            if let (Key::Log(name), log) = (key, LogMetadata::decode(value)?)
+            let log = LogMetadata::decode(value)?;
+            if let Key::Log(name) = key
                 && !log.deleting
             {
                 logs.insert(name.clone(), SavedLog::new(&name, log, snapshot));
             }
         }
-        let formatted = snapshot.of_kind(Kind::Cookie).filter_map(|(_, it)| decode::<Cookie>(it));
-        let created = logs.values().map(|log| log.metadata.last().created_at_ms);
-        let time_ms = formatted.map(|it| it.formatted_at_ms).chain(created).max().unwrap_or(0);
+
+        let cookies =
+            snapshot.of_kind(Kind::Cookie).filter_map(|(_, value)| decode::<Cookie>(value));
+        let format_times = cookies.map(|cookie| cookie.formatted_at_ms);
+        let segment_times = logs.values().map(|log| log.metadata.last().created_at_ms);
+        let time_ms = format_times.chain(segment_times).max().unwrap_or(0);
+
         let archives = snapshot.of_kind(Kind::AllRestored).filter_map(|(key, _)| match key {
             Key::AllRestored(archive) => Some(archive),
             _ => None,
@@ -89,13 +94,17 @@ impl Backup {
 impl SavedLog {
     fn new(name: &str, metadata: LogMetadata, snapshot: &Snapshot) -> Self {
         let id = metadata.id;
-        let own =
-            |key: Key| snapshot.get(&key).filter(|it| log_of(&key, it).as_deref() == Some(name));
+        // A setting counts only if its value names this log.
+        let own = |key: Key| {
+            snapshot.get(&key).filter(|value| log_of(&key, value).as_deref() == Some(name))
+        };
+        // The keys of cursors and of their owners end with the cursor's name.
         let by_cursor = |kind: Kind| {
             let prefix = kind.within(&id);
             let keys = snapshot.keys.range(prefix.clone()..);
             keys.map_while(move |(key, value)| Some((key.strip_prefix(&prefix)?.to_owned(), value)))
         };
+
         let mut cursors: BTreeMap<_, u64> =
             by_cursor(Kind::Cursor).filter_map(|(name, it)| Some((name, decode(it)?))).collect();
         let consumed_end = cursors.values().copied().max().unwrap_or(0);
@@ -144,7 +153,9 @@ impl SavedLog {
         let cursor = move |(name, position): (&String, &u64)| {
             let mut keys = vec![(Key::Cursor(id, name.clone()), encode_number(*position).into())];
             let owner = self.owners.get(name).cloned();
-            keys.extend(owner.map(|owner| (Key::CursorOwner(id, name.clone()), owner)));
+            if let Some(owner) = owner {
+                keys.push((Key::CursorOwner(id, name.clone()), owner));
+            }
             keys
         };
         let properties = self.properties.clone().map(|it| vec![(Key::Properties(id), it)]);
@@ -196,7 +207,8 @@ impl Catalog {
     /// Returns whether the log with this id has a value for each setting of a saved one.
     pub async fn has_settings(&self, id: LedgerId, saved: &SavedLog) -> Result<bool, CatalogError> {
         for keys in Vec::from_iter(saved.settings(id)) {
-            if self.store.get(&keys[0].0.to_string()).await?.is_none() {
+            let (setting, _) = &keys[0];
+            if self.store.get(&setting.to_string()).await?.is_none() {
                 return Ok(false);
             }
         }
@@ -214,11 +226,15 @@ impl Catalog {
         let skipped = if has_first { FIRST_SETTINGS_MAX } else { 0 };
         for keys in Vec::from_iter(saved.settings(log.value.id).skip(skipped)) {
             let setting = keys[0].0.clone();
-            let conditions = provided([unchanged(name, log), at(setting.clone(), None)]);
-            let writes = keys.into_iter().fold(conditions, |all, (key, value)| all.put(key, value));
-            match self.commit(writes).await {
+            let mut transaction = provided([unchanged(name, log), at(setting.clone(), None)]);
+            for (key, value) in keys {
+                transaction = transaction.put(key, value);
+            }
+            match self.commit(transaction).await {
+                Ok(_) => {}
+                // The log already has this setting, and keeps it.
                 Err(error) if error.conflict() == Some(setting) => {}
-                committed => drop(committed?),
+                Err(error) => return Err(error),
             }
         }
         Ok(())

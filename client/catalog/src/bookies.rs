@@ -18,7 +18,8 @@ pub type Registrations = Arc<[(BookieId, Registration)]>;
 /// Returns a rack label in the form in which labels are compared: trimmed, and in Unicode's normalisation form C. A
 /// blank label counts as none.
 pub fn rack_label(text: &str) -> Option<String> {
-    Some(text.trim().nfc().collect()).filter(|label: &String| !label.is_empty())
+    let label: String = text.trim().nfc().collect();
+    if label.is_empty() { None } else { Some(label) }
 }
 
 impl Cookie {
@@ -73,9 +74,12 @@ impl Catalog {
     pub async fn shared_registrations(&self) -> Result<Registrations, CatalogError> {
         let catalog = self.clone();
         let read = |count: usize| async move {
-            let all = catalog.registrations_at().await?.0.into_iter();
-            // A later one replaces an earlier one.
-            let by_address: BTreeMap<_, _> = all.map(|it| (it.1.addresses.clone(), it)).collect();
+            let (oldest_first, _) = catalog.registrations_at().await?;
+            // A later registration replaces an earlier one with the same addresses.
+            let mut by_address = BTreeMap::new();
+            for (bookie, registration) in oldest_first {
+                by_address.insert(registration.addresses.clone(), (bookie, registration));
+            }
             Ok(vec![by_address.into_values().collect(); count])
         };
         self.registrations.call(read).await

@@ -52,14 +52,18 @@ impl<T: Send + 'static> Coalescer<T> {
         }
         match request(calls.len()).await {
             Ok(results) => {
-                calls.into_iter().zip(results).for_each(|(call, it)| drop(call.send(Ok(it))))
+                for (call, result) in calls.into_iter().zip(results) {
+                    let _ = call.send(Ok(result));
+                }
             }
             Err(error) => {
                 // The later calls would otherwise wait for a second timeout.
                 if error.is_metastore_unavailable() {
                     calls.append(&mut self.waiting.lock());
                 }
-                calls.into_iter().for_each(|call| drop(call.send(Err(error.clone()))));
+                for call in calls {
+                    let _ = call.send(Err(error.clone()));
+                }
             }
         }
     }

@@ -95,11 +95,11 @@ impl Catalog {
             // Create a cursor only if the log is unchanged, or the cursor could outlive a log that is being deleted.
             transaction.conditions.push(unchanged(log_name, log));
         }
-        self.commit(match position {
+        let transaction = match position {
             Some(position) => transaction.put(key, encode_number(position)),
             None => transaction.delete(key),
-        })
-        .await
+        };
+        self.commit(transaction).await
     }
 
     /// Moves the cursors of a log's archives back to a position. Those before it get a new version too, so that no

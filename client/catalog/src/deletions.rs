@@ -28,12 +28,17 @@ impl Catalog {
             let collected = Version::new(collected);
             upto = Some(upto.map_or(collected, |upto: Version| upto.min(collected)));
         }
-        let (mut pages, mut count) = (self.pages(Kind::Deleted.prefix()), 0);
+
+        let mut pages = self.pages(Kind::Deleted.prefix());
+        let mut count = 0;
         while let Some(mut page) = pages.try_next().await? {
             page.entries.retain(|deleted| Some(deleted.version) <= upto);
             for records in page.entries.chunks(RECORDS_MAX) {
-                let keys = records.iter().map(|record| record.key.clone());
-                self.commit(keys.fold(Transaction::new(), Transaction::delete)).await?;
+                let mut transaction = Transaction::new();
+                for record in records {
+                    transaction = transaction.delete(record.key.clone());
+                }
+                self.commit(transaction).await?;
                 count += records.len();
             }
         }

@@ -59,8 +59,8 @@ impl Catalog {
 
     /// Replaces lost data directories of a bookie by new, empty ones.
     ///
-    /// Of the directories with the `new` logs and of all that are not `kept`, a start is recorded that they
-    /// know nothing of. So the bookie finds them incomplete, also if a lost one comes back.
+    /// This raises the recorded incarnation of the directories with the `new` logs, and of all that are not `kept`, as
+    /// if they had missed a start. So the bookie finds them incomplete, also if a lost one comes back.
     pub async fn replace_lost_directories(
         &self,
         bookie: BookieId,

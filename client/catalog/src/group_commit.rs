@@ -73,16 +73,19 @@ impl GroupCommit {
                     Condition::Absent { .. } => found.is_some(),
                     Condition::At { version, .. } => found != Some(*version),
                 };
-                // Callers infer from a conflict that the conditions before it hold.
-                let (failed, mut half): (Vec<_>, Vec<_>) = group
+                // Callers infer from a conflict that the conditions before it hold. So a transaction gets this
+                // conflict only if it concerns its first condition.
+                let (failed, mut undecided): (Vec<_>, Vec<_>) = group
                     .into_iter()
-                    .partition(|it| it.transaction.conditions.first().is_some_and(fails));
+                    .partition(|pending| pending.transaction.conditions.first().is_some_and(fails));
                 for pending in failed {
                     pending.end(Err(Error::Conflict { key: key.clone(), found }));
                 }
-                // The metastore names only the first conflict, and halves find the others in few rounds.
-                let halves = [half.split_off(half.len() / 2), half].map(|it| self.commit_part(it));
-                join_all(halves).await;
+
+                // The metastore names only the first conflict. Bisecting the group finds the others in few rounds.
+                let second_half = undecided.split_off(undecided.len() / 2);
+                let first_half = undecided;
+                join_all([self.commit_part(second_half), self.commit_part(first_half)]).await;
             }
             Err(Error::BadRequest { .. } | Error::LeaseNotFound) if group.len() > 1 => {
                 self.commit_singly(group).await;
@@ -91,7 +94,9 @@ impl GroupCommit {
                 if let Err(Error::Unavailable { why } | Error::TimedOut { why, .. }) = &outcome {
                     self.fail_queued(why);
                 }
-                group.into_iter().for_each(|pending| pending.end(outcome.clone()));
+                for pending in group {
+                    pending.end(outcome.clone());
+                }
             }
         }
     }
@@ -104,7 +109,9 @@ impl GroupCommit {
     /// metastore is unavailable only after one deadline for each group.
     fn fail_queued(&self, why: &str) {
         let queued = mem::take(&mut *self.0.queue.lock());
-        queued.into_iter().for_each(|pending| pending.end(Err(Error::unavailable(why))));
+        for pending in queued {
+            pending.end(Err(Error::unavailable(why)));
+        }
     }
 
     async fn commit_singly(&self, group: Vec<Pending>) {
@@ -119,15 +126,17 @@ impl GroupCommit {
         let mut queue = self.0.queue.lock();
         // A caller that has dropped its future no longer expects the change.
         queue.retain(|pending| !pending.outcome.is_closed());
+
+        let mut count = 0;
         let mut operations = 0;
-        let fits = |pending: &&Pending| {
-            let Transaction { conditions, writes } = &pending.transaction;
-            operations += conditions.len() + writes.len();
-            operations <= TRANSACTION_OPERATIONS_MAX
-        };
-        let count = queue.iter().take_while(fits).count();
-        // A transaction that is too large alone is sent too: the metastore returns the error.
-        let count = count.max(1).min(queue.len());
+        for Pending { transaction, .. } in queue.iter() {
+            operations += transaction.conditions.len() + transaction.writes.len();
+            // A transaction that is too large alone is sent too: the metastore returns the error.
+            if count > 0 && operations > TRANSACTION_OPERATIONS_MAX {
+                break;
+            }
+            count += 1;
+        }
         queue.drain(..count).collect()
     }
 }

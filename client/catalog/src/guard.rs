@@ -72,8 +72,10 @@ impl Guard for CatalogGuard {
         transaction: &Transaction,
         read: &ReadKey<'_>,
     ) -> Result<Option<String>, StateError> {
-        let stopped = rollback::defer(transaction, read)?;
-        stopped.map_or_else(|| restoring::defer(caller, transaction, read), |why| Ok(Some(why)))
+        if let Some(why) = rollback::defer(transaction, read)? {
+            return Ok(Some(why));
+        }
+        restoring::defer(caller, transaction, read)
     }
 
     fn defer_read(
@@ -130,7 +132,10 @@ impl Guard for CatalogGuard {
             Some(subject) => rules.check_any(&caller.name, &[Right::Read, Right::Delete], &subject),
             None => rules.check_unblocked(&caller.name),
         };
-        Ok(checked.map_or_else(Verdict::Refused, |()| Verdict::Allowed))
+        match checked {
+            Ok(()) => Ok(Verdict::Allowed),
+            Err(why) => Ok(Verdict::Refused(why)),
+        }
     }
 
     fn block(&self, caller: &PeerName, read: &ReadKey<'_>) -> Result<Option<String>, StateError> {
@@ -171,18 +176,25 @@ impl<'a> Change<'a> {
         transaction: &'a Transaction,
         read: &'a ReadKey<'a>,
     ) -> Result<Self, StateError> {
-        let is_client = caller.role == Role::Client;
-        let rules = is_client.then(|| AccessRules::for_client(&caller.name, read)).transpose()?;
-        let (mut writes, mut unknown) = (BTreeMap::new(), None);
+        let rules = if caller.role == Role::Client {
+            Some(AccessRules::for_client(&caller.name, read)?)
+        } else {
+            None
+        };
+
+        let mut writes = BTreeMap::new();
+        let mut unknown = None;
         for write in &transaction.writes {
-            match Key::parse(write.key()) {
-                Some(key) => drop(writes.insert(key, write)),
-                None => unknown = unknown.or(Some(write)),
+            if let Some(key) = Key::parse(write.key()) {
+                writes.insert(key, write);
+            } else if unknown.is_none() {
+                unknown = Some(write);
             }
         }
-        let conditions = transaction.conditions.iter().map(Condition::key).filter_map(Key::parse);
-        let (conditions, logs) = (conditions.collect(), RefCell::default());
-        Ok(Self { caller, rules, writes, unknown, conditions, read, logs })
+
+        let conditions =
+            transaction.conditions.iter().map(Condition::key).filter_map(Key::parse).collect();
+        Ok(Self { caller, rules, writes, unknown, conditions, read, logs: RefCell::default() })
     }
 
     /// Fails unless the caller may make every write. All conditions hold.
@@ -298,7 +310,10 @@ impl<'a> Change<'a> {
 
     /// Returns the value of a key after the transaction; none if it is absent or corrupt.
     fn resulting<V: Value>(&self, key: &Key) -> Result<Option<V>, StateError> {
-        self.writes.get(key).map_or_else(|| self.stored(key), |write| Ok(written(write)))
+        match self.writes.get(key) {
+            Some(write) => Ok(written(write)),
+            None => self.stored(key),
+        }
     }
 
     /// Returns the entry that a write replaces. Fails if the transaction has no condition on the key, because the entry
@@ -333,15 +348,17 @@ impl<'a> Change<'a> {
     fn refusal(&self, key: &Key, write: &Write) -> Objection {
         let what = action(write);
         let may = |role| access(key, role) != Access::No;
-        Objection::Refused(match (may(Role::Client), may(Role::Bookie)) {
-            _ if may(self.caller.role) => {
-                let what = format!("{what} outside the catalog's standard transactions");
-                not_allowed(self.caller, &what, "admin")
-            }
-            (true, _) => not_allowed(self.caller, &what, "client or admin"),
-            (_, true) => not_allowed(self.caller, &what, "bookie or admin"),
-            _ => not_allowed(self.caller, &what, "admin"),
-        })
+        let why = if may(self.caller.role) {
+            let what = format!("{what} outside the catalog's standard transactions");
+            not_allowed(self.caller, &what, "admin")
+        } else if may(Role::Client) {
+            not_allowed(self.caller, &what, "client or admin")
+        } else if may(Role::Bookie) {
+            not_allowed(self.caller, &what, "bookie or admin")
+        } else {
+            not_allowed(self.caller, &what, "admin")
+        };
+        Objection::Refused(why)
     }
 }
 

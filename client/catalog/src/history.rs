@@ -53,8 +53,11 @@ pub struct History {
 impl History {
     /// Notes the value of a key, or its deletion. Ignores the keys that are no part of a history.
     pub fn set(&mut self, key: &str, value: Option<&[u8]>) {
+        if !key.starts_with(PREFIX) {
+            return;
+        }
         let number = || u64::decode_value(value?).ok();
-        match Some(key).filter(|key| key.starts_with(PREFIX)).and_then(Key::parse) {
+        match Key::parse(key) {
             Some(Key::FirstLedger) => self.first_ledger = number().unwrap_or(0),
             Some(Key::BackupRevision) => self.backup_revision = number(),
             Some(Key::RolledBack) => self.is_rolled_back = value.is_some(),
@@ -78,11 +81,14 @@ impl History {
         }
         let is_reached = seen.revision <= self.revision;
         let Some(era) = seen.era else { return is_reached };
-        match self.eras.iter().position(|it| it.id == era) {
-            Some(index) => {
-                self.eras.get(index + 1).map_or(is_reached, |it| seen.revision < it.start)
-            }
-            None => self.has_forgotten_eras() && seen.revision < self.eras[0].start,
+
+        let Some(index) = self.eras.iter().position(|known| known.id == era) else {
+            // An unknown era is accepted only if it may be one of the old eras that were dropped from the record.
+            return self.has_forgotten_eras() && seen.revision < self.eras[0].start;
+        };
+        match self.eras.get(index + 1) {
+            Some(next_era) => seen.revision < next_era.start,
+            None => is_reached,
         }
     }
 

@@ -117,8 +117,9 @@ impl Catalog {
         version: MetadataVersion,
         missing: MissingEntries,
     ) -> Result<Option<MetadataVersion>, CatalogError> {
-        let (key, version) = (Key::Replica(bookie, ledger), store_version(version));
-        let transaction = Transaction::new().replace(key, version, missing.encode_to_vec());
+        let key = Key::Replica(bookie, ledger);
+        let transaction =
+            Transaction::new().replace(key, store_version(version), missing.encode_to_vec());
         self.try_commit(transaction).await
     }
 
@@ -135,10 +136,10 @@ impl Catalog {
     ) -> Result<bool, CatalogError> {
         let Some(registered) = self.registered(bookie, process).await? else { return Ok(false) };
         let ledger = known.value.ledger;
-        let (key, version) = (Key::Replica(bookie, ledger), store_version(version));
-        let mut transaction = Transaction::new().replace(key, version, Vec::new());
+        let key = Key::Replica(bookie, ledger);
+        let mut transaction = Transaction::new().replace(key, store_version(version), Vec::new());
         let unchanged = at(Key::Ledger(ledger), Some(store_version(known.version)));
-        // A whole group shares this condition, and fails at once if it comes first.
+        // All transactions of a group commit share this condition. If it comes first, one conflict fails them all.
         transaction.conditions.insert(0, registered);
         transaction.conditions.push(unchanged);
         Ok(unless_conflict(self.replica_commits.commit(transaction).await)?.is_some())
@@ -175,14 +176,17 @@ impl Catalog {
         bookie: BookieId,
         process: Uuid,
     ) -> Result<Option<Condition>, CatalogError> {
-        let (catalog, reads) =
-            (self.clone(), Arc::clone(self.own_registrations.lock().entry(bookie).or_default()));
+        let catalog = self.clone();
+        let reads = Arc::clone(self.own_registrations.lock().entry(bookie).or_default());
         let read = move |count| async move {
             Ok(vec![catalog.versioned_registration(bookie).await?; count])
         };
-        let found = reads.call(read).await?;
-        let own = found.filter(|(_, found)| found.process == process.to_string());
-        Ok(own.map(|(version, _)| at(Key::Registration(bookie), Some(version))))
+
+        let Some((version, registration)) = reads.call(read).await? else { return Ok(None) };
+        if registration.process != process.to_string() {
+            return Ok(None);
+        }
+        Ok(Some(at(Key::Registration(bookie), Some(version))))
     }
 
     /// Marks a bookie's replica of a ledger as incomplete, unless it is marked or the ledger does not name the
@@ -224,7 +228,7 @@ impl ReplicaRecord {
     }
 
     fn parse(found: &KeyValue) -> Result<Self, CatalogError> {
-        let missing = (!found.value.is_empty()).then(|| MissingEntries::of(found)).transpose()?;
+        let missing = if found.value.is_empty() { None } else { Some(MissingEntries::of(found)?) };
         Ok(Self { version: metadata_version(found.version), missing })
     }
 }
@@ -249,8 +253,9 @@ pub fn mark_incomplete(
 pub fn replica_bytes(metadata: &LedgerMetadata, bookie: BookieId) -> u64 {
     let named = metadata.fragments.iter().filter(|it| it.ensemble.contains(&bookie));
     let bytes: u64 = named.map(|fragment| metadata.payload_bytes(fragment)).sum();
-    let (replicas, places) = (metadata.replication.write_quorum(), metadata.replication.ensemble());
-    bytes / places as u64 * replicas as u64
+    let ensemble_size = metadata.replication.ensemble() as u64;
+    let write_quorum = metadata.replication.write_quorum() as u64;
+    bytes / ensemble_size * write_quorum
 }
 
 #[cfg(test)]

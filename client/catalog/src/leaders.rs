@@ -53,10 +53,8 @@ impl Catalog {
     ) -> Result<CasOutcome, CatalogError> {
         let transaction =
             announcement.add_to(provided([unchanged(name, log)]), name, log.value.epoch);
-        cas_outcome(
-            self.group_commit.commit(transaction).await.map_err(Into::into),
-            &leader_key(name),
-        )
+        let committed = self.group_commit.commit(transaction).await.map_err(Into::into);
+        cas_outcome(committed, &leader_key(name))
     }
 
     /// Deletes the announcement of the writer with this epoch. Fails with a conflict if the log changes meanwhile.
@@ -98,7 +96,8 @@ impl Catalog {
     /// Subscribes to the writer of a log. This takes two watches: a takeover or a deletion may change only
     /// the log, and an announcement begins and ends without a change of the log.
     pub fn subscribe_to_leader(&self, log: &str) -> Subscription<LogLeader> {
-        let (keys, log) = (leader_keys(log), log.to_owned());
+        let keys = leader_keys(log);
+        let log = log.to_owned();
         let read = move |catalog: Self| {
             let log = log.clone();
             async move { catalog.leader_at(&log, || catalog.announced_leader(&log)).await }
@@ -109,16 +108,22 @@ impl Catalog {
     /// Subscribes to whether a log may be without an announced writer. The end of an announcement causes no read,
     /// because thousands end at once. A takeover needs the [`vacancy`](Self::vacancy).
     pub fn subscribe_to_vacancy(&self, log: &str) -> Subscription<bool> {
-        let (keys, log) = (leader_keys(log), log.to_owned());
+        let keys = leader_keys(log);
+        let log = log.to_owned();
         let read = move |catalog: Self| {
             let log = log.clone();
             async move {
-                let (leader, at) =
+                let (leader, revision) =
                     catalog.leader_at(&log, || catalog.announced_leader(&log)).await?;
-                Ok((leader.is_none_or(|(_, announcement)| announcement.is_none()), at))
+                let is_vacant = leader.is_none_or(|(_, announcement)| announcement.is_none());
+                Ok((is_vacant, revision))
             }
         };
-        self.subscribe(keys, read, |changes| changes.last()?.now.is_none().then_some(true))
+        self.subscribe(keys, read, |changes| {
+            // A deletion is reported as a vacancy at once. Any other change needs a read.
+            let is_deletion = changes.last()?.now.is_none();
+            if is_deletion { Some(true) } else { None }
+        })
     }
 
     /// Returns the condition that the writer with this epoch has not announced itself; none if it has.
@@ -129,8 +134,13 @@ impl Catalog {
     ) -> Result<Option<Condition>, CatalogError> {
         let found = self.get_versioned::<AnnouncedLeader>(leader_key(log)).await?;
         // The announcement of an earlier writer stays until its lease expires.
-        let is_vacant = found.as_ref().is_none_or(|(_, it)| it.epoch != epoch.get());
-        Ok(is_vacant.then(|| at(leader_key(log), found.map(|(version, _)| version))))
+        if let Some((_, announced)) = &found
+            && announced.epoch == epoch.get()
+        {
+            return Ok(None);
+        }
+        let version = found.map(|(version, _)| version);
+        Ok(Some(at(leader_key(log), version)))
     }
 
     /// Returns the writer of a log at one revision, and that revision.

@@ -211,8 +211,11 @@ pub(crate) fn replacement(
     metadata: &LedgerMetadata,
     incomplete: &BTreeSet<BookieId>,
 ) -> Result<Transaction, CatalogError> {
-    let (id, version) = (metadata.ledger, store_version(known.version));
-    let (before, after) = (known.value.bookies(), metadata.bookies());
+    let id = metadata.ledger;
+    let version = store_version(known.version);
+    let before = known.value.bookies();
+    let after = metadata.bookies();
+
     let mut transaction = Transaction::new().replace(Key::Ledger(id), version, metadata.encode()?);
     transaction = mark_incomplete(transaction, metadata, incomplete);
     for bookie in after.difference(&before).filter(|added| !incomplete.contains(added)) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use inkfast_metastore::{Condition, Transaction, Version};
+use inkfast_metastore::{Condition, Version};
 use inkfast_protocol::log::{LedgerChange, LogTransaction, VersionedLedger, VersionedLog};
 use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId};
@@ -13,9 +13,7 @@ use crate::incomplete::mark_incomplete;
 use crate::leaders::Announcement;
 use crate::ledgers::{with_new_ledger, without_ledger};
 use crate::settings::{StoredOptions, StoredOrigin};
-use crate::store::{
-    at, cas_outcome, provided, store_version, unless_conflict, unless_premise_failed,
-};
+use crate::store::{at, cas_outcome, provided, store_version, unless_premise_failed};
 use crate::subscription::Subscription;
 use crate::unwritable::{self, UnwritableBookie};
 use crate::value::Value;
@@ -82,7 +80,8 @@ impl Catalog {
 
     /// Subscribes to a log, which is none while it does not exist.
     pub fn subscribe_to_log(&self, name: &str) -> Subscription<Option<VersionedLog>> {
-        let (key, name) = (Key::Log(name.to_owned()).into(), name.to_owned());
+        let key = Key::Log(name.to_owned()).into();
+        let name = name.to_owned();
         let read = move |catalog: Self| {
             let name = name.clone();
             async move { catalog.log_at(&name).await }
@@ -111,8 +110,12 @@ impl Catalog {
             transaction = match ledger {
                 LedgerChange::Create(metadata) => with_new_ledger(transaction, metadata)?,
                 LedgerChange::Close(version, metadata) => {
-                    let (key, version) = (Key::Ledger(metadata.ledger), store_version(*version));
-                    let closed = transaction.replace(key, version, metadata.encode()?);
+                    let ledger_key = Key::Ledger(metadata.ledger);
+                    let closed = transaction.replace(
+                        ledger_key,
+                        store_version(*version),
+                        metadata.encode()?,
+                    );
                     mark_incomplete(closed, metadata, &details.incomplete)
                 }
                 LedgerChange::Delete(version, metadata) => {
@@ -120,27 +123,32 @@ impl Catalog {
                 }
             };
         }
-        if let (Some(announcement), Some(log)) = (&details.announcement, &change.log) {
-            transaction = announcement.add_to(transaction, name, log.epoch);
-        }
-        if let (Some(options), Some(log)) = (&details.options, &change.log) {
-            transaction = transaction.put(Key::Options(log.id), options.encode_to_vec());
-        }
-        if let (Some(origin), Some(log)) = (&details.origin, &change.log) {
-            transaction = transaction.put(Key::Origin(log.id), origin.encode_to_vec());
+
+        if let Some(log) = &change.log {
+            if let Some(announcement) = &details.announcement {
+                transaction = announcement.add_to(transaction, name, log.epoch);
+            }
+            if let Some(options) = &details.options {
+                transaction = transaction.put(Key::Options(log.id), options.encode_to_vec());
+            }
+            if let Some(origin) = &details.origin {
+                transaction = transaction.put(Key::Origin(log.id), origin.encode_to_vec());
+            }
         }
         for (key, value) in details.settings.iter().cloned() {
             transaction = transaction.put(key, value);
         }
         let transaction = unwritable::require(transaction, &details.unwritable);
+
         // Takeovers use the group commit, because a process may create or take over thousands of logs at once.
         let is_takeover = change.ledgers.iter().any(|ledger| match (ledger, &change.log) {
             (LedgerChange::Create(created), Some(log)) => created.ledger == log.epoch,
             _ => false,
         });
-        let committed = match is_takeover {
-            true => self.group_commit.commit(transaction).await.map_err(Into::into),
-            false => self.commit(transaction).await,
+        let committed = if is_takeover {
+            self.group_commit.commit(transaction).await.map_err(Into::into)
+        } else {
+            self.commit(transaction).await
         };
         let committed = unless_premise_failed(committed, details.premise.as_ref())?;
         cas_outcome(committed.map_err(unwritable::explain), &key)
@@ -174,15 +182,16 @@ impl Catalog {
                 }
                 // The condition tells the guard the name of the log.
                 let version = log.map(|log| store_version(log.version));
-                let transaction = provided([at(Key::Log(name.to_owned()), version)]);
-                let keys = found.into_iter().take(CURSORS_MAX).map(|found| found.key);
-                match unless_conflict(
-                    self.commit(keys.fold(transaction, Transaction::delete)).await,
-                ) {
+                let mut transaction = provided([at(Key::Log(name.to_owned()), version)]);
+                for entry in found.into_iter().take(CURSORS_MAX) {
+                    transaction = transaction.delete(entry.key);
+                }
+                match self.commit(transaction).await {
+                    Ok(_) | Err(CatalogError::Conflict { .. }) => {}
                     // A metastore of 0.1.4 lets only admins delete an origin. Upgraded bookies delete it later.
                     Err(CatalogError::PermissionDenied(_)) if prefix == origin => return Ok(()),
-                    committed => committed?,
-                };
+                    Err(error) => return Err(error),
+                }
             }
         }
         Ok(())

@@ -64,13 +64,12 @@ impl Catalog {
             let rows = changes.into_iter().map(|it| (it.revision, row(it.key, it.now)));
             Some(Update::Changes(rows.collect()))
         });
-        let (catalog, zero) = (self.clone(), Version::new(0));
         MirrorFeed {
-            catalog,
+            catalog: self.clone(),
             updates,
             pages: None,
-            scanned_at: zero,
-            followed_to: zero,
+            scanned_at: Version::new(0),
+            followed_to: Version::new(0),
             is_consistent: false,
         }
     }
@@ -85,6 +84,8 @@ impl MirrorFeed {
             self.followed_to = revision;
             self.pages = Some(self.catalog.pages_except("", &SKIPPED).fuse().boxed());
         }
+
+        // The first batches are the pages of the scan.
         if let Some(pages) = &mut self.pages
             && let Some(Page { entries, more, revision }) = pages.try_next().await?
         {
@@ -92,13 +93,21 @@ impl MirrorFeed {
             let rows = entries.into_iter().filter_map(|it| row(it.key.clone(), Some(it))).collect();
             return Ok(Some(if more { MirrorBatch::new(0, rows) } else { self.batch(rows) }));
         }
+
+        // All later batches are changes.
         loop {
-            let update = match self.is_consistent {
-                true => Some(self.updates.next().await),
-                false => timeout(CATCH_UP_TIMEOUT, self.updates.next()).await.ok(),
+            let update = if self.is_consistent {
+                self.updates.next().await?
+            } else {
+                match timeout(CATCH_UP_TIMEOUT, self.updates.next()).await {
+                    Ok(update) => update?,
+                    Err(_elapsed) => return Ok(None),
+                }
             };
-            let Some(Update::Changes(changes)) = update.transpose()? else { return Ok(None) };
-            self.followed_to = changes.last().map_or(self.followed_to, |(revision, _)| *revision);
+            let Update::Changes(changes) = update else { return Ok(None) };
+            if let Some((revision, _)) = changes.last() {
+                self.followed_to = *revision;
+            }
             let rows: Vec<_> = changes.into_iter().filter_map(|(_, row)| row).collect();
             if !rows.is_empty() || !self.is_consistent {
                 return Ok(Some(self.batch(rows)));
@@ -123,16 +132,19 @@ impl MirrorBatch {
     /// Brings the history of a mirror up to this batch.
     pub fn advance(&self, history: &mut History) {
         history.revision = self.revision;
-        self.rows.iter().for_each(|row| history.set(&row.key, row.value.as_deref()));
+        for row in &self.rows {
+            history.set(&row.key, row.value.as_deref());
+        }
     }
 }
 
 impl Snapshot {
     /// Returns the snapshot of a backup. It keeps the keys that are not the catalog's.
     pub fn of_backup(revision: Version, entries: Vec<KeyValue>) -> Self {
-        let is_kept = |it: &KeyValue| match Key::parse(&it.key) {
+        let is_kept = |entry: &KeyValue| match Key::parse(&entry.key) {
             Some(Key::Registration(_)) => true,
-            key => it.lease.is_none() && key.is_none_or(|it| !SKIPPED.contains(&it.kind())),
+            Some(key) if SKIPPED.contains(&key.kind()) => false,
+            _ => entry.lease.is_none(),
         };
         let rows = entries.into_iter().filter(is_kept).map(with_start);
         let rows = rows.map(|it| MirrorRow { key: it.key, value: Some(it.value) }).collect();
@@ -164,14 +176,17 @@ impl Snapshot {
     pub fn update(&mut self, mut other: Self) {
         self.keys.retain(|key, _| Key::parse(key).is_none());
         self.keys.append(&mut other.keys);
-        (self.revision, self.registered) = (other.revision, other.registered);
+        self.revision = other.revision;
+        self.registered = other.registered;
     }
 
     /// Returns the history of the snapshot.
     pub fn history(&self) -> History {
         let mut history = History::default();
         history.revision = self.revision;
-        self.with_prefix(history::PREFIX).for_each(|(key, value)| history.set(key, Some(value)));
+        for (key, value) in self.with_prefix(history::PREFIX) {
+            history.set(key, Some(value));
+        }
         history
     }
 
@@ -229,6 +244,8 @@ impl Snapshot {
 fn row(key: String, now: Option<KeyValue>) -> Option<MirrorRow> {
     // Most keys are skipped, and need not be parsed.
     let is_skipped = SKIPPED.iter().any(|kind| key.starts_with(kind.prefix()));
-    (!is_skipped && Key::parse(&key).is_some())
-        .then(|| MirrorRow { key, value: now.map(|it| with_start(it).value) })
+    if is_skipped || Key::parse(&key).is_none() {
+        return None;
+    }
+    Some(MirrorRow { key, value: now.map(|entry| with_start(entry).value) })
 }

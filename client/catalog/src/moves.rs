@@ -103,9 +103,12 @@ impl Catalog {
         intent: &Intent,
         roster: &Roster,
     ) -> Result<Option<MetadataVersion>, CatalogError> {
-        let (ledger, mut rest) = (known.value.ledger, intent.clone());
-        rest.apply(&known.value, |_| true);
-        assert!(rest.moves.is_empty(), "{intent:?} would harm {:?}", known.value);
+        let ledger = known.value.ledger;
+        // Applying an intent removes the moves that fit, so none may be left.
+        let mut unapplied = intent.clone();
+        unapplied.apply(&known.value, |_| true);
+        assert!(unapplied.moves.is_empty(), "{intent:?} would harm {:?}", known.value);
+
         let mut transaction =
             provided([at(Key::Ledger(ledger), Some(store_version(known.version)))]);
         for target in BTreeSet::from_iter(intent.moves.iter().map(|it| it.target)) {
@@ -139,10 +142,13 @@ impl Catalog {
         known: &VersionedLedger,
         intent: &Versioned<Intent>,
     ) -> Result<bool, CatalogError> {
-        Ok(match self.publication(target, known, intent).await? {
-            Some(it) => it.writes.is_empty() || self.try_commit(it).await?.is_some(),
-            None => false,
-        })
+        let Some(transaction) = self.publication(target, known, intent).await? else {
+            return Ok(false);
+        };
+        if transaction.writes.is_empty() {
+            return Ok(true);
+        }
+        Ok(self.try_commit(transaction).await?.is_some())
     }
 
     /// Returns the transaction of a publication, unless the process is not registered.
@@ -155,6 +161,7 @@ impl Catalog {
         let (own, registered) =
             try_join(self.identity(bookie), self.registered(bookie, process)).await?;
         let Some(registered) = registered else { return Ok(None) };
+
         let mut identities = BTreeMap::from([(bookie, own)]);
         let mut intent = before.value.clone();
         intent.prune(&known.value);
@@ -166,22 +173,24 @@ impl Catalog {
             // A target that has restarted since it pulled has to verify its entries again.
             let pulled =
                 identities.get(&target).map(|(incarnations, _)| Outcome::Pulled(*incarnations));
-            planned.outcome =
-                pulled.filter(|it| target == bookie || planned.outcome.as_ref() == Some(it));
+            let is_verified = target == bookie || planned.outcome == pulled;
+            planned.outcome = if is_verified { pulled } else { None };
         }
+
         let after = intent.apply(&known.value, |it| matches!(it.outcome, Some(Outcome::Pulled(_))));
         if intent == before.value {
             return Ok(Some(Transaction::new()));
         }
         let ledger = after.ledger;
-        let mut transaction = match after == known.value {
-            true => provided([at(Key::Ledger(ledger), Some(store_version(known.version)))]),
-            false => replacement(known, &after, &BTreeSet::new())?,
+        let mut transaction = if after == known.value {
+            provided([at(Key::Ledger(ledger), Some(store_version(known.version)))])
+        } else {
+            replacement(known, &after, &BTreeSet::new())?
         };
         transaction.conditions.push(registered);
-        transaction
-            .conditions
-            .extend(identities.into_values().flat_map(|(_, unchanged)| unchanged));
+        for (_, unchanged) in identities.into_values() {
+            transaction.conditions.extend(unchanged);
+        }
         Ok(Some(with_intent(transaction, ledger, Some(before.version), &intent)))
     }
 
@@ -230,8 +239,9 @@ fn with_intent(
     intent: &Intent,
 ) -> Transaction {
     transaction.conditions.push(at(Key::Intent(ledger), before.map(store_version)));
-    match intent.moves.is_empty() {
-        true => transaction.delete(Key::Intent(ledger)),
-        false => transaction.put(Key::Intent(ledger), intent.encode()),
+    if intent.moves.is_empty() {
+        transaction.delete(Key::Intent(ledger))
+    } else {
+        transaction.put(Key::Intent(ledger), intent.encode())
     }
 }

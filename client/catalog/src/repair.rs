@@ -53,9 +53,9 @@ impl Catalog {
         bookie: BookieId,
         is_drained: bool,
     ) -> Result<(), CatalogError> {
-        self.commit(listed(Key::Drain(bookie), is_drained).delete(Key::AwaitedDrain(bookie)))
-            .await
-            .map(drop)
+        let transaction = listed(Key::Drain(bookie), is_drained).delete(Key::AwaitedDrain(bookie));
+        self.commit(transaction).await?;
+        Ok(())
     }
 
     /// Has the ledgers of a bookie that is down moved as soon as they have a target, unless it registers again.
@@ -149,7 +149,8 @@ impl Catalog {
     /// that may be true of any ledger.
     pub fn subscribe_to_departures(&self, bookie: BookieId) -> Subscription<Update<(), LedgerId>> {
         let read = move |catalog: Self| async move {
-            Ok((Update::Snapshot(()), catalog.get_at(Key::Cookie(bookie)).await?.1))
+            let (_, revision) = catalog.get_at(Key::Cookie(bookie)).await?;
+            Ok((Update::Snapshot(()), revision))
         };
         self.subscribe(vec![Kind::Replica.within(&bookie)], read, |changes| {
             let removed = changes.iter().filter(|change| change.now.is_none());
@@ -171,8 +172,5 @@ impl Catalog {
 
 /// Returns the transaction that creates or deletes a key without a value.
 fn listed(key: Key, is_listed: bool) -> Transaction {
-    match is_listed {
-        true => Transaction::new().put(key, Vec::new()),
-        false => Transaction::new().delete(key),
-    }
+    if is_listed { Transaction::new().put(key, Vec::new()) } else { Transaction::new().delete(key) }
 }

@@ -30,9 +30,11 @@ pub fn fence_writers(rows: &mut impl RowsMut) -> Result<(), StateError> {
     begin_generation(rows)?;
     rewrite(rows, Kind::Ledger, |found| {
         let ledger = LedgerMetadata::of(found)?;
-        let is_open = ledger.state == LedgerState::Open;
+        if ledger.state != LedgerState::Open {
+            return Ok(None);
+        }
         let recovering = LedgerMetadata { state: LedgerState::InRecovery, ..ledger };
-        Ok(is_open.then(|| recovering.encode()).transpose()?.map(Into::into))
+        Ok(Some(recovering.encode()?.into()))
     })?;
     // The last records of a log may be missing, so its next writer leaves a gap. A sealed log cannot have had more.
     rewrite(rows, Kind::Log, |found| {
@@ -56,9 +58,12 @@ pub(crate) fn begin_generation(rows: &mut impl RowsMut) -> Result<(), StateError
     let first = apply(rows, next_id)?.sequence().map_err(state_error)?.start;
     let first = LedgerId::new(first)
         .ok_or_else(|| StateError("the cluster has run out of ledger ids".to_owned()))?;
-    let history = [Key::Eras, Key::RolledBack, Key::BackupRevision];
-    let record = history.into_iter().fold(Transaction::new(), Transaction::delete);
-    let mut record = record.put(Key::FirstLedger, encode_number(first.get()));
+
+    let mut record = Transaction::new()
+        .delete(Key::Eras)
+        .delete(Key::RolledBack)
+        .delete(Key::BackupRevision)
+        .put(Key::FirstLedger, encode_number(first.get()));
     let policies = state::scan(rows, &Scan { limit: 1, ..Scan::new(Kind::Retention.prefix()) })?;
     if !policies.entries.is_empty() {
         record = record.put(Key::RetentionPaused, Vec::new());
@@ -73,7 +78,10 @@ fn cancel_moves(rows: &mut impl RowsMut) -> Result<(), StateError> {
         if found.is_empty() {
             return Ok(());
         }
-        let transaction = found.into_iter().fold(Transaction::new(), |all, it| all.delete(it.key));
+        let mut transaction = Transaction::new();
+        for intent in found {
+            transaction = transaction.delete(intent.key);
+        }
         apply(rows, Operation::Commit(transaction))?;
     }
 }

@@ -70,14 +70,18 @@ impl Catalog {
         log: &VersionedLog,
         policy: &LogRetention,
     ) -> Result<(), CatalogError> {
-        let (key, transaction) =
-            (Key::Retention(log.value.id), provided([unchanged(&policy.log, log)]));
         let Limits { age_ms, bytes, archiver, .. } = policy.limits();
-        let transaction = match age_ms.or(bytes).is_some() || archiver.is_some() {
-            true => transaction.put(key, policy.encode_to_vec()),
-            false => transaction.delete(key),
+        let is_empty = age_ms.is_none() && bytes.is_none() && archiver.is_none();
+
+        let key = Key::Retention(log.value.id);
+        let transaction = provided([unchanged(&policy.log, log)]);
+        let transaction = if is_empty {
+            transaction.delete(key)
+        } else {
+            transaction.put(key, policy.encode_to_vec())
         };
-        self.commit(transaction).await.map(drop)
+        self.commit(transaction).await?;
+        Ok(())
     }
 
     /// Returns the name and id of the log in each key of a kind whose values name their log, such as
@@ -106,22 +110,27 @@ impl Catalog {
                 self.delete_dependents(&name, id).await?;
             }
         }
-        for (kind, key) in [
-            (Kind::Retention, Key::Retention as fn(_) -> _),
-            (Kind::Roll, Key::Roll),
-            (Kind::Options, Key::Options),
-            (Kind::Properties, Key::Properties),
-            (Kind::Origin, Key::Origin),
-        ] {
-            for (name, id) in self.logs_with(kind).await? {
-                let Some(found) = self.store.get(&key(id).to_string()).await? else { continue };
-                if log_of(&key(id), &found.value).as_ref() == Some(&name)
-                    && !self.has_log(&name, id).await?
-                {
-                    unless_conflict(
-                        self.commit(Transaction::new().remove(key(id), found.version)).await,
-                    )?;
-                }
+
+        self.remove_orphans_of(Kind::Retention, Key::Retention).await?;
+        self.remove_orphans_of(Kind::Roll, Key::Roll).await?;
+        self.remove_orphans_of(Kind::Options, Key::Options).await?;
+        self.remove_orphans_of(Kind::Properties, Key::Properties).await?;
+        self.remove_orphans_of(Kind::Origin, Key::Origin).await
+    }
+
+    /// Removes the keys of one kind whose log does not exist. `key_of` returns that key for a log's id.
+    async fn remove_orphans_of(
+        &self,
+        kind: Kind,
+        key_of: fn(LedgerId) -> Key,
+    ) -> Result<(), CatalogError> {
+        for (name, id) in self.logs_with(kind).await? {
+            let key = key_of(id);
+            let Some(found) = self.store.get(&key.to_string()).await? else { continue };
+            let names_same_log = log_of(&key, &found.value).as_ref() == Some(&name);
+            if names_same_log && !self.has_log(&name, id).await? {
+                let removal = Transaction::new().remove(key, found.version);
+                unless_conflict(self.commit(removal).await)?;
             }
         }
         Ok(())
@@ -167,9 +176,12 @@ impl Catalog {
             if let Some(first) = self.close_times_from().await? {
                 return Ok(first);
             }
-            let first = match self.page(Kind::Log.prefix(), None).await?.entries.is_empty() {
-                true => LedgerId::new(0).expect("0 is a valid id"),
-                false => self.next_ledger_id().await?,
+
+            let has_no_logs = self.page(Kind::Log.prefix(), None).await?.entries.is_empty();
+            let first = if has_no_logs {
+                LedgerId::new(0).expect("0 is a valid id")
+            } else {
+                self.next_ledger_id().await?
             };
             let transaction =
                 Transaction::new().create(Key::CloseTimesFrom, encode_number(first.get()));
@@ -181,7 +193,8 @@ impl Catalog {
     /// roll requests.
     pub fn subscribe_to_log_changes(&self) -> Subscription<LogChanges> {
         let read = |catalog: Self| async move {
-            Ok((Update::Snapshot(()), catalog.get_at(Key::CloseTimesFrom).await?.1))
+            let (_, revision) = catalog.get_at(Key::CloseTimesFrom).await?;
+            Ok((Update::Snapshot(()), revision))
         };
         self.subscribe(WATCHED.map(|kind| kind.prefix().to_owned()).into(), read, |changes| {
             let logs = changes.iter().filter_map(|change| log_to_visit(change.now.as_ref()?));
@@ -208,8 +221,10 @@ const WATCHED: [Kind; 4] = [Kind::Log, Kind::Ledger, Kind::Retention, Kind::Roll
 /// Returns the log that a key concerns, if it may need housekeeping.
 fn log_to_visit(found: &KeyValue) -> Option<String> {
     let key = Key::parse(&found.key)?;
-    let is_new = key.kind() == Kind::Log && LogMetadata::of(found).is_ok_and(|log| is_new(&log));
-    log_of(&key, &found.value).filter(|_| !is_new)
+    if key.kind() == Kind::Log && LogMetadata::of(found).is_ok_and(|log| is_new(&log)) {
+        return None;
+    }
+    log_of(&key, &found.value)
 }
 
 /// Returns whether a log has only its first segment, and so needs no housekeeping before that is closed.

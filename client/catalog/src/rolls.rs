@@ -58,14 +58,17 @@ impl Catalog {
     /// Subscribes to whether the end of a segment is still pending: its ledger is the last of the log, and the
     /// request has not been removed.
     pub fn subscribe_to_roll(&self, name: &str, log: &VersionedLog) -> Subscription<bool> {
-        let (name, id, ledger) = (name.to_owned(), log.value.id, log.value.last().ledger);
+        let name = name.to_owned();
+        let id = log.value.id;
+        let ledger = log.value.last().ledger;
         let keys = vec![Key::Log(name.clone()).into(), Key::Roll(id).into()];
         let read = move |catalog: Self| {
             let name = name.clone();
             async move {
                 let (log, revision) = catalog.log_at(&name).await?;
                 let is_last = log.is_some_and(|log| log.value.last().ledger == ledger);
-                Ok((is_last && catalog.roll_request(id).await?.is_some(), revision))
+                let is_pending = is_last && catalog.roll_request(id).await?.is_some();
+                Ok((is_pending, revision))
             }
         };
         self.subscribe(keys, read, |_| None)

@@ -121,8 +121,10 @@ impl RosterFeed {
 impl Roster {
     fn of<'a>(keys: impl Iterator<Item = &'a KeyValue>) -> Result<Self, CatalogError> {
         let mut roster = Self::default();
-        let (mut registered, mut versions, mut awaited) =
-            (Vec::new(), BTreeMap::new(), BTreeMap::new());
+        let mut registered = Vec::new();
+        // The version of each bookie's last registration: now, and when an operator asked for its drain.
+        let mut last_versions = BTreeMap::new();
+        let mut versions_at_drain = BTreeMap::new();
         for found in keys {
             let key = Key::of(found)?;
             let Some(bookie) = key.bookie() else {
@@ -138,14 +140,18 @@ impl Roster {
                 Kind::Registration => registered.push((found, bookie)),
                 Kind::LastRegistration => {
                     entry.registration = Value::of(found)?;
-                    versions.insert(bookie, found.version.get());
+                    last_versions.insert(bookie, found.version.get());
                 }
-                Kind::AwaitedDrain => drop(awaited.insert(bookie, u64::of(found)?)),
+                Kind::AwaitedDrain => {
+                    versions_at_drain.insert(bookie, u64::of(found)?);
+                }
                 Kind::Drain => entry.is_drained = true,
                 Kind::ReadOnly => entry.is_read_only = true,
                 _ => {}
             }
         }
+
+        // If several bookies are registered at the same addresses, the one that registered last occupies them.
         registered.sort_unstable_by_key(|(found, _)| found.version);
         let mut occupants = BTreeMap::new();
         for (found, bookie) in registered {
@@ -153,13 +159,16 @@ impl Roster {
             occupants.insert(registration.addresses.clone(), bookie);
             roster.bookies.entry(bookie).or_default().registration = registration;
         }
+
         roster.bookies.retain(|_, entry| entry.cookie_version > 0);
         for (bookie, entry) in &mut roster.bookies {
             let occupant = occupants.get(&entry.registration.addresses);
             entry.is_running = occupant == Some(bookie);
             entry.is_replaced = occupant.is_some() && !entry.is_running;
-            entry.awaits_drain = !entry.is_running
-                && awaited.get(bookie).is_some_and(|it| versions.get(bookie) == Some(it));
+            let has_current_request = versions_at_drain
+                .get(bookie)
+                .is_some_and(|version| last_versions.get(bookie) == Some(version));
+            entry.awaits_drain = !entry.is_running && has_current_request;
         }
         Ok(roster)
     }
@@ -181,7 +190,9 @@ impl Roster {
     #[must_use]
     pub fn with(&self, change: impl Fn(BookieId, &mut RosterEntry)) -> Self {
         let mut changed = self.clone();
-        changed.bookies.iter_mut().for_each(|(bookie, entry)| change(*bookie, entry));
+        for (bookie, entry) in &mut changed.bookies {
+            change(*bookie, entry);
+        }
         changed
     }
 }

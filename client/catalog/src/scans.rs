@@ -34,11 +34,13 @@ impl Catalog {
     /// Scans the logs in the order of their keys, except those that are being deleted. A log is `None` if its metadata
     /// cannot be decoded.
     pub fn scan_logs(&self) -> Listing<(String, Option<LogMetadata>)> {
-        self.scan(Kind::Log, |key, found| match (key, LogMetadata::of(found).ok()) {
-            (Key::Log(name), log) if log.as_ref().is_none_or(|it| !it.deleting) => {
-                Some((name, log))
+        self.scan(Kind::Log, |key, found| {
+            let Key::Log(name) = key else { return None };
+            let log = LogMetadata::of(found).ok();
+            if log.as_ref().is_some_and(|log| log.deleting) {
+                return None;
             }
-            _ => None,
+            Some((name, log))
         })
     }
 
@@ -75,13 +77,18 @@ impl Catalog {
         visit: &mut (dyn FnMut(VersionedLedger) + Send),
     ) -> Result<LedgerScan, CatalogError> {
         let mut pages = self.scan_ledgers();
-        let mut whole: Option<LedgerScan> = None;
-        while let Some((ledgers, LedgerScan { revision, undecodable })) = pages.try_next().await? {
-            ledgers.into_iter().for_each(&mut *visit);
-            let whole = whole.get_or_insert(LedgerScan { revision, undecodable: None });
-            whole.undecodable = undecodable.or_else(|| whole.undecodable.take());
+        let mut first_revision = None;
+        let mut undecodable = None;
+        while let Some((ledgers, scan)) = pages.try_next().await? {
+            for ledger in ledgers {
+                visit(ledger);
+            }
+            first_revision.get_or_insert(scan.revision);
+            if scan.undecodable.is_some() {
+                undecodable = scan.undecodable;
+            }
         }
-        Ok(whole.expect("a scan has a page"))
+        Ok(LedgerScan { revision: first_revision.expect("a scan has a page"), undecodable })
     }
 
     /// Scans the stored options of all logs, each with the id of its log. Skips those that cannot be decoded.

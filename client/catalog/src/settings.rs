@@ -21,10 +21,11 @@ impl Catalog {
         name: &str,
         log: &LogMetadata,
     ) -> Result<Option<StoredOptions>, CatalogError> {
-        let stored: Option<StoredOptions> = match log.is_locked() {
+        let stored: Option<StoredOptions> = if log.is_locked() {
             // Bypass the guard, which defers this read for a locked log to stop the takeovers of earlier releases.
-            true => self.get_unguarded(Key::Options(log.id)).await?,
-            false => self.get(Key::Options(log.id)).await?,
+            self.get_unguarded(Key::Options(log.id)).await?
+        } else {
+            self.get(Key::Options(log.id)).await?
         };
         // Check the name, because the writer of another log can reuse the id once the id's ledger is forgotten.
         Ok(stored.filter(|options| options.log == name))
@@ -43,7 +44,8 @@ impl Catalog {
 
     /// Reads a key with a scan, which the guard does not check.
     async fn get_unguarded<V: Value>(&self, key: Key) -> Result<Option<V>, CatalogError> {
-        self.get_at(key).await?.0.as_ref().map(V::of).transpose()
+        let (found, _) = self.get_at(key).await?;
+        found.as_ref().map(V::of).transpose()
     }
 
     /// Stores the options of a log. Fails with a conflict if the log has changed since it was read.

@@ -23,8 +23,8 @@ impl Catalog {
         &self,
         key: Key,
     ) -> Result<Option<(Version, V)>, CatalogError> {
-        let found = self.store.get(&key.to_string()).await?;
-        found.map(|found| Ok((found.version, V::of(&found)?))).transpose()
+        let Some(found) = self.store.get(&key.to_string()).await? else { return Ok(None) };
+        Ok(Some((found.version, V::of(&found)?)))
     }
 
     /// Returns a key that is no prefix of another, and the revision to watch it from. The version of the key would
@@ -57,11 +57,13 @@ impl Catalog {
         prefix: impl Into<String>,
         skipped: &'static [Kind],
     ) -> Listing<Page> {
-        let skip = move |scan: Scan| {
-            let last = scan.after.as_deref().unwrap_or_default();
-            let kind = skipped.iter().find(|it| last.starts_with(it.prefix()));
-            let past_kind = kind.map(|it| format!("{}{}", it.prefix(), char::MAX));
-            Scan { after: past_kind.or(scan.after), ..scan }
+        // If a page has ended within a skipped kind, the next one starts after all keys of that kind.
+        let skip = move |mut scan: Scan| {
+            let last_key = scan.after.as_deref().unwrap_or_default();
+            if let Some(kind) = skipped.iter().find(|kind| last_key.starts_with(kind.prefix())) {
+                scan.after = Some(format!("{}{}", kind.prefix(), char::MAX));
+            }
+            scan
         };
         let read = move |(catalog, scan): (Self, Option<Scan>)| async move {
             let Some(scan) = scan else { return Ok(None) };
@@ -83,10 +85,13 @@ impl Catalog {
         prefix: &str,
         visit: &mut (dyn FnMut(&KeyValue) -> Result<(), CatalogError> + Send),
     ) -> Result<Version, CatalogError> {
-        let (mut pages, mut revision) = (self.pages(prefix), None);
+        let mut pages = self.pages(prefix);
+        let mut revision = None;
         while let Some(page) = pages.try_next().await? {
             revision.get_or_insert(page.revision);
-            page.entries.iter().try_for_each(&mut *visit)?;
+            for found in &page.entries {
+                visit(found)?;
+            }
         }
         Ok(revision.expect("a scan has a page"))
     }
@@ -113,7 +118,10 @@ impl Catalog {
 
 /// Returns the scan for the next page; none after the last.
 pub(crate) fn next_scan(scan: Scan, page: &Page) -> Option<Scan> {
-    let last = page.entries.last().filter(|_| page.more)?;
+    if !page.more {
+        return None;
+    }
+    let last = page.entries.last()?;
     Some(Scan { after: Some(last.key.clone()), ..scan })
 }
 

@@ -80,10 +80,19 @@ impl Catalog {
         T: Send + 'static,
         F: Future<Output = Result<(T, Version), CatalogError>> + Send + 'static,
     {
-        let (catalog, step, backoff) =
-            (self.clone(), known.map_or(Step::Read, Step::Watch), WATCH_BACKOFF);
-        let subscriber =
-            Subscriber { catalog, prefixes, read, item_of, step, backoff, is_retrying: false };
+        let step = match known {
+            Some(revision) => Step::Watch(revision),
+            None => Step::Read,
+        };
+        let subscriber = Subscriber {
+            catalog: self.clone(),
+            prefixes,
+            read,
+            item_of,
+            step,
+            backoff: WATCH_BACKOFF,
+            is_retrying: false,
+        };
         let items = stream::unfold(subscriber, |mut subscriber| async move {
             Some((subscriber.next().await, subscriber))
         });
@@ -131,7 +140,8 @@ where
                     self.step = Step::Read;
                 }
                 Step::Watch(revision) => {
-                    let (store, revision) = (&self.catalog.store, *revision);
+                    let store = &self.catalog.store;
+                    let revision = *revision;
                     let watches = self.prefixes.iter().map(|prefix| store.watch(prefix, revision));
                     match try_join_all(watches).await {
                         Ok(watches) => {

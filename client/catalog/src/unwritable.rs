@@ -34,13 +34,21 @@ impl Roster {
         let distinct: BTreeSet<_> = names.iter().copied().collect();
         // Bookies may also share one certificate. Then its name says nothing about a single one.
         let has_successor = |name: &str| distinct.len() == names.len() && distinct.contains(name);
-        let is_expected = |entry: &RosterEntry| match entry.is_running {
-            _ if entry.is_withdrawn() => false,
-            true => entry.registration.read_only.is_some(),
-            false => !entry.is_replaced && !has_successor(&entry.cookie.name),
-        };
-        let mut expected = Vec::from_iter(self.bookies.iter().filter(|(_, it)| is_expected(it)));
-        expected.sort_by_key(|(_, it)| Reverse((it.is_running, it.cookie.formatted_at_ms)));
+
+        let mut expected = Vec::new();
+        for (bookie, entry) in &self.bookies {
+            let is_temporary = if entry.is_running {
+                entry.registration.read_only.is_some()
+            } else {
+                !entry.is_replaced && !has_successor(&entry.cookie.name)
+            };
+            if is_temporary && !entry.is_withdrawn() {
+                expected.push((bookie, entry));
+            }
+        }
+        expected
+            .sort_by_key(|(_, entry)| Reverse((entry.is_running, entry.cookie.formatted_at_ms)));
+
         let describe = |(bookie, entry): (&BookieId, &RosterEntry)| UnwritableBookie {
             bookie: *bookie,
             is_running: entry.is_running,

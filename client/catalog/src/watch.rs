@@ -145,8 +145,13 @@ impl Catalog {
 impl DeletedLedger {
     fn parse(found: &KeyValue) -> Result<Self, CatalogError> {
         let metadata = LedgerMetadata::of(found)?;
-        let (ledger, version) = (ledger_in(&found.key)?, found.version);
-        Ok(Self { ledger, version, bookies: metadata.bookies(), writer: metadata.writer })
+        let ledger = ledger_in(&found.key)?;
+        Ok(Self {
+            ledger,
+            version: found.version,
+            bookies: metadata.bookies(),
+            writer: metadata.writer,
+        })
     }
 }
 

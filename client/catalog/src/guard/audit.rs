@@ -14,33 +14,39 @@ impl Change<'_> {
     /// Describes the deletions in a transaction, and the changes of whatever decides about deletions or access.
     /// Returns `None` if it has none.
     pub(super) fn describe(&self) -> Result<Option<String>, StateError> {
-        let (mut notes, mut ledgers) = (Vec::new(), Vec::new());
+        let mut notes = Vec::new();
+        let mut ledgers = Vec::new();
         for (key, write) in &self.writes {
-            match key {
-                Key::Ledger(id) if value(write).is_none() => ledgers.push(format!("ledger {id}")),
-                Key::Log(name) => notes.extend(self.describe_log(name)?),
-                Key::Retention(_) => notes.extend(self.describe_policy(key, write)?),
-                Key::Cursor(_, name) => notes.extend(self.describe_cursor(key, name, write)?),
+            let note = match key {
+                Key::Ledger(id) if value(write).is_none() => {
+                    ledgers.push(format!("ledger {id}"));
+                    continue;
+                }
+                Key::Log(name) => self.describe_log(name)?,
+                Key::Retention(_) => self.describe_policy(key, write)?,
+                Key::Cursor(_, name) => self.describe_cursor(key, name, write)?,
                 Key::Roll(_) if value(write).is_some() => {
-                    notes.extend(
-                        self.name_of(key)?.map(|log| format!("request a roll of log {log}")),
-                    );
+                    self.name_of(key)?.map(|log| format!("request a roll of log {log}"))
                 }
                 Key::Access(client) => {
-                    let [before, after] =
-                        [self.stored(key)?, written(write)].map(|it| describe_acl(client, it));
-                    notes.push(format!(
-                        "set the ACL of client {client} to ({after}), was ({before})"
-                    ));
+                    let before = describe_acl(client, self.stored(key)?);
+                    let after = describe_acl(client, written(write));
+                    Some(format!("set the ACL of client {client} to ({after}), was ({before})"))
                 }
-                _ => {}
+                _ => None,
+            };
+            if let Some(note) = note {
+                notes.push(note);
             }
         }
         if !ledgers.is_empty() {
             notes.push(format!("delete {}", ledgers.join(", ")));
         }
         // An admin's transaction that is not described here is logged with its keys.
-        Ok((!notes.is_empty() && self.unknown.is_none()).then(|| notes.join("; ")))
+        if notes.is_empty() || self.unknown.is_some() {
+            return Ok(None);
+        }
+        Ok(Some(notes.join("; ")))
     }
 
     fn describe_log(&self, name: &str) -> Result<Option<String>, StateError> {
@@ -48,10 +54,13 @@ impl Change<'_> {
             Some(LogChange::Delete) => Some(format!("delete log {name}")),
             Some(LogChange::Seal) => Some(format!("seal log {name}")),
             Some(LogChange::Trim(first)) => {
-                let policy = self.policy(name)?.filter(|_| self.caller.role == Role::Bookie);
-                let cause =
-                    policy.map(|it| format!(" by its retention policy ({})", describe_limits(&it)));
-                Some(format!("trim log {name} to position {first}{}", cause.unwrap_or_default()))
+                let mut note = format!("trim log {name} to position {first}");
+                if let Some(policy) = self.policy(name)?
+                    && self.caller.role == Role::Bookie
+                {
+                    note += &format!(" by its retention policy ({})", describe_limits(&policy));
+                }
+                Some(note)
             }
             _ => None,
         })
@@ -93,8 +102,12 @@ impl Change<'_> {
             Some(position) => format!("set the cursor {name:?} of log {log} to {position}"),
             None => format!("delete the cursor {name:?} of log {log}"),
         };
-        note.extend(self.stored::<u64>(key)?.map(|before| format!(", was at {before}")));
-        note.extend(owner.map(|owner| format!(", owned by client {owner}")));
+        if let Some(before) = self.stored::<u64>(key)? {
+            note += &format!(", was at {before}");
+        }
+        if let Some(owner) = owner {
+            note += &format!(", owned by client {owner}");
+        }
         Ok(Some(note))
     }
 }
@@ -115,8 +128,13 @@ pub fn describe_limits(policy: &LogRetention) -> String {
 pub fn describe_acl(client: &str, access: Option<ClientAccess>) -> String {
     let ClientAccess { grants, is_blocked, needs_grants } = access.unwrap_or_default();
     let default = if needs_grants { "deny by default" } else { "allow by default" };
-    let flags = [(client == ALL_CLIENTS).then_some(default), is_blocked.then_some("blocked")];
-    let flags = flags.into_iter().flatten().map(str::to_owned);
-    let parts: Vec<_> = flags.chain(grants.iter().map(ToString::to_string)).collect();
+    let mut parts = Vec::new();
+    if client == ALL_CLIENTS {
+        parts.push(default.to_owned());
+    }
+    if is_blocked {
+        parts.push("blocked".to_owned());
+    }
+    parts.extend(grants.iter().map(ToString::to_string));
     if parts.is_empty() { "no grants".to_owned() } else { parts.join("; ") }
 }

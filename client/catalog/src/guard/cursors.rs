@@ -56,8 +56,12 @@ impl Change<'_> {
     }
 
     fn owner(&self, key: &Key) -> Result<Option<String>, StateError> {
-        let (Key::Cursor(log, name), Some(_)) = (key, self.entry(key)?) else { return Ok(None) };
-        Ok(self.stored::<CursorOwner>(&Key::CursorOwner(*log, name.clone()))?.map(|it| it.client))
+        if self.entry(key)?.is_none() {
+            return Ok(None);
+        }
+        let Key::Cursor(log, name) = key else { return Ok(None) };
+        let owner = self.stored::<CursorOwner>(&Key::CursorOwner(*log, name.clone()))?;
+        Ok(owner.map(|owner| owner.client))
     }
 
     /// Returns what the leader adds to the transaction.
@@ -65,21 +69,27 @@ impl Change<'_> {
         let mut added = Transaction::new();
         let mut rewinds = BTreeMap::<LedgerId, Rewind>::new();
         for (key, write) in &self.writes {
-            if let Key::Log(name) = key {
-                added.conditions.extend(self.policy_in_force(name)?);
+            if let Key::Log(name) = key
+                && let Some(condition) = self.policy_in_force(name)?
+            {
+                added.conditions.push(condition);
             }
             let Some(id) = key.log_id() else { continue };
             if !self.conditions.contains(key) && self.needs_condition(key, write, &added)? {
                 added.conditions.push(self.unchanged(key)?);
             }
+
             let Key::Cursor(..) = key else { continue };
             added = self.with_owner(added, key, write)?;
             let from = self.stored::<u64>(key)?.unwrap_or(u64::MAX);
             if let Some(to) = written::<u64>(write).filter(|to| *to < from) {
-                let all = rewinds.entry(id).or_insert(Rewind { from, to });
-                *all = Rewind { from: all.from.max(from), to: all.to.min(to) };
+                let widest = rewinds.entry(id).or_insert(Rewind { from, to });
+                widest.from = widest.from.max(from);
+                widest.to = widest.to.min(to);
             }
         }
+
+        // A policy that the transaction itself writes gets a new version anyway.
         rewinds.retain(|id, _| !self.writes.contains_key(&Key::Retention(*id)));
         for (id, rewind) in rewinds {
             let key = Key::Retention(id);
@@ -111,12 +121,15 @@ impl Change<'_> {
         let last = Key::Ledger(log.last().ledger);
         let Some(ledger) = self.stored::<LedgerMetadata>(&last)? else { return Ok(None) };
         let closed = ClosedSegments { log: &log, last_count: ledger.entry_count() };
-        Ok(match from > log.last().first {
-            _ if closed.is_reentered(from, to) => None,
-            // Another segment could end between the two positions before the transaction is applied.
-            true => Some(vec![self.unchanged(&Key::Log(policy.log))?, self.unchanged(&last)?]),
-            false => Some(Vec::new()),
-        })
+
+        if closed.is_reentered(from, to) {
+            return Ok(None);
+        }
+        if from <= log.last().first {
+            return Ok(Some(Vec::new()));
+        }
+        // Another segment could end between the two positions before the transaction is applied.
+        Ok(Some(vec![self.unchanged(&Key::Log(policy.log))?, self.unchanged(&last)?]))
     }
 
     fn unchanged(&self, key: &Key) -> Result<Condition, StateError> {
@@ -143,10 +156,14 @@ impl Change<'_> {
     fn policy_in_force(&self, name: &str) -> Result<Option<Condition>, StateError> {
         let is_automatic = self.caller.role == Role::Bookie
             && matches!(self.log_change(name)?, Some(LogChange::Trim(_)));
-        let Some(log) = self.log(name)?.filter(|_| is_automatic) else { return Ok(None) };
+        let Some(log) = self.log(name)? else { return Ok(None) };
+        if !is_automatic {
+            return Ok(None);
+        }
+
         let key = Key::Retention(log.id);
-        let version = self.entry(&key)?.map(|policy| policy.version);
-        Ok((!self.conditions.contains(&key)).then(|| at(key, version)))
+        let condition = self.unchanged(&key)?;
+        if self.conditions.contains(&key) { Ok(None) } else { Ok(Some(condition)) }
     }
 
     /// Adds the change of a cursor's owner: the first client that writes the cursor. While access is allowed by
@@ -158,22 +175,32 @@ impl Change<'_> {
         write: &Write,
     ) -> Result<Transaction, StateError> {
         let Key::Cursor(log, name) = key else { return Ok(added) };
-        let (owner_key, owner) = (Key::CursorOwner(*log, name.clone()), self.owner(key)?);
+        let owner_key = Key::CursorOwner(*log, name.clone());
+        let owner = self.owner(key)?;
         if self.writes.contains_key(&owner_key) {
             return Ok(added);
         }
-        let is_open = self.rules.as_ref().is_some_and(|rules| !AccessRules::needs_grants(rules));
+
+        let is_deletion = value(write).is_none();
+        let allows_by_default =
+            self.rules.as_ref().is_some_and(|rules| !AccessRules::needs_grants(rules));
         let client = self.caller.name.clone();
-        let takes_over =
-            self.is_client() && owner.as_ref().is_none_or(|owner| is_open && *owner != client);
-        if value(write).is_some()
-            && takes_over
+        let becomes_owner = match &owner {
+            Some(owner) => allows_by_default && *owner != client,
+            None => true,
+        };
+        if !is_deletion
+            && self.is_client()
+            && becomes_owner
             && let Some(log) = self.name_of(key)?
         {
             return Ok(added.put(owner_key, CursorOwner { log, client }.encode_to_vec()));
         }
-        let is_obsolete = value(write).is_none() || owner.is_none();
-        let may_stay = value(write).is_none() && !self.has_room(&added);
+
+        // The owner's key is deleted with its cursor, unless the transaction is full. If it was left behind like that,
+        // it is deleted when the cursor is created again.
+        let is_obsolete = is_deletion || owner.is_none();
+        let may_stay = is_deletion && !self.has_room(&added);
         if is_obsolete && !may_stay && self.entry(&owner_key)?.is_some() {
             return Ok(added.delete(owner_key));
         }

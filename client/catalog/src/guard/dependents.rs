@@ -44,20 +44,29 @@ impl Change<'_> {
 
     /// Returns whether a write deletes a key that is absent, or whose log was deleted or is being deleted.
     pub(super) fn is_cleanup(&self, key: &Key, write: &Write) -> Result<bool, StateError> {
-        let Some(id) = key.log_id().filter(|_| value(write).is_none()) else { return Ok(false) };
+        if value(write).is_some() {
+            return Ok(false);
+        }
+        let Some(id) = key.log_id() else { return Ok(false) };
         if self.entry(key)?.is_none() {
             return Ok(true);
         }
+
         // Find the name of the key's log. Every value contains it, except for a cursor that no client owns.
-        let name = match (self.named_by(key)?, key) {
-            (Some(name), _) => Some(name),
-            (None, Key::Cursor(..)) => match self.name_of(key)? {
-                None => self.named_by(&Key::CloseTimes(id))?,
-                name => name,
-            },
-            (None, _) => return Ok(true),
-        };
-        name.map_or(Ok(false), |name| Ok(!self.is_live(&name, id)?))
+        if let Some(name) = self.named_by(key)? {
+            return Ok(!self.is_live(&name, id)?);
+        }
+        if !matches!(key, Key::Cursor(..)) {
+            return Ok(true);
+        }
+        let mut name = self.name_of(key)?;
+        if name.is_none() {
+            name = self.named_by(&Key::CloseTimes(id))?;
+        }
+        match name {
+            Some(name) => Ok(!self.is_live(&name, id)?),
+            None => Ok(false),
+        }
     }
 
     /// Returns the name of a key's log. Returns `None` if the log was deleted, and for a cursor of an earlier release
@@ -70,12 +79,18 @@ impl Change<'_> {
                 return Ok(Some(name));
             }
         }
-        let first = self.stored::<LedgerMetadata>(&Key::Ledger(id))?;
-        let conditions = self.conditions.iter().filter_map(|key| match key {
-            Key::Log(name) => Some(name.clone()),
-            _ => None,
-        });
-        let mut names: Vec<_> = first.and_then(|it| it.log).into_iter().chain(conditions).collect();
+
+        let mut names = Vec::new();
+        if let Some(first_ledger) = self.stored::<LedgerMetadata>(&Key::Ledger(id))?
+            && let Some(name) = first_ledger.log
+        {
+            names.push(name);
+        }
+        for condition in &self.conditions {
+            if let Key::Log(name) = condition {
+                names.push(name.clone());
+            }
+        }
         if let Some(rules) = &self.rules {
             let granted = rules.log_patterns(&self.caller.name, &[Right::Read, Right::Delete]);
             names.extend(granted.into_iter().map(str::to_owned));

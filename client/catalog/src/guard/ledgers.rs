@@ -43,8 +43,11 @@ impl LedgerChanges {
 
     /// Returns whether a write belongs to one of the changes.
     pub(super) fn includes(&self, key: &Key, write: &Write) -> bool {
-        let is_put = value(write).is_some();
-        self.0.get(key).is_some_and(|expected| is_put == (*expected != KeyChange::Delete))
+        match self.0.get(key) {
+            Some(KeyChange::Put | KeyChange::MayPut) => value(write).is_some(),
+            Some(KeyChange::Delete) => value(write).is_none(),
+            None => false,
+        }
     }
 
     /// Fails if a key was not written that belongs to a changed ledger. Otherwise repairs would not find the
@@ -65,20 +68,24 @@ impl LedgerChanges {
         let is_deleted = after.is_none();
         let change = if is_deleted { KeyChange::Delete } else { KeyChange::Put };
         self.0.insert(Key::Ledger(id), change);
-        let bookies =
-            |of: Option<&LedgerMetadata>| of.map(LedgerMetadata::bookies).unwrap_or_default();
-        let (named, names) = (bookies(before), bookies(after));
-        for bookie in named.union(&names) {
-            let change = match (named.contains(bookie), names.contains(bookie)) {
-                (true, true) => KeyChange::MayPut,
-                (true, false) => KeyChange::Delete,
-                _ => KeyChange::Put,
+
+        let old_bookies = before.map(LedgerMetadata::bookies).unwrap_or_default();
+        let new_bookies = after.map(LedgerMetadata::bookies).unwrap_or_default();
+        for bookie in old_bookies.union(&new_bookies) {
+            let change = if !old_bookies.contains(bookie) {
+                KeyChange::Put
+            } else if !new_bookies.contains(bookie) {
+                KeyChange::Delete
+            } else {
+                KeyChange::MayPut
             };
             self.0.insert(Key::Replica(*bookie, id), change);
         }
         if before.is_none() || is_deleted {
             self.0.insert(Key::namespace_of(metadata), change);
-            self.0.extend(metadata.request.map(|request| (Key::Request(request), change)));
+            if let Some(request) = metadata.request {
+                self.0.insert(Key::Request(request), change);
+            }
         }
         if is_deleted {
             self.0.insert(Key::Deleted(id), KeyChange::Put);
@@ -115,11 +122,15 @@ fn check(
         // No client or bookie of this release could recover or delete the ledger.
         return Ok(Some(("store a ledger in a newer format than the metastore's", "admin")));
     }
+
     let (rights, ledger): (&[_], _) = match (before, after) {
         (None, None) => return Ok(None),
         (None, Some(after)) => {
-            let log = after.log.as_deref().map(|log| change.log_change(log)).transpose()?;
-            if !change.is_client() && log.flatten() != Some(LogChange::EndSegment) {
+            let log_change = match &after.log {
+                Some(log) => change.log_change(log)?,
+                None => None,
+            };
+            if !change.is_client() && log_change != Some(LogChange::EndSegment) {
                 return Ok(Some(("create ledgers", "client or admin")));
             }
             if let Some(what) = check_new(change, after)? {
@@ -150,7 +161,8 @@ fn check(
             }
         }
     };
-    change.check_subject(rights, &Subject::of(ledger)).map(|()| None)
+    change.check_subject(rights, &Subject::of(ledger))?;
+    Ok(None)
 }
 
 /// Returns what is wrong with a new ledger.
@@ -170,7 +182,10 @@ fn check_new(change: &Change<'_>, new: &LedgerMetadata) -> Result<Option<&'stati
     }
     let Some(log) = &new.log else { return Ok(None) };
     let is_linked = change.resulting_log(log)?.is_some_and(|log| log.last().ledger == new.ledger);
-    Ok((!is_linked).then_some("create a segment without its log"))
+    if !is_linked {
+        return Ok(Some("create a segment without its log"));
+    }
+    Ok(None)
 }
 
 /// Returns whether a ledger may get this state.

@@ -32,7 +32,11 @@ impl Change<'_> {
     pub(super) fn check_log(&self, name: &str) -> Result<bool, Objection> {
         let is_corrupt =
             self.replaced(&Key::Log(name.to_owned()))?.is_some() && self.log(name)?.is_none();
-        let Some(change) = self.log_change(name)?.filter(|_| !is_corrupt) else { return Ok(false) };
+        let Some(change) = self.log_change(name)? else { return Ok(false) };
+        if is_corrupt {
+            return Ok(false);
+        }
+
         let rights: &[_] = match change {
             LogChange::Write | LogChange::EndSegment | LogChange::Seal => &[Right::Write],
             LogChange::Trim(_) | LogChange::Delete => &[Right::Delete],
@@ -61,7 +65,8 @@ impl Change<'_> {
     /// Returns what the transaction does to a log; none if it is none of the catalog's operations.
     pub(super) fn log_change(&self, name: &str) -> Result<Option<LogChange>, StateError> {
         let Some(write) = self.writes.get(&Key::Log(name.to_owned())) else { return Ok(None) };
-        let (before, after) = (self.log(name)?, written::<LogMetadata>(write));
+        let before = self.log(name)?;
+        let after = written::<LogMetadata>(write);
         Ok(match (before.as_deref(), &after) {
             (None, None) => None,
             // Reject a newer format version, because no client or bookie of this release could change the log again.
@@ -69,27 +74,48 @@ impl Change<'_> {
             (None, Some(after)) => self.is_new(name, after)?.then_some(LogChange::Write),
             (Some(before), None) if before.deleting => Some(LogChange::FinishDeletion),
             (Some(_), None) => Some(LogChange::Delete),
-            (Some(before), Some(after)) if before.sealed != after.sealed => {
-                self.is_seal(before, after)?.then_some(LogChange::Seal)
-            }
-            (Some(before), Some(after)) => {
-                let is_trimmed = before.segments.ends_with(&after.segments)
-                    && (before.id, before.epoch) == (after.id, after.epoch)
-                    // A trim by an earlier release drops the restore's cause and state, so accept that too.
-                    && [before.restored, before.restored.map(|_| RestoreCause::Unknown)].contains(&after.restored)
-                    && [before.restoring, None].contains(&after.restoring);
-                match (before.deleting, after.deleting) {
-                    (true, true) => is_trimmed.then_some(LogChange::FinishDeletion),
-                    (true, false) => None,
-                    (false, true) => is_trimmed.then_some(LogChange::Delete),
-                    _ if before == after => Some(LogChange::Write),
-                    _ if is_trimmed => Some(LogChange::Trim(after.first())),
-                    _ => self
-                        .extension(name, before, after)?
-                        .filter(|change| !before.sealed || *change == LogChange::EndSegment),
-                }
-            }
+            (Some(before), Some(after)) => self.modification(name, before, after)?,
         })
+    }
+
+    /// Recognizes the change of a log that exists both before and after the transaction.
+    fn modification(
+        &self,
+        name: &str,
+        before: &LogMetadata,
+        after: &LogMetadata,
+    ) -> Result<Option<LogChange>, StateError> {
+        if before.sealed != after.sealed {
+            return Ok(self.is_seal(before, after)?.then_some(LogChange::Seal));
+        }
+
+        // A trim by an earlier release drops the restore's cause and state, so accept that too.
+        let without_cause = before.restored.map(|_| RestoreCause::Unknown);
+        let is_trimmed = before.segments.ends_with(&after.segments)
+            && after.id == before.id
+            && after.epoch == before.epoch
+            && (after.restored == before.restored || after.restored == without_cause)
+            && (after.restoring == before.restoring || after.restoring.is_none());
+
+        if before.deleting {
+            let continues_deletion = after.deleting && is_trimmed;
+            return Ok(continues_deletion.then_some(LogChange::FinishDeletion));
+        }
+        if after.deleting {
+            return Ok(is_trimmed.then_some(LogChange::Delete));
+        }
+        if before == after {
+            return Ok(Some(LogChange::Write));
+        }
+        if is_trimmed {
+            return Ok(Some(LogChange::Trim(after.first())));
+        }
+
+        let change = self.extension(name, before, after)?;
+        if before.sealed && change != Some(LogChange::EndSegment) {
+            return Ok(None);
+        }
+        Ok(change)
     }
 
     /// Returns whether the transaction removes a ledger from the segments of a log.
@@ -132,20 +158,25 @@ impl Change<'_> {
         before: &LogMetadata,
         after: &LogMetadata,
     ) -> Result<Option<LogChange>, StateError> {
-        let (last, next) = (before.last(), after.last());
+        let last = before.last();
+        let next = after.last();
         let kept = &after.segments[..after.segments.len() - 1];
         let is_same_log = before.id == after.id
             && after.restored.is_none()
             && after.restoring.is_none()
             && next.epoch == after.epoch
-            && [before.epoch, next.ledger].contains(&after.epoch);
-        let Some(created) = self.created(name, next.ledger)?.filter(|_| is_same_log) else {
+            && (after.epoch == before.epoch || after.epoch == next.ledger);
+        let Some(created) = self.created(name, next.ledger)? else { return Ok(None) };
+        if !is_same_log {
             return Ok(None);
-        };
+        }
+
+        // The new segment either replaces the last one, or follows it.
         if kept == &before.segments[..before.segments.len() - 1] {
             let is_replaced = before.restored.is_none() && self.replaces_empty(last, next)?;
             return Ok(is_replaced.then_some(LogChange::Write));
         }
+
         // If an admin has deleted the last ledger, it counts as empty: the new segment cannot hide any of its records.
         let closed = self.resulting::<LedgerMetadata>(&Key::Ledger(last.ledger))?;
         let count = closed.as_ref().map_or(Some(0), LedgerMetadata::entry_count);
@@ -153,9 +184,10 @@ impl Change<'_> {
             before.restored.is_some() || closed.is_none_or(|closed| closed.forced_end.is_some());
         let distance = count.and_then(|count| count.checked_add(if has_gap { GAP } else { 0 }));
         let first = distance.and_then(|distance| last.first.checked_add(distance));
-        if kept != before.segments || (first, has_gap) != (Some(next.first), next.gap) {
+        if kept != before.segments || first != Some(next.first) || has_gap != next.gap {
             return Ok(None);
         }
+
         let is_end = created.entry_count() == Some(0)
             && after.epoch == before.epoch
             && !self.writes.contains_key(&Key::Ledger(last.ledger));

@@ -45,8 +45,12 @@ pub(super) fn defer_read(
         return Ok(None);
     }
     let Ok(StoredOptions { log: name, .. }) = StoredOptions::of(found) else { return Ok(None) };
-    let is_own = |log: &LogMetadata| Key::Options(log.id).to_string() == found.key;
-    Ok(locked(&name, read)?.filter(is_own).map(|_| being_restored(&name)))
+    match locked(&name, read)? {
+        Some(log) if Key::Options(log.id).to_string() == found.key => {
+            Ok(Some(being_restored(&name)))
+        }
+        _ => Ok(None),
+    }
 }
 
 fn locked(name: &str, read: &ReadKey<'_>) -> Result<Option<LogMetadata>, StateError> {

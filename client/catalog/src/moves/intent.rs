@@ -63,9 +63,12 @@ impl Intent {
         self.moves.retain(|it| it.span(ledger).is_some());
         let sources: BTreeSet<_> = self.moves.iter().map(|it| (it.fragment, it.source)).collect();
         let can_swap = ledger.lost_entries().is_empty();
-        self.moves.retain(|it| {
-            !ledger.fragment_of(it.fragment).ensemble.contains(&it.target)
-                || can_swap && sources.contains(&(it.fragment, it.target))
+        self.moves.retain(|planned| {
+            // A target that is already in the ensemble must leave its own place by another move.
+            let is_in_ensemble =
+                ledger.fragment_of(planned.fragment).ensemble.contains(&planned.target);
+            let leaves_its_place = sources.contains(&(planned.fragment, planned.target));
+            !is_in_ensemble || (can_swap && leaves_its_place)
         });
     }
 
@@ -89,7 +92,8 @@ impl Intent {
                 assert!(ready.span(ledger).is_some(), "{ready:?} does not fit {ledger:?}");
                 ensemble[ready.place] = ready.target;
             }
-            if BTreeSet::from_iter(&ensemble).len() == ensemble.len() {
+            let are_distinct = BTreeSet::from_iter(&ensemble).len() == ensemble.len();
+            if are_distinct {
                 self.moves.retain(|it| !is_applied(it));
                 fragment.ensemble = ensemble;
             }

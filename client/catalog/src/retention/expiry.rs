@@ -134,19 +134,29 @@ impl ClosedSegments<'_> {
         });
         let by_size = policy.bytes.and_then(|limit| self.first_to_keep(limit, lengths));
         let expired_before = self.boundary(by_age.max(by_size).unwrap_or_default());
+
         // An archiver without a cursor has copied nothing.
         let archived =
             policy.archiver.map(|it| cursors.archived_by(it).unwrap_or((ANY_ARCHIVE, 0)));
-        let consumed = cursors.slowest().filter(|_| !policy.ignores_cursors);
+        let consumed = if policy.ignores_cursors { None } else { cursors.slowest() };
+
+        // If one of these two cursors still needs expired records, the slower one limits the deletion.
         let holds = |(_, position): &(&str, u64)| self.log.first().max(*position) < expired_before;
-        let holder = archived.into_iter().chain(consumed).filter(holds).min_by_key(|it| it.1);
-        let delete_before = holder.map_or(expired_before, |(_, position)| self.boundary(position));
+        let holders = archived.into_iter().chain(consumed).filter(holds);
+        let holder = holders.min_by_key(|(_, position)| *position);
+        let delete_before = match holder {
+            Some((_, position)) => self.boundary(position),
+            None => expired_before,
+        };
+
         let is_passed = |position: &u64| delete_before <= self.log.first().max(*position);
         assert!(
             policy.ignores_cursors || cursors.positions.values().all(is_passed),
             "a cursor needs expired records"
         );
-        assert!(archived.iter().all(|it| is_passed(&it.1)), "the archiver needs expired records");
+        if let Some((_, position)) = &archived {
+            assert!(is_passed(position), "the archiver needs expired records");
+        }
         Expiry {
             expired_before,
             delete_before,
@@ -159,11 +169,13 @@ impl ClosedSegments<'_> {
     fn first_to_keep(&self, limit: u64, lengths: &[u64]) -> Option<u64> {
         let closed = &self.log.segments[..self.ends().count()];
         let mut kept = 0_u64;
-        let (enough, _) = closed.iter().rev().zip(lengths).find(|(_, length)| {
-            kept = kept.saturating_add(**length);
-            kept >= limit && kept > 0
-        })?;
-        Some(enough.first)
+        for (segment, length) in closed.iter().rev().zip(lengths) {
+            kept = kept.saturating_add(*length);
+            if kept >= limit && kept > 0 {
+                return Some(segment.first);
+            }
+        }
+        None
     }
 
     /// Returns the last boundary of closed segments at or before a position, or the log's first position.
