@@ -100,13 +100,19 @@ pub(crate) async fn run(
         }
     };
     let undecodable = client.catalog().for_each_ledger(&mut visit).await?.undecodable;
+
     let running = bookies.iter().filter(|bookie| !bookie.is_down()).map(|it| it.id).collect();
     let replicas = unverified.iter().map(|(ledger, asked)| (ledger, asked.clone())).collect();
     let mut audit = Audit::run(connections, &running, replicas).await;
+
     let mut open_ends = BTreeMap::new();
     for AuditedLedger { metadata, pending, in_limbo, end, .. } in audit.ledgers.into_values() {
-        open_ends.extend(metadata.entry_count().is_none().then_some((metadata.ledger, end)));
-        pending.union(&in_limbo).for_each(|bookie| bookies.note_incomplete(*bookie, metadata));
+        if metadata.entry_count().is_none() {
+            open_ends.insert(metadata.ledger, end);
+        }
+        for bookie in pending.union(&in_limbo) {
+            bookies.note_incomplete(*bookie, metadata);
+        }
     }
     for bookie in bookies.iter_mut() {
         match audit.bookies.remove(&bookie.id) {
@@ -132,7 +138,10 @@ async fn probe(connections: &Connections, bookie: &mut Bookie) {
                 return;
             }
             Err(_) if began.elapsed() < LAG_MAX => backoff.wait().await,
-            Err(refusal) => return bookie.unresponsive = Some(refusal),
+            Err(refusal) => {
+                bookie.unresponsive = Some(refusal);
+                return;
+            }
         }
     }
 }
@@ -145,13 +154,19 @@ impl<'a> Audit<'a> {
         replicas: Vec<(&'a LedgerMetadata, BTreeSet<BookieId>)>,
     ) -> Self {
         let ledgers = replicas.into_iter().map(|(metadata, pending)| {
-            let (progress, in_limbo) = Default::default();
-            let audited =
-                AuditedLedger { metadata, end: EntryId::MAX, progress, pending, in_limbo };
+            let audited = AuditedLedger {
+                metadata,
+                end: EntryId::MAX,
+                progress: BTreeMap::new(),
+                pending,
+                in_limbo: BTreeSet::new(),
+            };
             (metadata.ledger, audited)
         });
         let mut audit = Self { connections, ledgers: ledgers.collect(), bookies: BTreeMap::new() };
-        let (began, mut backoff) = (Instant::now(), RECHECK_BACKOFF);
+
+        let began = Instant::now();
+        let mut backoff = RECHECK_BACKOFF;
         let mut asked = bookies.clone();
         loop {
             audit.ask(&asked).await;
@@ -167,17 +182,23 @@ impl<'a> Audit<'a> {
     /// Asks bookies for the progress of their pending replicas.
     async fn ask(&mut self, bookies: &BTreeSet<BookieId>) {
         let responses = join_all(bookies.iter().map(|bookie| self.ask_one(*bookie))).await;
+        // The ledgers on which some bookie reports for the first time.
         let mut joined = BTreeSet::new();
         for (bookie, (response, progress)) in bookies.iter().zip(responses) {
             for reported in progress {
                 let Some((ledger, progress)) = reported.parse() else { continue };
                 let Some(audited) = self.ledgers.get_mut(&ledger) else { continue };
-                audited.in_limbo.extend(reported.is_in_limbo.then_some(*bookie));
-                joined
-                    .extend(audited.progress.insert(*bookie, progress).is_none().then_some(ledger));
+                if reported.is_in_limbo {
+                    audited.in_limbo.insert(*bookie);
+                }
+                let previous = audited.progress.insert(*bookie, progress);
+                if previous.is_none() {
+                    joined.insert(ledger);
+                }
             }
             self.bookies.insert(*bookie, response);
         }
+
         for AuditedLedger { metadata, end, progress, pending, .. } in self.ledgers.values_mut() {
             // The writer keeps appending, and the audit must not chase its new entries, so a repeated response can only
             // lower the end. But a bookie's first response may raise it, with entries that no other bookie has
@@ -185,7 +206,9 @@ impl<'a> Audit<'a> {
             let newest = metadata.confirmed_end_max(progress);
             *end = if joined.contains(&metadata.ledger) { newest } else { newest.min(*end) };
             pending.extend(progress.keys());
-            pending.retain(|it| progress.get(it).is_none_or(|it| it.complete_below < *end));
+            pending.retain(|bookie| {
+                progress.get(bookie).is_none_or(|replica| replica.complete_below < *end)
+            });
         }
     }
 
@@ -197,8 +220,11 @@ impl<'a> Audit<'a> {
         let mut replicas = replicas.into_iter().peekable();
         let mut progress = Vec::new();
         loop {
-            let (mut request, mut spans) = (CheckReplicas::default(), 0);
-            while let Some(replica) = replicas.next_if(|_| spans < REQUEST_SPANS_MAX) {
+            let mut request = CheckReplicas::default();
+            let mut spans = 0;
+            while spans < REQUEST_SPANS_MAX
+                && let Some(replica) = replicas.next()
+            {
                 spans += replica.spans.len();
                 request.replicas.push(replica);
             }

@@ -109,9 +109,9 @@ impl Bookies {
     pub fn roster(&self) -> Roster {
         let corrected = |bookie: &Bookie| {
             let mut entry = RosterEntry { is_running: !bookie.is_down(), ..bookie.entry.clone() };
-            let read_only = &mut entry.registration.read_only;
-            let fault = bookie.faults.first().filter(|_| !bookie.is_only_corrupt);
-            *read_only = read_only.take().or_else(|| fault.cloned());
+            if entry.registration.read_only.is_none() && !bookie.is_only_corrupt {
+                entry.registration.read_only = bookie.faults.first().cloned();
+            }
             (bookie.id, entry)
         };
         Roster { bookies: self.iter().map(corrected).collect(), repair: self.repair }
@@ -135,10 +135,10 @@ impl Bookies {
     /// missing payload bytes.
     pub fn incomplete(&self, is_included: fn(&Bookie) -> bool) -> BTreeMap<LedgerId, u64> {
         let mut bytes = BTreeMap::<_, u64>::new();
-        for (ledger, missing) in
-            self.iter().filter(|it| is_included(it)).flat_map(|it| &it.incomplete)
-        {
-            *bytes.entry(*ledger).or_default() += missing.bytes_max;
+        for bookie in self.iter().filter(|bookie| is_included(bookie)) {
+            for (ledger, missing) in &bookie.incomplete {
+                *bytes.entry(*ledger).or_default() += missing.bytes_max;
+            }
         }
         bytes
     }

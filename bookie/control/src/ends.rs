@@ -90,12 +90,14 @@ impl<'a> EndQuery<'a> {
         // ledgers whose size is not yet exact.
         for is_first_round in [true, false] {
             let mut asked = BTreeMap::<_, Vec<_>>::new();
-            for ledger in
-                ledgers.iter().filter(|it| !it.end(&responses).is_some_and(|end| end.is_exact))
-            {
+            for ledger in ledgers {
+                if ledger.end(&responses).is_some_and(|end| end.is_exact) {
+                    continue;
+                }
                 let (first, others) =
                     ledger.fragment.ensemble.split_at(fewest_places(ledger.rule.replication));
-                for bookie in if is_first_round { first } else { others } {
+                let bookies = if is_first_round { first } else { others };
+                for bookie in bookies {
                     asked.entry(*bookie).or_default().push(ledger);
                 }
             }
@@ -120,7 +122,9 @@ impl<'a> EndQuery<'a> {
             let request = Frame::message(kind::GET_ENDS, &GetEnds { ledgers, creations });
             match connections.call::<Ends>(bookie, request, kind::ENDS).await {
                 Ok(found) => ends.extend(found.ends),
-                Err(_) => drop(self.skipped.lock().insert(bookie)),
+                Err(_) => {
+                    self.skipped.lock().insert(bookie);
+                }
             }
         }
         ends

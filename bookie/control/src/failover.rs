@@ -83,16 +83,23 @@ impl Failover {
         if is_full {
             return Some(Obstacle::Full);
         }
-        // This is the function that a writer chooses its bookies with.
-        let search = || placement::first_ensemble(&self.candidates, &self.roster, rule).err();
-        let describe = |error| match error {
-            inkfast::Error::NotEnoughBookies(why) => Obstacle::Ensemble(why.into()),
-            other => Obstacle::Ensemble(other.to_string().into()),
-        };
-        let no_ensemble =
-            self.ensembles.entry(rule).or_insert_with(|| search().map(describe)).clone();
-        no_ensemble
-            .or_else(|| open.filter(|open| !self.can_recover(open)).map(|_| Obstacle::Recovery))
+
+        let ensemble_obstacle = self.ensembles.entry(rule).or_insert_with(|| {
+            // This is the function that a writer chooses its bookies with.
+            match placement::first_ensemble(&self.candidates, &self.roster, rule) {
+                Ok(_) => None,
+                Err(inkfast::Error::NotEnoughBookies(why)) => Some(Obstacle::Ensemble(why.into())),
+                Err(other) => Some(Obstacle::Ensemble(other.to_string().into())),
+            }
+        });
+        if let Some(obstacle) = ensemble_obstacle {
+            return Some(obstacle.clone());
+        }
+
+        if open.is_some_and(|open| !self.can_recover(open)) {
+            return Some(Obstacle::Recovery);
+        }
+        None
     }
 
     /// Returns whether the writer of a ledger has an ack quorum, after it has replaced what it can.

@@ -143,10 +143,14 @@ impl Health {
         // short election is not reported as a problem.
         let (mut bookies, mut logs) = try_join(Bookies::read(catalog), Logs::read(catalog)).await?;
         let roster = bookies.roster();
+
         let mut misplaced = misplaced::Search::new(Topology::expected(&roster));
-        let (candidates, mut suspects) = (losses::candidates(&bookies), Vec::new());
+        let candidates = losses::candidates(&bookies);
+        let mut suspects = Vec::new();
         let mut observe = |ledger: &LedgerMetadata| {
-            suspects.extend(candidates.contains(&ledger.ledger).then(|| ledger.clone()));
+            if candidates.contains(&ledger.ledger) {
+                suspects.push(ledger.clone());
+            }
             misplaced.observe(ledger);
             logs.observe(ledger);
             observe(ledger);
@@ -157,9 +161,12 @@ impl Health {
             clocks::loads(client, &roster),
             ask_unregistered(client, &roster),
         );
-        bookies.iter_mut().for_each(|it| it.why_unregistered = reasons.remove(&it.id));
+        for bookie in bookies.iter_mut() {
+            bookie.why_unregistered = reasons.remove(&bookie.id);
+        }
         let audit::Findings { open_ends, undecodable } = audited?;
         let members = members?;
+
         let missing_since_restore = catalog.blocking_since_restore().await?;
         let (causes, blocked_logs) = causes::find(&members, &bookies, &logs, unix_time_ms());
         let mut findings = Vec::from_iter(recovery::of_missing(&missing_since_restore));
@@ -177,6 +184,7 @@ impl Health {
         findings.extend(warnings::of_retention(catalog.is_retention_paused().await?, &loads));
         findings.extend(recovery::of_backup(&bookies, &logs));
         findings.extend(recovery::of_doubt(&bookies, &logs));
+
         // We read the history last, because a probe makes a bookie report a rollback to the metastore.
         let history = catalog.history().await?;
         if let Some(rollback) = recovery::of_rollback(&history) {

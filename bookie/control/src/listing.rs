@@ -38,19 +38,23 @@ pub async fn scan_logs(
         summarize(client, &may_read),
     )
     .await?;
+
     let has_policy = |name: &String, log: &LogMetadata| {
         !with_policy.is_empty() && with_policy.contains(&(name.clone(), log.id))
     };
-    let summarize = |(name, log): &(String, Option<LogMetadata>)| {
-        let log = log.as_ref().filter(|log| may_read(name) && !has_policy(name, log));
-        let info = log.and_then(|log| {
-            let ledgers = segments(log, &ledgers)?;
-            let end = log.last().first + ledgers.last().copied().flatten()?.count;
-            Some(LogInfo::new(log, &ledgers, announcements.get(name), end))
-        });
-        (name.clone(), info)
+    let info_of = |name: &String, log: Option<&LogMetadata>| {
+        let log = log?;
+        if !may_read(name) || has_policy(name, log) {
+            return None;
+        }
+        let ledgers = segments(log, &ledgers)?;
+        let last_ledger = ledgers.last().copied().flatten()?;
+        let end = log.last().first + last_ledger.count;
+        Some(LogInfo::new(log, &ledgers, announcements.get(name), end))
     };
-    let summaries = logs.iter().map(summarize).collect();
+    let summaries =
+        logs.iter().map(|(name, log)| (name.clone(), info_of(name, log.as_ref()))).collect();
+
     // Freeing the scans takes as long as the summaries did.
     tokio::spawn(async move { drop((logs, announcements, with_policy, ledgers)) });
     Ok(summaries)
@@ -79,10 +83,15 @@ async fn summarize(
 
 /// Returns the ledger of each segment, unless one is unknown, or the log was rolled or sealed between the scans.
 fn segments<'a>(log: &LogMetadata, all: &'a Summaries) -> Option<Vec<Option<&'a LedgerSummary>>> {
-    let ledgers = log.segments.iter().map(|segment| {
-        let (_, ledger) = &all[all.binary_search_by_key(&segment.ledger, |it| it.0).ok()?];
+    let mut ledgers = Vec::new();
+    for segment in &log.segments {
+        let index = all.binary_search_by_key(&segment.ledger, |(id, _)| *id).ok()?;
+        let (_, ledger) = &all[index];
         let may_be_open = !log.sealed && segment.ledger == log.last().ledger;
-        (ledger.is_closed() || may_be_open).then_some(Some(ledger))
-    });
-    ledgers.collect()
+        if !ledger.is_closed() && !may_be_open {
+            return None;
+        }
+        ledgers.push(Some(ledger));
+    }
+    Some(ledgers)
 }

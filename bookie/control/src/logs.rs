@@ -49,6 +49,14 @@ pub struct ArchivedLog {
     pub unarchived_records: Option<u64>,
 }
 
+impl LiveLog {
+    /// Returns the number of records in the last segment, unless it is open and `open_ends` lacks its size.
+    fn last_segment_count(&self, open_ends: &BTreeMap<LedgerId, EntryId>) -> Option<u64> {
+        let open_end = open_ends.get(&self.metadata.last().ledger);
+        self.last_count.or_else(|| open_end.map(|end| end.get()))
+    }
+}
+
 impl ArchivedLog {
     /// Returns whether the log has records that are not archived, or may have some.
     pub fn is_behind(&self) -> bool {
@@ -111,12 +119,14 @@ impl Logs {
         ledger: &LedgerMetadata,
         topology: &Topology,
     ) -> Option<LedgerMetadata> {
-        let group = self.0.get(ledger.log.as_ref()?)?.stored?.placement.group;
+        let log = self.0.get(ledger.log.as_ref()?)?;
+        let group = log.stored?.placement.group;
         if ledger.entry_count().is_none() || group == ledger.placement().group {
             return None;
         }
         let custom = Placement { group, ..ledger.placement() }.added_to(ledger.custom.clone());
-        Some(LedgerMetadata { custom, ..ledger.clone() }).filter(|it| topology.can_follow(it))
+        let regrouped = LedgerMetadata { custom, ..ledger.clone() };
+        if topology.can_follow(&regrouped) { Some(regrouped) } else { None }
     }
 
     /// Returns the position of a segment's first record.
@@ -149,14 +159,15 @@ impl Logs {
 
     /// Returns the position of the slowest cursor of an archive, if the log has one.
     pub(crate) fn archived_before(&self, log: &str) -> Option<u64> {
-        self.cursors(log).iter().filter(|(name, _)| is_archive_cursor(name)).map(|it| it.1).min()
+        let archives = self.cursors(log).iter().filter(|(name, _)| is_archive_cursor(name));
+        archives.map(|(_, position)| *position).min()
     }
 
     /// Returns the logs that have the cursor of an archive. `open_ends` has the sizes of open ledgers.
     pub(crate) fn archived(&self, open_ends: &BTreeMap<LedgerId, EntryId>) -> Vec<ArchivedLog> {
         let archived = |(name, log): (&String, &LiveLog)| {
-            let (archived_before, last) = (self.archived_before(name)?, log.metadata.last());
-            let count = log.last_count.or_else(|| open_ends.get(&last.ledger).map(|end| end.get()));
+            let archived_before = self.archived_before(name)?;
+            let count = log.last_segment_count(open_ends);
             let positions = count.and_then(|count| self.positions(name, count));
             let lag =
                 positions.as_ref().map(|it| it.end.saturating_sub(archived_before.max(it.first)));
@@ -172,9 +183,9 @@ impl Logs {
         open_ends: &'a BTreeMap<LedgerId, EntryId>,
     ) -> impl Iterator<Item = (&'a str, Restoring, u64)> {
         self.0.iter().filter_map(|(name, log)| {
-            let (state, last) = (log.metadata.restoring?, log.metadata.last());
-            let count = log.last_count.or_else(|| open_ends.get(&last.ledger).map(|end| end.get()));
-            Some((name.as_str(), state, log.metadata.copied(last.first + count.unwrap_or(0))))
+            let state = log.metadata.restoring?;
+            let end = log.metadata.last().first + log.last_segment_count(open_ends).unwrap_or(0);
+            Some((name.as_str(), state, log.metadata.copied(end)))
         })
     }
 

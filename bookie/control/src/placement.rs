@@ -64,7 +64,7 @@ pub async fn run(planner: Planner, bookie: BookieId) {
         let topology = Topology::running(&roster);
         let before = std::mem::replace(&mut sites, topology.useful_sites());
         let has_new_site = sites.iter().any(|site| !before.contains(site));
-        if has_new_site || !sites.is_empty() && Instant::now() >= next_at {
+        if has_new_site || (!sites.is_empty() && Instant::now() >= next_at) {
             let running = roster.select(|entry| entry.is_running).collect();
             let delay = corrections.round(&topology, &running).await.unwrap_or_else(|error| {
                 tracing::debug!(%error, "cannot determine the misplaced ledgers, retrying");
@@ -89,7 +89,8 @@ impl Due {
         if can_move && is_own(ledger.ledger) {
             self.moves.push(ledger.ledger);
         }
-        if let Some(log) = ledger.log.as_ref().filter(|_| ledger.entry_count().is_none())
+        if let Some(log) = &ledger.log
+            && ledger.entry_count().is_none()
             && topology.can_improve(ledger, ledger.last_fragment())
             && is_own(key_of(log))
             && topology.can_follow(ledger)
@@ -112,7 +113,9 @@ impl Corrections {
         self.planner.client.catalog().for_each_ledger(&mut observe).await?;
         let Due { ledger_count, moves, rolls } = due;
         let rolled = self.roll_all(rolls).await;
-        let (this, targets) = (&*self, &self.planner.targets().await?);
+
+        let targets = &self.planner.targets().await?;
+        let this = &*self;
         let planning = stream::iter(moves).map(|ledger| async move {
             this.plan(targets, ledger).await.inspect_err(
                 |error| tracing::warn!(%ledger, %error, "cannot move a misplaced ledger, retrying"),
@@ -142,9 +145,11 @@ impl Corrections {
         possible.prune(&known.value);
         // We write the plan only if all its moves are still possible, because a part of it may not improve the
         // placement.
-        Ok(!intent.moves.is_empty()
-            && possible == intent
-            && catalog.plan_moves(&known, None, &intent, &targets.roster).await?.is_some())
+        if intent.moves.is_empty() || possible != intent {
+            return Ok(false);
+        }
+        let written = catalog.plan_moves(&known, None, &intent, &targets.roster).await?;
+        Ok(written.is_some())
     }
 
     /// Asks the logs to roll whose backoff has elapsed. Returns how many have rolled.
@@ -152,6 +157,8 @@ impl Corrections {
         let now = Instant::now();
         self.rolls.retain(|log, _| due.contains_key(log));
         due.retain(|log, _| self.rolls.get(log).is_none_or(|(next_at, _)| *next_at <= now));
+
+        // Logs that were never asked come first, and then those that have been due the longest.
         let mut due = Vec::from_iter(due);
         due.sort_by_key(|(log, _)| self.rolls.get(log).map(|(next_at, _)| *next_at));
         due.truncate(ROLLS_MAX);
@@ -179,24 +186,23 @@ async fn roll(
     ledger: LedgerId,
     misplacement: Misplacement,
 ) -> Result<bool, CatalogError> {
-    let Some(log) = catalog.log(name).await?.filter(|log| {
-        let log = &log.value;
-        log.last().ledger == ledger
-            && log.restored.is_none()
-            && !log.deleting
-            && log.segments.len() < WARNING_SEGMENTS
-    }) else {
+    let Some(log) = catalog.log(name).await? else { return Ok(false) };
+    let may_roll = log.value.last().ledger == ledger
+        && log.value.restored.is_none()
+        && !log.value.deleting
+        && log.value.segments.len() < WARNING_SEGMENTS;
+    if !may_roll {
         return Ok(false);
-    };
+    }
     let pending = catalog.roll_request(log.value.id).await?;
     if pending.is_some_and(|(_, request)| request.ledger == ledger.get()) {
         return Ok(false);
     }
+
     let version = catalog.request_roll(name, &log).await?;
     let mut is_pending = catalog.subscribe_to_roll(name, &log);
-    let has_rolled = timeout(ROLL_TIMEOUT, async { while is_pending.next().await != Ok(false) {} })
-        .await
-        .is_ok();
+    let until_rolled = async { while is_pending.next().await != Ok(false) {} };
+    let has_rolled = timeout(ROLL_TIMEOUT, until_rolled).await.is_ok();
     if !has_rolled && misplacement == Misplacement::Improvable {
         catalog.remove_roll_request(log.value.id, version).await?;
     }

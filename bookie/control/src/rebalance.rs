@@ -10,7 +10,7 @@ use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use tokio::time::timeout;
 
 use crate::audit;
-use crate::bookies::{Bookie, Bookies};
+use crate::bookies::Bookies;
 use crate::planner::Planner;
 use crate::planner::plans::{self, Targets};
 
@@ -40,15 +40,17 @@ pub async fn prepare(client: &Client) -> Result<(Plan, Bookies), Error> {
     let pinned =
         bookies.under_replicated().into_keys().chain(intents.all.keys().copied()).collect();
     let targets = Targets::new(bookies.roster().into(), &intents);
-    let disk = |bookie: &Bookie| {
-        let registration = bookie.registration()?;
+
+    let mut disks = BTreeMap::new();
+    for bookie in bookies.iter() {
+        let Some(registration) = bookie.registration() else { continue };
         let capacity_bytes = registration.capacity_bytes;
-        let takes_part = bookie.is_available() && !bookie.entry.is_drained && capacity_bytes > 0;
-        let room_bytes = targets.room(bookie.id).unwrap_or(0);
-        takes_part
-            .then(|| (bookie.id, Disk { site: Site::of(registration), capacity_bytes, room_bytes }))
-    };
-    let disks = bookies.iter().filter_map(disk).collect();
+        if bookie.is_available() && !bookie.entry.is_drained && capacity_bytes > 0 {
+            let room_bytes = targets.room(bookie.id).unwrap_or(0);
+            let disk = Disk { site: Site::of(registration), capacity_bytes, room_bytes };
+            disks.insert(bookie.id, disk);
+        }
+    }
     Ok((plan::plan(&ledgers, &pinned, &disks), bookies))
 }
 
@@ -60,14 +62,19 @@ impl Planner {
         ledger: LedgerId,
         targets: &BTreeMap<BookieId, BookieId>,
     ) -> Result<(), Error> {
-        let (catalog, mut intents) = (self.client.catalog(), self.intents.clone());
+        let catalog = self.client.catalog();
+        let mut intents = self.intents.clone();
         let Some(written) = self.begin_transfer(ledger, targets, 0).await? else { return Ok(()) };
+
+        // The intent of a single transfer is marked as a rebalance of 0 bytes.
         let is_ours = |intent: &Intent| intent.rebalance_bytes == Some(0);
         let has_ended = |seen: &Intents| {
             let intent = seen.all.get(&ledger).map(|it| &it.value);
             seen.revision >= written
                 && intent.is_none_or(|it| !is_ours(it) || it.failure().is_some())
         };
+
+        // Wait until the intent is gone, and cancel it if a target has given up or is down.
         let mut why = "the move was cancelled".to_owned();
         loop {
             let _ = timeout(CHECK_INTERVAL, intents.wait_for(has_ended)).await;
@@ -82,11 +89,14 @@ impl Planner {
                 catalog.replace_intent(ledger, intent.version, &Intent::default()).await?;
             }
         }
-        let holders = catalog.existing_ledger(ledger).await?.map(|it| it.value.bookies());
-        match holders.unwrap_or_default().iter().any(|bookie| targets.contains_key(bookie)) {
-            true => Err(not_moved(ledger, &why)),
-            false => Ok(()),
+
+        let Some(known) = catalog.existing_ledger(ledger).await? else { return Ok(()) };
+        let still_names_a_source =
+            known.value.bookies().iter().any(|bookie| targets.contains_key(bookie));
+        if still_names_a_source {
+            return Err(not_moved(ledger, &why));
         }
+        Ok(())
     }
 
     /// Writes the intent of a [transfer](Self::transfer), as part of a rebalance of this size. Returns its revision,

@@ -61,7 +61,9 @@ pub async fn run(
             if let Err(error) = enforcer.round().await {
                 tracing::warn!(%error, "cannot enforce log retention, retrying");
             }
-            enforcer.held_logs().into_iter().for_each(|count| held_logs.set(count as f64));
+            if let Some(count) = enforcer.held_logs() {
+                held_logs.set(count as f64);
+            }
             unenforced.send_replace(enforcer.unenforced());
         }
         held_logs.set(0.0);

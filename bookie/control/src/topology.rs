@@ -63,9 +63,15 @@ impl Topology {
     pub(crate) fn has_no_target(&self, metadata: &LedgerMetadata, leaving: &[BookieId]) -> bool {
         let rule = Rule::of(metadata);
         metadata.fragments.iter().any(|Fragment { ensemble, .. }| {
-            let admitted = self.targets.iter().filter(|it| rule.admits(it.0)).flat_map(|it| it.1);
-            let spares = admitted.filter(|it| !ensemble.contains(it) && !leaving.contains(it));
-            spares.count() < ensemble.iter().filter(|it| leaving.contains(it)).count()
+            let admitted = self
+                .targets
+                .iter()
+                .filter(|(site, _)| rule.admits(site))
+                .flat_map(|(_, bookies)| bookies);
+            let spares =
+                admitted.filter(|bookie| !ensemble.contains(bookie) && !leaving.contains(bookie));
+            let to_replace = ensemble.iter().filter(|bookie| leaving.contains(bookie));
+            spares.count() < to_replace.count()
         })
     }
 
@@ -83,22 +89,30 @@ impl Topology {
 
     /// Returns whether the bookies of a fragment are known, and moving replicas would improve it.
     pub(crate) fn can_improve(&self, metadata: &LedgerMetadata, fragment: &Fragment) -> bool {
-        let (rule, sites) = (Rule::of(metadata), self.sites_of(fragment));
-        let is_striped = rule.replication.is_striped();
-        sites.iter().all(Option::is_some)
-            && (self.has_move(rule, fragment)
-                || is_striped && rule.cost(&sites).violations > 0 && self.can_follow(metadata))
+        let rule = Rule::of(metadata);
+        let sites = self.sites_of(fragment);
+        if sites.iter().any(Option::is_none) {
+            return false;
+        }
+        if self.has_move(rule, fragment) {
+            return true;
+        }
+        // No move to a spare helps, but a striped fragment may need moves between its own bookies.
+        rule.replication.is_striped()
+            && rule.cost(&sites).violations > 0
+            && self.can_follow(metadata)
     }
 
     /// Returns whether a new ledger with the same rule could be created.
     pub(crate) fn can_follow(&self, metadata: &LedgerMetadata) -> bool {
         let rule = Rule::of(metadata);
-        let targets = self.targets.iter().flat_map(|(site, all)| {
-            all.iter()
-                .take(rule.replication.ensemble())
-                .map(|it| Candidate::new(*it, site.clone(), 1))
-        });
-        ensemble(&targets.collect::<Vec<_>>(), rule).is_ok()
+        let mut candidates = Vec::new();
+        for (site, bookies) in &self.targets {
+            for bookie in bookies.iter().take(rule.replication.ensemble()) {
+                candidates.push(Candidate::new(*bookie, site.clone(), 1));
+            }
+        }
+        ensemble(&candidates, rule).is_ok()
     }
 
     /// Returns what moving a ledger's replicas off a bookie would do to its placement, unless that stays as good.
@@ -113,15 +127,17 @@ impl Topology {
             let sites = self.sites_of(fragment);
             let spares = self.spares(fragment).filter(|site| rule.admits(site));
             let before = rule.cost(&sites);
-            match spares.map(|site| rule.cost_with(&sites, place, site)).min() {
-                None => rule.placement.group.map(|_| Misplacement::Violation),
-                Some(after)
-                    if after.violations > before.violations
-                        && rule.placement != Placement::default() =>
-                {
-                    Some(Misplacement::Violation)
-                }
-                Some(after) => (after > before).then_some(Misplacement::Improvable),
+            let Some(after) = spares.map(|site| rule.cost_with(&sites, place, site)).min() else {
+                // The lack of a spare counts as harm only if the ledger is restricted to a group.
+                return rule.placement.group.is_some().then_some(Misplacement::Violation);
+            };
+
+            if after.violations > before.violations && rule.placement != Placement::default() {
+                Some(Misplacement::Violation)
+            } else if after > before {
+                Some(Misplacement::Improvable)
+            } else {
+                None
             }
         };
         metadata.fragments.iter().filter_map(harm).min()

@@ -66,15 +66,14 @@ impl<'a> Assessment<'a> {
         leaving: &'a [BookieId],
         logs: Logs,
     ) -> Self {
-        let (misplaced, found) = Default::default();
         Self {
             roster,
             bookie,
             leaving,
             logs,
             topology: Topology::writable(roster),
-            misplaced,
-            found,
+            misplaced: BTreeMap::new(),
+            found: Withdrawal::default(),
         }
     }
 
@@ -85,9 +84,11 @@ impl<'a> Assessment<'a> {
         self.found.has_no_target |= self.topology.has_no_target(ledger, self.leaving);
         let Some(harm) = self.topology.without(ledger, self.bookie) else { return };
         let placement = ledger.placement();
-        self.found.violates_rule |= harm == Misplacement::Violation;
-        self.found.violates_strict_rule |= harm == Misplacement::Violation
-            && (placement.survive_rack_loss || placement.group.is_some());
+        if harm == Misplacement::Violation {
+            self.found.violates_rule = true;
+            self.found.violates_strict_rule |=
+                placement.survive_rack_loss || placement.group.is_some();
+        }
         self.misplaced.entry(harm).or_default().add_ledger(ledger.ledger, ledger.log.as_deref());
     }
 
@@ -115,11 +116,13 @@ impl<'a> Assessment<'a> {
         let mut ideal = Failover::new(self.roster.with(reinstate));
         let mut all_up_after = Failover::new(all_up.with(withdraw));
         let mut all_up_before = Failover::new(all_up);
+
         // Options that the cluster could not meet even at its best are no reason against this bookie's withdrawal.
         let mut harm = |takeover: Takeover<'_>| {
             let new_segment = Takeover { open: None, ..takeover };
             let is_possible = takeover.rule.admits(site) && ideal.obstacle(new_segment).is_none();
-            after.obstacle(new_segment).filter(|_| is_possible)
+            let obstacle = after.obstacle(new_segment);
+            if is_possible { obstacle } else { None }
         };
         let for_new_logs = harm(Takeover::of_default_log());
         let mut logs = Sample::default();
@@ -132,11 +135,15 @@ impl<'a> Assessment<'a> {
                 && all_up_before.obstacle(takeover).is_none()
                 && all_up_after.obstacle(takeover).is_some();
         }
-        let effects = [
-            logs.describe("log").map(|logs| format!("{logs} could not be taken over")),
-            for_new_logs.as_ref().map(|_| "new logs could not be created".to_owned()),
-        ];
-        let effects = Vec::from_iter(effects.into_iter().flatten()).join(", and ");
+
+        let mut effects = Vec::new();
+        if let Some(logs) = logs.describe("log") {
+            effects.push(format!("{logs} could not be taken over"));
+        }
+        if for_new_logs.is_some() {
+            effects.push("new logs could not be created".to_owned());
+        }
+        let effects = effects.join(", and ");
         self.found.blocked = reason
             .or(for_new_logs)
             .map(|why| format!("without bookie {bookie}, {effects} ({why})"));

@@ -33,25 +33,28 @@ impl ArchiveLag {
         logs: &Logs,
         archived: &[ArchivedLog],
     ) -> Option<Self> {
-        let behind = archived.iter().filter(|log| log.is_behind());
-        let mut behind = Vec::from_iter(
-            behind.filter_map(|it| Some((logs.segment_at(&it.log, it.archived_before)?, it))),
-        );
-        // A client does not try the reads if the cluster denies by default, because the bookies would log each denial.
-        let is_client = client.certificate_name().role == Role::Client;
-        if behind.is_empty()
-            || is_client && client.catalog().denies_by_default().await.unwrap_or(true)
-        {
+        let mut behind = Vec::new();
+        for log in archived.iter().filter(|log| log.is_behind()) {
+            if let Some(segment) = logs.segment_at(&log.log, log.archived_before) {
+                behind.push((segment, log));
+            }
+        }
+        if behind.is_empty() {
             return None;
         }
+        // A client does not try the reads if the cluster denies by default, because the bookies would log each denial.
+        let is_client = client.certificate_name().role == Role::Client;
+        if is_client && client.catalog().denies_by_default().await.unwrap_or(true) {
+            return None;
+        }
+
         behind.sort_by_key(|(segment, _)| segment.created_at_ms);
-        let reads = behind.into_iter().take(READS_MAX).map(|(segment, it)| {
-            timeout(
-                READ_TIMEOUT,
-                Self::of_log(client, &it.log, it.archived_before.max(segment.first)),
-            )
+        let reads = behind.into_iter().take(READS_MAX).map(|(segment, log)| {
+            let first_unarchived = log.archived_before.max(segment.first);
+            timeout(READ_TIMEOUT, Self::of_log(client, &log.log, first_unarchived))
         });
-        join_all(reads).await.into_iter().filter_map(|it| it.ok()?).max_by_key(|it| it.age)
+        let lags = join_all(reads).await.into_iter().filter_map(|read| read.ok().flatten());
+        lags.max_by_key(|lag| lag.age)
     }
 
     async fn of_log(client: &Client, name: &str, position: u64) -> Option<Self> {

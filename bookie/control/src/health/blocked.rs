@@ -40,12 +40,16 @@ impl Blocked {
         let mut now = Failover::new(roster.clone());
         let mut all_up = Failover::new(roster.with(restart));
         let mut ideal = Failover::new(roster.with(reinstate));
+
+        // The creation of a new log is judged last, as a takeover without a name.
         let ungrouped = bookies.in_use().filter(|it| it.entry.registration.group.is_none());
         let new_log = Takeover::of_new_log(ungrouped.count()).map(|takeover| (None, takeover));
         let mut blocked = Self::default();
         for (name, takeover) in logs.takeovers().map(|(name, it)| (Some(name), it)).chain(new_log) {
             let Some(obstacle) = now.obstacle(takeover) else { continue };
-            blocked.logs.extend(name.map(|name| (name.to_owned(), obstacle.clone())));
+            if let Some(name) = name {
+                blocked.logs.insert(name.to_owned(), obstacle.clone());
+            }
             let affected = if all_up.obstacle(takeover).is_none() {
                 &mut blocked.by_outage
             } else if ideal.obstacle(takeover).is_none() {
@@ -113,8 +117,13 @@ impl Blocked {
 impl Affected {
     /// Describes what cannot be done, unless there is nothing.
     pub(super) fn describe(&self) -> Option<String> {
-        let logs = self.logs.describe("log").map(|logs| format!("{logs} cannot be taken over"));
-        let new_logs = self.includes_new_logs.then(|| "new logs cannot be created".to_owned());
-        logs.into_iter().chain(new_logs).reduce(|logs, new_logs| format!("{logs}, and {new_logs}"))
+        let mut effects = Vec::new();
+        if let Some(logs) = self.logs.describe("log") {
+            effects.push(format!("{logs} cannot be taken over"));
+        }
+        if self.includes_new_logs {
+            effects.push("new logs cannot be created".to_owned());
+        }
+        if effects.is_empty() { None } else { Some(effects.join(", and ")) }
     }
 }

@@ -31,13 +31,14 @@ pub(crate) fn find(
         findings.extend(problems(bookie).into_iter().map(Finding::unhealthy));
         findings.extend(of_certificate(bookie, now_ms));
         findings.extend(of_replacement(bookie));
-        findings.extend(bookie.why_unregistered.as_ref().map(|why| {
+        if let Some(why) = &bookie.why_unregistered {
             let text = format!("bookie {} is running, but is not registered: {why}", bookie.name());
-            match bookie.ledgers.is_empty() && blocked.by_outage.describe().is_none() {
-                true => Finding::warning(text),
-                false => Finding::unhealthy(text),
+            if bookie.ledgers.is_empty() && blocked.by_outage.describe().is_none() {
+                findings.push(Finding::warning(text));
+            } else {
+                findings.push(Finding::unhealthy(text));
             }
-        }));
+        }
     }
     findings.extend(blocked.findings(bookies));
     if bookies.iter().len() == 0 {
@@ -52,9 +53,11 @@ pub(crate) fn find(
 
 /// Returns why a bookie that responds is unhealthy, apart from its incomplete replicas.
 fn problems(bookie: &Bookie) -> Vec<String> {
-    let Some(registration) = bookie.registration().filter(|_| !bookie.is_down()) else {
+    if bookie.is_down() {
         return Vec::new();
-    };
+    }
+
+    let registration = &bookie.entry.registration;
     let name = bookie.name();
     let reported: BTreeSet<_> = registration.warnings.iter().chain(&bookie.faults).collect();
     let mut problems: Vec<_> = reported.iter().map(|it| format!("bookie {name}: {it}")).collect();
@@ -73,20 +76,23 @@ fn problems(bookie: &Bookie) -> Vec<String> {
 }
 
 fn of_certificate(bookie: &Bookie, now_ms: u64) -> Vec<Finding> {
-    let state = bookie.registration().and_then(|found| {
-        Some(CertificateState {
-            ends_at_ms: found.certificate_ends_at_ms?,
-            renew_at_ms: found.certificate_renew_at_ms,
-            rejected: found.certificate_rejected.clone(),
-        })
-    });
-    let name = format!("bookie {}", bookie.name());
-    state.map(|state| Finding::of_certificate(&name, &state, now_ms)).unwrap_or_default()
+    let Some(registration) = bookie.registration() else { return Vec::new() };
+    let Some(ends_at_ms) = registration.certificate_ends_at_ms else { return Vec::new() };
+    let state = CertificateState {
+        ends_at_ms,
+        renew_at_ms: registration.certificate_renew_at_ms,
+        rejected: registration.certificate_rejected.clone(),
+    };
+    Finding::of_certificate(&format!("bookie {}", bookie.name()), &state, now_ms)
 }
 
 /// Reports a bookie whose address another one has taken, until it is decommissioned.
 fn of_replacement(bookie: &Bookie) -> Option<Finding> {
-    let id = bookie.entry.is_replaced.then_some(bookie.id)?;
+    if !bookie.entry.is_replaced {
+        return None;
+    }
+
+    let id = bookie.id;
     let cause = format!("bookie {id} was replaced by another one at {}", bookie.name());
     let advice = format!(
         "run `{command}`, or start it at another address",

@@ -60,17 +60,21 @@ impl Members {
 
     /// Asks all members. Fails if none responds.
     pub async fn read(store: &RemoteMetastore) -> Result<Self, Error> {
-        let (began, mut backoff) = (Instant::now(), Backoff::from_millis(50, 400));
+        let began = Instant::now();
+        let mut backoff = Backoff::from_millis(50, 400);
         loop {
-            let responses = store.reports().await.into_iter();
-            let responses = responses.map(|(at, it)| (at, it.map_err(|error| error.to_string())));
-            let responses: Vec<_> = responses.collect();
-            if responses.iter().all(|(_, response)| response.is_err()) {
-                let errors = responses.into_iter();
-                let errors = errors.filter_map(|(at, it)| Some(format!("{at}: {}", it.err()?)));
-                let errors = errors.collect::<Vec<_>>().join("; ");
-                return Err(inkfast_metastore::Error::unavailable(errors).into());
+            let mut responses = Vec::new();
+            let mut errors = Vec::new();
+            for (address, response) in store.reports().await {
+                if let Err(error) = &response {
+                    errors.push(format!("{address}: {error}"));
+                }
+                responses.push((address, response.map_err(|error| error.to_string())));
             }
+            if errors.len() == responses.len() {
+                return Err(inkfast_metastore::Error::unavailable(errors.join("; ")).into());
+            }
+
             let members = Self::new(store.cluster().await?, &responses);
             let is_lagging = members.all.iter().any(|it| it.report.is_ok() && !it.is_ready());
             if !is_lagging || began.elapsed() >= LAG_MAX {
@@ -89,29 +93,8 @@ impl Members {
         let leader = statuses().find(|it| it.term == term && it.leader == Some(it.id));
         let latest = statuses().max_by_key(|it| (it.term, it.leader.is_some(), it.applied));
         let listed = leader.or(latest).into_iter().flat_map(|status| &status.members);
-        let member = |MemberInfo { id, address, voter }: &MemberInfo| {
-            let why = || match responses.iter().find(|(asked, _)| asked == address) {
-                Some((_, Ok(other))) => format!("member {} has its address", other.status.id),
-                Some((_, Err(error))) => error.clone(),
-                None => "no response".to_owned(),
-            };
-            let report = reports().find(|report| report.status.id == *id).ok_or_else(why);
-            let report = report.cloned().and_then(|report| {
-                let own = &report.status.address;
-                match own != address && statuses().any(|it| it.id != *id && it.address == *own) {
-                    true => Err(format!("it advertises {own}, the address of another member")),
-                    false => Ok(report),
-                }
-            });
-            Member {
-                id: *id,
-                // A member that has moved knows its new address before the others do.
-                address: report.as_ref().map_or(address, |it| &it.status.address).clone(),
-                is_voter: *voter,
-                report,
-            }
-        };
-        let mut all: Vec<_> = listed.map(member).collect();
+
+        let mut all: Vec<_> = listed.map(|info| Member::from_responses(info, responses)).collect();
         all.sort_by(|one, other| one.address.cmp(&other.address));
         let revision = leader.map(|it| it.revision);
         Self {
@@ -151,7 +134,9 @@ impl Members {
                     format!("{name} is not ready: {why}; see `inkfast metastore status`")
                 }),
             };
-            findings.extend(fault.map(Finding::unhealthy));
+            if let Some(fault) = fault {
+                findings.push(Finding::unhealthy(fault));
+            }
             if let Ok(MemberReport { backup_failure: Some(why), .. }) = &member.report {
                 let text = format!("the backups of {name} fail: {why}; check its --backup-dir");
                 findings.push(Finding::warning(text));
@@ -171,6 +156,37 @@ impl Members {
 }
 
 impl Member {
+    /// Finds a listed member's report among the responses from some addresses.
+    fn from_responses(
+        info: &MemberInfo,
+        responses: &[(String, Result<MemberReport, String>)],
+    ) -> Self {
+        let reports = || responses.iter().filter_map(|(_, response)| response.as_ref().ok());
+        let report = if let Some(report) = reports().find(|report| report.status.id == info.id) {
+            let advertised = &report.status.address;
+            let is_taken = reports()
+                .any(|other| other.status.id != info.id && other.status.address == *advertised);
+            if *advertised != info.address && is_taken {
+                Err(format!("it advertises {advertised}, the address of another member"))
+            } else {
+                Ok(report.clone())
+            }
+        } else {
+            match responses.iter().find(|(asked, _)| *asked == info.address) {
+                Some((_, Ok(other))) => Err(format!("member {} has its address", other.status.id)),
+                Some((_, Err(error))) => Err(error.clone()),
+                None => Err("no response".to_owned()),
+            }
+        };
+
+        // A member that has moved knows its new address before the others do.
+        let address = match &report {
+            Ok(report) => report.status.address.clone(),
+            Err(_) => info.address.clone(),
+        };
+        Self { id: info.id, address, is_voter: info.voter, report }
+    }
+
     /// Returns whether the member is a voter that is in contact with a leader, and has caught up.
     pub fn is_ready(&self) -> bool {
         self.is_voter && self.report.as_ref().is_ok_and(|report| report.not_ready.is_none())

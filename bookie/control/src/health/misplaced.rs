@@ -37,9 +37,10 @@ impl Search {
     pub(super) fn findings(&self) -> impl Iterator<Item = Finding> {
         self.found.iter().filter_map(|(kind, Found { sample, has_open })| {
             let ledgers = sample.describe("ledger")?;
-            let open = match has_open {
-                true => "; if an open ledger stays listed, run `inkfast log roll LOG`, or close the ledger",
-                false => "",
+            let open = if *has_open {
+                "; if an open ledger stays listed, run `inkfast log roll LOG`, or close the ledger"
+            } else {
+                ""
             };
             let advice = format!(
                 "the bookies move the replicas once the missing rack or group has a writable bookie, see \

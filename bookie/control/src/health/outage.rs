@@ -30,16 +30,27 @@ impl<'a> Outage<'a> {
         let is_silent = |it: &&Bookie| it.is_down() && it.why_unregistered.is_none();
         let up = || all.iter().filter(move |bookie| !is_silent(bookie));
         let down = || all.iter().filter(is_silent).filter(|bookie| !bookie.entry.is_replaced);
-        let mut racks = BTreeSet::from_iter(down().filter_map(rack));
-        racks.retain(|it| up().all(|bookie| rack(bookie) != Some(it)));
-        let mut racks_in_use =
-            BTreeSet::from_iter(down().filter(|it| it.is_in_use()).filter_map(rack));
-        racks_in_use.retain(|it| racks.contains(it));
+
+        // A rack is down if none of its bookies is up. It counts as lost if one of them is also in use.
+        let mut racks = BTreeSet::new();
+        let mut lost_racks = BTreeSet::new();
+        for bookie in down() {
+            if let Some(label) = rack(bookie)
+                && up().all(|other| rack(other) != Some(label))
+            {
+                racks.insert(label);
+                if bookie.is_in_use() {
+                    lost_racks.insert(label);
+                }
+            }
+        }
         let is_in_lost_rack =
-            |bookie: &Bookie| rack(bookie).is_some_and(|it| racks_in_use.contains(it));
+            |bookie: &Bookie| rack(bookie).is_some_and(|label| lost_racks.contains(label));
+
         let blocks_logs = blocked.describe().is_some();
         let (bookies, idle) =
             down().partition(|it| it.is_in_use() || is_in_lost_rack(it) || blocks_logs);
+
         let is_in_outage = |member: &&Member| {
             let is_neighbour =
                 |bookie: &Bookie| host_of(&bookie.name()) == host_of(&member.address);
@@ -92,10 +103,8 @@ impl<'a> Outage<'a> {
 
     fn of_idle_bookies(&self) -> Option<Finding> {
         let cause = self.describe(&self.idle, &[])?;
-        let replace = match self.idle.iter().any(|bookie| self.is_in_a_rack_that_is_down(bookie)) {
-            true => "replace the rack and ",
-            false => "",
-        };
+        let is_rack_down = self.idle.iter().any(|bookie| self.is_in_a_rack_that_is_down(bookie));
+        let replace = if is_rack_down { "replace the rack and " } else { "" };
         let ids: Vec<_> = self.idle.iter().map(|bookie| bookie.id.to_string()).collect();
         Some(Finding::warning(match &ids[..] {
             [id] => format!(

@@ -42,15 +42,21 @@ pub(super) fn of_missing(missing: &BTreeSet<BookieId>) -> Option<Finding> {
 
 /// Says what a recovery can bring back after a restore from a backup alone, until all logs are taken over.
 pub(super) fn of_backup(bookies: &Bookies, logs: &Logs) -> Option<Finding> {
-    bookies.iter().find(|bookie| bookie.has_set_aside)?;
+    if !bookies.iter().any(|bookie| bookie.has_set_aside) {
+        return None;
+    }
+
     let mut waiting = Sample::default();
-    let may_return = |cause| matches!(cause, RestoreCause::BackupAlone | RestoreCause::Unknown);
-    logs.iter()
-        .filter(|(_, log)| log.restored.is_some_and(may_return))
-        .for_each(|(name, _)| waiting.add_log(name));
+    for (name, log) in logs.iter() {
+        if matches!(log.restored, Some(RestoreCause::BackupAlone | RestoreCause::Unknown)) {
+            waiting.add_log(name);
+        }
+    }
+    let has_logs = logs.iter().next().is_some();
     let known = match waiting.describe("log") {
         Some(logs) => format!(", and the later records of {logs} until each is taken over"),
-        None => logs.iter().next().is_none().then(String::new)?,
+        None if has_logs => return None,
+        None => String::new(),
     };
     let text = format!(
         "the metastore was restored from a backup alone, and the bookies can still recover the logs that were \

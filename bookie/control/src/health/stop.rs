@@ -99,11 +99,13 @@ impl StopCheck {
         let mut objections = Objections::default();
         if !stopped.bookies.is_empty() {
             objections = of_bookies(bookies, &self.logs, &self.ledgers, &stopped.bookies);
-            let unchecked =
-                undecodable.as_ref().map(|error| format!("cannot check a ledger: {error}"));
-            objections.reasons.extend(unchecked);
+            if let Some(error) = undecodable {
+                objections.reasons.push(format!("cannot check a ledger: {error}"));
+            }
         }
-        objections.reasons.splice(..0, of_members(members, &stopped.members));
+        if let Some(reason) = of_members(members, &stopped.members) {
+            objections.reasons.insert(0, reason);
+        }
         objections
     }
 }
@@ -122,7 +124,9 @@ pub(crate) fn of_bookies(
     let mut remaining =
         Remaining { bookies, stopped, before: Failover::new(roster), after, at_best };
     let mut risks = BTreeMap::new();
-    ledgers.iter().for_each(|ledger| remaining.note_risk(ledger, &mut risks));
+    for ledger in ledgers {
+        remaining.note_risk(ledger, &mut risks);
+    }
     if risks.is_empty() {
         return remaining.of_takeovers(logs);
     }
@@ -134,14 +138,16 @@ pub(crate) fn of_bookies(
 fn of_members(members: &Members, stopped: &BTreeSet<Uuid>) -> Option<String> {
     let voters = || members.all.iter().filter(|member| member.is_voter);
     let others = || voters().filter(|member| !stopped.contains(&member.id));
-    let (total, ready) = (voters().count(), others().filter(|it| it.is_ready()).count());
+    let total = voters().count();
+    let ready = others().filter(|member| member.is_ready()).count();
     if stopped.is_empty() || ready * 2 > total {
         return None;
     }
     let waiting: Vec<_> = others().filter(|it| !it.is_ready()).map(|it| &*it.address).collect();
-    let advice = match others().count() * 2 > total {
-        true => format!("wait for {}, see `inkfast status`", waiting.join(", ")),
-        false => "stop fewer members at once, or add members first".to_owned(),
+    let advice = if others().count() * 2 > total {
+        format!("wait for {}, see `inkfast status`", waiting.join(", "))
+    } else {
+        "stop fewer members at once, or add members first".to_owned()
     };
     let total = counted(total, "voter");
     Some(format!("the metastore would lose its majority, with {ready} of {total} ready: {advice}"))
@@ -168,7 +174,10 @@ impl Remaining<'_> {
 
     fn risk(&self, ledger: &LedgerMetadata) -> Option<Risk> {
         // A ledger that is newer than the evaluation has no entry that was confirmed before it.
-        self.stopped.iter().find(|id| self.holder(**id, ledger.ledger).is_some())?;
+        if self.stopped.iter().all(|id| self.holder(*id, ledger.ledger).is_none()) {
+            return None;
+        }
+
         let replication = ledger.replication;
         let is_affected = |it: &&Fragment| it.ensemble.iter().any(|id| self.stopped.contains(id));
         let left = |fragment| places(fragment, |id| self.has_complete_replica(id, ledger.ledger));
@@ -176,22 +185,33 @@ impl Remaining<'_> {
         if affected.any(|it| replication.replicas_on(left(it)) < replicas_needed(replication)) {
             return Some(Risk::Replicas);
         }
-        let open = OpenLedger::of(ledger).filter(|_| is_affected(&ledger.last_fragment()))?;
+
+        let open = OpenLedger::of(ledger)?;
+        if !is_affected(&ledger.last_fragment()) {
+            return None;
+        }
         if !replication.is_fenced_by(left(ledger.last_fragment())) {
             return Some(Risk::Recovery);
         }
-        (self.before.can_write(&open) && !self.after.can_write(&open)).then_some(Risk::Writer)
+        if self.before.can_write(&open) && !self.after.can_write(&open) {
+            return Some(Risk::Writer);
+        }
+        None
     }
 
     /// Objects to each takeover that would succeed now, and fail after the stop.
     fn of_takeovers(&mut self, logs: &Logs) -> Objections {
         let mut harm = |takeover| {
-            self.after.obstacle(takeover).filter(|_| self.before.obstacle(takeover).is_none())
+            let obstacle = self.after.obstacle(takeover)?;
+            let is_already_blocked = self.before.obstacle(takeover).is_some();
+            if is_already_blocked { None } else { Some(obstacle) }
         };
+
         let mut blocked = BTreeMap::<_, Sample>::new();
         for (name, takeover) in logs.takeovers() {
             if let Some(obstacle) = harm(takeover) {
-                // Otherwise a cluster with such a log could never be restarted one bookie at a time.
+                // If a log with the default placement would be blocked even with all other bookies running, we only
+                // warn. Otherwise its cluster could never be restarted one bookie at a time.
                 let is_warning = takeover.rule.placement == Placement::default()
                     && self.at_best.obstacle(takeover).is_some();
                 blocked.entry((is_warning, obstacle)).or_default().add_log(name);
@@ -200,16 +220,22 @@ impl Remaining<'_> {
         let advice = "stop fewer bookies at once, or add a bookie with the same rack and group";
         let mut found = Objections::default();
         for ((is_warning, why), logs) in &blocked {
-            let list = if *is_warning { &mut found.warnings } else { &mut found.reasons };
-            let logs = logs.describe("log");
-            list.extend(
-                logs.map(|logs| format!("{logs} could not be taken over ({why}): {advice}")),
-            );
+            let Some(logs) = logs.describe("log") else { continue };
+            let text = format!("{logs} could not be taken over ({why}): {advice}");
+            if *is_warning {
+                found.warnings.push(text);
+            } else {
+                found.reasons.push(text);
+            }
         }
-        let for_new_logs = harm(Takeover::of_default_log());
-        let for_new_logs = for_new_logs.filter(|why| !blocked.contains_key(&(false, why.clone())));
-        let describe = |why| format!("new logs could not be created ({why}): {advice}");
-        found.reasons.extend(for_new_logs.map(describe));
+
+        if let Some(why) = harm(Takeover::of_default_log()) {
+            let is_reported =
+                blocked.keys().any(|(is_warning, known)| !is_warning && *known == why);
+            if !is_reported {
+                found.reasons.push(format!("new logs could not be created ({why}): {advice}"));
+            }
+        }
         found
     }
 
@@ -219,12 +245,13 @@ impl Remaining<'_> {
     }
 
     fn has_complete_replica(&self, bookie: BookieId, ledger: LedgerId) -> bool {
-        let holder = self.holder(bookie, ledger).filter(|_| !self.stopped.contains(&bookie));
-        holder.is_some_and(|it| {
-            // A bookie of an earlier release does not report which ledgers it still refills.
-            let is_unsure = it.is_refilling && it.entry.registration.room_bytes.is_none();
-            it.is_available() && !is_unsure && !it.incomplete.contains_key(&ledger)
-        })
+        if self.stopped.contains(&bookie) {
+            return false;
+        }
+        let Some(holder) = self.holder(bookie, ledger) else { return false };
+        // A bookie of an earlier release does not report which ledgers it still refills.
+        let is_unsure = holder.is_refilling && holder.entry.registration.room_bytes.is_none();
+        holder.is_available() && !is_unsure && !holder.incomplete.contains_key(&ledger)
     }
 }
 
@@ -234,12 +261,13 @@ fn describe(risk: Risk, AtRisk { ledgers, waited_for }: &AtRisk) -> Option<Strin
         Risk::Recovery => "could lose new records, and could not be recovered",
         Risk::Writer => "would have no ack quorum for new records",
     };
-    let advice = match (Vec::from_iter(waited_for.iter().map(String::as_str)).join(", "), risk) {
-        (waited_for, _) if !waited_for.is_empty() => {
-            format!("wait until {waited_for} can serve all entries, see `inkfast status`")
-        }
-        (_, Risk::Writer) => "stop fewer bookies at once, or add a bookie".to_owned(),
-        _ => "stop fewer bookies at once, or run `inkfast bookie drain ADDR` first".to_owned(),
+    let waited_for = Vec::from_iter(waited_for.iter().map(String::as_str)).join(", ");
+    let advice = if !waited_for.is_empty() {
+        format!("wait until {waited_for} can serve all entries, see `inkfast status`")
+    } else if risk == Risk::Writer {
+        "stop fewer bookies at once, or add a bookie".to_owned()
+    } else {
+        "stop fewer bookies at once, or run `inkfast bookie drain ADDR` first".to_owned()
     };
     Some(format!("{} {effect}: {advice}", ledgers.describe("ledger")?))
 }

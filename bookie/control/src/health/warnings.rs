@@ -28,24 +28,42 @@ pub(super) fn of_logs(logs: &Logs) -> impl Iterator<Item = Finding> {
 
 /// Returns a warning for the unfinished restores that refuse writers, and one for those that were interrupted.
 pub(super) fn of_restores(logs: &Logs, open_ends: &BTreeMap<LedgerId, EntryId>) -> Vec<Finding> {
-    let warning = |(is_locked, advice): (bool, &str)| {
-        let (mut sample, mut copied, mut records) = (Sample::default(), 0, 0);
-        for (name, state, count) in
-            logs.restoring(open_ends).filter(|it| it.1.is_locked == is_locked)
-        {
-            sample.add_log(name);
-            (copied, records) = (copied + count, records + state.records);
-        }
-        let logs = sample.describe("log")?;
-        let text =
-            format!("the restore of {logs} has copied {copied} of {records} records, and {advice}");
-        Some(Finding::warning(text).about(&sample))
-    };
-    let running =
-        "takeovers fail until it has finished: if `inkfast archive restore` has stopped, repeat it";
-    let interrupted =
-        "was interrupted: repeat `inkfast archive restore`, or a takeover ends it with a gap";
-    [(true, running), (false, interrupted)].into_iter().filter_map(warning).collect()
+    let mut running = Restores::default();
+    let mut interrupted = Restores::default();
+    for (name, state, copied) in logs.restoring(open_ends) {
+        let restores = if state.is_locked { &mut running } else { &mut interrupted };
+        restores.logs.add_log(name);
+        restores.copied += copied;
+        restores.records += state.records;
+    }
+
+    let of_running = running.warning(
+        "takeovers fail until it has finished: if `inkfast archive restore` has stopped, repeat it",
+    );
+    let of_interrupted = interrupted.warning(
+        "was interrupted: repeat `inkfast archive restore`, or a takeover ends it with a gap",
+    );
+    of_running.into_iter().chain(of_interrupted).collect()
+}
+
+/// The progress of some unfinished restores, in records.
+#[derive(Default)]
+struct Restores {
+    logs: Sample,
+    copied: u64,
+    records: u64,
+}
+
+impl Restores {
+    /// Returns the warning about these restores, unless there are none.
+    fn warning(&self, advice: &str) -> Option<Finding> {
+        let Self { logs, copied, records } = self;
+        let names = logs.describe("log")?;
+        let text = format!(
+            "the restore of {names} has copied {copied} of {records} records, and {advice}"
+        );
+        Some(Finding::warning(text).about(logs))
+    }
 }
 
 /// Returns a warning while retention is paused, or else one for each reason why policies are not enforced.

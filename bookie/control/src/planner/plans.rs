@@ -59,21 +59,26 @@ impl Targets {
     /// its place. Otherwise two replicas of an entry would depend on the same machine.
     fn candidates(&self, ledger: &LedgerMetadata, fixed: Fixed<'_>) -> Vec<Candidate> {
         let bytes = replica_bytes(ledger, fixed);
-        let candidate = |(&bookie, entry): (&BookieId, &RosterEntry)| {
-            let registration = &entry.registration;
-            let is_predecessor = |other: &&BookieId| {
-                let other = self.roster.bookies.get(other);
-                other.is_some_and(|it| {
-                    it.is_replaced && it.registration.addresses == registration.addresses
-                })
-            };
-            self.room(bookie).filter(|room| *room >= bytes).map(|room| Candidate {
-                failed_lately: self.failures.get(&bookie) > Some(&FAILURES_MAX),
-                predecessor: fixed.0.ensemble.iter().find(is_predecessor).copied(),
+        let (fragment, _) = fixed;
+        let mut candidates = Vec::new();
+        for (&bookie, RosterEntry { registration, .. }) in &self.roster.bookies {
+            let Some(room) = self.room(bookie) else { continue };
+            if room < bytes {
+                continue;
+            }
+
+            let predecessor = fragment.ensemble.iter().copied().find(|member| {
+                let Some(entry) = self.roster.bookies.get(member) else { return false };
+                entry.is_replaced && entry.registration.addresses == registration.addresses
+            });
+            let failures = self.failures.get(&bookie).copied().unwrap_or(0);
+            candidates.push(Candidate {
+                failed_lately: failures > FAILURES_MAX,
+                predecessor,
                 ..Candidate::new(bookie, Site::of(registration), room)
-            })
-        };
-        self.roster.bookies.iter().filter_map(candidate).collect()
+            });
+        }
+        candidates
     }
 
     fn sites(&self, bookies: &[BookieId]) -> Vec<Option<Site>> {
@@ -88,16 +93,17 @@ impl Targets {
         fixed: Fixed<'_>,
         new: BTreeMap<usize, BookieId>,
     ) -> Vec<Move> {
-        let (Fragment { first, ensemble, .. }, bytes) = (fixed.0, replica_bytes(ledger, fixed));
-        let plan = |(place, target): (usize, _)| Move {
-            fragment: *first,
-            place,
-            source: ensemble[place],
-            target,
-            bytes,
-            outcome: None,
-        };
-        new.into_iter().map(plan).inspect(|planned| self.reserve(planned)).collect()
+        let (fragment, _) = fixed;
+        let bytes = replica_bytes(ledger, fixed);
+        let mut moves = Vec::new();
+        for (place, target) in new {
+            let source = fragment.ensemble[place];
+            let planned =
+                Move { fragment: fragment.first, place, source, target, bytes, outcome: None };
+            self.reserve(&planned);
+            moves.push(planned);
+        }
+        moves
     }
 }
 
@@ -110,56 +116,87 @@ pub(crate) fn replace(
     failed: &BTreeSet<BookieId>,
 ) -> Result<Vec<Move>, Error> {
     let rule = Rule::of(ledger);
-    let (mut is_needed, mut has_source) = (false, true);
-    let choose = |fixed: Fixed<'_>| {
-        let ensemble = &fixed.0.ensemble;
-        ensemble.iter().find(|bookie| leaving.contains(bookie))?;
-        let hopeless = ledger.places_without_source(fixed, |it| bookies.roster.is_running(it));
-        (is_needed, has_source) = (true, has_source && hopeless == Places::default());
-        let places = (0..ensemble.len()).filter(|it| leaving.contains(&ensemble[*it]));
-        let places = places.filter(|place| !hopeless.contains(*place)).collect();
+    let mut is_needed = false;
+    let mut lacks_source = false;
+    let mut moves = Vec::new();
+    let mut planned_fragments = 0;
+    for fixed @ (fragment, _) in ledger.fixed_fragments() {
+        let ensemble = &fragment.ensemble;
+        if !ensemble.iter().any(|bookie| leaving.contains(bookie)) {
+            continue;
+        }
+        is_needed = true;
+
+        let without_source =
+            ledger.places_without_source(fixed, |bookie| bookies.roster.is_running(bookie));
+        lacks_source |= without_source != Places::default();
+        let places = (0..ensemble.len())
+            .filter(|place| leaving.contains(&ensemble[*place]) && !without_source.contains(*place))
+            .collect();
+
         let mut candidates = bookies.candidates(ledger, fixed);
-        candidates.retain(|it| !ensemble.contains(&it.bookie) && !leaving.contains(&it.bookie));
-        candidates.iter_mut().for_each(|it| it.failed_lately |= failed.contains(&it.bookie));
+        candidates.retain(|Candidate { bookie, .. }| {
+            !ensemble.contains(bookie) && !leaving.contains(bookie)
+        });
+        for candidate in &mut candidates {
+            candidate.failed_lately |= failed.contains(&candidate.bookie);
+        }
+
         let vacancies = Vacancies { ensemble, sites: &bookies.sites(ensemble), places };
         let new = placement::replacements(&candidates, rule, &vacancies, Purpose::Repair);
-        (!new.is_empty()).then(|| bookies.moves(ledger, fixed, new))
-    };
-    let moves: Vec<_> =
-        ledger.fixed_fragments().filter_map(choose).take(FRAGMENTS_MAX).flatten().collect();
+        if !new.is_empty() {
+            moves.extend(bookies.moves(ledger, fixed, new));
+            planned_fragments += 1;
+        }
+        if planned_fragments == FRAGMENTS_MAX {
+            break;
+        }
+    }
+    if !is_needed || !moves.is_empty() {
+        return Ok(moves);
+    }
+
     let id = ledger.ledger;
-    match (is_needed && moves.is_empty(), has_source) {
-        (false, _) => Ok(moves),
-        (true, false) => Err(Error::Invalid(format!(
+    if lacks_source {
+        return Err(Error::Invalid(format!(
             "cannot re-replicate ledger {id}: all bookies of some entries are down; start one of them, or if they \
              are lost, run `inkfast bookie decommission ID --accept-loss` for each, and then `{command}`",
             command =
                 CommandLine::new("ledger recover").arg(id).flag("--accept-loss").flag("--yes")
-        ))),
-        (true, true) => {
-            let group =
-                rule.placement.group.map(|it| format!(" in group {it}")).unwrap_or_default();
-            let writable = || bookies.roster.bookies.values().filter(|entry| entry.is_writable());
-            let earlier = writable().any(|it| it.registration.room_bytes.is_none());
-            let earlier = if earlier { ", or must be upgraded first" } else { "" };
-            Err(Error::NotEnoughBookies(format!(
-                "cannot re-replicate ledger {id}: every writable bookie{group} already has a replica, or has too \
-                 little free space{earlier}"
-            )))
-        }
+        )));
     }
+    let group = rule.placement.group.map(|group| format!(" in group {group}")).unwrap_or_default();
+    let mut writable = bookies.roster.bookies.values().filter(|entry| entry.is_writable());
+    let has_earlier_release = writable.any(|entry| entry.registration.room_bytes.is_none());
+    let upgrade = if has_earlier_release { ", or must be upgraded first" } else { "" };
+    Err(Error::NotEnoughBookies(format!(
+        "cannot re-replicate ledger {id}: every writable bookie{group} already has a replica, or has too \
+         little free space{upgrade}"
+    )))
 }
 
 /// Improves the placement of the fragments whose bookies all run. The others need a repair first.
 pub(crate) fn improve(bookies: &Targets, ledger: &LedgerMetadata) -> Vec<Move> {
-    let choose = |fixed: Fixed<'_>| {
-        let ensemble = &fixed.0.ensemble[..];
-        ensemble.iter().all(|bookie| bookies.roster.is_running(*bookie)).then_some(())?;
-        let (candidates, sites) = (bookies.candidates(ledger, fixed), bookies.sites(ensemble));
+    let mut moves = Vec::new();
+    let mut planned_fragments = 0;
+    for fixed @ (fragment, _) in ledger.fixed_fragments() {
+        let ensemble = &fragment.ensemble[..];
+        if !ensemble.iter().all(|bookie| bookies.roster.is_running(*bookie)) {
+            continue;
+        }
+
+        let candidates = bookies.candidates(ledger, fixed);
+        let sites = bookies.sites(ensemble);
         let new = placement::improvement(&candidates, Rule::of(ledger), (ensemble, &sites));
-        (!new.is_empty()).then(|| bookies.moves(ledger, fixed, new))
-    };
-    ledger.fixed_fragments().filter_map(choose).take(FRAGMENTS_MAX).flatten().collect()
+        if !new.is_empty() {
+            moves.extend(bookies.moves(ledger, fixed, new));
+            planned_fragments += 1;
+        }
+        if planned_fragments == FRAGMENTS_MAX {
+            break;
+        }
+    }
+    moves
 }
 
 /// Moves the replicas that are still on the keys of `targets`. The plan was made earlier, so it is checked again.

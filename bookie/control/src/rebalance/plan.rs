@@ -68,7 +68,11 @@ pub(crate) fn plan(
         }
     }
     // Replicas are popped from the end, so the largest move first, and the small ones even out the rest.
-    replicas.values_mut().for_each(|replicas| replicas.sort_by_key(|(bytes, _)| *bytes));
+    for of_bookie in replicas.values_mut() {
+        of_bookie.sort_by_key(|(bytes, _)| *bytes);
+    }
+
+    // Each step considers the largest replica of the fullest bookie that has any left.
     let mut plan = Plan { after: before.clone(), before, ..Plan::default() };
     let tolerances = plan.tolerances(disks);
     while let Some(source) = replicas
@@ -81,7 +85,7 @@ pub(crate) fn plan(
             continue;
         };
         let tolerance = tolerances[&disks[&source].site.group];
-        if let Some(target) = plan.target(disks, ledger, (source, bytes), tolerance) {
+        if let Some(target) = plan.target(disks, ledger, source, bytes, tolerance) {
             let planned = plan.moves.entry(ledger.ledger).or_default();
             planned.targets.insert(source, target);
             planned.bytes += bytes;
@@ -120,42 +124,49 @@ impl Plan {
         &self,
         disks: &BTreeMap<BookieId, Disk>,
         ledger: &LedgerMetadata,
-        (source, bytes): (BookieId, u64),
+        source: BookieId,
+        bytes: u64,
         tolerance: f64,
     ) -> Option<BookieId> {
         let planned =
             self.moves.get(&ledger.ledger).map(|it| it.targets.clone()).unwrap_or_default();
-        let (full, share) =
-            (self.usage(disks, &source), |disk: &Disk| bytes as f64 / disk.capacity_bytes as f64);
-        let (rule, mut best) = (Rule::of(ledger), None);
         let taken: BTreeSet<_> =
             ledger.bookies().into_iter().chain(planned.values().copied()).collect();
-        let has_room = |bookie, disk: &Disk| {
-            self.received.get(bookie).unwrap_or(&0) + bytes <= disk.room_bytes
-        };
-        for ((bookie, disk), used) in
-            disks.iter().zip(self.after.values()).filter(|((id, it), _)| has_room(*id, it))
-        {
-            let imbalance = full - *used as f64 / disk.capacity_bytes as f64;
+        let rule = Rule::of(ledger);
+        let site_of = |bookie: &BookieId| disks.get(bookie).map(|disk| &disk.site);
+        let source_usage = self.usage(disks, &source);
+        let source_decrease = bytes as f64 / disks[&source].capacity_bytes as f64;
+
+        let mut best = None;
+        // Both maps have the same keys.
+        for ((bookie, disk), used_bytes) in disks.iter().zip(self.after.values()) {
+            let received_bytes = self.received.get(bookie).copied().unwrap_or(0);
+            if received_bytes + bytes > disk.room_bytes || taken.contains(bookie) {
+                continue;
+            }
+
+            let imbalance = source_usage - *used_bytes as f64 / disk.capacity_bytes as f64;
+            let target_increase = bytes as f64 / disk.capacity_bytes as f64;
             // We skip a replica that is so large that the move would reverse the imbalance, and leave more than half of
             // it.
             let narrows =
-                imbalance > tolerance && share(&disks[&source]) + share(disk) <= 1.5 * imbalance;
-            if narrows
-                && best.is_none_or(|(widest, _)| imbalance > widest)
-                && !taken.contains(bookie)
-            {
-                // Each target publishes its own move, and the ledger's other moves may fail. So this move must be
-                // harmless both alone and together with them.
-                let alone = BTreeMap::from([(source, *bookie)]);
-                let all = planned.clone().into_iter().chain(alone.clone()).collect();
-                let site_of = |bookie: &BookieId| Some(&disks.get(bookie)?.site);
-                let keeps = |it| {
-                    [&alone, &all].iter().all(|targets| is_harmless(rule, it, targets, site_of))
-                };
-                if ledger.fragments.iter().all(keeps) {
-                    best = Some((imbalance, *bookie));
-                }
+                imbalance > tolerance && source_decrease + target_increase <= 1.5 * imbalance;
+            let is_emptiest = best.is_none_or(|(widest, _)| imbalance > widest);
+            if !narrows || !is_emptiest {
+                continue;
+            }
+
+            // Each target publishes its own move, and the ledger's other moves may fail. So this move must be
+            // harmless both alone and together with them.
+            let alone = BTreeMap::from([(source, *bookie)]);
+            let mut together = planned.clone();
+            together.insert(source, *bookie);
+            let keeps_placement = ledger.fragments.iter().all(|fragment| {
+                is_harmless(rule, fragment, &alone, site_of)
+                    && is_harmless(rule, fragment, &together, site_of)
+            });
+            if keeps_placement {
+                best = Some((imbalance, *bookie));
             }
         }
         best.map(|(_, bookie)| bookie)
@@ -167,7 +178,9 @@ fn replica_bytes(ledger: &LedgerMetadata) -> BTreeMap<BookieId, u64> {
     let mut bytes = BTreeMap::<_, u64>::new();
     for fixed @ (fragment, _) in ledger.fixed_fragments() {
         let share = plans::replica_bytes(ledger, fixed);
-        fragment.ensemble.iter().for_each(|bookie| *bytes.entry(*bookie).or_default() += share);
+        for bookie in &fragment.ensemble {
+            *bytes.entry(*bookie).or_default() += share;
+        }
     }
     bytes
 }

@@ -30,6 +30,8 @@ impl Repairs {
             let mut awaiting = self.awaiting_recovery.lock().clone();
             awaiting.extend(awaiting_end.borrow().iter());
             failed_at.retain(|ledger, _| awaiting.contains(ledger));
+
+            // The grace period of a ledger starts again unless every round finds the ledger abandoned.
             let asked = stream::iter(awaiting).map(|ledger| async move {
                 matches!(self.is_abandoned(ledger).await, Ok(true)).then_some(ledger)
             });
@@ -38,12 +40,15 @@ impl Repairs {
             let now = Instant::now();
             let since = |ledger| (ledger, abandoned_since.get(&ledger).copied().unwrap_or(now));
             abandoned_since = found.into_iter().map(since).collect();
+
             let due = abandoned_since.iter().filter(|(_, since)| now - **since >= GRACE);
             let mut due: Vec<_> = due.map(|(ledger, _)| *ledger).collect();
             // Recoveries that have failed take turns behind the others, a few in each round.
             due.sort_by_key(|ledger| failed_at.get(ledger));
-            due.truncate(due.partition_point(|it| !failed_at.contains_key(it)) + LEDGERS_MAX);
-            let failed = stream::iter(due).map(|ledger| async move {
+            let untried_count = due.partition_point(|ledger| !failed_at.contains_key(ledger));
+            due.truncate(untried_count + LEDGERS_MAX);
+
+            let recoveries = stream::iter(due).map(|ledger| async move {
                 tracing::info!(%ledger, "recovering an under-replicated ledger that has no writer");
                 let recovered = self.planner.client.recover_ledger(ledger).await;
                 self.has_recovered.fetch_or(recovered.is_ok(), Ordering::Relaxed);
@@ -51,9 +56,9 @@ impl Repairs {
                 tracing::warn!(%ledger, %error, "recovery failed, retrying");
                 Some((ledger, Instant::now()))
             });
-            failed_at.extend(
-                failed.buffer_unordered(LEDGERS_MAX).filter_map(ready).collect::<Vec<_>>().await,
-            );
+            let failures: Vec<_> =
+                recoveries.buffer_unordered(LEDGERS_MAX).filter_map(ready).collect().await;
+            failed_at.extend(failures);
         }
     }
 

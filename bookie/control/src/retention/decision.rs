@@ -54,13 +54,17 @@ pub(crate) fn decide(state: LogState<'_>) -> Vec<Action> {
         // needed.
         return Vec::new();
     }
+
     let last_count = last.and_then(LedgerMetadata::entry_count);
     let trims = delete_before > log.first() && !is_paused;
     // We ignore a roll request for a ledger beyond the last segment: it was made after we read the log.
     let roll = roll.filter(|ledger| *ledger <= log.last().ledger.get());
     let must_end = roll.is_some() && roll == last.map(|last| last.ledger.get());
+
     let mut actions = Vec::new();
-    if trims && delete_before > log.last().first || must_end && last_count > Some(0) {
+    let trims_last_segment = trims && delete_before > log.last().first;
+    let is_closed_with_records = last_count.is_some_and(|count| count > 0);
+    if trims_last_segment || (must_end && is_closed_with_records) {
         actions.push(Action::EndSegment);
     }
     if trims {
@@ -72,15 +76,13 @@ pub(crate) fn decide(state: LogState<'_>) -> Vec<Action> {
     if roll.is_some() && (!must_end || last_count == Some(0)) {
         actions.push(Action::RemoveRollRequest);
     }
-    let grace = match must_end {
-        true => Some(GRACE_MIN),
-        false => policy.map(|policy| policy.segment_limits().age.unwrap_or(GRACE_MAX)),
-    };
-    if let Some(grace) = grace.filter(|_| last.is_some() && last_count.is_none()) {
-        actions.push(Action::Recover {
-            grace: grace.clamp(GRACE_MIN, GRACE_MAX),
-            even_if_empty: must_end,
-        });
+
+    let is_open = last.is_some() && last_count.is_none();
+    if is_open && must_end {
+        actions.push(Action::Recover { grace: GRACE_MIN, even_if_empty: true });
+    } else if is_open && let Some(policy) = policy {
+        let grace = policy.segment_limits().age.unwrap_or(GRACE_MAX).clamp(GRACE_MIN, GRACE_MAX);
+        actions.push(Action::Recover { grace, even_if_empty: false });
     }
     actions
 }

@@ -135,7 +135,11 @@ impl Enforcer {
         let until = Instant::now() + ROUND_INTERVAL;
         while let Ok(update) = timeout_at(until, self.changes.next()).await {
             match update {
-                Ok(Update::Snapshot(())) => (self.sweep_at, self.full_at) = (until, until),
+                Ok(Update::Snapshot(())) => {
+                    // Changes may have been missed, so this round visits all logs.
+                    self.sweep_at = until;
+                    self.full_at = until;
+                }
                 Ok(Update::Changes(names)) => self.due.extend(names),
                 Err(error) => tracing::warn!(%error, "failed to watch logs, retrying"),
             }
@@ -149,8 +153,8 @@ impl Enforcer {
         let catalog = self.client.catalog();
         let policies = catalog.logs_with(Kind::Retention).await?;
         self.due.extend(policies.into_iter().map(|(name, _)| name));
-        self.due
-            .extend(mem::take(&mut self.unfinished).into_iter().chain(self.held.keys().cloned()));
+        self.due.extend(mem::take(&mut self.unfinished));
+        self.due.extend(self.held.keys().cloned());
         if Instant::now() >= self.full_at {
             self.due.append(&mut catalog.logs_to_visit().await?);
             self.full_at = Instant::now() + FULL_INTERVAL;
@@ -165,10 +169,10 @@ impl Enforcer {
         let visits: Vec<_> =
             stream::iter(reads.collect::<Vec<_>>()).buffered(VISITS_MAX).collect().await;
         // The clocks are read after the logs, so that the segments were closed before these times.
-        let clocks = match visits.iter().flatten().flatten().any(Visit::needs_clocks) {
-            true => read_clocks(client, roster).await,
-            false => None,
-        };
+        let needs_clocks =
+            visits.iter().any(|read| matches!(read, Ok(Some(visit)) if visit.needs_clocks()));
+        let clocks = if needs_clocks { read_clocks(client, roster).await } else { None };
+
         let act = |visit: Result<Option<Visit>, Error>| async move {
             match visit? {
                 Some(visit) => visit.act(roster, clocks).await,
@@ -222,11 +226,15 @@ impl Enforcer {
         if is_unfinished || abandoned.is_some() {
             self.unfinished.insert(log.to_owned());
         }
+
         let before = self.abandoned.remove(log);
         let Some((cleanup, grace)) = abandoned else { return };
         let (Cleanup::Recover(last) | Cleanup::FinishDeletion { last, .. }) = cleanup;
-        let before = before.filter(|it| it.last == last);
-        let (since, tries) = before.map_or_else(|| (Instant::now(), 0), |it| (it.since, it.tries));
+        // The grace period starts again if the log has another last segment now.
+        let (since, tries) = match before {
+            Some(before) if before.last == last => (before.since, before.tries),
+            _ => (Instant::now(), 0),
+        };
         let due = (since.elapsed() >= grace).then_some(cleanup);
         self.abandoned.insert(log.to_owned(), Abandoned { last, since, tries, due });
     }
@@ -234,14 +242,21 @@ impl Enforcer {
 
 /// Returns some of the due cleanups, those with the fewest tries first. So cleanups that keep failing delay no other.
 fn take_turns(abandoned: &mut BTreeMap<String, Abandoned>, count: usize) -> Vec<(String, Cleanup)> {
-    let due = abandoned.iter_mut().filter_map(|(log, it)| Some((log, it.due.take()?, it)));
-    let mut due = Vec::from_iter(due);
-    due.sort_by_key(|(.., it)| it.tries);
-    let begin = |(log, cleanup, it): (&String, _, &mut Abandoned)| {
-        (it.since, it.tries) = (Instant::now(), it.tries.saturating_add(1));
-        (log.clone(), cleanup)
-    };
-    due.into_iter().take(count).map(begin).collect()
+    let mut due = Vec::new();
+    for (log, state) in abandoned {
+        if let Some(cleanup) = state.due.take() {
+            due.push((log, cleanup, state));
+        }
+    }
+    due.sort_by_key(|(_, _, state)| state.tries);
+
+    let mut chosen = Vec::new();
+    for (log, cleanup, state) in due.into_iter().take(count) {
+        state.since = Instant::now();
+        state.tries = state.tries.saturating_add(1);
+        chosen.push((log.clone(), cleanup));
+    }
+    chosen
 }
 
 /// Returns the range of the bookies' clocks; none if too few have responded.

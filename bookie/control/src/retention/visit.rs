@@ -61,7 +61,7 @@ impl Visit {
     }
 
     pub(super) fn needs_clocks(&self) -> bool {
-        self.segments.needs_times() || self.has_age_limit() && !self.segments.times.is_empty()
+        self.segments.needs_times() || (self.has_age_limit() && !self.segments.times.is_empty())
     }
 
     fn has_age_limit(&self) -> bool {
@@ -77,12 +77,21 @@ impl Visit {
         let known = &self.segments.log.value;
         let id = known.id;
         let is_active = !known.deleting && known.restored.is_none();
-        let obstacle = match self.policy.is_some() && known.restored.is_some() {
-            true => Some("the log has not been taken over since it or the metastore was restored"),
-            false => (self.has_age_limit() && self.needs_clocks() && clocks.is_none())
-                .then_some("too few bookies report their clocks; restart those that are down"),
+        let obstacle = if self.policy.is_some() && known.restored.is_some() {
+            Some("the log has not been taken over since it or the metastore was restored")
+        } else if self.has_age_limit() && self.needs_clocks() && clocks.is_none() {
+            Some("too few bookies report their clocks; restart those that are down")
+        } else {
+            None
         };
-        let recorded = self.record_close_times(clocks.filter(|_| is_active)).await;
+
+        // A failure to record the close times does not prevent the actions. It is returned after them.
+        let recorded = match clocks {
+            Some(clocks) if is_active && self.segments.needs_times() => {
+                self.record_close_times(clocks).await
+            }
+            _ => Ok(()),
+        };
         let mut tries = 1;
         let mut findings = loop {
             match self.decide_and_act(roster, clocks).await {
@@ -92,13 +101,15 @@ impl Visit {
             self.policy = self.client.catalog().retention(self.log.name(), id).await?;
         };
         recorded?;
+
         findings.is_unfinished = is_active && (self.segments.needs_times() || self.roll.is_some());
-        findings.obstacle = obstacle.map(str::to_owned).or(findings.obstacle);
+        if let Some(obstacle) = obstacle {
+            findings.obstacle = Some(obstacle.to_owned());
+        }
         Ok(findings)
     }
 
-    async fn record_close_times(&mut self, clocks: Option<Clocks>) -> Result<(), Error> {
-        let Some(clocks) = clocks.filter(|_| self.segments.needs_times()) else { return Ok(()) };
+    async fn record_close_times(&mut self, clocks: Clocks) -> Result<(), Error> {
         let catalog = self.client.catalog();
         let segments = &mut self.segments;
         let from = catalog.begin_close_times().await?;
@@ -116,15 +127,19 @@ impl Visit {
         let policy = self.policy.as_ref().map(|stored| &stored.policy);
         let mut findings = Findings::default();
         let mut delete_before = log.first();
-        if let Some(policy) = policy.filter(|_| !log.deleting && log.restored.is_none()) {
+        if let Some(policy) = policy
+            && !log.deleting
+            && log.restored.is_none()
+        {
             // The cursors and the pause are read after the policy. The trim is conditional on the policy's version,
             // which a rewind of a cursor and a restore both change.
             let expiry = self.segments.expiry(&self.log, policy, clocks).await?;
             delete_before = expiry.delete_before;
-            let archiver = policy.limits().archiver.filter(|_| expiry.waits_for_archiver);
+            let archiver = if expiry.waits_for_archiver { policy.limits().archiver } else { None };
             findings.obstacle = archive_obstacle(expiry.held_by.as_deref(), archiver);
             findings.held_by = expiry.held_by;
         }
+
         let is_paused =
             delete_before > log.first() && self.client.catalog().is_retention_paused().await?;
         let last = self.segments.last.as_ref().map(|last| &last.value);
@@ -192,19 +207,22 @@ impl Visit {
 /// Says why expired records wait for an archive, if they do. `archiver` is the archiver that the policy names, if it
 /// has not copied these records yet.
 fn archive_obstacle(held_by: Option<&str>, archiver: Option<&str>) -> Option<String> {
-    Some(match (held_by.filter(|cursor| is_archive_cursor(cursor)), archiver) {
-        (Some(cursor), _) => format!(
+    if let Some(cursor) = held_by
+        && is_archive_cursor(cursor)
+    {
+        return Some(format!(
             "the cursor {cursor} keeps expired records that are not in its archive, so the disks can fill up; check \
              that `inkfast archive copy` runs for that archive, or if a single copy or an earlier `archive init` has \
              left the cursor, run `{command}`",
             command = CommandLine::new("log cursors").arg("LOG").option("--delete", cursor)
-        ),
-        (None, archiver) => format!(
-            "the client {:?} has not archived the expired records, so the disks can fill up; check that `inkfast \
-             archive copy` runs with that certificate, and with a pattern for the log",
-            archiver?
-        ),
-    })
+        ));
+    }
+
+    let archiver = archiver?;
+    Some(format!(
+        "the client {archiver:?} has not archived the expired records, so the disks can fill up; check that `inkfast \
+         archive copy` runs with that certificate, and with a pattern for the log"
+    ))
 }
 
 impl Cleanup {

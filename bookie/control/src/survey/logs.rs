@@ -79,7 +79,7 @@ pub struct CursorStats {
 pub(super) fn cursors(logs: &Logs, ledgers: &Ledgers) -> Vec<CursorStats> {
     let mut all = Vec::new();
     for (name, log) in logs.iter().filter(|(name, _)| !logs.cursors(name).is_empty()) {
-        let positions = positions(logs, (name, log), ledgers);
+        let positions = positions(logs, name, log, ledgers);
         all.extend(logs.cursors(name).iter().map(|(cursor, position)| CursorStats {
             log: name.to_owned(),
             cursor: cursor.clone(),
@@ -93,12 +93,9 @@ pub(super) fn cursors(logs: &Logs, ledgers: &Ledgers) -> Vec<CursorStats> {
 }
 
 /// Returns the positions of a log, unless no bookie has reported its end.
-fn positions(
-    logs: &Logs,
-    (name, log): (&str, &LogMetadata),
-    ledgers: &Ledgers,
-) -> Option<Positions> {
-    logs.positions(name, ledgers.get(&log.last().ledger)?.size?.confirmed)
+fn positions(logs: &Logs, name: &str, log: &LogMetadata, ledgers: &Ledgers) -> Option<Positions> {
+    let last = ledgers.get(&log.last().ledger)?;
+    logs.positions(name, last.size?.confirmed)
 }
 
 /// Returns the figures of all logs, sorted by name.
@@ -106,35 +103,42 @@ pub(super) fn summarize(logs: &Logs, ledgers: &Ledgers, health: &Health) -> Vec<
     // We sum the rates over the ledgers, not over each log's segments, to include a segment that began after its log
     // was read.
     let mut rates = HashMap::new();
-    for (log, rate) in ledgers.values().filter_map(|it| Some((it.log.as_deref()?, it.rate))) {
+    for ledger in ledgers.values() {
+        let Some(log) = ledger.log.as_deref() else { continue };
         let sum = rates.entry(log).or_insert_with(|| Some(Rate::default()));
-        *sum = Rate::sum([*sum, rate].into_iter());
+        *sum = Rate::sum([*sum, ledger.rate].into_iter());
     }
     let down: HashSet<_> =
         health.bookies.iter().filter(|it| it.is_down()).map(|it| it.id).collect();
     let is_unavailable = |id: &LedgerId| {
         ledgers.get(id).is_some_and(|it| it.bookies().all(|bookie| down.contains(&bookie)))
     };
+
     let stats = |(name, log): (&str, &LogMetadata)| {
         let ids = || log.segments.iter().map(|segment| segment.ledger);
-        let add = |sum: u64, ledger: &Ledger| Some(sum.saturating_add(ledger.size?.bytes));
+        // The total is unknown if the size of one segment is.
+        let bytes = ids()
+            .filter_map(|id| ledgers.get(&id))
+            .try_fold(0, |sum: u64, ledger: &Ledger| Some(sum.saturating_add(ledger.size?.bytes)));
         let under_replicated = || ids().filter(|id| health.under_replicated.contains_key(id));
         let last = ledgers.get(&log.last().ledger);
-        let (positions, rate) =
-            (positions(logs, (name, log), ledgers), rates.get(name).copied().flatten());
+        let rate = rates.get(name).copied().flatten();
+
+        let positions = positions(logs, name, log, ledgers);
         let next = positions.as_ref().map(|it| it.end);
         let lag = |position: Option<u64>| Some(next?.saturating_sub(position?));
         let records_from =
             |position: Option<u64>| Some(positions.as_ref()?.records_from(position?));
-        let (cursor, archived) =
-            (logs.cursors(name).iter().map(|it| it.1).min(), logs.archived_before(name));
+        let cursor = logs.cursors(name).iter().map(|(_, position)| *position).min();
+        let archived = logs.archived_before(name);
+
         LogStats {
             first: log.first(),
             next,
             records: records_from(Some(0)),
             records_behind: records_from(cursor),
             unarchived_records: records_from(archived),
-            bytes: ids().filter_map(|id| ledgers.get(&id)).try_fold(0, add),
+            bytes,
             segments: log.segments.len(),
             records_per_second: rate.map(|rate| rate.records),
             bytes_per_second: rate.map(|rate| rate.bytes),

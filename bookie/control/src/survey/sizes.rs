@@ -23,6 +23,7 @@ pub(super) async fn read(
     previous: Option<&Ledgers>,
 ) {
     let is_up = |bookie: &_| health.bookies.get(*bookie).is_some_and(|it| !it.is_down());
+    // Set the sizes that are known without a request, and keep the other ledgers in `open`.
     open.retain(|open| {
         let Some(ledger) = ledgers.get_mut(&open.id) else { return false };
         let Some(end) = health.open_ends.get(&open.id) else { return false };
@@ -30,16 +31,21 @@ pub(super) async fn read(
         ledger.earlier_bytes = before.map_or(0, Ledger::bytes_min);
         let is_current = |size: &Size| size.entries == end.get() && size.confirmed == end.get();
         let is_empty = *end == EntryId::FIRST && open.fragment.ensemble.iter().any(is_up);
-        ledger.size = before
-            .and_then(|it| it.size)
-            .filter(is_current)
-            .or_else(|| is_empty.then(Size::default));
+        ledger.size = match before.and_then(|before| before.size) {
+            Some(size) if is_current(&size) => Some(size),
+            _ if is_empty => Some(Size::default()),
+            _ => None,
+        };
         ledger.size.is_none()
     });
+
     let down = health.bookies.iter().filter(|it| it.is_down()).map(|it| it.id);
     let query = EndQuery::new(client, down.collect());
     let began = Instant::now();
-    for batch in open.chunks(BATCH_LEDGERS).take_while(|_| began.elapsed() < ASKING_MAX) {
+    for batch in open.chunks(BATCH_LEDGERS) {
+        if began.elapsed() >= ASKING_MAX {
+            break;
+        }
         for (id, end) in query.ends(batch).await {
             ledgers.entry(id).and_modify(|ledger| ledger.size = Some(end.size));
         }

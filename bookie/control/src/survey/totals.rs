@@ -37,17 +37,21 @@ impl Totals {
         logs: &[LogStats],
         rate: Option<Rate>,
     ) -> Self {
-        let (mut stored_bytes, mut missing_bytes, mut is_partial) = (HashMap::new(), 0, false);
+        let mut stored_bytes = HashMap::new();
+        let mut missing_bytes = 0;
+        let mut is_partial = false;
         for (id, ledger) in ledgers {
-            ledger
-                .bookies()
-                .for_each(|it| *stored_bytes.entry(it).or_default() += ledger.bytes_on(it));
+            for bookie in ledger.bookies() {
+                *stored_bytes.entry(bookie).or_default() += ledger.bytes_on(bookie);
+            }
             for bookie in health.under_replicated.get(id).into_iter().flatten() {
                 missing_bytes += ledger.bytes_on(*bookie);
                 is_partial |= ledger.size.is_none();
             }
         }
-        let count = |of: fn(&LogStats) -> usize| logs.iter().filter(|it| of(it) > 0).count();
+        let under_replicated_bytes =
+            if is_partial && missing_bytes == 0 { None } else { Some(missing_bytes) };
+
         let speed = |log: &LogStats| log.records_per_second.unwrap_or(-1.0);
         let mut busiest = Vec::from_iter(logs);
         busiest.sort_by(|one, other| speed(other).total_cmp(&speed(one)));
@@ -57,9 +61,12 @@ impl Totals {
             ledgers: ledgers.len(),
             records_per_second: rate.map(|rate| rate.records),
             bytes_per_second: rate.map(|rate| rate.bytes),
-            under_replicated_bytes: Some(missing_bytes).filter(|bytes| *bytes > 0 || !is_partial),
-            under_replicated_logs: count(|log| log.under_replicated_segments),
-            misplaced_logs: count(|log| log.misplaced_segments),
+            under_replicated_bytes,
+            under_replicated_logs: logs
+                .iter()
+                .filter(|log| log.under_replicated_segments > 0)
+                .count(),
+            misplaced_logs: logs.iter().filter(|log| log.misplaced_segments > 0).count(),
             busiest_logs: busiest.into_iter().cloned().collect(),
             stored_bytes,
         }
