@@ -101,6 +101,8 @@ impl State {
 }
 
 impl Inner {
+    /// Applies an operation, publishes its changes, and updates the deadline of a lease that it grants or ends. The
+    /// outer error is a storage error, and the inner result is the response.
     fn apply(&mut self, operation: Operation) -> Result<Result<Answer, Error>, Error> {
         let ended = match &operation {
             Operation::EndLease(lease) => Some(*lease),

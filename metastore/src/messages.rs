@@ -171,7 +171,7 @@ pub fn decode_command(bytes: Bytes) -> Result<Command, Error> {
     let message =
         proto::Request::decode(bytes).map_err(|error| Error::bad_request(error.to_string()))?;
     let time_ms = message.time_ms;
-    match request(message)? {
+    match request_from(message)? {
         Request::Change { request, operation } => Ok(Command { request, time_ms, operation }),
         other => Err(Error::bad_request(format!("not a command: {other:?}"))),
     }
@@ -225,10 +225,12 @@ pub fn decode_request(frame: &Frame) -> Result<Request, Error> {
     if frame.kind != KIND_REQUEST {
         return Err(Error::bad_request(format!("unknown frame kind {}", frame.kind)));
     }
-    request(frame.decode().map_err(|error| Error::bad_request(error.to_string()))?)
+    let message = frame.decode().map_err(|error| Error::bad_request(error.to_string()))?;
+    request_from(message)
 }
 
-fn request(message: proto::Request) -> Result<Request, Error> {
+/// Converts a message to a request. The arms that do not return at once yield the operation of a `Request::Change`.
+fn request_from(message: proto::Request) -> Result<Request, Error> {
     let proto::Request { body, stale, request, .. } = message;
     let unknown = "unknown operation: the client may be newer than this metastore";
     let operation = match body.ok_or_else(|| Error::bad_request(unknown))? {
@@ -331,12 +333,14 @@ pub fn status_frame(report: MemberReport) -> Frame {
 
 /// Decodes the response to [`Request::Status`], or returns why it is none.
 pub(crate) fn status_from_frame(frame: Frame) -> Result<MemberReport, String> {
+    // `Answer::Status` lacks some fields of the report, so they come from the raw message. If the frame holds no
+    // status, the second decoding below returns the error.
     let message = match proto::Answer::decode(frame.body.clone()).map(|answer| answer.body) {
         Ok(Some(AnswerBody::Status(status))) => status,
         _ => proto::Status::default(),
     };
-    let status = answer_from_frame(frame)?.and_then(Answer::status);
-    let status = status.map_err(|error| error.to_string())?;
+    let answer = answer_from_frame(frame)?;
+    let status = answer.and_then(Answer::status).map_err(|error| error.to_string())?;
     let certificate = status.certificate_ends_at_ms.map(|ends_at_ms| CertificateState {
         ends_at_ms,
         renew_at_ms: message.certificate_renew_at_ms,
@@ -392,10 +396,9 @@ pub(crate) fn encode_answer(answer: Result<Answer, Error>) -> Vec<u8> {
 /// Decodes the body of an answer, or returns why it is not valid.
 pub(crate) fn decode_answer(bytes: Bytes) -> Result<Result<Answer, Error>, String> {
     let message = proto::Answer::decode(bytes).map_err(|error| error.to_string())?;
-    let answer = match message
-        .body
-        .ok_or("unknown response: the metastore may be newer than this program")?
-    {
+    let body =
+        message.body.ok_or("unknown response: the metastore may be newer than this program")?;
+    let answer = match body {
         AnswerBody::Value(value) => Answer::Value(value.entry.map(Into::into)),
         AnswerBody::Page(page) => Answer::Page(Page {
             entries: page.entries.into_iter().map(Into::into).collect(),

@@ -169,30 +169,33 @@ impl RemoteMetastore {
     #[doc(hidden)]
     pub async fn report(&self, address: &str) -> Result<MemberReport, Error> {
         check_address(address)?;
-        // The member must not decide between the clusters of several configured addresses.
+        // Choose among the clusters of the configured addresses first. Otherwise the handshake with this one member
+        // could determine the cluster.
         let _ = timeout(STATUS_TIMEOUT, self.leader.find_cluster()).await;
         let invalid = || Error::bad_request(format!("{address:?} is not a valid address"));
-        report_of(&*self.leader.members.at(address).ok_or_else(invalid)?).await
+        let member = self.leader.members.at(address).ok_or_else(invalid)?;
+        report_of(&member).await
     }
 
     /// Like [`status`](Self::status), with each member's release and readiness.
     #[doc(hidden)]
     pub async fn reports(&self) -> Vec<(String, Result<MemberReport, Error>)> {
         let mut all = Vec::<(String, Result<MemberReport, Error>)>::new();
-        // Without an answer, the errors below say more.
+        // A timeout is ignored, because the error of each member below is more informative.
         let _ = timeout(STATUS_TIMEOUT, self.leader.find_cluster()).await;
         if let Some(conflict) = &*self.leader.members.conflict.lock() {
             return vec![("all addresses".to_owned(), Err(Error::unavailable(conflict.clone())))];
         }
         for _ in 0..STATUS_ROUNDS {
-            let has_responded = |address: &str| {
+            // A member that was asked at one address may advertise another, where it need not be asked again.
+            let was_asked = |address: &str| {
                 all.iter().any(|(asked, answer)| {
                     asked == address || answer.as_ref().is_ok_and(|it| it.status.address == address)
                 })
             };
             let mut asked = JoinSet::new();
             for member in self.leader.members.all() {
-                if !has_responded(member.address()) {
+                if !was_asked(member.address()) {
                     asked.spawn(
                         async move { (member.address().to_owned(), report_of(&member).await) },
                     );
@@ -278,14 +281,15 @@ impl RemoteMetastore {
         self.get(UNUSED_KEY).await.map(|_| ())
     }
 
+    /// Validates a write, and sends it to the leader with a new request id, which its retries share.
     async fn change(&self, operation: Operation) -> Result<Answer, Error> {
         check_operation(&operation)?;
-        let request = Uuid::new_v4();
+        let id = Uuid::new_v4();
         if let Operation::Commit(transaction) = &operation {
             let key = transaction.writes.first().map(Write::key);
-            tracing::debug!(%request, key, "transaction requested");
+            tracing::debug!(request = %id, key, "transaction requested");
         }
-        let request = Request::Change { request, operation };
+        let request = Request::Change { request: id, operation };
         self.leader.ask(&self.window, request, self.timeout.min(WRITE_TIMEOUT_MAX)).await
     }
 
@@ -354,9 +358,10 @@ impl Metastore for RemoteMetastore {
 
     async fn cluster(&self) -> Result<Uuid, Error> {
         if self.endpoint.cluster().is_none() {
-            let is_found = timeout(self.timeout, self.leader.find_cluster()).await;
+            let search = timeout(self.timeout, self.leader.find_cluster()).await;
             let why = || self.leader.members.describe();
-            if !is_found.map_err(|_| Error::unavailable(why()))? {
+            let is_found = search.map_err(|_| Error::unavailable(why()))?;
+            if !is_found {
                 return Err(self.leader.denial().unwrap_or_else(|| Error::Refused { why: why() }));
             }
         }

@@ -7,7 +7,7 @@
 //! Two structures exist only in memory, and each member builds its own: the [`LeaseDeadlines`], and
 //! the [`ChangeFeed`] with the recent changes for watches.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -81,7 +81,9 @@ pub fn apply(
         }
         Operation::EndLease(lease) => end_lease(rows, &mut counters, lease, changes)?,
     };
-    forget(rows, &mut counters, time_ms)?;
+
+    // Store the response for retries, and queue it for its expiry.
+    forget_old_answers(rows, &mut counters, time_ms)?;
     let remembered = StoredRequest { request: request.into_bytes().to_vec().into(), time_ms };
     write(rows, &order_row(counters.next_serial), &remembered)?;
     counters.next_serial += 1;
@@ -112,6 +114,7 @@ pub fn scan(rows: &impl Rows, scan: &Scan) -> Result<Page, StateError> {
         if !row.starts_with(&prefix) {
             break;
         }
+        // The key follows the one byte that gives the kind of the row.
         let key = text(&row, 1)?;
         let entry = decode::<StoredKey>(&row, value)?.into_key_value(key);
         bytes += entry.key.len() + entry.value.len() + OPERATION_BYTES;
@@ -215,6 +218,7 @@ pub fn next_number(rows: &impl Rows, sequence: &str) -> Result<u64, StateError> 
 /// rows differ between members of different releases.
 type Outcome = Result<Result<Answer, Error>, StateError>;
 
+/// Applies all writes at one new revision, unless a condition does not hold or a lease is missing or full.
 fn commit(
     rows: &mut impl RowsMut,
     counters: &mut Counters,
@@ -236,7 +240,11 @@ fn commit(
                 let stored = StoredKey { version, lease: lease.map(LeaseId::get), value };
                 changes.push(put(rows, key, stored)?);
             }
-            Write::Delete { key } => changes.extend(delete(rows, key, revision)?),
+            Write::Delete { key } => {
+                if let Some(change) = delete(rows, key, revision)? {
+                    changes.push(change);
+                }
+            }
         }
     }
     Ok(Ok(Answer::Committed(revision)))
@@ -244,19 +252,22 @@ fn commit(
 
 /// Checks that the leases of all writes exist and stay within their number of keys.
 fn check_leases(rows: &impl Rows, writes: &[Write]) -> Result<Result<(), Error>, StateError> {
-    let leased = writes.iter().filter_map(|write| match write {
-        Write::Put { key, lease: Some(lease), .. } => Some((lease.get(), key)),
-        _ => None,
-    });
-    let leased = leased.collect::<BTreeSet<_>>();
-    for lease in leased.iter().map(|(lease, _)| *lease).collect::<BTreeSet<_>>() {
+    let mut written_by_lease = BTreeMap::<u64, Vec<&str>>::new();
+    for write in writes {
+        if let Write::Put { key, lease: Some(lease), .. } = write {
+            written_by_lease.entry(lease.get()).or_default().push(key);
+        }
+    }
+
+    for (lease, written) in written_by_lease {
         if lease_ttl(rows, LeaseId::new(lease))?.is_none() {
             return Ok(Err(Error::LeaseNotFound));
         }
+        // In the set, a written key that the lease already has counts only once.
         let mut keys = rows_with_prefix(rows, lease_key_row(lease, ""))?;
-        keys.extend(
-            leased.iter().filter(|(of, _)| *of == lease).map(|(_, key)| lease_key_row(lease, key)),
-        );
+        for key in written {
+            keys.insert(lease_key_row(lease, key));
+        }
         if keys.len() > LEASE_KEYS_MAX {
             return Ok(Err(Error::bad_request(format!(
                 "lease {lease} would have {} keys: the limit is {LEASE_KEYS_MAX}, grant another",
@@ -296,6 +307,7 @@ fn grant_lease(
     Ok(Ok(Answer::Granted(LeaseId::new(counters.last_lease))))
 }
 
+/// Removes a lease, and deletes its keys at one new revision. A lease without keys uses no revision.
 fn end_lease(
     rows: &mut impl RowsMut,
     counters: &mut Counters,
@@ -312,13 +324,16 @@ fn end_lease(
     }
     for row in keys {
         let key = text(&row, prefix.len())?;
-        changes.extend(delete(rows, key, Version::new(counters.revision))?);
+        if let Some(change) = delete(rows, key, Version::new(counters.revision))? {
+            changes.push(change);
+        }
     }
     rows.remove(&lease_row(lease.get()))?;
     counters.leases -= 1;
     Ok(Ok(Answer::Done))
 }
 
+/// Writes a key, and moves it from its old lease to its new one. Returns the change for watches.
 fn put(rows: &mut impl RowsMut, key: String, stored: StoredKey) -> Result<Change, StateError> {
     take_off_lease(rows, &key)?;
     if let Some(lease) = stored.lease {
@@ -337,7 +352,8 @@ fn delete(
     key: String,
     revision: Version,
 ) -> Result<Option<Change>, StateError> {
-    if !take_off_lease(rows, &key)? {
+    let exists = take_off_lease(rows, &key)?;
+    if !exists {
         return Ok(None);
     }
     rows.remove(&key_row(&key))?;
@@ -355,7 +371,11 @@ fn take_off_lease(rows: &mut impl RowsMut, key: &str) -> Result<bool, StateError
 
 /// Removes the oldest answers if their time is over. One command removes more than it adds, so the
 /// queue shrinks after a burst.
-fn forget(rows: &mut impl RowsMut, counters: &mut Counters, now_ms: u64) -> Result<(), StateError> {
+fn forget_old_answers(
+    rows: &mut impl RowsMut,
+    counters: &mut Counters,
+    now_ms: u64,
+) -> Result<(), StateError> {
     for _ in 0..FORGOTTEN_PER_COMMAND {
         let row = order_row(counters.oldest_serial);
         let Some(oldest) = read::<StoredRequest>(rows, &row)? else {

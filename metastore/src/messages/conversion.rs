@@ -154,7 +154,7 @@ impl TryFrom<proto::Status> for MemberStatus {
             log: message.log,
             applied: message.applied,
             revision: Version::new(message.revision),
-            // Earlier releases do not say it.
+            // Earlier releases report no version, which decodes as 0. They apply version 1.
             version: message.version.max(1),
             members: message.members.into_iter().map(member).collect::<Result<_, String>>()?,
             warnings: message.warnings,

@@ -48,7 +48,10 @@ impl Backup {
             None => self.receive().await?.piece()?,
         };
         self.ended = piece.is_empty();
-        Ok((!self.ended).then_some(piece))
+        if self.ended {
+            return Ok(None);
+        }
+        Ok(Some(piece))
     }
 
     async fn receive(&mut self) -> Result<Answer, Error> {

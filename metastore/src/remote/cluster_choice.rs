@@ -67,13 +67,14 @@ impl Leader {
         let started_at = Instant::now();
         let mut next_round = started_at;
         // The first claim sets the time until which the other members may respond.
-        let mut end = None;
+        let mut decide_at = None;
         loop {
             tokio::select! {
                 () = sleep_until(next_round) => {
                     for member in &members[..asked] {
                         let address = member.address().to_owned();
-                        if !choice.claims.contains_key(&address) && outstanding.insert(address) {
+                        if !choice.claims.contains_key(&address) && !outstanding.contains(&address) {
+                            outstanding.insert(address);
                             let member = member.clone();
                             let configured = choice.configured.clone();
                             asking.spawn(async move {
@@ -85,14 +86,14 @@ impl Leader {
                     next_round = Instant::now() + if asked == 1 { HEAD_START } else { probe_interval(started_at) };
                     asked = members.len();
                 }
-                () = sleep_until(end.unwrap_or(next_round)), if end.is_some() => {}
+                () = sleep_until(decide_at.unwrap_or(next_round)), if decide_at.is_some() => {}
                 Some(Ok((member, claim))) = asking.join_next() => {
                     outstanding.remove(member.address());
                     refusals.note(&member, claim.as_ref().err());
                     match claim {
                         Ok(claim) => {
-                            if end.is_none() {
-                                end = Some(Instant::now() + OTHERS_DEADLINE);
+                            if decide_at.is_none() {
+                                decide_at = Some(Instant::now() + OTHERS_DEADLINE);
                             }
                             choice.claims.insert(member.address().to_owned(), claim);
                             next_round = Instant::now();
@@ -104,7 +105,7 @@ impl Leader {
                     }
                 }
             }
-            let is_over = end.is_some_and(|end| Instant::now() >= end);
+            let is_over = decide_at.is_some_and(|at| Instant::now() >= at);
             if let Some(decision) = choice.decide(is_over) {
                 return self.settle(decision, &choice);
             }
@@ -171,15 +172,15 @@ async fn listed(
     };
     let mut listed: BTreeSet<_> = configured.intersection(members).cloned().collect();
     if listed.len() < configured.len() {
-        // Without an answer of the name server, the other members are asked.
+        // If DNS times out, the addresses stay unlisted, so the choice waits for their own responses.
         listed.extend(timeout(RESOLVE_DEADLINE, compare_names).await.unwrap_or_default());
     }
     listed
 }
 
 impl ClusterChoice {
-    /// Chooses the cluster to which most addresses belong, as soon as no further answer can matter. Returns
-    /// none before.
+    /// Chooses the cluster to which most addresses belong. Returns none until one cluster has all addresses, all
+    /// members have responded, or the wait for their responses `is_over`.
     fn decide(&self, is_over: bool) -> Option<Decision> {
         let mut counts: Vec<_> =
             self.addresses().into_iter().map(|(cluster, all)| (all.len(), cluster)).collect();
@@ -215,6 +216,7 @@ impl ClusterChoice {
         for (cluster, addresses) in clusters {
             let mut own = Vec::new();
             for address in addresses {
+                // A cluster may still list an address whose member has responded for another cluster.
                 let is_elsewhere =
                     self.claims.get(address).is_some_and(|claim| claim.cluster != cluster);
                 if !is_elsewhere {

@@ -38,6 +38,7 @@ impl Gets {
         })
     }
 
+    /// Adds a key to the newest waiting batch, or to a new one if that is full, and waits for the key's outcome.
     pub(super) async fn get(self: &Arc<Self>, key: &str) -> Outcome {
         let (caller, response) = oneshot::channel();
         let starts_batch = {
@@ -55,10 +56,12 @@ impl Gets {
         }
         match self.window.unless_stalled(self.timeout, response).await {
             Some((Ok(outcome), _)) => outcome,
-            _ => Err(Error::unavailable(self.leader.describe())),
+            Some((Err(_), _)) | None => Err(Error::unavailable(self.leader.describe())),
         }
     }
 
+    /// Waits for a slot, reads the oldest waiting batch, and responds to its callers. Stops early if all of them have
+    /// stopped waiting.
     async fn serve(self: Arc<Self>) {
         let _slot = self.window.enter().await;
         let mut batch = self.waiting.lock().pop_front().expect("each task has a batch");
@@ -89,24 +92,37 @@ impl Gets {
             match read.and_then(|answer| answer.page()) {
                 Ok(page) => {
                     self.window.note_progress();
-                    let last = page.entries.last().map(|last| &last.key);
-                    let count = keys.partition_point(|key| !page.more || Some(key) <= last);
+                    // A page that was cut short says nothing about the keys after its last entry.
+                    let covered = if page.more {
+                        match page.entries.last() {
+                            Some(last) => keys.partition_point(|key| *key <= last.key),
+                            None => 0,
+                        }
+                    } else {
+                        keys.len()
+                    };
+                    // The page has only the keys that exist, in the same order.
                     let mut found = page.entries.into_iter().peekable();
-                    let take = |key: &String| Ok(found.next_if(|it| it.key == *key));
-                    outcomes.extend(keys[..count].iter().map(take));
+                    for key in &keys[..covered] {
+                        let entry = found.next_if(|entry| entry.key == *key);
+                        outcomes.push(Ok(entry));
+                    }
                 }
                 // A member of an earlier release does not know the request.
                 Err(Error::BadRequest { .. }) => {}
                 Err(error) => return vec![Err(error); keys.len()],
             }
         }
-        let single = async |key: &String| {
+
+        // Each key that has no outcome yet gets a request of its own.
+        let remaining = &keys[outcomes.len()..];
+        let read_key = async |key: &String| {
             let request = encode_request(Request::Get { key: key.clone(), stale: false });
             let found = self.leader.read(request, self.timeout).await?.value()?;
             self.window.note_progress();
             Ok(found)
         };
-        outcomes.extend(join_all(keys[outcomes.len()..].iter().map(single)).await);
+        outcomes.extend(join_all(remaining.iter().map(read_key)).await);
         outcomes
     }
 }

@@ -136,12 +136,13 @@ impl Leader {
         let called_at = Instant::now();
         let _search = self.keep_searching();
         let mut known = self.known.subscribe();
-        let is_found = |known: &KnownLeader| match known {
+        let ends_wait = |known: &KnownLeader| match known {
             KnownLeader::Member { .. } => true,
+            // A denial from before this call does not count, because the block may have been lifted since.
             KnownLeader::Refused { denied_at } => denied_at.is_none_or(|at| at >= called_at),
             KnownLeader::Unknown | KnownLeader::NoCluster => false,
         };
-        known.wait_for(is_found).await.ok()?.member().cloned()
+        known.wait_for(ends_wait).await.ok()?.member().cloned()
     }
 
     /// Waits for an answer of the leader. Returns none if another leader is found before.
@@ -179,15 +180,16 @@ impl Leader {
             Some(address) => format!("not the leader, redirects to {address}").into(),
             None => std::borrow::Cow::from("not the leader, and no leader is known"),
         });
-        let to = to.and_then(|address| self.members.at(address));
-        let to = to.filter(|to| !Arc::ptr_eq(to, from));
+        let named = to.and_then(|address| self.members.at(address));
+        let named = named.filter(|named| !Arc::ptr_eq(named, from));
         self.known.send_if_modified(|known| {
             let term = match &*known {
                 KnownLeader::Member { member, term } if Arc::ptr_eq(member, from) => *term,
+                // Another leader was found in the meantime, so the redirect is outdated.
                 KnownLeader::Member { .. } => return false,
                 KnownLeader::Unknown | KnownLeader::NoCluster | KnownLeader::Refused { .. } => None,
             };
-            *known = match to {
+            *known = match named {
                 Some(member) => KnownLeader::Member { member, term },
                 None => KnownLeader::Unknown,
             };
@@ -220,6 +222,7 @@ impl Leader {
     /// Learns members and the leader from a member's status.
     pub(super) fn on_status(&self, status: &MemberStatus) {
         for member in &status.members {
+            // Looking up an address remembers it.
             self.members.at(&member.address);
         }
         // A known leader would end the choice of the cluster, which may be another one.
@@ -252,6 +255,7 @@ impl Leader {
             return running;
         }
 
+        // A new search forgets that the last one was given up.
         self.known.send_if_modified(|known| {
             if !known.is_refused() {
                 return false;
@@ -268,7 +272,8 @@ impl Leader {
         running
     }
 
-    /// Asks all members for their status, round after round. Determines which cluster they belong to before.
+    /// Chooses the cluster if it is not known yet. Then asks all members for their status, round after round, with at
+    /// most one outstanding probe for each.
     async fn search(self: Arc<Self>) {
         if self.members.is_settled() {
             self.begin_without_leader();
@@ -320,7 +325,8 @@ impl Leader {
     /// deny this process access. Returns whether they have.
     pub(super) fn give_up_if_refused(&self, refusals: &Refusals) -> bool {
         if let Some(why) = refusals.denial(&self.members.all()) {
-            self.end_waiting(Some(why.to_owned()), refusals.denied_at.values().min().copied());
+            let oldest_probe_at = refusals.denied_at.values().min().copied();
+            self.end_waiting(Some(why.to_owned()), oldest_probe_at);
             return true;
         }
         let refuses = |member: &Arc<Member>| {
@@ -341,6 +347,8 @@ impl Leader {
         self.end_waiting(None, None);
     }
 
+    /// Stores the reason of a denial, if any. Unless a leader is known, tells the waiting requests that the members
+    /// refuse this process.
     fn end_waiting(&self, denial: Option<String>, denied_at: Option<Instant>) {
         *self.denial.lock() = denial;
         self.known.send_if_modified(|known| {
@@ -403,8 +411,15 @@ impl Refusals {
     /// Returns the reason if a member denies this process access, and no other serves it. One denial is not
     /// enough: a member that lags may not know that a block was lifted.
     pub(super) fn denial(&self, members: &[Arc<Member>]) -> Option<&str> {
-        let errors = members.iter().map(|member| self.errors.get(member.address()));
-        errors.collect::<Option<Vec<_>>>()?.into_iter().find_map(WireError::denial)
+        let mut denial = None;
+        for member in members {
+            // A member without an error may still serve this process.
+            let error = self.errors.get(member.address())?;
+            if denial.is_none() {
+                denial = error.denial();
+            }
+        }
+        denial
     }
 }
 

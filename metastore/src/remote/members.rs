@@ -48,7 +48,8 @@ pub(super) struct Member {
 
 impl Members {
     pub(super) fn new(endpoint: &Endpoint, addresses: Vec<String>) -> Self {
-        // Several addresses may be of several clusters: the first that answers must not decide.
+        // Several addresses may belong to different clusters, so the endpoint must not adopt the cluster of the first
+        // member that responds.
         let shared = if addresses.len() > 1 { endpoint.undecided() } else { endpoint.clone() };
         let configured = addresses.into_iter().map(|address| Member::new(&shared, address));
         Self {
@@ -89,6 +90,7 @@ impl Members {
             return Some(member.clone());
         }
         let mut learned = self.learned.lock();
+        // A known member moves to the end of the list, so that it is forgotten last.
         let member = match learned.iter().position(has_address) {
             Some(known) => learned.remove(known),
             None => {
@@ -174,8 +176,10 @@ impl Member {
         deadline: Duration,
     ) -> Result<(Connection, MemberReport), WireError> {
         let end = Instant::now() + deadline;
-        let connecting = |_| self.remote.timeout_error(deadline);
-        let connection = timeout(deadline, self.connection()).await.map_err(connecting)??;
+        let Ok(connected) = timeout(deadline, self.connection()).await else {
+            return Err(self.remote.timeout_error(deadline));
+        };
+        let connection = connected?;
         let left = end.saturating_duration_since(Instant::now());
         let answer = connection.request(encode_request(Request::Status), left).await?;
         let report = status_from_frame(answer).map_err(|why| WireError::Malformed { why })?;

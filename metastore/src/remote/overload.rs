@@ -15,7 +15,8 @@ const CALM: Duration = Duration::from_secs(5);
 pub(super) struct Overload(Mutex<Option<(Backoff, Instant)>>);
 
 impl Overload {
-    /// Begins a backoff, unless one is in progress.
+    /// Begins a backoff, unless one is in progress. The delay keeps growing if the last backoff ended less than `CALM`
+    /// ago, and starts anew otherwise.
     pub(super) fn on_refusal(&self) {
         let mut state = self.0.lock();
         let now = Instant::now();

@@ -45,7 +45,8 @@ impl Relays {
         prefix: &str,
         after: Version,
     ) -> Option<RelayedWatch> {
-        let folder = &prefix[..=prefix.find('/')?];
+        let first_slash = prefix.find('/')?;
+        let folder = &prefix[..=first_slash];
         let mut relays = self.0.lock();
         let running =
             relays.get(folder).and_then(Weak::upgrade).filter(|it| it.failure.borrow().is_none());
@@ -55,8 +56,10 @@ impl Relays {
             relays.insert(folder.to_owned(), Arc::downgrade(&relay));
             relay
         });
-        // The relay may not have reached the revision yet.
-        Some(RelayedWatch { watcher: relay.feed.watch(prefix, after, after).ok()?, relay })
+        // The relay may not have reached `after` yet. Passing it as the store's revision too keeps the feed from
+        // rejecting it as a future revision.
+        let watcher = relay.feed.watch(prefix, after, after).ok()?;
+        Some(RelayedWatch { watcher, relay })
     }
 }
 
@@ -66,7 +69,8 @@ impl Relay {
         let (failed, failure) = watch::channel(None);
         let published = feed.clone();
         let task = tokio::spawn(async move {
-            failed.send_replace(Some(relay(&context, &folder, after, &published).await));
+            let error = relay(&context, &folder, after, &published).await;
+            failed.send_replace(Some(error));
         });
         Self { feed, failure, _task: AbortOnDrop(task) }
     }

@@ -1,6 +1,5 @@
 //! Sends requests, and retries them at other members.
 
-use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -62,7 +61,7 @@ impl Leader {
         request: Request,
         limit: Duration,
     ) -> Result<Answer, Error> {
-        PendingRequest::new(request, false, limit).complete_in(self, window).await?.answer
+        PendingRequest::new(request, limit).complete_in(self, window).await?.answer
     }
 
     /// Sends a read like [`ask`](Self::ask). The caller has a slot.
@@ -86,7 +85,7 @@ impl Leader {
         request: Request,
         limit: Duration,
     ) -> Result<Answer, Error> {
-        let pending = PendingRequest::new(request, false, limit);
+        let pending = PendingRequest::new(request, limit);
         PendingRequest { is_urgent: true, ..pending }.complete(self, limit).await?.answer
     }
 
@@ -97,7 +96,7 @@ impl Leader {
         request: Request,
         limit: Duration,
     ) -> Result<OpenedStream, Error> {
-        let pending = PendingRequest::new(request, true, limit);
+        let pending = PendingRequest { keeps_stream: true, ..PendingRequest::new(request, limit) };
         let Reply { answer, stream, connection, member } =
             pending.complete_in(self, window).await?;
         let stream = stream.expect("the request keeps its stream");
@@ -133,8 +132,14 @@ impl Leader {
             let mut refusals = Refusals::default();
             for member in self.preferred_first() {
                 match member.request(frame.clone(), deadline).await {
-                    Ok(Err(Error::Unavailable { why })) => member.note(why),
-                    Ok(Err(refused @ Error::NotLeader { .. })) => member.note(refused.to_string()),
+                    Ok(Err(Error::Unavailable { why })) => {
+                        member.note(why);
+                        only_refused = false;
+                    }
+                    Ok(Err(error @ Error::NotLeader { .. })) => {
+                        member.note(error.to_string());
+                        only_refused = false;
+                    }
                     Ok(answer) => {
                         *self.members.preferred.lock() = Some(member);
                         return Some(answer);
@@ -142,16 +147,16 @@ impl Leader {
                     Err(error) => {
                         member.note(error.to_string());
                         refusals.note(&member, Some(&error));
-                        if is_refusal(&error) {
-                            continue;
+                        if !is_refusal(&error) {
+                            only_refused = false;
                         }
                     }
                 }
-                only_refused = false;
             }
             if let Some(why) = refusals.denial(&self.members.all()) {
                 return Some(Err(Error::denied(why)));
             }
+            // Refusals for a short time are normal during a certificate rotation.
             if only_refused && (started.elapsed() >= REFUSALS_MAX || self.members.all().is_empty())
             {
                 return None;
@@ -161,6 +166,7 @@ impl Leader {
         }
     }
 
+    /// Returns all members, with the preferred one moved to the front, or the leader if none is preferred.
     fn preferred_first(&self) -> Vec<Arc<Member>> {
         let mut all = self.members.all();
         let preferred = self.members.preferred.lock().clone();
@@ -174,9 +180,9 @@ impl Leader {
 }
 
 impl PendingRequest {
-    fn new(request: Request, keeps_stream: bool, timeout: Duration) -> Self {
+    fn new(request: Request, timeout: Duration) -> Self {
         let changes = request.changes();
-        Self { keeps_stream, changes, ..Self::of_read(encode_request(request), timeout) }
+        Self { changes, ..Self::of_read(encode_request(request), timeout) }
     }
 
     const fn of_read(frame: Frame, timeout: Duration) -> Self {
@@ -202,8 +208,9 @@ impl PendingRequest {
         let limit = self.timeout;
         let mut task = AbortOnDrop(tokio::spawn(async move {
             let entered = window.enter_within(limit).await;
-            let (_slot, used) = entered.ok_or_else(|| Error::unavailable(leader.describe()))?;
-            let reply = self.complete(&leader, limit - used).await?;
+            let (_slot, time_used) =
+                entered.ok_or_else(|| Error::unavailable(leader.describe()))?;
+            let reply = self.complete(&leader, limit - time_used).await?;
             window.note_progress();
             Ok(reply)
         }));
@@ -228,11 +235,10 @@ impl PendingRequest {
             Err(_) => None,
         };
         let why = leader.describe();
-        Err(if self.may_be_applied {
-            Error::TimedOut { timeout: limit, why }
-        } else {
-            denial.unwrap_or(Error::Unavailable { why })
-        })
+        if self.may_be_applied {
+            return Err(Error::TimedOut { timeout: limit, why });
+        }
+        Err(denial.unwrap_or(Error::Unavailable { why }))
     }
 
     /// Sends the request to the known leader until there is an answer. Returns none if it is useless
@@ -262,18 +268,22 @@ impl PendingRequest {
         None
     }
 
+    /// Makes one attempt: sends the request to a member, and decodes the response. Keeps `may_be_applied` up to date,
+    /// even if the attempt is cancelled.
     async fn exchange(
         &mut self,
         leader: &Leader,
         member: &Arc<Member>,
     ) -> Result<Reply, WireError> {
         self.connection = None;
-        // A new connection would be closed after the handshake, and leave the outcome of a write unknown.
+        // A member that has denied us access would close a new connection after the handshake, which would leave the
+        // outcome of a write unknown.
         member.check_not_denied()?;
         let connection = self.connection.insert(member.connection().await?);
 
         // From here on only an answer proves that the write was not applied.
-        let was_in_doubt = mem::replace(&mut self.may_be_applied, self.changes);
+        let was_in_doubt = self.may_be_applied;
+        self.may_be_applied = self.changes;
         let (frame, stream) = if self.keeps_stream {
             let mut stream = connection.open_stream().await?;
             stream.sender.send(&self.frame).await?;
@@ -298,6 +308,7 @@ impl PendingRequest {
         if is_busy {
             leader.overload.on_refusal();
         }
+        // These two responses prove that this attempt wrote nothing, but say nothing about earlier attempts.
         if is_busy || matches!(answer, Err(Error::NotLeader { .. })) {
             self.may_be_applied = was_in_doubt;
         }

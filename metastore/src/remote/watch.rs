@@ -153,10 +153,13 @@ impl RemoteWatch {
             self.state = State::Opening(AbortOnDrop(task));
         }
         if let State::Opening(task) = &mut self.state {
-            let opened = (&mut task.0).await;
+            let joined = (&mut task.0).await;
+            // If one of the next steps fails, the next call starts a new task.
             self.state = State::Closed;
-            let opened =
-                opened.map_err(|_| Error::unavailable("the runtime is shutting down"))??;
+            let Ok(outcome) = joined else {
+                return Err(Error::unavailable("the runtime is shutting down"));
+            };
+            let opened = outcome?;
             opened.answer.clone().done()?;
             self.state = State::Open(Box::new(OpenWatch { opened, deadline: None }));
         }
@@ -169,6 +172,7 @@ impl RemoteWatch {
 
 #[async_trait]
 impl ChangeSource for RemoteWatch {
+    /// Waits for a batch that has changes. After a temporary failure or a failover, reopens the watch from `seen`.
     async fn next(&mut self) -> Result<Vec<Change>, Error> {
         let mut backoff = BACKOFF;
         loop {
@@ -221,16 +225,19 @@ impl OpenWatch {
             None => {
                 let deadline = Instant::now() + PROGRESS_INTERVAL + PROGRESS_MARGIN;
                 let more = encode_request(Request::More);
-                timeout_at(deadline, stream.sender.send(&more)).await.map_err(|_| late())??;
-                *self.deadline.insert(deadline)
+                let sent =
+                    timeout_at(deadline, stream.sender.send(&more)).await.map_err(|_| late())?;
+                sent?;
+                self.deadline = Some(deadline);
+                deadline
             }
         };
-        let answer = timeout_at(deadline, stream.receiver.next()).await.map_err(|_| late())?;
+        let received = timeout_at(deadline, stream.receiver.next()).await.map_err(|_| late())?;
         self.deadline = None;
-        let closed = || WireError::Lost { why: "the member closed the watch".into() };
-        let answer = answer_from_frame(answer?.ok_or_else(closed)?);
-        answer
-            .map(|answer| answer.and_then(Answer::changes))
-            .map_err(|why| WireError::Malformed { why })
+        let Some(frame) = received? else {
+            return Err(WireError::Lost { why: "the member closed the watch".into() });
+        };
+        let answer = answer_from_frame(frame).map_err(|why| WireError::Malformed { why })?;
+        Ok(answer.and_then(Answer::changes))
     }
 }

@@ -127,6 +127,7 @@ impl ChangeFeed {
         let latest = state.latest;
         for watcher in state.watchers.values_mut() {
             let seen = watcher.after.max(latest);
+            // A pending revision that is compacted makes the watcher's next read fail.
             if watcher.pending.is_none() && seen < revision {
                 watcher.pending = Some(Version::new(seen.get() + 1));
             }
@@ -180,8 +181,8 @@ impl State {
     fn wake(&mut self, change: &Change) {
         for (length, prefixes) in self.by_prefix.range(..=change.key.len()) {
             let watchers = change.key.get(..*length).and_then(|prefix| prefixes.get(prefix));
-            for watcher in watchers.into_iter().flatten() {
-                if let Some(watcher) = self.watchers.get_mut(watcher)
+            for id in watchers.into_iter().flatten() {
+                if let Some(watcher) = self.watchers.get_mut(id)
                     && watcher.pending.is_none()
                     && watcher.after < change.revision
                 {
@@ -192,6 +193,7 @@ impl State {
         }
     }
 
+    /// Appends a change to the recent ones, which are grouped by revision.
     fn remember(&mut self, change: Change) {
         let bytes = change_bytes(&change);
         self.recent_changes += 1;
@@ -261,7 +263,8 @@ impl State {
         }
     }
 
-    fn end(&mut self, id: WatcherId, prefix: &str) {
+    /// Removes a watcher, and the entries of `by_prefix` that become empty.
+    fn unregister(&mut self, id: WatcherId, prefix: &str) {
         self.watchers.remove(&id);
         if let Some(same_length) = self.by_prefix.get_mut(&prefix.len()) {
             if let Some(same) = same_length.get_mut(prefix) {
@@ -326,7 +329,7 @@ impl Watcher {
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        self.feed.0.lock().end(self.id, &self.prefix);
+        self.feed.0.lock().unregister(self.id, &self.prefix);
     }
 }
 

@@ -57,15 +57,17 @@ impl LeaseDeadlines {
 
     /// Like [`update`](Self::update), with what was read from the state.
     pub fn set(&mut self, id: LeaseId, terms: Option<LeaseTerms>, now: Instant) {
-        let holds = self.end(id).map_or(0, |lease| lease.holds);
+        let holds = self.remove(id).map_or(0, |lease| lease.holds);
         if let Some(terms) = terms {
-            self.begin(id, Lease { terms, deadline: now, holds }, now);
+            self.insert_renewed(id, Lease { terms, deadline: now, holds }, now);
         }
     }
 
     /// Renews a lease for its full TTL. Returns false if it does not exist.
     pub fn keep_alive(&mut self, id: LeaseId, now: Instant) -> bool {
-        self.end(id).map(|lease| self.begin(id, lease, now)).is_some()
+        let Some(lease) = self.remove(id) else { return false };
+        self.insert_renewed(id, lease, now);
+        true
     }
 
     /// Keeps a lease from expiring until it is [released](Self::release). Returns false if it does not exist, or
@@ -84,8 +86,8 @@ impl LeaseDeadlines {
 
     /// Ends a [hold](Self::hold), and renews the lease for its full TTL.
     pub fn release(&mut self, id: LeaseId, now: Instant) {
-        if let Some(lease) = self.end(id) {
-            self.begin(id, Lease { holds: lease.holds.saturating_sub(1), ..lease }, now);
+        if let Some(lease) = self.remove(id) {
+            self.insert_renewed(id, Lease { holds: lease.holds.saturating_sub(1), ..lease }, now);
         }
     }
 
@@ -93,7 +95,7 @@ impl LeaseDeadlines {
     pub fn restart(&mut self, now: Instant) {
         self.by_deadline.clear();
         for (id, lease) in std::mem::take(&mut self.by_lease) {
-            self.begin(id, lease, now);
+            self.insert_renewed(id, lease, now);
         }
     }
 
@@ -103,18 +105,18 @@ impl LeaseDeadlines {
         let expired: Vec<_> =
             due.map(|(_, id)| *id).filter(|id| self.by_lease[id].holds == 0).collect();
         for id in &expired {
-            self.end(*id);
+            self.remove(*id);
         }
         expired
     }
 
-    fn begin(&mut self, id: LeaseId, lease: Lease, now: Instant) {
+    fn insert_renewed(&mut self, id: LeaseId, lease: Lease, now: Instant) {
         let deadline = now + lease.terms.ttl;
         self.by_lease.insert(id, Lease { deadline, ..lease });
         self.by_deadline.insert((deadline, id));
     }
 
-    fn end(&mut self, id: LeaseId) -> Option<Lease> {
+    fn remove(&mut self, id: LeaseId) -> Option<Lease> {
         let lease = self.by_lease.remove(&id)?;
         self.by_deadline.remove(&(lease.deadline, id));
         Some(lease)
