@@ -208,7 +208,8 @@ pub fn read_backup(file: &Path, sequence: &str) -> Result<(BackupSummary, Backup
     if file.is_dir() {
         let summary = with_whole_log(file, |cluster, rows, meta| {
             contents.add(rows, sequence)?;
-            summary(cluster, header(cluster, meta)?.1, rows, Totals::default())
+            let (_, last) = header(cluster, meta)?;
+            summary(cluster, last, rows, Totals::default())
         });
         return Ok((summary?, contents));
     }
@@ -233,7 +234,8 @@ fn back_up(dir: &Path, path: &Path) -> Result<BackupSummary, Error> {
     with_whole_log(dir, |cluster, rows, meta| write_file(path, cluster, rows, meta))
 }
 
-/// Shows the state of a stopped member as it would be after all entries of its log.
+/// Calls `visit` with the cluster id and the state of a stopped member as it would be after all entries of its log. The
+/// entries are applied in a transaction that is aborted, so the stored state does not change.
 fn with_whole_log(
     dir: &Path,
     visit: impl FnOnce(Uuid, &StateWriter<'_>, &SnapshotMeta) -> Result<BackupSummary, Error>,
@@ -243,8 +245,9 @@ fn with_whole_log(
     let database = open_state(&*disk, &recovered)?;
     let transaction = database.begin_write().map_err(state_error)?;
     let summary = state_store::change(&transaction, |rows, meta| {
-        let next = meta.last_log_id.map_or(0, |last| last.index + 1).max(recovered.entries.start);
-        for index in next..recovered.entries.end {
+        let first_unapplied = meta.last_log_id.map_or(0, |last| last.index + 1);
+        let start = first_unapplied.max(recovered.entries.start);
+        for index in start..recovered.entries.end {
             for entry in log.read(index..=index, usize::MAX)?.entries {
                 // The response is not needed: no client waits for it.
                 let _ = apply_entry(rows, meta, entry, &mut Vec::new())?;
@@ -256,6 +259,7 @@ fn with_whole_log(
     summary
 }
 
+/// Writes the rows to a new backup file, and makes it durable. Removes the file if that fails.
 fn write_file(
     path: &Path,
     cluster: Uuid,
@@ -273,11 +277,9 @@ fn write_file(
         while let Some(chunk) = chunks.next(rows)? {
             file.write_all(&record(&chunk)).map_err(failed)?;
         }
-        file.into_inner()
-            .map_err(io::Error::from)
-            .and_then(|file| file.sync_all())
-            .and_then(|()| sync_name(path))
-            .map_err(failed)?;
+        let file = file.into_inner().map_err(|error| failed(error.into()))?;
+        file.sync_all().map_err(failed)?;
+        sync_name(path).map_err(failed)?;
         summary(cluster, last, rows, chunks.totals)
     };
     let written = write();
@@ -329,7 +331,8 @@ fn restore_from(
     create_from(header, prepare_member(&Disks::Os, dir)?, first_number, load, amend)
 }
 
-/// Creates a member from a state that `load` puts into a new file, with the number of its rows.
+/// Creates the only member of a cluster. `load` creates the state file, and returns it with the number of its rows. The
+/// counters then leap to at least `first_number`, and `amend` may change keys.
 fn create_from(
     header: Header,
     NewMember(disk): NewMember,
@@ -338,7 +341,7 @@ fn create_from(
     amend: impl FnOnce(&mut StateWriter<'_>) -> Result<(), StateError>,
 ) -> Result<RestoreSummary, Error> {
     let create = || {
-        let (database, rows) = load(&*disk)?;
+        let (database, row_count) = load(&*disk)?;
         let Header { cluster, last, meta } = header;
         let identity = MemberIdentity::new(cluster);
         let revision = state_store::write(&database, Durability::Immediate, |rows, applied| {
@@ -349,7 +352,7 @@ fn create_from(
         })?;
         drop(database);
         create_member(&*disk, &identity, last)?;
-        Ok(RestoreSummary { member: identity.id, revision, rows })
+        Ok(RestoreSummary { member: identity.id, revision, rows: row_count })
     };
     let created = create();
     if created.is_err() {
@@ -434,9 +437,9 @@ impl Records {
                 "the file has version {version}, but this release reads {VERSIONS:?}: upgrade Inkfast"
             ));
         }
-        let header = records.next()?.ok_or("the file is truncated")?;
+        let first_record = records.next()?.ok_or("the file is truncated")?;
         let unreadable = || "the header is corrupt".to_string();
-        let header = proto::Header::decode(header).map_err(|_| unreadable())?;
+        let header = proto::Header::decode(first_record).map_err(|_| unreadable())?;
         let meta = SnapshotMeta::from_message(header.meta.ok_or_else(unreadable)?);
         let meta = meta.map_err(|error| error.to_string())?;
         let cluster = Uuid::from_slice(&header.cluster).map_err(|_| unreadable())?;

@@ -109,9 +109,9 @@ impl Consensus {
         let network = Network::new(transport, timing, storage.log.clone());
         let state_machine_ended = state_machine.ended();
         let log = storage.log.clone();
-        let raft = Raft::new(NodeId(id), config, network.clone(), log, state_machine);
+        let starting = Raft::new(NodeId(id), config, network.clone(), log, state_machine);
         let raft =
-            network.clock.scope(raft).await.map_err(|error| StateError(error.to_string()))?;
+            network.clock.scope(starting).await.map_err(|error| StateError(error.to_string()))?;
         network.attach(&raft);
         // This empty call waits until openraft's core is running. Before that, the metrics list no members.
         raft.with_raft_state(|_| ()).await.map_err(fatal)?;
@@ -125,8 +125,8 @@ impl Consensus {
         tasks.spawn(slowdown::keep_heartbeats(raft.clone(), network.clock.clone(), timing));
         tasks.spawn(purge_log(raft.clone(), storage.clone(), network.clone()));
         tasks.spawn(divergence::record_applied(raft.clone(), storage.log.clone()));
-        let changes = Arc::clone(&reconfiguring);
-        tasks.spawn(reconfiguration::finish_joint_changes(raft.clone(), changes));
+        tasks
+            .spawn(reconfiguration::finish_joint_changes(raft.clone(), Arc::clone(&reconfiguring)));
         tasks.spawn(snapshots.clone().drop_idle());
         let others = Arc::<OtherMembers>::default();
         tasks.spawn(ask_other_members(raft.clone(), network.clone(), others.clone()));
@@ -253,8 +253,10 @@ impl Consensus {
             () = self.0.confirming.closed() => {}
         }
         // The core exits too, and may know the cause.
-        let panicked = |_| "a Raft task panicked".to_owned();
-        restart(timeout(CORE_ERROR_DEADLINE, core).await.unwrap_or_else(panicked))
+        match timeout(CORE_ERROR_DEADLINE, core).await {
+            Ok(why) => restart(why),
+            Err(_) => restart("a Raft task panicked".to_owned()),
+        }
     }
 
     async fn core_ended(&self) -> String {
@@ -321,7 +323,8 @@ async fn start_alone(raft: &Raft, storage: &Storage, address: &str) -> Result<()
         let first = BTreeMap::from([(id, Address(address.to_owned()))]);
         raft.initialize(first).await.map_err(|error| StateError(error.to_string()))?;
     } else if raft.voter_ids().eq([id]) {
-        raft.trigger().elect(false).await.map_err(fatal)?;
+        let pre_vote = false;
+        raft.trigger().elect(pre_vote).await.map_err(fatal)?;
     } else {
         return Ok(());
     }

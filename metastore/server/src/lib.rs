@@ -201,6 +201,7 @@ impl MetastoreServer {
         Self::start_member(config, options).boxed()
     }
 
+    /// Opens the directory, starts Raft and the background tasks, serves requests, and joins the cluster if needed.
     async fn start_member(config: Config, options: Options) -> Result<Self, Error> {
         check_listen_address(&config.net, &config.listen, config.advertise.is_some()).await?;
         let advertised = config.advertise.as_slice();

@@ -25,8 +25,8 @@ const ANNOUNCE_BACKOFF: Backoff = Backoff::from_millis(250, 500);
 /// How long one of these attempts may take.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Decides which member to create in a directory if it `has_member` of no cluster yet. For one that
-/// is to join a cluster, asks the cluster for its id.
+/// Decides which member to create in an empty directory. For one that is to join a cluster, asks the cluster for its
+/// id. If the directory already `has_member`, none is created, and the result has no effect.
 pub(crate) async fn bootstrap(config: &Config, has_member: bool) -> Result<Bootstrap, Error> {
     if has_member || config.join.is_empty() {
         return Ok(Bootstrap::NewCluster);
@@ -84,15 +84,16 @@ pub(crate) async fn announce(
     loop {
         let (own, others): (Vec<_>, Vec<_>) =
             consensus.status().members.into_iter().partition(|member| member.id == id);
+        // There is also nothing to announce if the membership does not list this member.
         if own.iter().all(|own| own.address == local.address) {
             return;
         }
         let announced = if consensus.leading_term().is_some() {
             consensus.move_member(id, &local.address).await
         } else {
-            let others = others.into_iter().map(|member| member.address);
-            let others = others.chain(hints.clone()).collect();
-            let members = RemoteMetastore::new(&endpoint, others, ANNOUNCE_TIMEOUT);
+            let mut addresses: Vec<_> = others.into_iter().map(|member| member.address).collect();
+            addresses.extend_from_slice(&hints);
+            let members = RemoteMetastore::new(&endpoint, addresses, ANNOUNCE_TIMEOUT);
             members.move_member(id, &local.address).await
         };
         match announced {
@@ -103,6 +104,7 @@ pub(crate) async fn announce(
             Err(error) => {
                 tracing::warn!(%error, "announcing this member's new address failed, retrying");
             }
+            // The loop ends once this member's own copy of the membership shows the new address.
             Ok(()) => {}
         }
         backoff.wait().await;

@@ -192,6 +192,7 @@ impl MetastoreService {
         self.consensus.leading_term().ok_or_else(|| self.consensus.not_leader())
     }
 
+    /// Returns the time for a command. The first call in a term restarts the clock from the time in the state.
     async fn now_ms(&self, term: u64) -> Result<u64, Error> {
         if self.clock.lock().term != term {
             let started_ms = self.store.read(state::time_ms).await?;

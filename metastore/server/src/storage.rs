@@ -146,7 +146,11 @@ pub(crate) fn open_state(disk: &dyn Disk, recovered: &RecoveredLog) -> Result<Da
     if disk.exists(STATE).map_err(failed)? {
         let database = state_store::open(disk)?;
         applied = state_store::read_applied(&database)?.last_log_id;
-        if applied.map(|applied| applied.index) >= recovered.purged.map(|purged| purged.index) {
+        let covers_purged = match recovered.purged {
+            Some(purged) => applied.is_some_and(|applied| applied.index >= purged.index),
+            None => true,
+        };
+        if covers_purged {
             return Ok(database);
         }
     }

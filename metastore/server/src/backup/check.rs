@@ -19,9 +19,9 @@ pub(super) fn summary(
     let (Header { cluster, last, .. }, mut records) = Records::open(path)?;
     let mut totals = Totals::default();
     let mut revision = Version::new(0);
-    let end = loop {
-        let chunk = records.next()?.ok_or("the file is truncated")?;
-        let chunk = Chunk::decode(chunk).map_err(|error| error.to_string())?;
+    let declared_totals = loop {
+        let record = records.next()?.ok_or("the file is truncated")?;
+        let chunk = Chunk::decode(record).map_err(|error| error.to_string())?;
         for row in &chunk.rows {
             totals.count(row);
         }
@@ -32,7 +32,7 @@ pub(super) fn summary(
             break end;
         }
     };
-    if end != totals || records.next()?.is_some() {
+    if declared_totals != totals || records.next()?.is_some() {
         return Err("the file is corrupt".to_owned());
     }
     Ok(BackupSummary {

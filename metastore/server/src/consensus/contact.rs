@@ -56,7 +56,9 @@ impl Contact {
         heard.last = heard.last.max(Some((term, now)));
         heard.leader_has_no_majority = has_no_majority;
         heard.check_target(metrics);
-        heard.target.get_or_insert((committed, now));
+        if heard.target.is_none() {
+            heard.target = Some((committed, now));
+        }
     }
 
     /// Returns the leader, or why there is no recent evidence of one with a majority.
@@ -101,10 +103,12 @@ impl Contact {
         };
         let mut heard = self.heard.lock();
         heard.check_target(metrics);
-        // Under load, a follower is always a little behind. A new leader does not know what is committed.
-        let is_caught_up = (leader == metrics.id || self.is_recent(heard.caught_up_at))
-            && metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term);
-        if !is_caught_up {
+        // Under load, a follower is always a little behind, so it need only have reached a recent commit index.
+        let keeps_up = leader == metrics.id || self.is_recent(heard.caught_up_at);
+        // A new leader knows what is committed only once an entry of its own term is.
+        let has_applied_this_term =
+            metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term);
+        if !keeps_up || !has_applied_this_term {
             return Some("catching up with the committed log");
         }
         None
@@ -116,6 +120,7 @@ impl Contact {
 }
 
 impl Heard {
+    /// If this member has applied the log up to the target, notes that it has caught up, and clears the target.
     fn check_target(&mut self, metrics: &RaftMetrics<Types>) {
         let applied = metrics.last_applied.map(|id| id.index);
         if let Some((_, announced_at)) = self.target.take_if(|(index, _)| *index <= applied) {

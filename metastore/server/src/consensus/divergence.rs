@@ -57,7 +57,8 @@ pub(super) fn has_diverged(own: &OwnHistory, leader: &LeaderHistory) -> bool {
 
     for landmark in &leader.landmarks {
         // A deposed leader may have uncommitted entries that were rightly replaced, so only its committed ones count.
-        let is_binding = is_current || Some(landmark.index) <= leader.committed;
+        let is_committed = leader.committed.is_some_and(|index| landmark.index <= index);
+        let is_binding = is_current || is_committed;
         if is_binding && own.committed.iter().any(|committed| committed.contradicts(landmark)) {
             return true;
         }

@@ -31,18 +31,20 @@ pub(super) async fn purge_log(raft: Raft, storage: Storage, network: Network) {
         } else {
             limits.snapshot_bytes
         };
-        let is_large = storage.log.grown_bytes() >= bytes_max && !storage.store.must_keep_log();
-        let snapshot = if is_large {
+        let has_grown = storage.log.grown_bytes() >= bytes_max;
+        let purges_all = has_grown && !storage.store.must_keep_log();
+        let snapshot = if purges_all {
             new_snapshot(&raft).await
         } else {
             raft.metrics().borrow_watched().snapshot
         };
         let Some(snapshot) = snapshot else { continue };
 
-        let kept = if is_large { 0 } else { limits.kept_entries };
+        let kept = if purges_all { 0 } else { limits.kept_entries };
         let Some(upto) = snapshot.index.checked_sub(kept) else { continue };
         let is_purged = purge(&raft, upto).await;
-        if is_large && !is_purged && storage.log.grown_bytes() >= limits.bytes_max() {
+        // A slow follower may delay the purge, but only until the log reaches its hard limit.
+        if purges_all && !is_purged && storage.log.grown_bytes() >= limits.bytes_max() {
             interrupt_slow_followers(&raft, &network, snapshot);
         }
     }
@@ -64,15 +66,20 @@ async fn purge(raft: &Raft, upto: u64) -> bool {
     if is_purged(&raft.metrics().borrow_watched()) {
         return true;
     }
-    raft.trigger().purge_log(upto).await.is_ok()
-        && raft.wait(Some(PURGE_INTERVAL)).metrics(is_purged, "a purge").await.is_ok()
+    if raft.trigger().purge_log(upto).await.is_err() {
+        return false;
+    }
+    raft.wait(Some(PURGE_INTERVAL)).metrics(is_purged, "a purge").await.is_ok()
 }
 
 /// Fails the next request with entries to each follower that lacks entries of the snapshot. After
 /// such a failure, openraft purges the entries and sends the follower the snapshot.
 fn interrupt_slow_followers(raft: &Raft, network: &Network, snapshot: LogId) {
     let followers = raft.metrics().borrow_watched().replication.clone().unwrap_or_default();
-    for (member, _) in followers.into_iter().filter(|(_, matched)| *matched < Some(snapshot)) {
+    for (member, matched) in followers {
+        if matched.is_some_and(|matched| matched >= snapshot) {
+            continue;
+        }
         tracing::warn!(%member, "follower is too far behind, sending a snapshot");
         network.interrupt(member);
     }

@@ -49,7 +49,8 @@ impl Consensus {
         ))
     }
 
-    /// Asks members, and returns those that respond: in time, or until that `is_enough`.
+    /// Probes members concurrently, and returns those that have responded. Stops at the timeout, or as soon as
+    /// `is_enough` accepts the members that have responded so far.
     pub(super) async fn responding(
         &self,
         members: &Members,

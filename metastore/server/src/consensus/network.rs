@@ -190,6 +190,8 @@ impl PeerClient {
         VoteResponse::decode(body).map_err(|error| PeerError(error.to_string()))
     }
 
+    /// Sends a snapshot in numbered chunks. A final request, with the metadata and all landmarks of the log, makes the
+    /// member install it.
     async fn send_snapshot(
         &self,
         vote: Vote,
@@ -231,6 +233,8 @@ impl From<PeerError> for RPCError<Types> {
 impl RaftNetworkV2<Types> for PeerClient {
     type SnapshotData = SnapshotData;
 
+    /// Sends as many of the entries as fit one request, with what the follower needs to detect a rollback or a diverged
+    /// history. Only heartbeats are timed for the slowdown.
     async fn append_entries(
         &mut self,
         mut rpc: AppendEntriesRequest<Types>,
@@ -238,10 +242,13 @@ impl RaftNetworkV2<Types> for PeerClient {
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
         rpc.entries.truncate(count_fitting(&rpc.entries));
         let is_heartbeat = rpc.entries.is_empty();
-        if !is_heartbeat && self.network.interrupted.lock().remove(&self.target) {
-            return Err(
-                PeerError("the follower is too far behind, and needs a snapshot".into()).into()
-            );
+        if !is_heartbeat {
+            // An interruption fails only one request.
+            let was_interrupted = self.network.interrupted.lock().remove(&self.target);
+            if was_interrupted {
+                let why = "the follower is too far behind, and needs a snapshot";
+                return Err(PeerError(why.into()).into());
+            }
         }
 
         let term = rpc.vote.leader_id.term;
@@ -325,9 +332,11 @@ impl RaftNetworkV2<Types> for PeerClient {
 /// Counts the first entries that fit one request: at least one, if there is any.
 fn count_fitting(entries: &[Entry]) -> usize {
     let mut bytes = 0;
-    let fitting = entries.iter().take_while(|entry| {
+    for (index, entry) in entries.iter().enumerate() {
         bytes += entry_bytes(entry);
-        bytes <= APPEND_BYTES_MAX
-    });
-    fitting.count().max(entries.len().min(1))
+        if bytes > APPEND_BYTES_MAX {
+            return index.max(1);
+        }
+    }
+    entries.len()
 }

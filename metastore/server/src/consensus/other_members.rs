@@ -80,6 +80,7 @@ impl Consensus {
         if round_trip > limit {
             return Err(too_far(address, "the leader", round_trip, limit));
         }
+        // The new member itself measures its distance to the remaining members.
         let others: Vec<_> = members.into_iter().filter(|member| member.id != self.0.id).collect();
         let request = proto::ReportRequest { others: others.iter().map(node).collect() };
         let report = network.report(id, address, &request, REPORT_DEADLINE).await;
@@ -97,16 +98,20 @@ impl Consensus {
     /// high latency to other members.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let others = self.0.others.0.lock();
-        let far = others.iter().filter_map(|(id, other)| {
-            let round_trip = other.round_trip().filter(|it| *it > other.limit)?;
-            let OtherMember { address, limit, .. } = other;
-            let why = describe(address, "the leader", round_trip, *limit);
-            Some(format!("member {id} is too far away: {why}"))
-        });
+        let mut warnings = Vec::new();
         let own = self.own_space();
-        let own =
-            (own.level > SpaceLevel::Plenty).then(|| own.describe(self.0.id, &self.0.address));
-        own.into_iter().chain(far).collect()
+        if own.level > SpaceLevel::Plenty {
+            warnings.push(own.describe(self.0.id, &self.0.address));
+        }
+        for (id, other) in others.iter() {
+            if let Some(round_trip) = other.round_trip()
+                && round_trip > other.limit
+            {
+                let why = describe(&other.address, "the leader", round_trip, other.limit);
+                warnings.push(format!("member {id} is too far away: {why}"));
+            }
+        }
+        warnings
     }
 
     /// Returns the space that changes may use, and which disks are nearly full. Returns none if there is
@@ -127,6 +132,7 @@ impl Consensus {
                 // The member was not asked yet.
                 None => FreeSpace::default(),
             };
+            // A member that does not respond cannot help a majority to store a change, so it counts as full.
             let is_silent = other.is_some_and(|other| !other.answers);
             levels.push(if is_silent { SpaceLevel::Full } else { space.level });
             if space.level > SpaceLevel::Plenty {
@@ -162,8 +168,9 @@ impl FreeSpace {
 }
 
 impl Network {
-    /// Returns the round trip to a member, and the limit on it, which is the lower of the two members' settings.
-    /// Returns none if the member responds too seldom.
+    /// Returns the round trip to a member, and the limit on it, which is the lower of the two members' settings. The
+    /// first response within the limit ends the measurement. If all are slow, the fastest counts. Returns none if the
+    /// member responds too seldom.
     async fn measure(&self, id: Uuid, address: &str) -> Option<(Duration, Duration)> {
         let deadline = Instant::now() + MEASUREMENT_DEADLINE;
         let mut slow = Vec::new();
@@ -201,6 +208,7 @@ impl Network {
         loop {
             let step_began_at = Instant::now();
             let answer = timeout(STOPWATCH_STEP, &mut asked).await;
+            // If a step took much longer than its timeout, this process was not running. That is no network latency.
             round_trip += step_began_at.elapsed().min(2 * STOPWATCH_STEP);
             if let Ok(answer) = answer {
                 return Ok((answer?, round_trip));
@@ -238,6 +246,7 @@ impl proto::Report {
 }
 
 impl OtherMembers {
+    /// Records a member's response, and logs a warning when the member begins to count as too far away.
     fn note(
         &self,
         id: Uuid,
@@ -269,7 +278,10 @@ impl OtherMembers {
 impl OtherMember {
     /// Returns the round trip, if there are enough measurements.
     fn round_trip(&self) -> Option<Duration> {
-        (self.round_trips.len() == REQUESTS).then(|| self.round_trips.iter().min().copied())?
+        if self.round_trips.len() != REQUESTS {
+            return None;
+        }
+        self.round_trips.iter().min().copied()
     }
 }
 
@@ -310,11 +322,13 @@ pub(super) async fn report(network: &Network, store: &StateStore, request: Frame
         Ok(request) => request,
         Err(error) => return Frame { kind: KIND_REFUSED, body: error.to_string().into() },
     };
-    let measured = request.others.iter().map(async |proto::Node { id, address }| {
-        let measured = network.measure(Uuid::from_slice(id).ok()?, address).await;
-        measured.map(|(round_trip, _)| micros(round_trip))
+    let measurements = request.others.iter().map(async |proto::Node { id, address }| {
+        let id = Uuid::from_slice(id).ok()?;
+        let (round_trip, _) = network.measure(id, address).await?;
+        Some(micros(round_trip))
     });
-    let round_trips = join_all(measured).await.into_iter().map(Option::unwrap_or_default);
+    // A distance that could not be measured is reported as 0.
+    let round_trips = join_all(measurements).await.into_iter().map(Option::unwrap_or_default);
     let (level, free_bytes) = store.space().level();
     let report = proto::Report {
         round_trip_max_us: micros(network.timing.round_trip()),
@@ -329,6 +343,7 @@ fn too_far(address: &str, from: &str, round_trip: Duration, limit: Duration) -> 
     Error::bad_request(describe(address, from, round_trip, limit))
 }
 
+/// Describes a round trip that exceeds the limit, and what the operator can do about it.
 fn describe(address: &str, from: &str, round_trip: Duration, limit: Duration) -> String {
     let round_trip_ms = round_trip.as_millis() + 1;
     let distance = format!(

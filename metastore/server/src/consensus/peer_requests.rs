@@ -62,7 +62,8 @@ impl SnapshotReceiver {
             sleep(IDLE_INTERVAL).await;
             let is_idle =
                 |transfer: &mut Transfer| transfer.last_chunk_at.elapsed() >= IDLE_DEADLINE;
-            if self.current.lock().take_if(is_idle).is_some() {
+            let was_dropped = self.current.lock().take_if(is_idle).is_some();
+            if was_dropped {
                 tracing::warn!("incomplete snapshot dropped: the sender timed out");
             }
         }
@@ -129,10 +130,16 @@ impl Consensus {
         let raft = &self.0.raft;
         match kind {
             KIND_VOTE => self.on_vote(body).await,
-            KIND_PRE_VOTE => Ok(raft.pre_vote(VoteRequest::decode(body)?).await?.encode()),
+            KIND_PRE_VOTE => {
+                let request = VoteRequest::decode(body)?;
+                let response = raft.pre_vote(request).await?;
+                Ok(response.encode())
+            }
             KIND_APPEND => self.on_append(body).await,
             KIND_TRANSFER => {
-                raft.handle_transfer_leader(TransferLeaderRequest::decode(body)?).await??;
+                let request = TransferLeaderRequest::decode(body)?;
+                let accepted = raft.handle_transfer_leader(request).await?;
+                accepted?;
                 Ok(Vec::new())
             }
             KIND_SNAPSHOT_CHUNK => {
@@ -156,6 +163,8 @@ impl Consensus {
         Ok(self.0.raft.vote(request).await?.encode())
     }
 
+    /// Passes a leader's entries or heartbeat to openraft. Checks before that the leader's history has not diverged
+    /// from ours, and afterwards that this member has lost no entry which it had acknowledged.
     async fn on_append(&self, body: Bytes) -> Result<Vec<u8>, Refusal> {
         let mut message = proto::AppendRequest::decode(body)?;
         self.0.network.note_leader(&message);
@@ -177,14 +186,18 @@ impl Consensus {
         Ok(encode_appended(&answer))
     }
 
+    /// Installs the snapshot whose chunks were received, unless the leader's history has diverged from ours.
     async fn on_snapshot_end(&self, body: Bytes) -> Result<Vec<u8>, Refusal> {
         let end = SnapshotChunk::decode(body)?;
         let vote = self.0.snapshots.check_vote(&end)?;
         let transfer = self.0.snapshots.take_expected(&end)?;
         let meta = SnapshotMeta::from_message(end.meta.unwrap_or_default())?;
-        let landmarks = end.landmarks.into_iter().chain(meta.last_log_id.map(Landmark::of));
+        let mut landmarks = end.landmarks;
+        if let Some(last) = meta.last_log_id {
+            landmarks.push(Landmark::of(last));
+        }
         let committed = meta.last_log_id.map(|id| id.index);
-        let leader = LeaderHistory { vote, landmarks: landmarks.collect(), committed };
+        let leader = LeaderHistory { vote, landmarks, committed };
         self.0.rollback.check_leader(&leader, self.leading_term().is_some()).await?;
         let snapshot = SnapshotData::Received(transfer.incoming.finish().await?);
         Ok(self.0.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await?.encode())

@@ -43,6 +43,7 @@ pub(super) async fn confirm_in_rounds(raft: Raft, mut queue: mpsc::Receiver<Conf
     }
 }
 
+/// Runs one round: confirms the leadership with a majority, and waits until the read index is applied.
 async fn confirm(raft: &Raft) -> Result<(), Error> {
     let linearizer = match raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
         Ok(linearizer) => linearizer,
@@ -59,8 +60,9 @@ async fn confirm(raft: &Raft) -> Result<(), Error> {
         return Ok(());
     }
     let term = raft.metrics().borrow_watched().current_term;
-    let is_applied =
-        |metrics: &RaftMetrics<Types>| metrics.last_applied.map(|id| id.index) >= Some(read_index);
+    let is_applied = |metrics: &RaftMetrics<Types>| {
+        metrics.last_applied.is_some_and(|id| id.index >= read_index)
+    };
     // A deposed leader may never apply its last entries.
     let is_settled = |metrics: &RaftMetrics<Types>| {
         let leads = metrics.state == ServerState::Leader && metrics.current_term == term;

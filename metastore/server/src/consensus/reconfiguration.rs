@@ -37,6 +37,8 @@ const MEMBERS_MAX: usize = 9;
 /// How many entries a member may lack and count as caught up: about as many as are written during one
 /// request.
 const LAG_MAX: u64 = 1000;
+/// Whether openraft keeps the voters that a change removes, as learners.
+const RETAIN_AS_LEARNERS: bool = false;
 
 pub(super) type MembershipChange = ChangeMembers<NodeId, Address>;
 
@@ -64,7 +66,8 @@ impl Consensus {
             let learner = BTreeMap::from([(node, address.clone())]);
             self.change(MembershipChange::AddNodes(learner), deadline).await?;
         }
-        if voters(&membership).contains(&node) && !is_joint(&membership) && replaced.is_empty() {
+        let was_voter = voters(&membership).contains(&node) && !is_joint(&membership);
+        if was_voter && replaced.is_empty() {
             return Ok(());
         }
         // Catching up may take long. Others may change the membership meanwhile.
@@ -77,7 +80,8 @@ impl Consensus {
         }
         let _guard = self.begin_change(deadline).await?;
         // A member that did not respond may have announced another address meanwhile, and is then not replaced.
-        let replaced = &replaced & &self.others_at(&address, node);
+        let still_at_address = self.others_at(&address, node);
+        let replaced = replaced.intersection(&still_at_address).copied().collect();
         self.promote(node, replaced, deadline).await
     }
 
@@ -94,8 +98,10 @@ impl Consensus {
         self.check_majority(&after).await.map_err(Error::unavailable)?;
         self.change(MembershipChange::ReplaceAllVoters(after), deadline).await?;
         let learners: Members = self.membership().non_write_voter_ids().collect();
-        if !learners.is_disjoint(&replaced) {
-            self.change(MembershipChange::RemoveNodes(&learners & &replaced), deadline).await?;
+        // The change of the voters has removed the replaced voters, but no learners.
+        let replaced_learners: Members = learners.intersection(&replaced).copied().collect();
+        if !replaced_learners.is_empty() {
+            self.change(MembershipChange::RemoveNodes(replaced_learners), deadline).await?;
         }
         for old in replaced {
             tracing::warn!(%old, new = %node, "unresponsive member replaced at its address");
@@ -106,7 +112,9 @@ impl Consensus {
     /// Returns the members other than `node` that have this address and do not respond.
     async fn silent_at(&self, address: &Address, node: NodeId) -> Members {
         let others = self.others_at(address, node);
-        &others - &self.responding(&others, |_| false).await
+        // No subset is enough, so every member gets the whole timeout.
+        let responding = self.responding(&others, |_| false).await;
+        others.difference(&responding).copied().collect()
     }
 
     fn others_at(&self, address: &Address, node: NodeId) -> Members {
@@ -236,8 +244,10 @@ impl Consensus {
             }
             Ok(())
         };
-        let late = |_| Err(self.too_late(id, "become the leader"));
-        timeout_at(deadline, elected).await.unwrap_or_else(late)
+        match timeout_at(deadline, elected).await {
+            Ok(outcome) => outcome,
+            Err(_) => Err(self.too_late(id, "become the leader")),
+        }
     }
 
     /// Returns the address of the leader, or none if it is this member or unknown.
@@ -255,6 +265,7 @@ impl Consensus {
             loop {
                 let lag = {
                     let metrics = metrics.borrow_watched();
+                    // Only a leader has replication metrics.
                     let Some(replication) = &metrics.replication else {
                         return Err(not_leader(None));
                     };
@@ -294,14 +305,15 @@ impl Consensus {
             }
             let left = deadline.saturating_duration_since(Instant::now());
             let raft = self.0.raft.clone();
-            let changed = timeout(left, raft.change_membership(change.clone(), false)).await;
+            let changed =
+                timeout(left, raft.change_membership(change.clone(), RETAIN_AS_LEARNERS)).await;
             let Ok(changed) = changed else {
                 return Err(unknown_outcome(
                     "no majority has acknowledged the membership change".into(),
                 ));
             };
             match changed {
-                Ok(change) => return self.wait_for_metrics(change.log_id, deadline).await,
+                Ok(written) => return self.wait_for_metrics(written.log_id, deadline).await,
                 Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
                     return Err(not_leader(forward.leader_node));
                 }
@@ -353,7 +365,7 @@ pub(super) async fn finish_joint_changes(raft: Raft, reconfiguring: Arc<Mutex<()
         }
         // Every change also completes an earlier one, so an empty change is enough.
         let empty = MembershipChange::AddVoterIds(BTreeSet::new());
-        match timeout(JOINT_DEADLINE, raft.change_membership(empty, false)).await {
+        match timeout(JOINT_DEADLINE, raft.change_membership(empty, RETAIN_AS_LEARNERS)).await {
             Ok(Ok(_)) => tracing::info!("interrupted membership change completed"),
             Ok(Err(error)) => {
                 tracing::info!(%error, "completing a membership change failed, retrying");

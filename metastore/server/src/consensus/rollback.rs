@@ -33,7 +33,8 @@ impl Acknowledged {
     /// Returns the index of the last entry that a member has acknowledged in this term.
     pub(super) fn index(&self, member: NodeId, term: u64) -> Option<u64> {
         let all = self.0.lock();
-        all.get(&member).filter(|known| known.0 == term).map(|known| known.1)
+        let &(noted_term, index) = all.get(&member)?;
+        (noted_term == term).then_some(index)
     }
 
     /// Notes that a member has all entries up to this one.
@@ -69,7 +70,8 @@ impl RollbackCheck {
         let (vote, committed) = self.log.committed();
         let is_returning = !is_leading && !self.has_followed.load(Ordering::Relaxed);
         if has_diverged(&OwnHistory { vote, committed, is_returning }, leader) {
-            self.fail(diverged(self.id), self.log.note_diverged().await);
+            let noted = self.log.note_diverged().await;
+            self.fail(diverged(self.id), noted);
         }
         match self.failure.get() {
             Some(why) => Err(why.clone()),
@@ -88,12 +90,17 @@ impl RollbackCheck {
         if !matches!(answer, Err(AppendError::HigherVote(_))) {
             self.has_followed.store(true, Ordering::Relaxed);
         }
-        let is_missing = matches!(answer, Err(AppendError::Conflict { .. }))
-            && previous.is_some_and(|previous| Some(previous.index) <= acknowledged);
-        if !is_missing {
+        let lacks_previous = matches!(answer, Err(AppendError::Conflict { .. }));
+        let had_previous = match (previous, acknowledged) {
+            (Some(previous), Some(acknowledged)) => previous.index <= acknowledged,
+            (None, _) | (_, None) => false,
+        };
+        let has_lost_entry = lacks_previous && had_previous;
+        if !has_lost_entry {
             return Ok(());
         }
-        self.fail(ROLLED_BACK.to_owned(), self.log.note_rolled_back().await);
+        let noted = self.log.note_rolled_back().await;
+        self.fail(ROLLED_BACK.to_owned(), noted);
         Err(ROLLED_BACK.to_owned())
     }
 

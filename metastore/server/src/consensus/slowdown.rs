@@ -44,6 +44,7 @@ impl Slowdown {
     ) {
         let present = self.clock.slowdown();
         let most = SLOWDOWN_MAX.min(present * STEP_MAX);
+        // Find the smallest power of two by which `limit` must be extended to cover this response.
         let mut enough = 1;
         while enough < most && limit * enough < elapsed {
             enough *= 2;
@@ -52,12 +53,18 @@ impl Slowdown {
         let responses = needed.entry(member).or_insert([present; RESPONSES]);
         responses.rotate_right(1);
         responses[0] = enough;
-        let of_voters = needed.iter().filter(|(id, _)| voters.contains(id));
-        let mut of_voters: Vec<_> = of_voters.map(|(_, all)| second_highest(*all)).collect();
+
+        let mut of_voters = Vec::new();
+        for (id, responses) in needed.iter() {
+            if voters.contains(id) {
+                of_voters.push(second_highest(*responses));
+            }
+        }
+        // Only the fastest majority has to respond in time. Of 5 voters, that is this member and the 2 fastest others,
+        // and the slower of those two sets the slowdown.
         of_voters.sort_unstable();
-        // A majority is enough, so we take the slowdown that the fastest majority needs, counting this member as a part
-        // of it.
-        if let Some(&slowdown) = of_voters.iter().take(voters.len() / 2).next_back() {
+        of_voters.truncate(voters.len() / 2);
+        if let Some(&slowdown) = of_voters.last() {
             self.set(slowdown);
         }
     }

@@ -145,6 +145,7 @@ impl RaftStateMachine<Types> for StateMachine {
     ) -> io::Result<()> {
         let received = match snapshot {
             SnapshotData::Received(received) => received,
+            // A view has no file of its own, so its chunks are copied into one first.
             SnapshotData::View(mut view) => {
                 let mut incoming = self.store.receive().await.map_err(io::Error::other)?;
                 while let Some(chunk) = view.next().await.map_err(io::Error::other)? {
@@ -193,14 +194,19 @@ fn apply_all(
     let mut changed_leases = Vec::new();
     for entry in entries {
         let (outcome, ended) = apply_entry(rows, meta, entry, &mut changes)?;
-        changed_leases.extend(ended);
+        if let Some(lease) = ended {
+            changed_leases.push(lease);
+        }
         if let Ok(Answer::Granted(lease)) = outcome {
             changed_leases.push(lease);
         }
         outcomes.push(outcome);
     }
-    let read = |lease| Ok((lease, state::lease_terms(rows, lease)?));
-    let leases = changed_leases.into_iter().map(read).collect::<Result<_, StateError>>()?;
+
+    let mut leases = Vec::new();
+    for lease in changed_leases {
+        leases.push((lease, state::lease_terms(rows, lease)?));
+    }
     Ok(AppliedBatch { outcomes, changes, revision: state::revision(rows)?, leases })
 }
 

@@ -94,8 +94,10 @@ impl WireTransport {
     /// Returns where to look for a member with this address in the membership, the best address first.
     fn addresses(&self, id: Uuid, address: &str) -> Vec<String> {
         let moved = self.moved.lock();
-        let found = moved.get(&id).filter(|moved| moved.from == address);
-        found.map(|moved| moved.to.clone()).into_iter().chain([address.to_owned()]).collect()
+        match moved.get(&id) {
+            Some(Move { from, to }) if from == address => vec![to.clone(), address.to_owned()],
+            Some(_) | None => vec![address.to_owned()],
+        }
     }
 
     /// Determines whether the metastore was restored without this member. Called when another process than the
@@ -131,13 +133,15 @@ impl WireTransport {
     fn remote(&self, id: Uuid, address: &str) -> Remote {
         let addresses = self.addresses(id, address);
         let mut remotes = self.remotes.lock();
-        let known = remotes.get(&id).filter(|remote| remote.target().addresses == addresses);
-        known.cloned().unwrap_or_else(|| {
-            let target = Target { role: Role::Metastore, instance: Some(id), addresses };
-            let remote = Remote::new(&self.endpoint, target);
-            remotes.insert(id, remote.clone());
-            remote
-        })
+        if let Some(known) = remotes.get(&id)
+            && known.target().addresses == addresses
+        {
+            return known.clone();
+        }
+        let target = Target { role: Role::Metastore, instance: Some(id), addresses };
+        let remote = Remote::new(&self.endpoint, target);
+        remotes.insert(id, remote.clone());
+        remote
     }
 }
 

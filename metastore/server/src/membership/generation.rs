@@ -50,12 +50,15 @@ impl GenerationPublisher {
         while !is_final {
             sleep(POLL_INTERVAL).await;
             let ConsensusStatus { members, applied, .. } = self.consensus.status();
-            // Raft knows the members of a snapshot before the store has its state.
-            self.has_state =
-                applied.is_some() && members.iter().any(|it| it.id == self.local.identity.id);
+            let is_listed = members.iter().any(|member| member.id == self.local.identity.id);
+            // Being listed is not enough: Raft knows the members of a snapshot before the store has its state.
+            self.has_state = is_listed && applied.is_some();
             match self.publish().await {
                 Ok(revision) => is_final = self.has_state && revision.get() > 0,
-                Err(error) => return tracing::warn!(%error, "publishing the generation failed"),
+                Err(error) => {
+                    tracing::warn!(%error, "publishing the generation failed");
+                    return;
+                }
             }
         }
     }

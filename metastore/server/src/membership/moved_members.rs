@@ -21,7 +21,7 @@ pub(crate) async fn find(
     transport: Arc<WireTransport>,
     consensus: Consensus,
 ) {
-    let log = consensus.status().log;
+    let log_end_at_start = consensus.status().log;
     let mut backoff = BACKOFF;
     loop {
         let members = consensus.status().members;
@@ -34,8 +34,11 @@ pub(crate) async fn find(
                 transport.note_move(*id, &member.address, address);
             }
         }
-        // Only a leader adds entries. It tells the members' addresses, too.
-        if found.iter().all(Result::is_ok) || consensus.status().log > log {
+        if found.iter().all(Result::is_ok) {
+            return;
+        }
+        // If the log has grown, a leader reaches this member, and replicates the members' addresses to it.
+        if consensus.status().log > log_end_at_start {
             return;
         }
         backoff.wait().await;

@@ -85,6 +85,7 @@ impl Clock {
         CLOCK.try_with(Self::clone).unwrap_or_else(|_| Self::new())
     }
 
+    /// Sleeps until this clock shows `deadline`. Each change of the slowdown moves the real time at which it does.
     async fn sleep_until(self, deadline: RaftInstant) {
         let mut rate = self.0.subscribe();
         loop {

@@ -87,12 +87,19 @@ impl Coded for Membership {
     }
 
     fn from_message(message: proto::Membership) -> Result<Self, Malformed> {
-        let voters = |voters: proto::Voters| voters.ids.iter().map(|id| node(id)).collect();
-        let configs = message.configs.into_iter().map(voters);
-        let configs = configs.collect::<Result<Vec<BTreeSet<NodeId>>, Malformed>>()?;
-        let entry = |entry: proto::Node| Ok((node(&entry.id)?, Address(entry.address)));
-        let nodes = message.nodes.into_iter().map(entry);
-        let nodes = nodes.collect::<Result<BTreeMap<NodeId, Address>, Malformed>>()?;
+        let mut configs = Vec::new();
+        for voters in message.configs {
+            let mut config = BTreeSet::new();
+            for id in &voters.ids {
+                config.insert(node(id)?);
+            }
+            configs.push(config);
+        }
+        let mut nodes = BTreeMap::new();
+        for proto::Node { id, address } in message.nodes {
+            nodes.insert(node(&id)?, Address(address));
+        }
+
         if configs.is_empty() && nodes.is_empty() {
             return Ok(Self::default());
         }
@@ -218,7 +225,7 @@ pub(crate) fn encode_appended(result: &AppendResult<Types>) -> Vec<u8> {
     proto::AppendResponse { appended: Some(appended) }.encode_to_vec()
 }
 
-/// Decodes the response to a request.
+/// Decodes a follower's response to a request. On success, the result is the last entry that is known to match.
 pub(crate) fn decode_appended(
     bytes: Bytes,
     request: &AppendEntriesRequest<Types>,
@@ -226,15 +233,16 @@ pub(crate) fn decode_appended(
     let message = proto::AppendResponse::decode(bytes).map_err(|it| Malformed(it.to_string()))?;
     Ok(match (message.appended, request.prev_log_id) {
         (Some(Appended::All(())), _) => Ok(request.last_log_id()),
-        (Some(Appended::UpTo(last)), _) => Ok(log_id(Some(last))?),
+        (Some(Appended::UpTo(last)), _) => Ok(Some(LogId::from_message(last)?)),
         (Some(Appended::Nothing(())), previous) => Ok(previous),
         (Some(Appended::Conflict(())), Some(log_id)) => {
             Err(AppendError::Conflict { log_id, hint: None })
         }
         (Some(Appended::HigherVote(higher)), _) => {
-            Err(AppendError::HigherVote(vote(Some(higher))?))
+            Err(AppendError::HigherVote(Vote::from_message(higher)?))
         }
-        _ => {
+        // A request without a previous entry cannot conflict.
+        (Some(Appended::Conflict(())), None) | (None, _) => {
             return Err(Malformed("the result of an append is missing, or does not fit it".into()));
         }
     })

@@ -34,12 +34,14 @@ impl Landmark {
 
     /// Returns whether no log can contain both entries. Terms never decrease along a log.
     pub(crate) fn contradicts(&self, other: &Self) -> bool {
-        match (self.index.cmp(&other.index), self.term.cmp(&other.term)) {
-            (Ordering::Equal, Ordering::Equal) => {
-                self.checksum.zip(other.checksum).is_some_and(|(one, other)| one != other)
+        match self.index.cmp(&other.index) {
+            Ordering::Less => self.term > other.term,
+            Ordering::Greater => self.term < other.term,
+            Ordering::Equal => {
+                let checksums_differ =
+                    self.checksum.zip(other.checksum).is_some_and(|(ours, theirs)| ours != theirs);
+                self.term != other.term || checksums_differ
             }
-            (_, Ordering::Equal) => false,
-            (by_index, by_term) => by_index != by_term,
         }
     }
 }
@@ -69,24 +71,25 @@ impl Landmarks {
         all.map(|(_, mark)| *mark).collect()
     }
 
-    /// Notes an entry that follows the `previous` one in the log.
+    /// Notes an entry that follows the `previous` one in the log. If it begins a new term, both entries become
+    /// landmarks. So does the first command of each term, with its checksum.
     pub(crate) fn on_append(&mut self, previous: Option<LogId>, entry: &Entry) {
         let mut mark = Landmark::of(entry.log_id);
         if self.is_committed(mark.index) {
             return;
         }
-        let ended = previous.map(Landmark::of).filter(|previous| previous.term != mark.term);
-        if let Some(ended) = ended {
-            let is_committed = self.is_committed(ended.index);
+        let end_of_term = previous.map(Landmark::of).filter(|previous| previous.term != mark.term);
+        if let Some(end_of_term) = end_of_term {
+            let is_committed = self.is_committed(end_of_term.index);
             let marks = if is_committed { &mut self.committed } else { &mut self.pending };
-            marks.entry(ended.index).or_insert(ended);
+            marks.entry(end_of_term.index).or_insert(end_of_term);
         }
         if let EntryPayload::Normal(Data(data)) = &entry.payload
             && !self.has_checksum(mark.term)
         {
             mark.checksum = Some(crc32c::crc32c(data));
         }
-        if ended.is_some() || mark.checksum.is_some() {
+        if end_of_term.is_some() || mark.checksum.is_some() {
             self.pending.insert(mark.index, mark);
         }
     }
@@ -102,10 +105,12 @@ impl Landmarks {
             return;
         }
         let mark = Landmark::of(id);
-        // Otherwise the entry is from a snapshot, which may have replaced the earlier entries of this log.
+        // An entry that is not in this log comes from a snapshot, which may have replaced the earlier entries. Their
+        // landmarks are then dropped, and do not become committed.
         let is_in_log = last.map(Landmark::of).is_some_and(|last| {
-            let mut own = self.pending.values().chain([&last]);
-            last.index >= mark.index && !own.any(|own| own.contradicts(&mark))
+            let is_contradicted = last.contradicts(&mark)
+                || self.pending.values().any(|pending| pending.contradicts(&mark));
+            mark.index <= last.index && !is_contradicted
         });
         let later = self.pending.split_off(&id.index.saturating_add(1));
         let earlier = std::mem::replace(&mut self.pending, later);

@@ -85,7 +85,7 @@ impl Caller {
 
     /// Fails unless the caller may send a request. Returns what the audit log says of it.
     pub(super) fn check(&self, request: &Request) -> Result<Option<String>, Error> {
-        let (what, member) = match request {
+        let (what, named_member) = match request {
             Request::AddMember { address, id } => (format!("add the member at {address}"), *id),
             Request::MoveMember { address, id } => (format!("move a member to {address}"), *id),
             Request::RemoveMember(id) => (format!("remove member {id}"), None),
@@ -93,10 +93,18 @@ impl Caller {
             // Any member may take a backup, because it already stores everything that a backup contains.
             Request::Backup if self.name.role == Role::Metastore => return Ok(None),
             Request::Backup => ("back up the metastore".to_owned(), None),
-            _ => return Ok(None),
+            // Every role may send these. Access to keys and leases is checked when the request is handled.
+            Request::Get { .. }
+            | Request::Scan { .. }
+            | Request::KeepAlive(_)
+            | Request::Watch { .. }
+            | Request::More
+            | Request::Change { .. }
+            | Request::Status => return Ok(None),
         };
-        let is_own = self.name.role == Role::Metastore && member == Some(self.instance);
-        if self.name.role == Role::Admin || is_own {
+        let is_about_itself =
+            self.name.role == Role::Metastore && named_member == Some(self.instance);
+        if self.name.role == Role::Admin || is_about_itself {
             return Ok(Some(what));
         }
         let PeerName { name, role, .. } = &self.name;
@@ -149,6 +157,7 @@ impl MetastoreService {
         self.check_leading()?;
         let _slot = self.changes.enter().await?;
         tracing::debug!(%request, caller = %caller.name, "change requested");
+        // Anyone may get a lease. It belongs to the caller, whichever owner the request names.
         if let Operation::GrantLease { ttl } | Operation::GrantOwnedLease { ttl, .. } = operation {
             let owner = caller.name.to_string();
             return self.change(request, Operation::GrantOwnedLease { ttl, owner }).await;
@@ -352,20 +361,14 @@ fn block(
     guard.block(caller, &|key| state::get(rows, key))
 }
 
-/// Judges a change by a state.
+/// Decides whether the caller may make a change to this state. An admin's transaction is always allowed, and is only
+/// described for the audit log.
 fn judge(
     rows: &impl Rows,
     guard: Option<&dyn Guard>,
     caller: &PeerName,
     operation: &Operation,
 ) -> Result<Judgement, StateError> {
-    let may_use = |lease| {
-        Ok::<_, StateError>(match state::may_use_lease(rows, lease, &caller.to_string())? {
-            Some(is_own) if is_own || caller.role == Role::Admin => None,
-            Some(_) => Some(Judgement::Refused(foreign(lease))),
-            None => Some(Judgement::Responded(Err(Error::LeaseNotFound))),
-        })
-    };
     let verdict = match operation {
         Operation::Commit(transaction) if caller.role == Role::Admin => {
             if transaction.writes.is_empty() {
@@ -378,21 +381,23 @@ fn judge(
             Verdict::Notable(description.unwrap_or_else(|| describe(transaction)))
         }
         Operation::Commit(transaction) => {
-            let lease = |write: &Write| match write {
+            let lease_of = |write: &Write| match write {
                 Write::Put { lease, .. } => *lease,
                 Write::Delete { .. } => None,
             };
-            let leases: BTreeSet<_> = transaction.writes.iter().filter_map(lease).collect();
-            if transaction.writes.is_empty() || (guard.is_none() && leases.is_empty()) {
+            let leases: BTreeSet<_> = transaction.writes.iter().filter_map(lease_of).collect();
+            let is_unrestricted = guard.is_none() && leases.is_empty();
+            if transaction.writes.is_empty() || is_unrestricted {
                 return Ok(Judgement::Allowed(None));
             }
+            // The guard may assume that all conditions hold in the state that it reads.
             if let Some(Error::Conflict { key, .. }) =
                 state::conflict(rows, &transaction.conditions)?
             {
                 return Ok(Judgement::Conflict(key));
             }
             for lease in leases {
-                if let Some(objection) = may_use(lease)? {
+                if let Some(objection) = lease_objection(rows, caller, lease)? {
                     return Ok(objection);
                 }
             }
@@ -402,12 +407,17 @@ fn judge(
             }
         }
         Operation::EndLease(lease) => {
+            if let Some(objection) = lease_objection(rows, caller, *lease)? {
+                return Ok(objection);
+            }
             let note = (caller.role == Role::Admin).then(|| format!("end lease {lease}"));
-            return Ok(may_use(*lease)?.unwrap_or(Judgement::Allowed(note)));
+            return Ok(Judgement::Allowed(note));
         }
         Operation::NextSequence { name, .. } => match guard {
-            Some(guard) if caller.role != Role::Admin => block(rows, Some(guard), caller)?
-                .map_or_else(|| guard.judge_sequence(caller, name), Verdict::Refused),
+            Some(guard) if caller.role != Role::Admin => match block(rows, Some(guard), caller)? {
+                Some(why) => Verdict::Refused(why),
+                None => guard.judge_sequence(caller, name),
+            },
             _ => Verdict::Allowed,
         },
         Operation::GrantLease { .. } | Operation::GrantOwnedLease { .. } => Verdict::Allowed,
@@ -417,6 +427,21 @@ fn judge(
         Verdict::Notable(note) => Judgement::Allowed(Some(note)),
         Verdict::Refused(why) => Judgement::Refused(why),
     })
+}
+
+/// Returns the judgement of a change that uses a missing lease, or one that the caller may not use.
+fn lease_objection(
+    rows: &impl Rows,
+    caller: &PeerName,
+    lease: LeaseId,
+) -> Result<Option<Judgement>, StateError> {
+    let Some(may_use) = state::may_use_lease(rows, lease, &caller.to_string())? else {
+        return Ok(Some(Judgement::Responded(Err(Error::LeaseNotFound))));
+    };
+    if may_use || caller.role == Role::Admin {
+        return Ok(None);
+    }
+    Ok(Some(Judgement::Refused(foreign(lease))))
 }
 
 /// Returns a transaction that always fails with a conflict on `key`, and so reports the key's current state.
@@ -433,7 +458,8 @@ fn describe(Transaction { writes, .. }: &Transaction) -> String {
         Write::Delete { key } => format!("delete '{key}'"),
     };
     let mut described: Vec<_> = writes.iter().take(KEYS_MAX).map(describe).collect();
-    if let Some(more) = writes.len().checked_sub(KEYS_MAX).filter(|more| *more > 0) {
+    if writes.len() > KEYS_MAX {
+        let more = writes.len() - KEYS_MAX;
         described.push(format!("and {more} more keys"));
     }
     described.join(", ")

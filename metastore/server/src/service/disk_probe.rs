@@ -14,18 +14,20 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 impl MetastoreService {
     /// Tests the disk until it is dropped. The member is not ready while the last test has failed or is overdue.
     pub(crate) async fn probe_disk(self) {
-        let set = |fault: Option<String>| *self.disk_fault.lock() = fault;
+        let set_fault = |fault: Option<String>| *self.disk_fault.lock() = fault;
         loop {
             sleep(INTERVAL).await;
             let mut write = pin!(self.store.test_write());
             let outcome = match timeout(WRITE_TIMEOUT, &mut write).await {
                 Ok(outcome) => outcome,
                 Err(_) => {
-                    set(Some("its disk does not complete a write".to_owned()));
+                    set_fault(Some("its disk does not complete a write".to_owned()));
                     write.await
                 }
             };
-            set(outcome.err().map(|error| format!("its disk has failed a test write ({error})")));
+            set_fault(
+                outcome.err().map(|error| format!("its disk has failed a test write ({error})")),
+            );
         }
     }
 }

@@ -49,8 +49,8 @@ impl MetastoreService {
             return Ok(());
         };
         let transaction = transaction.clone();
-        let is_admitted = move |rows: &_| is_admitted(level, rows, &transaction);
-        if self.store.read(is_admitted).await? {
+        let check = move |rows: &_| is_admitted(level, rows, &transaction);
+        if self.store.read(check).await? {
             return Ok(());
         }
         Err(Error::bad_request(format!(
@@ -68,6 +68,9 @@ fn written_bytes(transaction: &Transaction) -> usize {
     transaction.writes.iter().map(|write| bytes(write) + OPERATION_BYTES).sum()
 }
 
+/// Returns whether a transaction grows the state by no more than is allowed at this level of free space. Its conditions
+/// show what it does: it changes an existing key if it requires a version, and it creates a key if it writes one that
+/// must be absent. Small values with a lease do not count.
 fn is_admitted(
     level: SpaceLevel,
     rows: &impl Rows,

@@ -54,6 +54,7 @@ impl MetastoreService {
             };
             self.propose(term, Uuid::new_v4(), Operation::Commit(record)).await.map_err(failed)?;
         }
+        // An era that the guard does not record has the id 0, which clients take as unknown.
         let era = if is_recorded { id } else { 0 };
         *self.eras.latest.lock() = (term, era);
         Ok(())

@@ -35,7 +35,8 @@ impl Drop for Hold<'_> {
 }
 
 impl MetastoreService {
-    /// Ends expired leases while this member leads. Runs until it is dropped.
+    /// Ends expired leases while this member leads. When it becomes the leader, regains its majority or was suspended,
+    /// it renews all leases instead, because it may have missed keep-alives. Runs until it is dropped.
     pub(crate) async fn expire_leases(self) {
         let mut ticks = interval(EXPIRY_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -56,12 +57,14 @@ impl MetastoreService {
                     ending.spawn(self.clone().expire(lease));
                 }
             }
+            // Free the tasks that have finished.
             while ending.try_join_next().is_some() {}
             last_term = term;
             last_tick = now;
         }
     }
 
+    /// Revokes an expired lease. If that fails, the lease gets a new deadline, so that it can expire again.
     async fn expire(self, lease: LeaseId) {
         tracing::info!(%lease, "lease expired");
         self.metrics.expired_leases.increment(1);
@@ -81,12 +84,14 @@ impl MetastoreService {
 
     /// Gives a lease its whole TTL again. The keep-alive counts from its arrival, and waits in no queue.
     pub(super) async fn keep_alive(&self, caller: &Caller, lease: LeaseId) -> Outcome {
-        // If another member leads after the confirmation, it has given the lease its whole TTL anyway.
+        // The hold keeps the lease from expiring during the confirmation, and renews it when it is dropped. If another
+        // member leads after the confirmation, it has given the lease its whole TTL anyway.
         let _hold = self.hold(caller, lease);
         self.consensus.confirm().await?;
         // The lease may have ended meanwhile, or may have been unknown here before: an earlier leader
         // granted it, and the confirmation has waited until that was applied.
-        if self.hold(caller, lease).is_some() {
+        let is_renewed = self.hold(caller, lease).is_some();
+        if is_renewed {
             return Ok(Answer::Done);
         }
         let exists = self.check_lease(caller, lease).await?;

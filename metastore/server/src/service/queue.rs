@@ -40,10 +40,11 @@ impl FairQueue {
         };
         let slot = timeout(WAIT_MAX, entering).await.ok().flatten();
         self.metrics.wait_seconds.record(since.elapsed());
-        slot.ok_or_else(|| {
+        let Some(slot) = slot else {
             self.metrics.refusals.increment(1);
-            Error::busy()
-        })
+            return Err(Error::busy());
+        };
+        Ok(slot)
     }
 }
 

@@ -45,8 +45,8 @@ impl MetastoreService {
         Some(format!("{} is not a member of this metastore", peer.instance))
     }
 
-    /// Asks the members that this one knows whether there is another one. It may have joined while this member
-    /// was away, and lead now. If none of them answers, they may all have been replaced.
+    /// Asks the members that this one knows whether `sender` is a member, and caches the result. The sender may have
+    /// joined while this member was down, and lead now.
     async fn is_new_member(&self, sender: Uuid) -> bool {
         let mut known = self.unknown_senders.lock().await;
         known.retain(|_, (asked_at, _)| asked_at.elapsed() < RESPONSE_VALID);
@@ -58,7 +58,8 @@ impl MetastoreService {
         let asked = members.iter().map(|member| self.status_of(member));
         let answers: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
         let mut known_there = answers.iter().flat_map(|status| &status.members);
-        // The only member would know of others.
+        // If none of the others responds, they may all have been replaced, so the sender is accepted. If there are no
+        // others, no member can have joined without this one's knowledge.
         let may_be_replaced = answers.is_empty() && !members.is_empty();
         let is_member = may_be_replaced || known_there.any(|member| member.id == sender);
         tracing::info!(%sender, is_member, "checked an unknown sender with the other members");
@@ -69,7 +70,9 @@ impl MetastoreService {
     /// Returns the status of a member, if it responds with one.
     async fn status_of(&self, member: &MemberInfo) -> Option<MemberStatus> {
         let request = encode_request(Request::Status);
-        let answer = self.transport.request(member.id, &member.address, request, STATUS_DEADLINE);
-        answer_from_frame(answer.await.ok()?).ok()?.ok()?.status().ok()
+        let response = self.transport.request(member.id, &member.address, request, STATUS_DEADLINE);
+        let frame = response.await.ok()?;
+        let Ok(Ok(answer)) = answer_from_frame(frame) else { return None };
+        answer.status().ok()
     }
 }

@@ -47,7 +47,8 @@ impl Service for MetastoreService {
 }
 
 impl MetastoreService {
-    /// Answers the requests of a stream until it ends.
+    /// Answers the requests of a stream until it ends. A frame is a Raft request of a member, a read of several keys,
+    /// or a single request. A watch or a backup takes over the rest of the stream.
     pub(super) async fn serve_requests(
         &self,
         peer: &Peer,
@@ -79,10 +80,10 @@ impl MetastoreService {
                         Err(error) => into_answer_frame(Err(error)),
                     },
                     request => {
-                        let is_droppable = request.as_ref().is_ok_and(is_droppable);
+                        let may_drop = request.as_ref().is_ok_and(is_droppable);
                         tokio::select! {
                             biased;
-                            () = stream.sender.abandoned(), if is_droppable => return Ok(()),
+                            () = stream.sender.abandoned(), if may_drop => return Ok(()),
                             outcome = self.answer(&caller, request) => self.encode(outcome),
                         }
                     }
@@ -114,6 +115,7 @@ impl MetastoreService {
             Err(error) => return stream.sender.send(&into_answer_frame(Err(error))).await,
         };
 
+        // The first response confirms that the watch is registered.
         let mut answer = Ok(Answer::Done);
         loop {
             let has_failed = answer.is_err();
@@ -168,13 +170,17 @@ impl MetastoreService {
         };
         loop {
             let part = backup.next().await.map_err(Error::from);
-            let has_ended = !matches!(&part, Ok(Some(_)));
+            let has_ended = matches!(&part, Ok(None) | Err(_));
             let answer = part.map(|part| Answer::Piece(part.unwrap_or_default()));
             let sent =
                 timeout(BACKUP_DEADLINE, stream.sender.send(&into_answer_frame(answer))).await;
-            sent.map_err(|_| WireError::TimedOut {
-                what: format!("a backup chunk was not read within {BACKUP_DEADLINE:?}"),
-            })??;
+            match sent {
+                Ok(outcome) => outcome?,
+                Err(_) => {
+                    let what = format!("a backup chunk was not read within {BACKUP_DEADLINE:?}");
+                    return Err(WireError::TimedOut { what });
+                }
+            }
             if has_ended {
                 return Ok(());
             }

@@ -47,9 +47,9 @@ fn check_format(database: &Database, name: &str) -> Result<(), Error> {
         }
         Err(error) => return Err(corrupt(error.to_string())),
     };
-    let format = meta.get(META_FORMAT).map_err(|error| Error::file(name, error))?;
-    let format = format.and_then(|format| format.value().try_into().ok());
-    match format.map(u32::from_le_bytes) {
+    let row = meta.get(META_FORMAT).map_err(|error| Error::file(name, error))?;
+    let bytes: Option<[u8; 4]> = row.and_then(|row| row.value().try_into().ok());
+    match bytes.map(u32::from_le_bytes) {
         Some(found) if FORMATS.contains(&found) => Ok(()),
         Some(found) if found > FORMAT => Err(Error::NewerFormat { found }),
         Some(found) => Err(corrupt(format!("format {found} is too old for this release"))),
@@ -67,7 +67,8 @@ pub(crate) fn create(
 ) -> Result<Database, Error> {
     let file = remove_if_exists(disk, name).and_then(|()| disk.create(name));
     let file = file.map_err(|error| Error::file(name, error))?;
-    let database = open_file(file, name, cache_bytes, false)?;
+    let check_pages = false;
+    let database = open_file(file, name, cache_bytes, check_pages)?;
     let write = || {
         let mut transaction = database.begin_write()?;
         transaction.set_quick_repair(true);

@@ -39,19 +39,21 @@ pub(crate) fn open_member(path: &Path) -> Result<Arc<dyn Disk>, Error> {
     open_if(&Disks::Os, path, |disk| if has_member(disk)? { Ok(()) } else { Err(no_member()) })
 }
 
+/// Opens and locks a directory if it belongs to no other program and passes `check`. The lock file comes last, so that
+/// none is created in a rejected directory.
 fn open_if(
     disks: &Disks,
     path: &Path,
     check: impl Fn(&dyn Disk) -> Result<(), Error>,
 ) -> Result<Arc<dyn Disk>, Error> {
-    let locked = |error: io::Error| match error.kind() {
+    let lock_error = |error: io::Error| match error.kind() {
         io::ErrorKind::ResourceBusy => Error::InUse { path: path.into() },
         _ => failed(path)(error),
     };
-    let disk = disks.open(path).map_err(locked)?;
+    let disk = disks.open(path).map_err(lock_error)?;
     check_owner(&*disk, path)?;
     check(&*disk)?;
-    disk.lock_file(LOCK).map_err(locked)?;
+    disk.lock_file(LOCK).map_err(lock_error)?;
     Ok(disk)
 }
 

@@ -75,6 +75,7 @@ impl SpaceGauge {
         (watermarks.full_below..=watermarks.plenty_above).contains(&space.free_bytes)
     }
 
+    /// Stores a new measurement, starts a new count of the admitted bytes, and logs a change of the level.
     pub(crate) fn set(&self, space: Space) {
         let mut last = self.0.lock();
         let before = last.level;

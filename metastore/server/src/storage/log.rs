@@ -100,7 +100,7 @@ impl Log {
     /// Closes the file after all queued changes. Later calls fail. If the disk does not answer, the
     /// file stays open until the process ends.
     pub(crate) async fn close(&self) {
-        // An error means that writing failed before, which was logged then.
+        // This empty change waits for all queued ones. An error means that writing has failed, which is already logged.
         let _ = self.change(|_| Ok(LogChange::Append(Vec::new()))).await;
         if let Err(error) = self.shared.close().await {
             tracing::error!(%error, "closing the Raft log failed");
@@ -123,8 +123,10 @@ impl Log {
             }
             let ReadEntries { mut entries, is_partial } = read;
             let indexes = entries.iter().map(|entry| entry.log_id.index);
-            let has_gap = !indexes.eq(from_file.clone().take(entries.len()));
-            if has_gap || (!is_partial && entries.len() < from_file.count()) {
+            let expected_indexes = from_file.clone().take(entries.len());
+            let has_gap = !indexes.eq(expected_indexes);
+            let ends_early = !is_partial && entries.len() < from_file.count();
+            if has_gap || ends_early {
                 return Err(io::Error::other(format!(
                     "entries of {range:?} are not in the Raft log"
                 )));
@@ -137,7 +139,7 @@ impl Log {
     }
 
     /// Returns whether a read from `start` on began there, and not later because `start` is purged.
-    fn begin_at(&self, read: &[Entry], start: u64) -> bool {
+    fn read_began_at(&self, read: &[Entry], start: u64) -> bool {
         match read.first() {
             Some(first) => first.log_id.index == start,
             None => start >= self.shared.log().entries.start,
@@ -192,7 +194,7 @@ impl RaftLogReader<Types> for Log {
     /// That is no error: a deposed leader may still ask.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let read = self.read(start..end, READ_BYTES_MAX).await?;
-        Ok(if self.begin_at(&read, start) { read } else { Vec::new() })
+        Ok(if self.read_began_at(&read, start) { read } else { Vec::new() })
     }
 
     /// Reads in pieces of [`READ_BYTES_MAX`], so that a long range is never in memory as a whole.
@@ -204,20 +206,21 @@ impl RaftLogReader<Types> for Log {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let next = |(log, mut read, rest): (Self, VecDeque<Entry>, Range<u64>)| async move {
-            if read.is_empty() && !rest.is_empty() {
+        // The stream's state is the log, the entries that were read ahead, and the indexes not yet returned.
+        let next = |(log, mut buffered, rest): (Self, VecDeque<Entry>, Range<u64>)| async move {
+            if buffered.is_empty() && !rest.is_empty() {
                 let more = log.read(rest.clone(), READ_BYTES_MAX).await?;
-                if !log.begin_at(&more, rest.start) {
+                if !log.read_began_at(&more, rest.start) {
                     return Err(io::Error::other(format!(
                         "the Raft log has no entry {}",
                         rest.start
                     )));
                 }
-                read = more.into();
+                buffered = more.into();
             }
-            let Some(entry) = read.pop_front() else { return Ok(None) };
+            let Some(entry) = buffered.pop_front() else { return Ok(None) };
             let rest = entry.log_id.index + 1..rest.end;
-            Ok(Some((entry, (log, read, rest))))
+            Ok(Some((entry, (log, buffered, rest))))
         };
         stream::try_unfold((self.clone(), VecDeque::new(), half_open(&range)), next)
     }

@@ -106,6 +106,7 @@ impl LogFile {
         Ok((file, recovered))
     }
 
+    /// Reads the whole file. Fails if a record is corrupt, an index is missing, or the terms of the entries decrease.
     fn verify(&self) -> Result<RecoveredLog, StateError> {
         let transaction = self.0.begin_read().map_err(corrupt)?;
         let meta = transaction.open_table(META).map_err(corrupt)?;
@@ -113,9 +114,12 @@ impl LogFile {
         let vote = value(&meta, META_VOTE)?.map(Vote::decode).transpose().map_err(corrupt)?;
         let purged = value(&meta, META_PURGED)?.map(LogId::decode).transpose().map_err(corrupt)?;
         let first = purged.map_or(0, |purged| purged.index + 1);
-        let landmarks = value(&meta, META_LANDMARKS)?.map(StoredLandmarks::decode);
-        let landmarks = landmarks.transpose().map_err(corrupt)?.unwrap_or_default();
-        let mut landmarks = Landmarks::from_committed(landmarks.committed);
+        let committed = match value(&meta, META_LANDMARKS)? {
+            Some(bytes) => StoredLandmarks::decode(bytes).map_err(corrupt)?.committed,
+            None => Vec::new(),
+        };
+        let mut landmarks = Landmarks::from_committed(committed);
+
         let mut last = purged;
         let mut next = first;
         let entries = transaction.open_table(ENTRIES).map_err(corrupt)?;
@@ -210,22 +214,27 @@ fn write_all(transaction: &WriteTransaction, changes: &[LogChange]) -> Result<()
                 let landmarks = StoredLandmarks { committed: committed.clone() };
                 set(&mut meta, META_LANDMARKS, &landmarks.encode_to_vec())?;
             }
-            LogChange::Joined | LogChange::RolledBack | LogChange::Diverged => {
-                let mut identity = stored_identity(&meta).map_err(io::Error::other)?;
-                match change {
-                    LogChange::Joined => identity.must_join = false,
-                    LogChange::Diverged => {
-                        identity.is_diverged = true;
-                        // Earlier releases know only this flag.
-                        identity.is_rolled_back = true;
-                    }
-                    _ => identity.is_rolled_back = true,
-                }
-                set(&mut meta, META_MEMBER, &identity.encode_to_vec())?;
+            LogChange::Joined => update_identity(&mut meta, |identity| identity.must_join = false)?,
+            LogChange::RolledBack => {
+                update_identity(&mut meta, |identity| identity.is_rolled_back = true)?;
             }
+            LogChange::Diverged => update_identity(&mut meta, |identity| {
+                identity.is_diverged = true;
+                // Earlier releases know only this flag.
+                identity.is_rolled_back = true;
+            })?,
         }
     }
     Ok(())
+}
+
+fn update_identity(
+    meta: &mut Table<'_, &'static str, &'static [u8]>,
+    update: impl FnOnce(&mut StoredIdentity),
+) -> Result<(), redb::Error> {
+    let mut identity = stored_identity(meta).map_err(io::Error::other)?;
+    update(&mut identity);
+    set(meta, META_MEMBER, &identity.encode_to_vec())
 }
 
 fn set(

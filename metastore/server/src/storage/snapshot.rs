@@ -139,6 +139,7 @@ impl SnapshotView {
         let mut reading = self.reading.take().ok_or_else(interrupted)?;
         let file = self.file.clone();
         let read = move |_: &StateStore| {
+            // The rows come from the view's own transaction. `with` only keeps the file open during the read.
             let chunk = file.with(|_| reading.chunks.next(&reading.rows))?;
             Ok((reading, chunk))
         };

@@ -148,16 +148,16 @@ impl StateStore {
         let entries = u32::try_from(size.entries).unwrap_or(u32::MAX);
         let deadline = DISK_DEADLINE + ENTRY_DEADLINE.saturating_mul(entries);
         self.run_within(deadline, move |store| {
-            store.count(size);
+            store.count_log_growth(size);
             let mut unsynced = store.lock_to_write();
             unsynced.entries += size.entries;
             unsynced.bytes += size.bytes;
             let entries_max =
                 if store.space().is_low() { UNSYNCED_ENTRIES_LOW } else { UNSYNCED_ENTRIES_MAX };
-            let is_due = unsynced.entries >= entries_max || unsynced.bytes >= UNSYNCED_BYTES_MAX;
-            let durability = if is_due { Durability::Immediate } else { Durability::None };
+            let must_sync = unsynced.entries >= entries_max || unsynced.bytes >= UNSYNCED_BYTES_MAX;
+            let durability = if must_sync { Durability::Immediate } else { Durability::None };
             let result = store.file()?.with(|database| write(database, durability, work))?;
-            if is_due {
+            if must_sync {
                 *unsynced = Unsynced::default();
             }
             Ok(result)
@@ -212,6 +212,7 @@ impl StateStore {
             let file = store.file()?;
             let measured = store.with_disk(|disk| disk.space())?;
             let mut space = without(measured, unsynced.bytes);
+            // The cost of unsynced commits is only an estimate. Before we report low space, we sync and measure again.
             if store.space().is_low_at(space) {
                 sync(&mut unsynced, &file)?;
                 space = store.with_disk(|disk| disk.space())?;
@@ -304,7 +305,7 @@ impl StateStore {
         open.as_ref().map(|open| open.file.clone()).ok_or_else(closed)
     }
 
-    fn count(&self, size: BatchSize) {
+    fn count_log_growth(&self, size: BatchSize) {
         let mut growth = self.log_growth();
         growth.entries += size.entries;
         growth.bytes += size.bytes;
@@ -365,7 +366,8 @@ pub(crate) async fn run_within<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StateError> + Send + 'static,
 ) -> Result<T, StateError> {
     let mut running = pin!(run(executor, work));
-    // A suspended process has not waited. It finds one part of the deadline passed, not all of it.
+    // We wait in several parts, so that a suspension of this process uses up only one of them, and is not mistaken for
+    // a stalled disk.
     for _ in 0..DEADLINE_PARTS {
         if let Ok(done) = timeout(deadline / DEADLINE_PARTS, &mut running).await {
             return done;
@@ -448,11 +450,11 @@ pub(crate) fn change<T>(
 ) -> Result<T, StateError> {
     let mut meta = transaction.open_table(META).map_err(state_error)?;
     let before = applied(&meta)?;
-    let mut applied = before.clone();
+    let mut after = before.clone();
     let mut rows = StateTable(transaction.open_table(ROWS).map_err(state_error)?);
-    let result = work(&mut rows, &mut applied)?;
-    if applied != before {
-        let sealed = seal(META_APPLIED.as_bytes(), &applied.encode());
+    let result = work(&mut rows, &mut after)?;
+    if after != before {
+        let sealed = seal(META_APPLIED.as_bytes(), &after.encode());
         meta.insert(META_APPLIED, sealed.as_slice()).map_err(state_error)?;
     }
     Ok(result)

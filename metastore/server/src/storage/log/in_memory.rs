@@ -71,15 +71,13 @@ impl InMemoryLog {
         }
     }
 
+    /// Appends entries in memory, and returns the change for the file. Fails unless their indexes continue the log.
     pub(super) fn append(&mut self, entries: Vec<Entry>) -> io::Result<LogChange> {
         for entry in &entries {
             let index = entry.log_id.index;
-            let follows = match self.purged {
-                // A new log may begin anywhere. An open checks that the state reaches its beginning.
-                None if self.entries.is_empty() => true,
-                _ => index == self.entries.end,
-            };
-            if !follows {
+            // A new log may begin at any index.
+            let is_new_log = self.purged.is_none() && self.entries.is_empty();
+            if !is_new_log && index != self.entries.end {
                 return Err(io::Error::other(format!(
                     "entry {index} does not follow the entries {:?}",
                     self.entries
@@ -94,6 +92,7 @@ impl InMemoryLog {
             let bytes = entry_bytes(entry);
             self.recent_bytes += bytes;
             self.grown_bytes += bytes;
+            // The caller queues this change next.
             let change = self.queued + 1;
             self.recent.push_back(RecentEntry { entry: entry.clone(), bytes, change });
         }

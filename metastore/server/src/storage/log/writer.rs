@@ -112,7 +112,9 @@ pub(super) async fn write_batches(shared: Arc<Shared>, mut queue: mpsc::Receiver
         match &written {
             Ok(()) => log.on_synced(waiting.len() as u64),
             Err(error) => {
-                if log.failure.replace(error.clone()).is_none() {
+                let is_first_failure = log.failure.is_none();
+                log.failure = Some(error.clone());
+                if is_first_failure {
                     tracing::error!(%error, "writing the Raft log failed, stopping this member");
                 }
             }
