@@ -108,15 +108,18 @@ impl Bookies {
     /// Begins to add the entries of a queue to a bookie.
     pub(crate) fn open_session(&self, bookie: BookieId, session: AddSession<'_>) {
         let lane = self.0.connections.lane(session.request.ledger);
-        let mut streams = self.0.add_streams.lock();
-        let streams = streams.entry((bookie, lane)).or_default();
+        let mut streams_by_connection = self.0.add_streams.lock();
+        let streams = streams_by_connection.entry((bookie, lane)).or_default();
         streams.retain(|stream| !stream.has_ended());
-        let index = streams.iter().position(AddStream::has_capacity).unwrap_or_else(|| {
-            let backlog = Backlog::new(&self.0.backlog_bytes);
-            streams.push(AddStream::start(self.0.connections.clone(), bookie, lane, backlog));
-            streams.len() - 1
-        });
-        streams[index].open(session);
+        if let Some(stream) = streams.iter().find(|stream| stream.has_capacity()) {
+            stream.open(session);
+            return;
+        }
+
+        let backlog = Backlog::new(&self.0.backlog_bytes);
+        let stream = AddStream::start(self.0.connections.clone(), bookie, lane, backlog);
+        stream.open(session);
+        streams.push(stream);
     }
 
     /// Begins to write entries of a ledger back to a bookie, for a recovery or a repair. Their queue has one
@@ -140,13 +143,14 @@ impl Bookies {
             return;
         }
         let streams = self.0.add_streams.lock();
-        // The entries that wait for such a bookie are about to be dropped, which may be enough.
+        // If a stream was already given up, its backlog is about to be dropped. That may free enough of the budget.
         let is_ending = |stream: &AddStream| stream.is_given_up() && stream.backlog_bytes() > 0;
         if streams.values().flatten().any(is_ending) {
             return;
         }
-        let all =
-            streams.iter().flat_map(|((bookie, _), all)| all.iter().map(move |one| (bookie, one)));
+        let all = streams.iter().flat_map(|((bookie, _), lane_streams)| {
+            lane_streams.iter().map(move |stream| (bookie, stream))
+        });
         if let Some((bookie, slowest)) = all.max_by_key(|(_, stream)| stream.backlog_bytes()) {
             let backlog_bytes = slowest.backlog_bytes();
             let address = self.connections().registry().address(*bookie);

@@ -94,6 +94,7 @@ impl Client {
         Self::connect_by(config, "", |endpoint| endpoint.for_health_checks()).await
     }
 
+    /// Connects to a cluster from a rack, which may be empty. `adapt` configures the endpoint before its first use.
     async fn connect_by(
         config: Config,
         rack: &str,
@@ -215,6 +216,8 @@ impl Client {
         self.runtime().run(self.create(options)).await
     }
 
+    /// Creates a ledger, or finds the one that an earlier try with the same request id has created, and starts its
+    /// writer.
     async fn create(&self, options: CreateOptions) -> Result<LedgerWriter, Error> {
         let request = options.request;
         let writer = match request {
@@ -234,16 +237,18 @@ impl Client {
             custom: placement.added_to(custom),
             ..metadata
         };
-        let created = match (self.catalog.create_without(&unwritable, &metadata).await?, request) {
+        let new_version = self.catalog.create_without(&unwritable, &metadata).await?;
+        let created = match (new_version, request) {
             (Some(version), _) => VersionedLedger { version, value: metadata },
             (None, Some(request)) => self.created_before(request, writer).await?,
             (None, None) => return Err(Error::Invalid("a ledger id was used twice".to_owned())),
         };
-        if let Some(request) = request
-            && self.pending_requests.lock().remove(&request) != Some(writer)
-        {
-            // A concurrent call with this request id has returned the writer already.
-            return Err(Error::AlreadyCreated { request, ledger: created.value.ledger });
+        if let Some(request) = request {
+            let pending_writer = self.pending_requests.lock().remove(&request);
+            if pending_writer != Some(writer) {
+                // A concurrent call with this request id has returned the writer already.
+                return Err(Error::AlreadyCreated { request, ledger: created.value.ledger });
+            }
         }
         Ok(LedgerWriter::start(&self.bookies, created, unwritable))
     }

@@ -57,7 +57,7 @@ impl Clock {
         let later = state.suspensions.iter().filter(|suspension| suspension.noticed_at > since);
         // A deadline that began between the end of a suspension and its notice has lost only the
         // time between them.
-        later.map(|it| (it.noticed_at - since).min(it.length) + GRACE).sum()
+        later.map(|suspension| (suspension.noticed_at - since).min(suspension.length) + GRACE).sum()
     }
 
     /// Returns when a deadline that began at `since` ends, unless the process is suspended again.
@@ -99,6 +99,7 @@ impl Clock {
 }
 
 impl State {
+    /// Notes that the process is running now. A long time since the previous call is recorded as a suspension.
     fn look(&mut self, now: Instant) {
         let length = now - self.looked_at;
         self.looked_at = now;

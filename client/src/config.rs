@@ -108,6 +108,8 @@ fn admin_identity(certs: &Path, name: Option<&str>) -> Result<Identity, Error> {
         Some(name) => certs.join(format!("admin-{name}.pem")),
         None => certs.join("admin.pem"),
     };
+    // Fall back to `admin.pem` only if it exists and the named file does not. If both are missing, the error thus
+    // reports the named file.
     let name = name.filter(|name| path(Some(name)).exists() || !path(None).exists());
     let invalid = |error: IdentityError| Error::Invalid(error.to_string());
     check_no_key("the path of the certificates", path(name)).map_err(invalid)?;

@@ -68,6 +68,7 @@ impl DirectiveWatch {
 impl Drop for DirectiveWatch {
     fn drop(&mut self) {
         let mut logs = self.logs.lock();
+        // Forget the log if this is its last watch, and it has no directives.
         if let Some(sender) = logs.get(&self.log)
             && sender.receiver_count() == 1
             && is_empty(sender)
@@ -85,6 +86,8 @@ impl Drop for DirectiveFeed {
     }
 }
 
+/// Applies the updates from the metastore to `logs`, and notifies the writers whose directives have changed. A log with
+/// neither a writer nor directives is forgotten.
 async fn feed(mut updates: Subscription<DirectiveUpdate>, logs: Arc<Logs>) {
     loop {
         let update = updates.next().await;

@@ -435,6 +435,7 @@ impl Error {
     pub(crate) fn is_temporary(&self) -> bool {
         match self {
             Self::NotEnoughBookies(_) | Self::ArchiveUnavailable(_) => true,
+            // A bookie's denial may be due to ACLs that are out of date.
             Self::Unreadable { lost, .. } => lost
                 .refusals
                 .iter()

@@ -32,7 +32,9 @@ impl<T> Items<T> {
         Self::new(stream::iter([Err(error)]))
     }
 
-    /// Creates the stream of what `next` returns. It gets the state, and whether the last call has failed.
+    /// Creates a stream that calls `next` for each item. `next` gets the state and whether its previous call has
+    /// failed, and returns the new state and the item. The stream ends at `Ok(None)`, or after an error that is not
+    /// retryable.
     pub(crate) fn resuming<S, F>(state: S, next: fn(S, bool) -> F) -> Self
     where
         T: 'static,
@@ -103,10 +105,10 @@ pub(crate) fn bounds(start: Bound<u64>, end: Bound<u64>) -> Result<(Option<u64>,
         Bound::Excluded(end) => end,
         Bound::Unbounded => u64::MAX,
     };
-    match start.filter(|start| *start > end) {
-        Some(start) => {
-            Err(Error::Invalid(format!("the range {start}..{end} starts after its end")))
-        }
-        None => Ok((start, end)),
+    if let Some(start) = start
+        && start > end
+    {
+        return Err(Error::Invalid(format!("the range {start}..{end} starts after its end")));
     }
+    Ok((start, end))
 }

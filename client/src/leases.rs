@@ -67,8 +67,11 @@ impl LeasePool {
             Some(lease) => lease,
             // In a task of its own: if this future is not polled, other takeovers continue.
             None => {
-                let granted = tokio::spawn(Arc::clone(self).grant(connections.clone(), ttl));
-                granted.await.map_err(|_| Error::RuntimeEnded { begun: false })??
+                let task = tokio::spawn(Arc::clone(self).grant(connections.clone(), ttl));
+                let Ok(granted) = task.await else {
+                    return Err(Error::RuntimeEnded { begun: false });
+                };
+                granted?
             }
         };
         Ok(LeaseShare { lease, may_be_used: true })
@@ -92,14 +95,16 @@ impl LeasePool {
         let renewal = renew(catalog, id, ttl, self.began_at, lease.is_retired.clone(), dropped);
         connections.runtime().spawn(renewal);
         let mut leases = self.leases.lock();
-        leases.retain(|_, leases| {
-            leases.retain(|lease| lease.strong_count() > 0);
-            !leases.is_empty()
+        // Forget the leases that were dropped.
+        leases.retain(|_, same_ttl| {
+            same_ttl.retain(|lease| lease.strong_count() > 0);
+            !same_ttl.is_empty()
         });
         leases.entry(ttl).or_default().push(Arc::downgrade(&lease));
         Ok(lease)
     }
 
+    /// Returns the newest lease with this TTL that is neither retired nor full. Each share holds one strong reference.
     fn with_room(&self, ttl: Duration) -> Option<Arc<Lease>> {
         let leases = self.leases.lock();
         let with_room =
@@ -162,6 +167,7 @@ async fn renew(
 ) {
     let interval = ttl * 3 / 10;
     let mut backoff = METASTORE_BACKOFF;
+    // Renewals are due at whole intervals after `began_at`, so that leases with the same TTL are renewed together.
     let until_next = || {
         let nanos_into_interval = began_at.elapsed().as_nanos() % interval.as_nanos();
         interval - Duration::from_nanos_u128(nanos_into_interval)

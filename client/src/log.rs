@@ -143,7 +143,8 @@ impl Log {
             Ok(Found::Outcome(outcome)) => Ok(outcome),
             Ok(Found::IfConfirmed(ledger, entry)) => {
                 let confirmed = self.client.open_ledger(ledger).await?.last_add_confirmed().await?;
-                Ok(if Some(entry) <= confirmed { Outcome::InLog } else { Outcome::Undecided })
+                let is_confirmed = confirmed.is_some_and(|last| entry <= last);
+                Ok(if is_confirmed { Outcome::InLog } else { Outcome::Undecided })
             }
             Err(_) => Err(Error::LogDeleted(self.name.to_string())),
         };
@@ -233,9 +234,13 @@ impl Log {
     /// The last records of a crashed writer may not be counted until the next takeover. Fails with
     /// [`Error::Restoring`] while the log is being restored from an archive.
     pub async fn end(&self) -> Result<u64, Error> {
-        let end = async || match self.metadata().await? {
-            known if known.value.is_locked() => Err(self.error(LogError::Restoring)),
-            known => Ok(records::end(self, &known).await?.0),
+        let end = async || {
+            let known = self.metadata().await?;
+            if known.value.is_locked() {
+                return Err(self.error(LogError::Restoring));
+            }
+            let (position, _) = records::end(self, &known).await?;
+            Ok(position)
         };
         self.client.runtime().run(repeat_if_trimmed(end)).await
     }

@@ -147,18 +147,23 @@ impl RecoveryDriver<'_> {
         let running: Places = (0..ensemble.len()).filter(is_running).collect();
         // If the last retry has failed this quickly, the bookies have refused it. A timeout would have taken longer.
         let is_refused = self.retried_at.is_some_and(|it| it.elapsed() < deadlines.read / 2);
-        let timeouts = if running.iter().count() < ensemble.len() { 1 } else { STALLED_TIMEOUTS };
+        let is_any_down = running.iter().count() < ensemble.len();
+        let timeouts = if is_any_down { 1 } else { STALLED_TIMEOUTS };
         let is_stalled = self.progressed_at.elapsed() > deadlines.add.saturating_mul(timeouts);
         if is_refused || is_stalled || !ledger.replication.is_fenced_by(running) {
             turn.leave();
         }
     }
 
+    /// Waits for a new turn if the takeover has left its own. Extends the deadline by the part of the wait that does
+    /// not count.
     async fn resume_turn(&mut self) {
         let Some(turn) = &mut self.turn else { return };
         let StoredMetadata { connections, begun_at, .. } = &mut self.metadata;
         let end = connections.clock().end(*begun_at, connections.deadlines().recovery);
-        *begun_at += turn.resume(end.saturating_duration_since(Instant::now())).await;
+        let time_left = end.saturating_duration_since(Instant::now());
+        let extension = turn.resume(time_left).await;
+        *begun_at += extension;
     }
 
     /// Fails if an event is a denial that the metastore confirms. Makes any other denial a temporary refusal.
@@ -171,6 +176,7 @@ impl RecoveryDriver<'_> {
         };
         let Some(why) = denial(refusal) else { return Ok(()) };
         *refusal = unconfirmed(why);
+        // Either permission allows fencing, but only the permission to write allows a full recovery.
         let rights: &[_] = match goal {
             Goal::Fenced => &[Right::Delete, Right::Write],
             Goal::Closed => &[Right::Write],

@@ -192,7 +192,7 @@ async fn run(shared: Arc<Shared>) {
     };
     // Nothing is queued for a stream that has ended.
     shared.publish_backlog(0);
-    shared.end(sessions, &refusal, is_lost);
+    shared.notify_ended(sessions, &refusal, is_lost);
 }
 
 impl Shared {
@@ -231,18 +231,24 @@ impl Shared {
         Ok(())
     }
 
+    /// Sends the frames of the sessions as they become ready, until the stream is dropped and nothing is left to send.
     async fn send(&self, sender: &mut FrameSender) -> Result<(), Refusal> {
         loop {
             let mut frames = self.state.lock().sessions.next_frames(&self.ready);
             if !frames.is_empty() {
                 let sending = sender.send_encoded(&mut frames);
                 let sent = self.connections.clock().timeout(self.deadline(), sending).await;
-                sent.ok_or_else(|| late(self.deadline()))?.map_err(unreachable)?;
+                match sent {
+                    Some(Ok(())) => {}
+                    Some(Err(error)) => return Err(unreachable(error)),
+                    None => return Err(late(self.deadline())),
+                }
             } else if self.state.lock().is_dropped {
                 return Ok(());
             } else {
                 self.ready.woken().await;
-                // Tokio runs this task right after the caller that has woken it, ahead of the callers of other logs.
+                // Tokio runs this task right after the caller that has woken it. In a burst, yield, so that the callers
+                // of other logs can add their entries to the same batch.
                 if self.state.lock().sessions.is_in_burst() {
                     yield_now().await;
                 }
@@ -250,6 +256,7 @@ impl Shared {
         }
     }
 
+    /// Handles the bookie's responses, and ends the sessions that time out. Returns only when the stream fails.
     async fn receive(&self, receiver: &mut FrameReceiver) -> Result<(), Refusal> {
         let mut check_at = Instant::now() + self.deadline();
         let mut frames = VecDeque::new();
@@ -268,6 +275,7 @@ impl Shared {
             frames.push_back(frame.ok_or_else(ended)?);
             let now = Instant::now();
             while let Some(frame) = frames.pop_front() {
+                // Look a few frames ahead, so that their writers are in the CPU cache when the frames are handled.
                 while frames.len() < LOOKAHEAD
                     && let Some(later) = receiver.next_buffered().map_err(unreachable)?
                 {
@@ -292,6 +300,7 @@ impl Shared {
         }
     }
 
+    /// Passes an acknowledgement or a refusal to its session. An error ends the whole stream.
     fn on_frame(&self, frame: &Frame, now: Instant) -> Result<(), Refusal> {
         match frame.kind {
             kind::ADDED => {
@@ -330,7 +339,8 @@ impl Shared {
         let mut check_at = now + self.deadline();
         let noticed_at = self.state.lock().lookup_noticed_at;
         for (session, mut sent_at, is_new) in self.state.lock().sessions.waiting() {
-            // The bookie is not to blame for the delay of the metastore.
+            // A new session may wait while the bookie asks the metastore, which is not the bookie's fault. Its deadline
+            // then counts from the bookie's last notice, but is extended by one metastore timeout at most.
             if let Some(noticed_at) = noticed_at
                 && is_new
             {
@@ -354,22 +364,23 @@ impl Shared {
         let session = self.state.lock().sessions.end(number);
         // The bookie is informed with the next frames.
         self.ready.wake();
-        self.end(session.into_iter().collect(), refusal, false);
+        let is_lost = false;
+        self.notify_ended(session.into_iter().collect(), refusal, is_lost);
     }
 
     /// Notifies sessions that were removed. `is_lost` means that the connection failed; otherwise
     /// the bookie refused, or was too slow.
-    fn end(&self, sessions: Vec<ActiveSession>, refusal: &Refusal, is_lost: bool) {
+    fn notify_ended(&self, sessions: Vec<ActiveSession>, refusal: &Refusal, is_lost: bool) {
         if sessions.is_empty() {
             return;
         }
         self.metrics.failures.increment(1);
-        // Before the events: writers choose another bookie at once, and must not choose this one.
+        // Record the failure first: a notified writer chooses another bookie at once, and must not choose this one.
         self.connections.on_failure(self.bookie, refusal, is_lost);
         // All queues are dropped before the first event: entries that wait for this bookie count in
         // the backlog, for which a writer might give up another bookie.
-        let events: Vec<_> = sessions.into_iter().map(|session| session.on_event).collect();
-        for on_event in events {
+        let callbacks: Vec<_> = sessions.into_iter().map(|session| session.on_event).collect();
+        for on_event in callbacks {
             on_event(AddEvent::Ended(refusal.clone()));
         }
     }

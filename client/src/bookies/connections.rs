@@ -120,7 +120,8 @@ impl Connections {
         let ReadMetrics { local_bytes, remote_bytes } = &self.0.read_metrics;
         if let Some(is_near) = self.0.registry.is_near(bookie) {
             let bytes = sizes.sum::<usize>() as u64;
-            if is_near { local_bytes } else { remote_bytes }.increment(bytes);
+            let counter = if is_near { local_bytes } else { remote_bytes };
+            counter.increment(bytes);
         }
     }
 
@@ -169,7 +170,8 @@ impl Connections {
         bookie: BookieId,
         ledger: LedgerIdentity,
     ) -> Result<ReplicaEnd, Refusal> {
-        let status = self.status(bookie, ledger, false, self.0.deadlines.add).await?;
+        let fence = false;
+        let status = self.status(bookie, ledger, fence, self.0.deadlines.add).await?;
         Ok(ReplicaEnd {
             confirmed: last_add_confirmed(status)?,
             written: status.last_entry.map(EntryId::new),
@@ -185,7 +187,9 @@ impl Connections {
         ledger: LedgerIdentity,
         deadline: Duration,
     ) -> Result<Option<EntryId>, Refusal> {
-        last_add_confirmed(self.status(bookie, ledger, true, deadline).await?)
+        let fence = true;
+        let status = self.status(bookie, ledger, fence, deadline).await?;
+        last_add_confirmed(status)
     }
 
     /// Returns the status of a ledger on a bookie, after fencing the ledger there if `fence` is set.
@@ -257,7 +261,8 @@ impl Connections {
         }
         let is_silent = self.remotes(bookie, Traffic::Adds).iter().all(Remote::is_silent);
         let is_unreachable = is_lost || is_silent;
-        if self.registry().on_failure(bookie, is_unreachable) {
+        let needs_probe = self.registry().on_failure(bookie, is_unreachable);
+        if needs_probe {
             // Delay the probe of a reachable bookie. It would respond at once, be chosen again, and refuse again.
             let delay = if is_unreachable { Duration::ZERO } else { FIRST_PROBE_DELAY };
             let connections = Arc::downgrade(&self.0);
@@ -272,8 +277,9 @@ impl Connections {
     /// avoid it until it responds to a probe.
     pub(super) fn on_late_read(&self, bookie: BookieId, refusal: &Refusal) {
         let remotes = self.remotes(bookie, Traffic::Reads);
-        if remotes.iter().all(|remote| !remote.is_connected() || remote.is_silent()) {
-            self.on_failure(bookie, refusal, true);
+        let is_lost = remotes.iter().all(|remote| !remote.is_connected() || remote.is_silent());
+        if is_lost {
+            self.on_failure(bookie, refusal, is_lost);
         }
     }
 
@@ -307,14 +313,15 @@ impl Connections {
             Some(known) => tokio::select! {
                 biased;
                 connection = known.connection() => return connection,
-                moved = self.moved(bookie, &known) => moved,
+                moved = self.until_moved(bookie, &known) => moved,
             },
             None => self.remote(bookie, self.registration(bookie).await?),
         };
         self.share(bookie, traffic, found).connection().await
     }
 
-    /// Returns the remote that all callers share, though several may have looked it up at once.
+    /// Caches a bookie that was looked up, and returns the cached value. If the cache already has the same addresses
+    /// and certificate, it keeps its value, so that concurrent callers share one connection.
     fn share(
         &self,
         bookie: BookieId,
@@ -330,11 +337,12 @@ impl Connections {
     }
 
     /// Waits until a bookie is registered at other addresses, or with another certificate.
-    async fn moved(&self, bookie: BookieId, known: &RegisteredBookie) -> RegisteredBookie {
+    async fn until_moved(&self, bookie: BookieId, known: &RegisteredBookie) -> RegisteredBookie {
         let mut changes = self.registry().changes();
         loop {
-            let found = self.registry().registration(bookie);
-            if let Some(found) = found.filter(|found| !known.is(found)) {
+            if let Some(found) = self.registry().registration(bookie)
+                && !known.matches(&found)
+            {
                 return self.remote(bookie, found);
             }
             if changes.changed().await.is_err() {
@@ -379,7 +387,7 @@ impl Connections {
     /// Closes the connections to bookies that are registered at other addresses now.
     fn close_moved(&self) {
         let moved = |(bookie, _): &(BookieId, Traffic), known: &mut RegisteredBookie| {
-            self.registry().registration(*bookie).is_some_and(|found| !known.is(&found))
+            self.registry().registration(*bookie).is_some_and(|found| !known.matches(&found))
         };
         let closed: Vec<_> = self.0.remotes.lock().extract_if(.., moved).collect();
         for (_, known) in closed {
@@ -405,7 +413,7 @@ impl RegisteredBookie {
     }
 
     /// Returns whether this is what a bookie has registered.
-    fn is(&self, found: &Registration) -> bool {
+    fn matches(&self, found: &Registration) -> bool {
         self.is_at(&found.addresses, found.certificate.as_ref())
     }
 
@@ -435,8 +443,11 @@ async fn probe(connections: Weak<Shared>, bookie: BookieId) {
         // Drop the strong reference before the backoff, so that dropping the client stops the probe.
         drop(connections);
         if is_over {
-            sleep_until(registry.on_response(bookie)).await;
-            return registry.notify();
+            // Writers avoid a slow bookie until its rest ends, so notify them again at that time.
+            let rests_until = registry.on_response(bookie);
+            sleep_until(rests_until).await;
+            registry.notify();
+            return;
         }
         backoff.wait().await;
     }
@@ -444,7 +455,7 @@ async fn probe(connections: Weak<Shared>, bookie: BookieId) {
 
 fn last_add_confirmed(status: FenceStatus) -> Result<Option<EntryId>, Refusal> {
     let confirmed = status.last_add_confirmed.map(EntryId::new);
-    if confirmed > Some(EntryId::MAX) {
+    if confirmed.is_some_and(|entry| entry > EntryId::MAX) {
         return Err(Refusal::Corrupt("the last add confirmed is out of range".to_owned()));
     }
     Ok(confirmed)

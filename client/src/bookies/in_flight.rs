@@ -1,6 +1,5 @@
 //! The entries that are not confirmed yet, within a budget that all ledgers of a client share.
 
-use std::iter;
 use std::sync::Arc;
 
 use inkfast_protocol::SmallQueue;
@@ -170,12 +169,12 @@ impl InFlight {
     pub(crate) fn keep_newest(&mut self, count: usize) -> Option<Instant> {
         let confirmed = self.entries.len().saturating_sub(count);
         let mut last = None;
-        let removed = iter::from_fn(|| self.entries.pop_front()).take(confirmed);
-        let removed = removed.map(|(bytes, appended_at)| {
+        let mut bytes = 0;
+        for _ in 0..confirmed {
+            let Some((entry_bytes, appended_at)) = self.entries.pop_front() else { break };
+            bytes += entry_bytes as usize;
             last = Some(appended_at);
-            bytes as usize
-        });
-        let bytes: usize = removed.sum();
+        }
         self.bytes -= bytes;
         self.budget.release(bytes);
         last

@@ -64,6 +64,8 @@ pub(crate) async fn run(
     }
 }
 
+/// Opens the stream, forwards its events to the tail, and sends new credit to the bookie. Returns `Ok` if the tail has
+/// left the stream or already has the `Ended` event. The caller reports an error as that event.
 async fn follow(
     connections: &Connections,
     PushStream { id, bookie, mut request }: PushStream,
@@ -132,6 +134,8 @@ impl StripeDecoder {
         loop {
             let decoded = match frame {
                 Ok(Some(frame)) => self.decode(&frame),
+                // A missing first frame is the end of the stream. Later, it only means that no more frames are
+                // buffered.
                 Ok(None) if events.is_empty() => {
                     Err(Refusal::Unknown("the bookie closed the push stream".to_owned()))
                 }
@@ -147,6 +151,7 @@ impl StripeDecoder {
         }
     }
 
+    /// Converts a frame to an event, and advances past the entries that it covers. An error ends the stream.
     pub(super) fn decode(&mut self, frame: &Frame) -> Result<PushEvent, Refusal> {
         match frame.kind {
             kind::ENTRY => Ok(self.decode_entries(1, frame.body.clone())),
@@ -161,7 +166,7 @@ impl StripeDecoder {
             kind::BUSY => Ok(PushEvent::Busy),
             kind::MISSING => {
                 let Missing { entry, refused } = frame.decode().map_err(unreachable)?;
-                self.expect(EntryId::new(entry))?;
+                self.advance_past(EntryId::new(entry))?;
                 Ok(PushEvent::Missing(EntryId::new(entry), Refusal::from_message(refused)))
             }
             _ => Err(refusal(frame)),
@@ -180,7 +185,7 @@ impl StripeDecoder {
     }
 
     /// Makes sure that an entry is the next of the stripe, and moves on.
-    fn expect(&mut self, entry: EntryId) -> Result<(), Refusal> {
+    fn advance_past(&mut self, entry: EntryId) -> Result<(), Refusal> {
         if entry.get() != self.next {
             let why = format!("pushed entry {entry} instead of entry {}", self.next);
             return Err(Refusal::Unknown(why));

@@ -104,14 +104,14 @@ impl RangeStream {
     /// Sends the request in its turn, and reports the entries. Returns the last event.
     async fn fetch(&self) -> Result<RangeEvent, Refusal> {
         let Request { bookie, from, to, stripes, credit, .. } = self.request;
-        let number = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
+        let to_u32 = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
         let open = OpenTail {
             ledger: self.ledger.id.get(),
             creation: self.ledger.creation_bytes(),
             from: from.get(),
             to: Some(to.get()),
-            stripes: number(stripes),
-            stripe: number(from.get() % stripes),
+            stripes: to_u32(stripes),
+            stripe: to_u32(from.get() % stripes),
             credit,
             accepts_runs: true,
             notice_interval_ms: notice_interval_ms(self.hedging_delay),
@@ -126,6 +126,7 @@ impl RangeStream {
         self.receive(receiver, StripeDecoder::new(&open)?).await
     }
 
+    /// Reports entries as they arrive, and notes the progress for the timeouts. Returns the last event.
     async fn receive(
         &self,
         mut receiver: FrameReceiver,
@@ -147,6 +148,7 @@ impl RangeStream {
                     }
                 }
             }
+            // A frame that has arrived only in part shows that the bookie is still sending.
             if !receiver.is_between_frames() {
                 *self.trickled_at.lock() = Some(Instant::now());
             }
@@ -184,7 +186,8 @@ impl RangeStream {
             } else {
                 None
             };
-            let (end, limit) = self.end(patience);
+            let (end, limit) = self.first_timeout(patience);
+            // The bookie may have responded during the wait for the hedge budget.
             if end > Instant::now() {
                 continue;
             }
@@ -204,7 +207,7 @@ impl RangeStream {
     /// Waits until a limit has passed, and returns that limit.
     async fn exhausted(&self, patience: Patience) -> Duration {
         loop {
-            let (end, limit) = self.end(patience);
+            let (end, limit) = self.first_timeout(patience);
             if end <= Instant::now() {
                 return limit;
             }
@@ -213,7 +216,7 @@ impl RangeStream {
     }
 
     /// Returns when the first of the limits passes if nothing arrives, and that limit.
-    fn end(&self, patience: Patience) -> (Instant, Duration) {
+    fn first_timeout(&self, patience: Patience) -> (Instant, Duration) {
         let clock = self.connections.clock();
         let silent_since = self.began.max(self.window.heard_at());
         let silent_limit = (clock.end(silent_since, patience.silent), patience.silent);

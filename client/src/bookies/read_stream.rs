@@ -63,6 +63,8 @@ pub(crate) async fn run(
     let _ = responses.send(outstanding.into_iter().map(response).collect()).await;
 }
 
+/// Sends requests and forwards responses, until the request queue is closed and every entry has a response. After an
+/// error, `outstanding` holds the entries that have none.
 async fn serve(
     connections: &Connections,
     stream: ReadStream,
@@ -76,7 +78,7 @@ async fn serve(
     let mut received = Vec::new();
     let mut waiting_since = Instant::now();
     let mut is_closed = false;
-    while !(is_closed && outstanding.is_empty()) {
+    while !is_closed || !outstanding.is_empty() {
         let silence = connections.clock().passed(waiting_since, deadline);
         tokio::select! {
             entries = requests.recv(), if !is_closed => {
@@ -94,8 +96,11 @@ async fn serve(
                 if !outstanding.is_empty() =>
             {
                 // Deliver the responses that arrived before a failure, and only then return the error.
-                if !received.is_empty() && responses.send(mem::take(&mut received)).await.is_err() {
-                    return Ok(());
+                if !received.is_empty() {
+                    let delivered = responses.send(mem::take(&mut received)).await;
+                    if delivered.is_err() {
+                        return Ok(());
+                    }
                 }
                 outcome?;
                 waiting_since = Instant::now();
@@ -111,8 +116,8 @@ async fn send(
     stream: ReadStream,
     entries: &[EntryId],
 ) -> Result<(), Refusal> {
-    for entries in entries.chunks(READ_ENTRIES_MAX) {
-        let entries = entries.iter().map(|entry| entry.get()).collect();
+    for chunk in entries.chunks(READ_ENTRIES_MAX) {
+        let entries = chunk.iter().map(|entry| entry.get()).collect();
         let ledger = stream.ledger.id.get();
         let creation = stream.ledger.creation_bytes();
         let read = Read { ledger, creation, entries, fence: stream.fence, accepts_runs: true };
@@ -159,7 +164,8 @@ async fn receive(
     Ok(())
 }
 
-/// Takes the entries that a frame with a run responds to. Fails if the frame does not tell which these are.
+/// Handles a frame whose run responds to the first `count` outstanding entries: removes them, and calls `respond` for
+/// each range of consecutive ids. Fails if the frame has no valid count.
 fn split_run(
     ledger: LedgerId,
     body: &Bytes,

@@ -2,7 +2,6 @@
 //! ready.
 
 use std::collections::VecDeque;
-use std::mem;
 use std::sync::Arc;
 
 use inkfast_wire::sync::Mutex;
@@ -52,9 +51,11 @@ impl ReadyFlag {
 
     /// Puts the session into the list unless it is there.
     pub(super) fn set(&mut self) {
-        if mem::replace(&mut self.is_ready, true) {
+        if self.is_ready {
             return;
         }
+        self.is_ready = true;
+
         let mut ready = self.list.ready.lock();
         ready.push_back(self.session);
         let was_empty = ready.len() == 1;

@@ -132,10 +132,12 @@ impl Registry {
 
     /// Returns the bookies of a ledger that are in this client's rack, and are not known to be down.
     pub(crate) fn near(&self, metadata: &LedgerMetadata) -> Vec<BookieId> {
-        let bookies = self.rack().map(|_| metadata.bookies()).into_iter().flatten();
-        bookies
-            .filter(|it| self.is_near(*it) == Some(true) && self.0.state.lock().is_responsive(*it))
-            .collect()
+        if self.rack().is_none() {
+            return Vec::new();
+        }
+        let bookies = metadata.bookies().into_iter();
+        let near = bookies.filter(|bookie| self.is_near(*bookie) == Some(true));
+        near.filter(|bookie| self.0.state.lock().is_responsive(*bookie)).collect()
     }
 
     /// Returns the bookies that are running, responsive and writable, for places in an ensemble.
@@ -144,17 +146,18 @@ impl Registry {
     /// Otherwise two replicas of an entry would depend on the same machine.
     pub(crate) fn candidates(&self, ensemble: &[BookieId]) -> Vec<Candidate> {
         let state = self.0.state.lock();
-        let eligible = state.running.iter().filter(|(bookie, _)| {
-            state.is_responsive(**bookie) && !state.replaced.contains(bookie)
-        });
-        let candidate = |(bookie, found): (&BookieId, &Registration)| {
-            let mut others = ensemble.iter().filter(|other| *other != bookie);
-            let predecessor =
-                others.find(|other| state.addresses.get(other) == Some(&found.addresses));
-            let candidate = state.candidate(*bookie, found)?;
-            Some(Candidate { predecessor: predecessor.copied(), ..candidate })
-        };
-        eligible.filter_map(candidate).collect()
+        let mut candidates = Vec::new();
+        for (&bookie, registration) in &state.running {
+            if !state.is_responsive(bookie) || state.replaced.contains(&bookie) {
+                continue;
+            }
+            let Some(candidate) = state.candidate(bookie, registration) else { continue };
+            let predecessor = ensemble.iter().copied().find(|member| {
+                *member != bookie && state.addresses.get(member) == Some(&registration.addresses)
+            });
+            candidates.push(Candidate { predecessor, ..candidate });
+        }
+        candidates
     }
 
     /// Returns the bookies that are writable, among registrations that were just read from the
@@ -180,6 +183,7 @@ impl Registry {
             times_slow: 0,
             rests_until: now,
         });
+        // A silent bookie is already being probed.
         if failure.is_silent {
             return false;
         }
@@ -228,7 +232,8 @@ impl Shared {
 }
 
 impl State {
-    /// Notes the registrations of some bookies, or their ends, in the order in which they came.
+    /// Applies changes of registrations in order; `None` means that a registration has ended. A bookie that registers
+    /// the addresses of another running bookie marks that one as replaced.
     fn register(&mut self, changes: impl IntoIterator<Item = (BookieId, Option<Registration>)>) {
         for (bookie, registration) in changes {
             self.replaced.remove(&bookie);
@@ -250,6 +255,7 @@ impl State {
         self.running.contains_key(&bookie) && !is_silent
     }
 
+    /// Describes a bookie for placement; none if it is read-only.
     fn candidate(&self, bookie: BookieId, found: &Registration) -> Option<Candidate> {
         if found.read_only.is_some() {
             return None;

@@ -182,6 +182,7 @@ impl ReplicaQueue {
 impl Drop for ReplicaQueue {
     fn drop(&mut self) {
         let mut shared = self.shared.lock();
+        // Clear the place, unless a later session has taken it.
         if self.replica(&mut shared).is_some() {
             shared.finish_copies();
             let unsent = shared.replicas[self.place].take();
@@ -231,6 +232,7 @@ impl SendBatch {
 }
 
 impl Shared {
+    /// Packs the copies collected so far into a run, and queues that for place 0.
     fn finish_copies(&mut self) {
         if let Some(replica) = &mut self.replicas[0]
             && let Some(run) = self.copies.finish()
@@ -263,6 +265,7 @@ impl Replica {
             bytes += run_bytes(&run);
             batch.runs.push_back(run);
         }
+        // The last add confirmed is sent only behind all queued entries.
         if self.runs.is_empty() {
             batch.confirmed = self.confirmed.take();
         }
@@ -277,6 +280,7 @@ impl Replica {
         Some(batch)
     }
 
+    /// Adds the queued runs that are now wholly confirmed to the backlog.
     fn confirm(&mut self, up_to: EntryId) {
         while let Some(run) = self.runs.get(self.confirmed_runs)
             && run.last() <= up_to

@@ -55,6 +55,7 @@ impl Client {
             return Ok((ensemble, Vec::new()));
         }
 
+        // The writable bookies do not suffice. Try again with the roster, which also lists those that are down.
         let roster = self.catalog.roster().await?;
         let running = roster.bookies.iter().filter(|(_, entry)| entry.is_running);
         let candidates =

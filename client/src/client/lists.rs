@@ -86,6 +86,7 @@ impl Client {
 }
 
 impl LedgerList {
+    /// Returns the next ledger. After a failure, the listing starts over, and skips the ledgers already returned.
     async fn next(&mut self, has_failed: bool) -> Result<Option<LedgerMetadata>, Error> {
         if has_failed {
             sleep(RESUME_DELAY).await;
@@ -96,8 +97,15 @@ impl LedgerList {
                 Err(error @ CatalogError::Corrupt { .. }) => {
                     tracing::warn!(%error, "ledger skipped")
                 }
-                Ok(Some(found)) if Some(found.ledger) <= self.last => {}
-                found => return Ok(found?.inspect(|found| self.last = Some(found.ledger))),
+                Err(error) => return Err(error.into()),
+                Ok(None) => return Ok(None),
+                Ok(Some(found)) => {
+                    let is_new = self.last.is_none_or(|last| found.ledger > last);
+                    if is_new {
+                        self.last = Some(found.ledger);
+                        return Ok(Some(found));
+                    }
+                }
             }
         }
     }

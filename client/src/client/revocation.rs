@@ -28,11 +28,13 @@ impl Client {
         }
     }
 
+    /// Waits until the metastore denies this client a read of the log's metadata, and returns the denial.
     async fn revoked(&self, log: &str) -> Error {
         let mut changes = self.acl_changes.get_or_init(|| self.watch_acls()).clone();
         let mut backoff = METASTORE_BACKOFF;
         loop {
-            if *changes.borrow_and_update() {
+            let may_be_denied = *changes.borrow_and_update();
+            if may_be_denied {
                 match self.catalog.log(log).await {
                     Err(CatalogError::PermissionDenied(why)) => {
                         return Error::PermissionDenied(why);
@@ -41,7 +43,7 @@ impl Client {
                         backoff.wait().await;
                         continue;
                     }
-                    _ => backoff.reset(),
+                    Ok(_) | Err(_) => backoff.reset(),
                 }
             }
             if changes.changed().await.is_err() {
@@ -50,6 +52,7 @@ impl Client {
         }
     }
 
+    /// Starts the task that reports, at each change of the ACLs, whether a read may now be denied.
     fn watch_acls(&self) -> watch::Receiver<bool> {
         let (sender, receiver) = watch::channel(false);
         let acls = self.catalog.subscribe_to_access();
@@ -65,7 +68,11 @@ impl Client {
 
 async fn publish(mut acls: Subscription<AccessRules>, sender: &watch::Sender<bool>) {
     loop {
-        // After an error the client may be blocked, which a read reveals.
-        sender.send_replace(acls.next().await.map_or(true, |acls| acls.needs_grants()));
+        let may_be_denied = match acls.next().await {
+            Ok(rules) => rules.needs_grants(),
+            // After an error the client may be blocked, which a read reveals.
+            Err(_) => true,
+        };
+        sender.send_replace(may_be_denied);
     }
 }

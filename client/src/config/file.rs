@@ -167,7 +167,8 @@ fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     toml::from_str(text).map_err(|error| {
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
         let line = before.matches('\n').count() + 1;
-        if error.span().and_then(|span| text.get(span.start..)).is_some_and(|it| it.starts_with('\u{feff}')) {
+        let rest = error.span().and_then(|span| text.get(span.start..)).unwrap_or_default();
+        if rest.starts_with('\u{feff}') {
             return format!("line {line}: the line has a byte order mark, probably from a file that was appended: remove it");
         }
         // The parser's message quotes a value of the wrong type, so check that the value is not a private key.

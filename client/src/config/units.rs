@@ -33,8 +33,8 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     // The limit keeps sums of durations and times from overflowing.
     let number = number.parse::<u32>().ok();
     let ms = number.zip(unit_ms).and_then(|(number, unit)| unit.checked_mul(number.into()));
-    match ms.filter(|ms| ms / DAY_MS <= u32::MAX.into()) {
-        Some(ms) => Ok(Duration::from_millis(ms)),
+    match ms {
+        Some(ms) if ms / DAY_MS <= u32::MAX.into() => Ok(Duration::from_millis(ms)),
         _ => Err(format!(
             "`{text}` is not a valid duration: use a number with a unit, such as 250ms, 30s, 5m, 2h, 7d, 2w or 1y; \
              a bare number means seconds"

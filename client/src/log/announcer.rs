@@ -50,13 +50,15 @@ impl Announcer {
                 self.shares.retain(|share| !share.is_retired());
                 self.add(share);
             }
-            // Retiring the lease here would make up to a thousand other logs announce themselves again.
+            // The announcement may be stored, so keep the share. Dropping it would retire the lease, and make up to a
+            // thousand other logs announce themselves again.
             Ok(CasOutcome::Unknown) => self.add(share),
             Ok(CasOutcome::Lost) | Err(_) => share.release(),
         }
         Ok(outcome?)
     }
 
+    /// Keeps a share, unless the announcer already has one of the same lease.
     fn add(&mut self, share: LeaseShare) {
         let has_lease = self.shares.iter().any(|other| other.id() == share.id());
         if has_lease {
@@ -99,7 +101,8 @@ impl Announcer {
                 Err(error) => {
                     tracing::debug!(log = %self.log.name, %error, "failed to renew announcement, retrying");
                     if !error.is_metastore_unavailable() {
-                        // The retired lease must end.
+                        // This error may persist. Drop the shares, because a retired lease is revoked only when it has
+                        // none left.
                         self.shares.clear();
                     }
                     backoff.wait().await;
@@ -108,6 +111,7 @@ impl Announcer {
         }
     }
 
+    /// Tries once to store the announcement. Returns none if the log no longer belongs to the writer with this epoch.
     async fn announce(&mut self, epoch: LedgerId) -> Result<Option<CasOutcome>, Error> {
         let Log { client, name, .. } = self.log.clone();
         let _turn = client.leases().turn().await;
@@ -121,6 +125,8 @@ impl Announcer {
         Ok(Some(outcome))
     }
 
+    /// Deletes the announcement, and releases its shares if it cannot reappear. Otherwise dropping the shares retires
+    /// their leases, which removes the announcement too.
     async fn withdraw(&mut self, epoch: LedgerId) -> Result<(), CatalogError> {
         let Log { client, name, .. } = &self.log;
         let _turn = client.leases().turn().await;

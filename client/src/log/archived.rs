@@ -150,7 +150,10 @@ impl ArchivedRecords {
         &mut self,
         runtime: &ClientRuntime,
     ) -> Result<Option<Vec<Record>>, Error> {
-        let batch = runtime.run(self.batches.try_next()).await.map_err(|error| self.limited(error));
+        let batch = runtime
+            .run(self.batches.try_next())
+            .await
+            .map_err(|error| self.cap_resume_position(error));
         match &mut self.given_up {
             Some(given_up) => given_up.check(batch, self.first),
             None => batch,
@@ -159,7 +162,7 @@ impl ArchivedRecords {
 
     /// Caps the position at which an error tells the reader to resume. The archive may continue only after `first`, or
     /// not at all, but the bookies have the records from `first` on.
-    fn limited(&self, mut error: Error) -> Error {
+    fn cap_resume_position(&self, mut error: Error) -> Error {
         if let Error::Trimmed { first: to, .. }
         | Error::Lost { to, .. }
         | Error::Diverged { to, .. } = &mut error
@@ -188,6 +191,7 @@ impl GivenUp {
                 self.next += records.len() as u64;
                 return Ok(Some(records));
             }
+            // The archive has records of another epoch at these positions.
             Ok(Some(_)) => end,
             Err(
                 Error::Trimmed { first: to, .. }

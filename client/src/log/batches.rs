@@ -173,6 +173,8 @@ impl BatchWriter {
     }
 }
 
+/// Asks the batcher to send the commands that it has collected, and waits for their outcome. `requests` is none if the
+/// batcher's queue is closed.
 async fn flush(
     requests: Option<mpsc::UnboundedSender<Request>>,
     waiting: Arc<Semaphore>,
@@ -232,9 +234,9 @@ impl Batcher {
             {
                 self.on_request(request).await;
             }
-            if !self.next.is_empty()
-                && (self.next_bytes >= FULL_BYTES || self.unconfirmed.len() < UNCONFIRMED_MAX)
-            {
+            let is_full = self.next_bytes >= FULL_BYTES;
+            let may_send = is_full || self.unconfirmed.len() < UNCONFIRMED_MAX;
+            if may_send && !self.next.is_empty() {
                 self.send().await;
                 continue;
             }
@@ -248,6 +250,8 @@ impl Batcher {
         }
     }
 
+    /// Adds a command to the next record. For a flush, sends that record, and responds once all records sent so far
+    /// have an outcome.
     async fn on_request(&mut self, request: Request) {
         match request {
             Request::Append(command) => {

@@ -83,11 +83,13 @@ impl fmt::Debug for Campaign {
     }
 }
 
+/// Repeats the takeover until it wins, or fails with an error that is not retryable.
 async fn run(log: &Log, request: Request) -> Result<LogWriter, Error> {
     request.check()?;
     let mut backoff = BACKOFF;
     loop {
         match take_vacant_log(log, request.clone()).await {
+            // Another candidate has won, or the leader has announced itself again. Wait for the next vacancy.
             Err(error) if error.is_fenced() => {}
             Err(error) if error.is_retryable() => {
                 tracing::warn!(log = %log.name, %error, "failed to take over, retrying");
@@ -107,7 +109,11 @@ async fn take_vacant_log(log: &Log, request: Request) -> Result<LogWriter, Error
 async fn until_vacant(Log { client, name, .. }: &Log) -> Result<(), Error> {
     check_name(name).map_err(Error::Invalid)?;
     // A new subscription starts with the current state, even if that equals the state of the last attempt.
-    let mut is_vacant = client.catalog().subscribe_to_vacancy(name);
-    while !client.while_permitted(name, is_vacant.next().err_into()).await? {}
-    Ok(())
+    let mut vacancy = client.catalog().subscribe_to_vacancy(name);
+    loop {
+        let is_vacant = client.while_permitted(name, vacancy.next().err_into()).await?;
+        if is_vacant {
+            return Ok(());
+        }
+    }
 }

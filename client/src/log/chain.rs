@@ -93,7 +93,8 @@ impl Chain {
         let ledgers = &mut cache.ledgers;
 
         // Reuse the cached reader, unless it belongs to another ledger with the same id.
-        let reader = if let Some(known) = ledgers.remove(&identity.id)
+        let cached = ledgers.remove(&identity.id);
+        let reader = if let Some(known) = cached
             && known.identity() == identity
             && known.note_metadata(ledger.clone()).is_ok()
         {

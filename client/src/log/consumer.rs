@@ -64,6 +64,7 @@ struct Committed {
 }
 
 impl Consumer {
+    /// Opens a consumer at the position of its cursor. A cursor that does not exist is created at `start`.
     pub(super) async fn open(log: Log, name: &str, start: Start) -> Result<Self, Error> {
         let reader = log.reader();
         let known = reader.pin().await?;
@@ -82,6 +83,7 @@ impl Consumer {
             // restarts before its first commit begins at the same position.
             match cursor.set(position, CursorVersion::UNSET).await {
                 Ok(version) => break Committed { position, version },
+                // The cursor was created concurrently. Read it again.
                 Err(Error::CursorMoved(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -119,6 +121,7 @@ impl Consumer {
                     tracing::warn!(log = %self.log.name, %error, "failed to read the next record, retrying");
                 }
                 Err(error) => {
+                    // Such an error ends the stream, so the next call has to open a new one.
                     if !error.is_retryable() {
                         self.records = None;
                     }
@@ -156,6 +159,7 @@ impl Consumer {
             match self.cursor.set(position, self.committed.version).await {
                 Ok(version) => self.committed = Committed { position, version },
                 Err(moved @ Error::CursorMoved(_)) => {
+                    // This try was rejected. The position stays unsettled only if an earlier try may have stored it.
                     if is_first_try {
                         self.unsettled.remove(&position);
                     }
@@ -194,6 +198,7 @@ impl Consumer {
         let id = self.id;
         async move {
             let positions = log.positions().await?;
+            // Fail if the log was deleted, even if another log has its name now.
             log.client.runtime().run(log.metadata_of(id)).await?;
             Ok(positions.records_from(position))
         }
@@ -210,6 +215,7 @@ impl Consumer {
         let log = self.log.clone();
         let id = self.id;
         async move {
+            // Fail if the log was deleted, even if another log has its name now.
             log.client.runtime().run(log.metadata_of(id)).await?;
             Ok(log.end().await?.saturating_sub(position))
         }

@@ -109,6 +109,7 @@ impl Cursor {
         self.log.client.runtime().run(self.change(None, None)).await.map(drop)
     }
 
+    /// Checks the length of the cursor's name, and reads the metadata of its log.
     async fn metadata(&self) -> Result<VersionedLog, Error> {
         if self.name.len() > NAME_BYTES_MAX {
             let bytes = self.name.len();
@@ -122,14 +123,15 @@ impl Cursor {
         }
     }
 
-    fn check(&self, position: u64, is_new: bool, last_segment: u64) -> Result<(), Error> {
+    /// Fails if a new cursor has an invalid name, or if the position is implausibly far beyond the end of the log.
+    fn check(&self, position: u64, is_new: bool, last_segment_start: u64) -> Result<(), Error> {
         let Self { log, name, .. } = self;
         if is_new && (name.is_empty() || name.contains(char::is_control)) {
             let why =
                 format!("{name:?} is not a valid cursor name: use text without control characters");
             return Err(Error::Invalid(why));
         }
-        if position.saturating_sub(last_segment) > AHEAD_MAX {
+        if position.saturating_sub(last_segment_start) > AHEAD_MAX {
             return Err(Error::Invalid(format!(
                 "position {position} is far beyond the end of log {}",
                 log.name
@@ -138,7 +140,8 @@ impl Cursor {
         Ok(())
     }
 
-    /// Moves or deletes the cursor if it has the expected version, or whatever its version is.
+    /// Moves the cursor to `position`, or deletes it if that is none. With `expected`, fails unless the cursor has that
+    /// version.
     async fn change(
         &self,
         position: Option<u64>,
@@ -149,7 +152,8 @@ impl Cursor {
         let id = log.value.id;
         let mut version = expected.and_then(|expected| expected.0);
         if let Some(position) = position {
-            self.check(position, version.is_none(), log.value.last().first)?;
+            let is_new = version.is_none();
+            self.check(position, is_new, log.value.last().first)?;
         }
         loop {
             match catalog

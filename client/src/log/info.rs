@@ -140,14 +140,18 @@ impl LogInfo {
     }
 }
 
+/// Reads the summary of a log. If its last ledger is not closed, the bookies are asked for that ledger's size.
 pub(super) async fn read(log: &Log) -> Result<LogInfo, Error> {
     let (known, ledgers) = with_ledgers(log).await?;
     let (end, _) = records::end(log, &known).await?;
     let last = known.value.last();
     let open_size = match ledgers.last() {
         Some(Some(ledger)) if ledger.value.entry_count().is_none() => {
-            (end.saturating_sub(last.first), open_bytes(log, last, end).await?)
+            let records = end.saturating_sub(last.first);
+            let bytes = open_bytes(log, last, end).await?;
+            (records, bytes)
         }
+        // The last ledger is closed or deleted.
         _ => (0, 0),
     };
     summarize(log, &known, &ledgers, end, open_size).await
@@ -173,6 +177,8 @@ impl Log {
     }
 }
 
+/// Reads the log's announcement, and builds the summary. `open_size` is the number of records and of bytes in a ledger
+/// that is not closed.
 async fn summarize(
     log: &Log,
     known: &VersionedLog,
@@ -180,11 +186,12 @@ async fn summarize(
     end: u64,
     open_size: (u64, u64),
 ) -> Result<LogInfo, Error> {
-    let announced = log.client.catalog().announced_leader(log.name()).await?.0;
+    let (announced, _) = log.client.catalog().announced_leader(log.name()).await?;
     let summary = |ledger: &VersionedLedger| LedgerSummary::new(&ledger.value, Some(open_size));
-    let ledgers: Vec<_> = ledgers.iter().map(|ledger| ledger.as_ref().and_then(summary)).collect();
-    let ledgers: Vec<_> = ledgers.iter().map(Option::as_ref).collect();
-    Ok(LogInfo::new(&known.value, &ledgers, announced.as_ref(), end))
+    let summaries: Vec<_> =
+        ledgers.iter().map(|ledger| ledger.as_ref().and_then(summary)).collect();
+    let borrowed: Vec<_> = summaries.iter().map(Option::as_ref).collect();
+    Ok(LogInfo::new(&known.value, &borrowed, announced.as_ref(), end))
 }
 
 pub(super) async fn segments(log: &Log) -> Result<Vec<SegmentInfo>, Error> {
@@ -227,6 +234,6 @@ async fn open_bytes(log: &Log, segment: &Segment, end: u64) -> Result<u64, Error
     // The caller knows that the entry is confirmed. Tell the reader, which might ask other bookies that do not know it
     // yet.
     reader.note_confirmed(Some(last));
-    let last = reader.read(last..=last).next().await.transpose()?;
-    Ok(last.map_or(0, |last| last.header().length))
+    let last_entry = reader.read(last..=last).next().await.transpose()?;
+    Ok(last_entry.map_or(0, |entry| entry.header().length))
 }

@@ -24,8 +24,10 @@ pub struct Leader {
 pub(super) fn follow(log: Log) -> Items<Leader> {
     let leaders = log.client.catalog().subscribe_to_leader(&log.name);
     Items::resuming((log, leaders, None), |(log, mut leaders, known), _| async move {
-        let changed = log.client.runtime().run(changed(&log, &mut leaders, known)).await;
-        ((log, leaders, changed.as_ref().ok().cloned()), changed.map(Some))
+        let leader = log.client.runtime().run(changed(&log, &mut leaders, known)).await;
+        let known = leader.as_ref().ok().cloned();
+        let state = (log, leaders, known);
+        (state, leader.map(Some))
     })
 }
 

@@ -95,7 +95,7 @@ impl NewWriter {
         self.last = found.as_ref().map(|found| LastSegment::new(&found.value));
         self.predecessor = live.map(|live| live.value.epoch);
         let inherited = match live {
-            Some(live) => log.inherited_by(&live.value).await?,
+            Some(live) => log.read_inherited_options(&live.value).await?,
             None => Inherited::default(),
         };
 
@@ -103,7 +103,7 @@ impl NewWriter {
             Some(given) => {
                 self.options = given;
                 self.warning = None;
-                self.details.options = inherited.replaced_by(given, log);
+                self.details.options = inherited.options_to_store(given, log);
             }
             None => {
                 self.options = inherited.options;
@@ -148,6 +148,7 @@ impl NewWriter {
         Ok(closed)
     }
 
+    /// Prepares the new writer's ledger: the successor of the last segment, or the first ledger of a new log.
     async fn prepare(&mut self, log: &Log) -> Result<LogResponse, Error> {
         let PreparedLedger { metadata, unwritable } = match &self.last {
             Some(last) => prepare_next(log, &self.options, last).await?,
@@ -160,6 +161,8 @@ impl NewWriter {
         Ok(LogResponse::Prepared(metadata))
     }
 
+    /// Commits a transaction of the takeover. Unless that deletes an earlier log, it also stores the details and the
+    /// announcement, if there is one.
     async fn commit(&mut self, log: &Log, change: &LogTransaction) -> Result<CasOutcome, Error> {
         let catalog = log.client.catalog();
         let details = &mut self.details;
@@ -178,6 +181,7 @@ impl NewWriter {
     }
 }
 
+/// Fails if some bookies have not registered since the metastore was restored.
 async fn check_bookies(log: &Log) -> Result<(), Error> {
     let missing = log.client.catalog().missing_since_restore().await?;
     let missing: Vec<_> = missing.iter().map(ToString::to_string).collect();

@@ -29,6 +29,7 @@ pub(super) async fn prepare_in_place(
     let catalog = log.client.catalog();
     let ensemble = current.last_fragment().ensemble.clone();
     let roster = catalog.roster().await?;
+    // Each bookie of the ensemble must be either writable, or running but read-only.
     let mut unwritable = roster.unwritable();
     unwritable.retain(|member| member.is_running && ensemble.contains(&member.bookie));
     let writable =

@@ -150,17 +150,19 @@ impl Log {
     }
 
     async fn inherited(&self) -> Result<Inherited, Error> {
-        let read = async { self.inherited_by(&self.metadata().await?.value).await };
+        let read = async { self.read_inherited_options(&self.metadata().await?.value).await };
         self.client.runtime().run(read).await
     }
 
     /// Stores the options for later takeovers. The current writer keeps its own, and existing segments do not
     /// change. Requires the permission to write the log.
     pub async fn set_options(&self, options: LogOptions) -> Result<(), Error> {
-        self.store_options(options, true).await
+        let is_replication_set = true;
+        self.store_options(options, is_replication_set).await
     }
 
-    /// Like [`set_options`](Self::set_options), for a caller that may only pass the stored replication on.
+    /// Like [`set_options`](Self::set_options). `is_replication_set` says whether the replication was chosen
+    /// explicitly, which turns off the warning about a replication below the default.
     #[doc(hidden)]
     pub async fn store_options(
         &self,
@@ -176,23 +178,28 @@ impl Log {
                     Err(CatalogError::Conflict { .. }) => {
                         log = self.metadata_of(log.value.id).await?
                     }
-                    stored => return Ok(stored?),
+                    outcome => return Ok(outcome?),
                 }
             }
         };
         self.needing(&[Right::Write], self.client.runtime().run(store)).await
     }
 
-    pub(super) async fn inherited_by(&self, log: &LogMetadata) -> Result<Inherited, Error> {
+    /// Reads the options for a takeover that is given none. These are the stored options, or else the defaults with the
+    /// replication and placement of the last ledger, if that still exists.
+    pub(super) async fn read_inherited_options(
+        &self,
+        log: &LogMetadata,
+    ) -> Result<Inherited, Error> {
         let catalog = self.client.catalog();
         let (stored, last) =
             try_join(catalog.options(&self.name, log), catalog.existing_ledger(log.last().ledger))
                 .await?;
-        let of_last = last.map(|last| LogOptions::of_rule(Rule::of(&last.value)));
+        let last_ledger_options = last.map(|last| LogOptions::of_rule(Rule::of(&last.value)));
         let is_replication_set = stored.as_ref().is_some_and(|it| it.is_replication_set);
-        let stored = stored.as_ref().and_then(LogOptions::of_stored);
-        let options = stored.or(of_last).unwrap_or_default();
-        Ok(Inherited { options, is_stored: stored.is_some(), is_replication_set })
+        let stored_options = stored.as_ref().and_then(LogOptions::of_stored);
+        let options = stored_options.or(last_ledger_options).unwrap_or_default();
+        Ok(Inherited { options, is_stored: stored_options.is_some(), is_replication_set })
     }
 }
 
@@ -206,7 +213,7 @@ pub(super) struct Inherited {
 
 impl Inherited {
     /// Returns what a takeover with these options stores; none if they are stored already.
-    pub(super) fn replaced_by(&self, given: LogOptions, log: &Log) -> Option<StoredOptions> {
+    pub(super) fn options_to_store(&self, given: LogOptions, log: &Log) -> Option<StoredOptions> {
         if self.is_stored && given == self.options {
             return None;
         }

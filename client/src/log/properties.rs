@@ -90,17 +90,19 @@ impl Log {
             loop {
                 let log = self.metadata_of(*id).await?;
                 match catalog.set_properties((&self.name, &log), *version, values).await {
-                    // The conflict may be due to the log.
-                    Err(CatalogError::Conflict { .. })
-                        if catalog.properties(&self.name, *id).await?.0 == *version => {}
                     Err(CatalogError::Conflict { .. }) => {
-                        return Err(Error::PropertiesChanged(self.name.to_string()));
+                        // If the properties are unchanged, the conflict was with a change of the log, so try again.
+                        let (stored_version, _) = catalog.properties(&self.name, *id).await?;
+                        if stored_version != *version {
+                            return Err(Error::PropertiesChanged(self.name.to_string()));
+                        }
                     }
                     stored => return Ok(stored?),
                 }
             }
         };
-        *version = Some(self.needing(&[Right::Write], self.client.runtime().run(store)).await?);
+        let new_version = self.needing(&[Right::Write], self.client.runtime().run(store)).await?;
+        *version = Some(new_version);
         Ok(())
     }
 }

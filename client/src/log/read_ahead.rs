@@ -112,6 +112,7 @@ impl ReadAhead {
 }
 
 impl SegmentAhead {
+    /// Starts to read the entries, if the ledger was found and its read has not started yet.
     fn begin(&mut self) {
         if let Some(ClosedLedger { reader, last, .. }) = self.ledger.get() {
             self.entries.get_or_insert_with(|| reader.read_runs(..=*last));
@@ -120,6 +121,7 @@ impl SegmentAhead {
 }
 
 impl ClosedLedger {
+    /// Looks up the ledger of a segment. Returns none if the lookup fails, or if the ledger is empty or not closed.
     async fn find(chain: &Chain, segment: Segment) -> Option<Self> {
         let is_closed = |known: &LedgerReader| {
             let (_, is_closed) = known.known_count();

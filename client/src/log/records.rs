@@ -93,7 +93,7 @@ enum Opened {
     /// There is nothing more to read.
     End,
     /// The log may have changed, and is to be read again.
-    Nothing,
+    Retry,
 }
 
 impl Scan {
@@ -126,6 +126,8 @@ impl Scan {
         batches.split(Vec::into_iter)
     }
 
+    /// Returns the next batch of records, from the archive or from a segment; none at the end of the read. `has_failed`
+    /// means that the previous call has returned an error.
     async fn next(&mut self, has_failed: bool) -> Result<Option<Vec<Record>>, Error> {
         loop {
             // If the archive fails, `archived` is not put back, so the next call lists the archive again.
@@ -137,15 +139,16 @@ impl Scan {
             }
             let Some(OpenedSegment { segment, entries }) = &mut self.segment else {
                 let runtime = self.chain.log.client.runtime().clone();
-                if !runtime.run(self.open_segment(has_failed)).await? {
+                let has_more = runtime.run(self.open_segment(has_failed)).await?;
+                if !has_more {
                     return Ok(None);
                 }
                 continue;
             };
             match entries.next().await {
-                Some(Ok(entries)) => {
-                    let mut records = Vec::with_capacity(entries.iter().map(RunSlice::count).sum());
-                    for run in &entries {
+                Some(Ok(runs)) => {
+                    let mut records = Vec::with_capacity(runs.iter().map(RunSlice::count).sum());
+                    for run in &runs {
                         Record::cut(segment, run, &mut records);
                     }
                     return Ok(Some(records));
@@ -184,7 +187,8 @@ impl Scan {
             match self.try_open_segment().await {
                 Ok(Opened::Segment) => return Ok(true),
                 Ok(Opened::End) => return Ok(false),
-                Ok(Opened::Nothing) => {}
+                Ok(Opened::Retry) => {}
+                // A read without an end is a tail, which waits until the metastore is back.
                 Err(error) if self.end.is_none() && error.is_metastore_unavailable() => {
                     tracing::debug!(log = %self.chain.log.name, %error, "failed to read log, retrying");
                     backoff.wait().await;
@@ -194,15 +198,17 @@ impl Scan {
         }
     }
 
+    /// Tries once to open the source of the next record: its segment, or the archive if the bookies no longer have it.
+    /// If the segment has no such record, `decide` says whether the read ends, fails, waits or tries again.
     async fn try_open_segment(&mut self) -> Result<Opened, Error> {
         if let Next::End = self.next {
-            self.next = Next::At(end_or_create(&self.chain.log).await?);
+            self.next = Next::At(end_once_created(&self.chain.log).await?);
         }
-        let (log, is_current) = match &self.log {
+        let (versioned, is_current) = match &self.log {
             Some(log) => (Arc::clone(log), false),
             None => (self.read_log().await?, true),
         };
-        let VersionedLog { version, value: log } = &*log;
+        let VersionedLog { version, value: log } = &*versioned;
         let name = Arc::clone(&self.chain.log.name);
         let trimmed = || Error::Trimmed { log: name.to_string(), first: log.first() };
         let position = match self.next {
@@ -232,13 +238,13 @@ impl Scan {
                     self.segment = Some(OpenedSegment { segment, entries });
                     return Ok(Opened::Segment);
                 }
-                Ok(Readable::Ended(end)) => Some(end),
+                Ok(Readable::Ended(segment_end)) => Some(segment_end),
                 Ok(Readable::Nothing) => None,
                 // Reread the log to find out whether the segment was trimmed, or its ledger was deleted directly.
                 Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_)) => {
                     self.deleted = Some(segment.ledger);
                     self.log = None;
-                    return Ok(Opened::Nothing);
+                    return Ok(Opened::Retry);
                 }
                 Err(error) => return Err(error),
             }
@@ -254,7 +260,7 @@ impl Scan {
             Continuation::Reread => self.log = None,
             Continuation::RereadLedger => self.forget(segment.ledger),
         }
-        Ok(Opened::Nothing)
+        Ok(Opened::Retry)
     }
 
     /// Continues in the archive with the positions of a segment whose ledger was deleted.
@@ -338,6 +344,7 @@ impl Scan {
         entries(&self.chain, end, &segments[0], position).await
     }
 
+    /// Reads the log's metadata from the metastore, and caches it. Fails if it is older than the cached version.
     async fn read_log(&mut self) -> Result<Arc<VersionedLog>, Error> {
         let Log { client, name, .. } = &self.chain.log;
         check_name(name).map_err(Error::Invalid)?;
@@ -346,6 +353,7 @@ impl Scan {
         let (found, revision) = client.catalog().log_at(name).await?;
         let version = match &found {
             Some(log) => log.version,
+            // A missing log has no version. The metastore's revision tells a deletion from a rollback.
             None => MetadataVersion(revision.get()),
         };
 
@@ -386,14 +394,15 @@ impl Scan {
 }
 
 /// Returns the position of the next record. If the log does not exist yet, waits for its creation and returns 0.
-async fn end_or_create(log: &Log) -> Result<u64, Error> {
+async fn end_once_created(log: &Log) -> Result<u64, Error> {
     match log.end().await {
         Err(Error::LogNotFound(_)) => created(log).await.map(|()| 0),
         end => end,
     }
 }
 
-/// Returns the entries of a segment from a position on. Asks no server for those that are known to be confirmed.
+/// Returns the entries of a segment from a position on. Asks no server which entries are confirmed if the first one is
+/// known to be. Without an `end`, the read is a tail, and follows a ledger that is not closed.
 async fn entries(
     chain: &Chain,
     end: Option<u64>,
@@ -432,7 +441,9 @@ async fn entries(
 pub(super) async fn end(log: &Log, known: &VersionedLog) -> Result<(u64, bool), Error> {
     let last = known.value.last();
     let Some(reader) = open_segment(log, known, last).await? else {
-        return Ok((known.value.end_of_deleted(known.value.segments.len() - 1), false));
+        let last_index = known.value.segments.len() - 1;
+        let has_more = false;
+        return Ok((known.value.end_of_deleted(last_index), has_more));
     };
     let (confirmed, has_more) = reader.confirmed_and_stored().await?;
     Ok((last.first + EntryId::after(confirmed).get(), has_more))

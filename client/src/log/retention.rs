@@ -213,6 +213,7 @@ impl Log {
         run(self, Deletion::rest_of(id)).await.map(drop)
     }
 
+    /// Works out what a policy would delete now. This client's clock stands in for those of the bookies.
     async fn estimate(&self, retention: Retention) -> Result<RetentionStatus, Error> {
         let mut segments = Segments::read(self, self.metadata().await?).await?;
         let clocks = Clocks { earliest_ms: unix_time_ms(), latest_ms: unix_time_ms() };

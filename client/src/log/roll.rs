@@ -34,6 +34,8 @@ impl Log {
         self.needing(&[Right::Delete, Right::Write], self.client.runtime().run(roll)).await
     }
 
+    /// Stores a request to end the last segment, and waits until it is no longer pending. Returns the first position of
+    /// the segment that is then the last.
     async fn request_roll(&self) -> Result<u64, Error> {
         let catalog = self.client.catalog();
         let mut log = self.metadata().await?;

@@ -135,6 +135,7 @@ impl Request {
         self.run_as(log, operation).await
     }
 
+    /// Runs the given takeover operation, with the announcement and the lease of this request.
     pub(super) async fn run_as(
         self,
         log: Log,
@@ -146,6 +147,7 @@ impl Request {
         log.needing(&[Right::Write], taking).await
     }
 
+    /// Waits for a turn among the client's takeovers, carries out the operation, and starts the writer.
     async fn take(self, log: Log, operation: log::TakeOver) -> Result<LogWriter, Error> {
         let Self { announcement, lease, is_campaign, .. } = self;
         let deadline = log.client.connections().deadlines().recovery;

@@ -90,12 +90,13 @@ impl LogTask {
     /// Runs until the writer has failed or is dropped.
     pub(super) async fn run(mut self) {
         loop {
-            let age = if self.known.value.segments.len() < ROLLED_SEGMENTS_MAX {
+            // A log with too many segments cannot roll. Its timer only serves to notice a trim.
+            let age_limit = if self.known.value.segments.len() < ROLLED_SEGMENTS_MAX {
                 self.directives.current().limits.age.unwrap_or(AGE_MAX)
             } else {
                 TRIM_CHECK_INTERVAL
             };
-            let age = self.options.segment_age.min(age).clamp(AGE_MIN, AGE_MAX);
+            let age = self.options.segment_age.min(age_limit).clamp(AGE_MIN, AGE_MAX);
             tokio::select! {
                 () = self.wake.notified() => {}
                 () = self.directives.changed() => {
@@ -138,7 +139,8 @@ impl LogTask {
         let segments = self.known.value.segments.len();
         let directives = self.directives.current();
         let bytes = self.options.segment_bytes.min(directives.limits.bytes.unwrap_or(u64::MAX));
-        driver.enable_rolling(if segments < ROLLED_SEGMENTS_MAX { bytes } else { u64::MAX });
+        let size_limit = if segments < ROLLED_SEGMENTS_MAX { bytes } else { u64::MAX };
+        driver.enable_rolling(size_limit);
         if directives.roll == Some(driver.ledger()) {
             self.end_segment(driver, "roll requested");
         }
@@ -151,6 +153,7 @@ impl LogTask {
         }
     }
 
+    /// Requests a roll, unless the log has too many segments.
     fn end_segment(&mut self, driver: &mut WriterDriver, why: &str) {
         if self.known.value.segments.len() < ROLLED_SEGMENTS_MAX {
             self.is_due = true;
@@ -169,6 +172,9 @@ impl LogTask {
         prepare_in_place(&self.log, &current).await?.ok_or(shortage)
     }
 
+    /// Moves the writer to a new ledger: prepares that ledger, detaches the writer from the current one, and commits
+    /// the change to the log. If no ledger can be prepared, or its bookies are rejected, the roll is requested again. A
+    /// denial, or any other failure of the commit, fails the writer.
     async fn roll(&mut self, driver: &Arc<Mutex<WriterDriver>>, why: String) {
         let log = Arc::clone(&self.log.name);
         let PreparedLedger { metadata: mut next, unwritable } = match self.prepare(driver).await {
@@ -183,9 +189,11 @@ impl LogTask {
         let ledger = next.ledger;
         let turn = Arc::clone(&self.rolling).write_owned().await;
         let Some(closed) = driver.lock().detach() else { return };
+        // Cache the old ledger, so that the writer can read its own records without the metastore.
         let (current, last_confirmed) = driver.lock().readable();
         self.chain.note_ledger(current, last_confirmed);
 
+        // The times of records must not decrease from one ledger to the next.
         next.created_at_ms = next.created_at_ms.max(driver.lock().writer().written_at_ms());
         let incomplete = driver.lock().writer().incomplete_bookies();
         let details = ChangeDetails { unwritable, incomplete, ..ChangeDetails::default() };
@@ -255,7 +263,8 @@ impl LogTask {
     async fn connect(&self, next: &LedgerMetadata, unwritable: &[UnwritableBookie]) {
         let connections = self.log.client.connections();
         let connect = |bookie: &BookieId| {
-            connections.status(*bookie, next.into(), false, CONNECT_TIMEOUT).boxed()
+            let fence = false;
+            connections.status(*bookie, next.into(), fence, CONNECT_TIMEOUT).boxed()
         };
         let ensemble = next.last_fragment().ensemble.iter();
         let live = ensemble
@@ -265,9 +274,11 @@ impl LogTask {
         join_all(connecting).await;
     }
 
+    /// After the writer has failed, finds out which of its unconfirmed records are in the log, and resolves their
+    /// appends. If that fails or times out, their outcome is unknown.
     async fn settle(self, driver: &Arc<Mutex<WriterDriver>>) {
         let epoch = self.known.value.epoch;
-        let (failure, has_unconfirmed, time) = {
+        let (failure, has_unconfirmed, time_limit) = {
             let driver = driver.lock();
             (driver.failure(), driver.confirmed() < driver.next(), driver.time_to_settle())
         };
@@ -281,12 +292,14 @@ impl LogTask {
             let fates = run(&self.log, Settlement::new(&self.known.value)).await?;
             let LedgerMetadata { ledger, writer, .. } = *driver.lock().writer().metadata();
             let stored = self.log.client.catalog().existing_ledger(ledger).await?;
-            Ok(fates.checked(writer, stored.map(|it| it.value.writer)))
+            // After a rollback of the metastore, a ledger of another writer may have the same id.
+            let stored_writer = stored.map(|stored| stored.value.writer);
+            Ok(fates.checked(writer, stored_writer))
         };
         let clock = self.log.client.connections().clock();
-        let settled = clock.timeout(time, Box::pin(settlement)).await;
+        let settled = clock.timeout(time_limit, Box::pin(settlement)).await;
         let settled = settled.unwrap_or_else(|| {
-            Err(Error::TimedOut { what: format!("recovering the log within {time:?}") })
+            Err(Error::TimedOut { what: format!("recovering the log within {time_limit:?}") })
         });
         let fates = match settled {
             Ok(fates) => fates,
@@ -328,6 +341,7 @@ pub(super) async fn watch_fence(
             if driver.failure().is_some() {
                 return;
             }
+            // After a roll, watch the new ledger instead.
             if driver.ledger() != watched {
                 break;
             }

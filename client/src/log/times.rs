@@ -51,7 +51,7 @@ impl LastSegment {
         // A read waits for a busy bookie much longer than for a silent one.
         let connections = log.client.connections();
         let limit = connections.deadlines().read.saturating_mul(READ_DEADLINES_MAX);
-        let read = connections.clock().timeout(limit, written_at_ms(&reader, last)).await;
+        let read = connections.clock().timeout(limit, read_time_ms(&reader, last)).await;
         let late =
             || Error::NotEnoughBookies(format!("no bookie has returned it within {limit:?}"));
         match read.unwrap_or_else(|| Err(late())) {
@@ -76,14 +76,15 @@ pub(super) async fn position_at(
     let Some(reader) = open_segment(log, known, &segment).await? else {
         return Ok(known.value.end_of_deleted(index));
     };
+    // Binary search for the first entry that was not written before the time.
     let mut low = 0;
     let mut high = EntryId::after(reader.last_to_read().await?).get();
     while low < high {
         let middle = low + (high - low) / 2;
-        let found = match written_at_ms(&reader, EntryId::new(middle)).await {
+        let found = match read_time_ms(&reader, EntryId::new(middle)).await {
             // Lost records count as written with the next one.
             Err(Error::EntriesLost { to, .. }) if to.get() < high => {
-                written_at_ms(&reader, to).await?
+                read_time_ms(&reader, to).await?
             }
             Err(Error::EntriesLost { .. }) => None,
             found => found?,
@@ -105,7 +106,7 @@ pub(super) fn segment_at(log: &VersionedLog, time: SystemTime) -> usize {
     later.unwrap_or(segments.len()).saturating_sub(1)
 }
 
-async fn written_at_ms(reader: &LedgerReader, entry: EntryId) -> Result<Option<u64>, Error> {
+async fn read_time_ms(reader: &LedgerReader, entry: EntryId) -> Result<Option<u64>, Error> {
     let found = reader.read(entry..=entry).next().await.transpose()?;
     Ok(found.map(|found| found.header().written_at_ms))
 }

@@ -96,8 +96,11 @@ impl Log {
             let before = before.min(self.metadata_of(id).await?.value.last().first);
             let holders = self.holders(id).await?;
             match self.trim_provided(id, holders.limit(before), holders.unchanged).await {
+                // The policy or a cursor has changed, so decide again.
                 Err(error) if error.is_conflict() => {}
-                first => return first?.ok_or_else(|| Error::LogNotFound(self.name.to_string())),
+                Err(error) => return Err(error),
+                Ok(Some(first)) => return Ok(first),
+                Ok(None) => return Err(Error::LogNotFound(self.name.to_string())),
             }
         }
         let what = format!("trimming log {}, whose cursors keep moving back; try again", self.name);
@@ -110,6 +113,7 @@ impl Log {
         let find = async || {
             let known = self.metadata().await?;
             let before = match times::position_at(self, &known, time).await {
+                // A client that may not read the records goes by the creation times of the segments.
                 Err(Error::PermissionDenied(_)) => {
                     known.value.segments[times::segment_at(&known, time)].first
                 }
@@ -124,7 +128,8 @@ impl Log {
     #[doc(hidden)]
     pub async fn holders(&self, id: LedgerId) -> Result<Holders, Error> {
         let catalog = self.client.catalog();
-        // The cursors and the pause are read after the policy, whose version stands for them.
+        // Read the policy first. The trim is conditional on its version, which must not be newer than the cursors and
+        // the pause that the trim is based on.
         let (policy, unchanged) = catalog.retention_or_default(&self.name, id).await?;
         let archiver = policy.limits().archiver;
         let cursors = catalog.cursors_for(id, archiver).await?;

@@ -78,6 +78,7 @@ impl Future for Append {
 }
 
 impl LogWriter {
+    /// Starts the writer of a segment that a takeover has just added, and its background tasks.
     pub(super) fn start(
         log: Log,
         segment: OpenSegment,
@@ -118,6 +119,8 @@ impl LogWriter {
 
     /// Keeps the announcement until the writer fails, is closed or is dropped.
     fn keep_announced(&self, announcer: Announcer) -> watch::Sender<()> {
+        // The channel carries no values. `dropped` notices when the writer drops the sender, and dropping `running`
+        // tells the writer that the withdrawal has finished.
         let announced = watch::Sender::new(());
         let mut dropped = announced.subscribe();
         let running = announced.subscribe();
@@ -287,6 +290,8 @@ impl LogWriter {
         }
     }
 
+    /// Verifies with the metastore that the writer's ledger is still open. Returns the position after the last
+    /// confirmed record.
     async fn check_current(&self) -> Result<u64, Error> {
         // Wait for a roll in progress. It closes the writer's ledger, which would look like a takeover below.
         let turn = self.rolling.read().await;

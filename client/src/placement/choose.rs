@@ -100,7 +100,7 @@ pub fn improvement(
     rule: Rule,
     (members, sites): (&[BookieId], &[Option<Site>]),
 ) -> BTreeMap<usize, BookieId> {
-    let mut new = members.to_vec();
+    let mut improved = members.to_vec();
     let mut sites: Vec<_> = sites.iter().map(Option::as_ref).collect();
     let is_spare = |candidate: &&Candidate| {
         !members.contains(&candidate.bookie) && candidate.predecessor.is_none()
@@ -111,15 +111,15 @@ pub fn improvement(
 
     while let Some(Move { place, spare_index }) = best_move(rule, &sites, &spares, &places) {
         let spare = spares.remove(spare_index);
-        new[place] = spare.bookie;
+        improved[place] = spare.bookie;
         sites[place] = Some(&spare.site);
     }
 
     // A striped ensemble may need moves between its own bookies.
-    if new == members && rule.cost(&sites).violations > 0 {
-        new = ensemble(candidates, rule).unwrap_or(new);
+    if improved == members && rule.cost(&sites).violations > 0 {
+        improved = ensemble(candidates, rule).unwrap_or(improved);
     }
-    new.into_iter().enumerate().filter(|(place, new)| members[*place] != *new).collect()
+    improved.into_iter().enumerate().filter(|(place, bookie)| members[*place] != *bookie).collect()
 }
 
 /// A spare bookie that takes a place of an ensemble.
@@ -185,6 +185,8 @@ impl<'a> Ensemble<'a> {
         let admitted = candidates.iter().filter(|candidate| self.rule.admits(&candidate.site));
         let has_own_place = |candidate: &Candidate| place_of(candidate).is_some();
         let mut free = shortlist(admitted, places.iter().count(), has_own_place);
+        // The result of a greedy fill depends on the order of the candidates. Unless they all have the same site, try
+        // several orders, and keep the best result.
         let has_choice = free.iter().any(|candidate| candidate.site != free[0].site);
         let attempts = if has_choice { ATTEMPTS_MAX } else { 1 };
 
@@ -220,15 +222,19 @@ impl<'a> Ensemble<'a> {
         mut free: Vec<&'a Candidate>,
         place_of: &impl Fn(&Candidate) -> Option<usize>,
     ) -> BTreeMap<usize, &'a Candidate> {
-        // Neighbours follow each other, which spreads them best. The first place is random, since
-        // there may be bookies for the first ones only.
+        // Fill neighbouring places one after another, which spreads the racks best. Start at a random place, because
+        // the candidates may run out before the last one.
         let mut places: Vec<_> = places.iter().collect();
         let first = fastrand::usize(..=places.len());
         places.rotate_left(first);
         // A place whose own bookie is back can do without another one, so it comes last.
         places.sort_by_cached_key(|&place| {
             let own = free.iter().find(|candidate| place_of(candidate) == Some(place));
-            own.map(|own| !own.failed_lately)
+            match own {
+                None => 0_u8,
+                Some(own) if own.failed_lately => 1,
+                Some(_) => 2,
+            }
         });
         let mut chosen = BTreeMap::new();
         for place in places {
@@ -287,7 +293,8 @@ fn shortlist<'a>(
         // each candidate in proportion to its rate. The least rate is that of a full bookie, so
         // that full bookies are equal among themselves.
         let rate = candidate.free_bytes.max(1) as f64;
-        (-(1.0 - fastrand::f64()).ln() / rate, candidate)
+        let key = -(1.0 - fastrand::f64()).ln() / rate;
+        (key, candidate)
     });
     let mut keyed: Vec<_> = keyed.collect();
     keyed.sort_unstable_by(|(key, _), (other_key, _)| key.total_cmp(other_key));

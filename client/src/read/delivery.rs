@@ -78,7 +78,8 @@ pub(super) fn spawn<F: Future<Output = Result<(), Error>> + Send>(
     first: EntryId,
     read: impl FnOnce(Delivery) -> F + Clone + Send + 'static,
 ) -> Items<Vec<RunSlice>> {
-    let running = start(runtime, first, false, read.clone());
+    let is_retry = false;
+    let running = start(runtime, first, is_retry, read.clone());
     let state =
         ResumableRead { runtime: runtime.clone(), read, next: first, running: Some(running) };
 
@@ -87,7 +88,10 @@ pub(super) fn spawn<F: Future<Output = Result<(), Error>> + Send>(
         let mut state = state?;
         let (mut delivered, task) = match state.running.take() {
             Some(running) => running,
-            None => start(&state.runtime, state.next, true, state.read.clone()),
+            None => {
+                let is_retry = true;
+                start(&state.runtime, state.next, is_retry, state.read.clone())
+            }
         };
         match delivered.recv().await {
             Some(Ok(entries)) => {
@@ -140,6 +144,8 @@ pub(super) fn unpack(groups: Items<Vec<RunSlice>>) -> Items<Entry> {
     groups.split(|runs| Vec::from_iter(runs.iter().flat_map(RunSlice::entries)))
 }
 
+/// Spawns one run of `read`, after a delay if it is a retry. Returns the receiver of its batches and of its error, and
+/// its task.
 fn start<F: Future<Output = Result<(), Error>> + Send>(
     runtime: &ClientRuntime,
     first: EntryId,

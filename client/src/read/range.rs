@@ -114,6 +114,7 @@ async fn try_read(
         let preferences = preferences(reader, &metadata);
         let state = Reader::new(metadata.clone(), next..=until, preferences);
         let ended = RangeDriver::new(reader, state).run(delivery).await;
+        // The read has reached the lost range, which the next iteration reports.
         if ended.is_ok() && lost_range.is_some() {
             continue;
         }
@@ -153,12 +154,12 @@ fn preferences(reader: &LedgerReader, metadata: &LedgerMetadata) -> Preferences 
 
 /// Makes sure that an entry is confirmed. Asks the bookies only if that is not known.
 async fn check_readable(reader: &LedgerReader, entry: EntryId) -> Result<(), Error> {
-    if reader.known_end().last >= Some(entry) {
+    if reader.known_end().last.is_some_and(|last| entry <= last) {
         return Ok(());
     }
     let ledger = reader.id();
     let End { last, is_closed } = reader.find_end().await?;
-    if last >= Some(entry) {
+    if last.is_some_and(|last| entry <= last) {
         Ok(())
     } else if is_closed {
         Err(Error::BeyondEnd { ledger, entry, last })
@@ -202,6 +203,7 @@ impl<'a> RangeDriver<'a> {
         }
     }
 
+    /// Reads the range, and hands its entries to the user. The entries that are ready are delivered before an error.
     async fn run(mut self, delivery: &mut Delivery) -> Result<(), Error> {
         loop {
             if let Some(ended) = self.run_actions() {

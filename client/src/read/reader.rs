@@ -134,6 +134,7 @@ impl LedgerReader {
         }
     }
 
+    /// Returns the last add confirmed, and whether a bookie has a later entry that is still unconfirmed after polling.
     async fn find_last_add_confirmed(&self) -> Result<(Option<EntryId>, bool), Error> {
         let mut end = self.find_end().await?;
         // A bookie's last entry may be confirmed without the bookie knowing it. The writer tells the bookies with its
@@ -145,7 +146,8 @@ impl LedgerReader {
             interval *= 2;
             end = self.find_end().await?;
         }
-        Ok((end.last, !end.is_closed && end.last < written))
+        let has_unconfirmed = !end.is_closed && end.last < written;
+        Ok((end.last, has_unconfirmed))
     }
 
     /// Returns the bookies in the client's rack, without those that lack the latest entries known to be confirmed.
@@ -157,8 +159,9 @@ impl LedgerReader {
         let skipped =
             (metadata.replication.ensemble() - metadata.replication.write_quorum()) as u64;
         for bookie in self.connections.registry().near(&metadata) {
-            let is_written = !end.is_closed && metadata.last_fragment().ensemble.contains(&bookie);
-            if !is_written {
+            let gets_new_entries =
+                !end.is_closed && metadata.last_fragment().ensemble.contains(&bookie);
+            if !gets_new_entries {
                 caught_up.push(bookie);
                 continue;
             }
@@ -242,6 +245,7 @@ impl LedgerReader {
                 Err(error) => return Err(error.into()),
             }
         }
+        // Check again, because the new metadata may show that the ledger is closed.
         if !self.known_end().is_closed {
             self.read_last_confirmed(&self.metadata()).await?;
         }

@@ -224,14 +224,14 @@ impl TailDriver {
             tracing::trace!(%ledger, ?action);
             match action {
                 TailAction::OpenStream { stream, bookie, stripe, from, to } => {
-                    let number = |index: usize| u32::try_from(index).unwrap_or(u32::MAX);
+                    let to_u32 = |index: usize| u32::try_from(index).unwrap_or(u32::MAX);
                     let request = OpenTail {
                         ledger: ledger.get(),
                         creation: self.reader.identity().creation_bytes(),
                         from: from.get(),
                         to: to.map(EntryId::get),
-                        stripes: number(self.stripes.len()),
-                        stripe: number(stripe),
+                        stripes: to_u32(self.stripes.len()),
+                        stripe: to_u32(stripe),
                         credit: 0,
                         accepts_runs: true,
                         notice_interval_ms: self.on_new_stream(stripe, from),
@@ -273,6 +273,7 @@ impl TailDriver {
         tokio::spawn(push_stream::run(connections, stream, granted, self.event.clone()));
     }
 
+    /// Passes the events of one stream to the protocol's tail. From the witness, only the last add confirmed counts.
     fn on_events(&mut self, PushEvents { stream, events }: PushEvents) {
         let ledger = self.ledger;
         if stream == witness::STREAM {
@@ -283,11 +284,11 @@ impl TailDriver {
             return;
         }
         if let Some((_, bookie)) = self.tail.source_of(stream) {
-            let entries = events.iter().filter_map(|event| match event {
+            let sizes = events.iter().filter_map(|event| match event {
                 PushEvent::Entries(entries) => Some(entries.encoded_bytes()),
                 _ => None,
             });
-            self.reader.connections.on_read(bookie, entries);
+            self.reader.connections.on_read(bookie, sizes);
         }
         for event in events {
             // Events of a stream that was replaced do not count.
@@ -324,6 +325,8 @@ impl TailDriver {
         }
     }
 
+    /// Looks for bookies in the client's rack that have caught up, at most once per `NEAR_INTERVAL`. The time of the
+    /// last event, `quiet_since`, serves as the current time.
     fn prefer_near(&mut self) {
         if self.near_at <= self.quiet_since {
             self.near_at = self.quiet_since + NEAR_INTERVAL;
@@ -333,8 +336,9 @@ impl TailDriver {
         }
     }
 
-    /// Fails if metadata that the tail would adopt is that of another ledger with the same id.
-    fn own(&self, found: VersionedLedger) -> Result<VersionedLedger, Error> {
+    /// Passes metadata on to the reader's cache. Fails if the metadata is not older than the tail's, and belongs to
+    /// another ledger with the same id.
+    fn check_and_cache(&self, found: VersionedLedger) -> Result<VersionedLedger, Error> {
         let is_other = Some(found.value.writer) != self.reader.identity().creation;
         if is_other && found.version >= self.version {
             return Err(Error::LedgerNotFound(self.ledger));
@@ -343,8 +347,9 @@ impl TailDriver {
         Ok(found)
     }
 
+    /// Tells the protocol's tail about newer metadata, or about the deletion of the ledger. Other versions are ignored.
     fn on_metadata(&mut self, read: Result<VersionedLedger, Error>) -> Result<(), Error> {
-        match read.and_then(|found| self.own(found)) {
+        match read.and_then(|found| self.check_and_cache(found)) {
             Ok(found) if found.version > self.version => {
                 self.version = found.version;
                 self.tail.on_metadata(found.value);
@@ -356,16 +361,18 @@ impl TailDriver {
         Ok(())
     }
 
+    /// Handles the response to one of the background `requests`. An error ends the tail.
     fn on_response(&mut self, response: Response) -> Result<(), Error> {
         let ledger = self.ledger;
         match response {
             Response::Metadata(read) => {
                 self.is_reading_metadata = false;
-                match read.and_then(|found| self.own(found)) {
+                match read.and_then(|found| self.check_and_cache(found)) {
                     // The tail is waiting for this response, so pass it on even though the metadata is unchanged.
                     Ok(found) if found.version == self.version => {
                         self.tail.on_metadata(found.value);
                     }
+                    // Metadata that is older than the tail's counts as no response.
                     Ok(found) if found.version < self.version => {
                         self.tail.on_metadata_unavailable();
                     }

@@ -60,10 +60,15 @@ pub(crate) async fn examine(connections: &Connections, ledger: LedgerId) -> Resu
     let fragment = metadata.value.last_fragment().clone();
     let asked = fragment.ensemble.iter().map(|bookie| async {
         let examine = |fence| examine_bookie(connections, *bookie, identity, fragment.first, fence);
-        match examine(true).await {
+        let fence = true;
+        match examine(fence).await {
             Ok(found) => (*bookie, Some(found), None),
             // A bookie that cannot store the fence may still serve its entries.
-            Err(refusal) => (*bookie, examine(false).await.ok(), Some(refusal)),
+            Err(refusal) => {
+                let fence = false;
+                let found = examine(fence).await.ok();
+                (*bookie, found, Some(refusal))
+            }
         }
     });
     // A fragment begins only after every entry before it is confirmed.
@@ -93,7 +98,7 @@ pub(crate) async fn examine(connections: &Connections, ledger: LedgerId) -> Resu
         })?;
         remains.confirmed = remains.confirmed.max(confirmed);
         if let Some(last) = last
-            && Some(last.id()) > remains.last
+            && remains.last.is_none_or(|highest| last.id() > highest)
         {
             remains.last = Some(last.id());
             remains.length = last.header().length;
@@ -182,7 +187,10 @@ async fn last_copy(
     let note = |response: ReadResponse| match response.copy {
         Ok(copy) if found.is_ok() => found = Ok(copy.entries().last()),
         Err(refusal) if response.is_unresponsive || !refusal.is_missing() => found = Err(refusal),
-        _ => {}
+        // A later copy does not clear an earlier failure.
+        Ok(_) => {}
+        // The bookie has responded that it has no intact replica of this entry.
+        Err(_) => {}
     };
     losses::read(connections, bookie, ledger, entries, note).await;
     found

@@ -43,7 +43,9 @@ pub(super) async fn find(
             let is_lost = match unread.remove(&entry) {
                 // A bookie has returned the entry.
                 None => false,
+                // The entry was given up earlier, and stays lost.
                 Some(_) if accepted.contains(entry) => true,
+                // The entry is lost only if every bookie that may still have it is gone.
                 Some(mut possible_holders) => {
                     possible_holders.retain(|bookie| !gone.contains(bookie));
                     awaited.extend(possible_holders.iter().copied());

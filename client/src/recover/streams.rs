@@ -22,6 +22,7 @@ pub(super) enum Event {
 }
 
 impl Event {
+    /// Returns whether a bookie has given a definite response. That includes the response that an entry is absent.
     pub(super) const fn is_progress(&self) -> bool {
         match self {
             Self::Fenced { response, .. } => response.is_ok(),
@@ -88,6 +89,7 @@ impl Streams {
         });
     }
 
+    /// Sends a fence request to a bookie. Its response arrives as an event.
     pub(super) fn fence(&mut self, round: Round, place: usize, bookie: BookieId) {
         // Every round begins with fence requests, so the streams of the previous round can be dropped here.
         self.reads.clear();
@@ -110,6 +112,7 @@ impl Streams {
         }
     }
 
+    /// Requests entries on the read stream of a place. Opens a new stream if there is none that accepts the request.
     fn read(&mut self, round: Round, place: usize, bookie: BookieId, mut entries: Vec<EntryId>) {
         if let Some(requests) = self.reads.get(&(round, place)) {
             match requests.try_send(entries) {
@@ -138,6 +141,7 @@ impl Streams {
         });
     }
 
+    /// Writes an entry back to a bookie. The first entry for a target opens its add session.
     pub(super) fn write(&mut self, target: WriteTarget, bookie: BookieId, entry: &Entry) {
         let queue = self.writes.entry(target).or_insert_with(|| {
             let events = self.events.clone();

@@ -58,20 +58,20 @@ impl Future for PendingAppend {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let mut shared = self.shared.lock();
-        let Some(index) = self.position.checked_sub(shared.confirmed) else {
+        if self.position < shared.confirmed {
             return Poll::Ready(Ok(self.position));
-        };
+        }
         if let Some(outcome) = &shared.outcome {
             return Poll::Ready(outcome(self.position).map(|()| self.position));
         }
         // The index is less than the number of appends in flight, which the budget bounds.
-        let index = usize::try_from(index).unwrap_or(usize::MAX);
+        let index = usize::try_from(self.position - shared.confirmed).unwrap_or(usize::MAX);
         while shared.wakers.len() < index {
             shared.wakers.push_back(None);
         }
         match shared.wakers.get_mut(index) {
             Some(Some(waker)) => waker.clone_from(context.waker()),
-            Some(none) => *none = Some(context.waker().clone()),
+            Some(empty_slot) => *empty_slot = Some(context.waker().clone()),
             None => shared.wakers.push_back(Some(context.waker().clone())),
         }
         Poll::Pending
@@ -143,7 +143,8 @@ impl Confirmations {
         }
     }
 
-    /// Returns the error of the first append at some positions that has failed; none until all have ended.
+    /// Returns `Ok` if the appends at these positions have all succeeded, or else the first error. Returns none while
+    /// some of them are pending.
     pub(super) fn outcome(&self, positions: Range<u64>) -> Option<Result<(), Error>> {
         let shared = self.shared.lock();
         let unconfirmed = positions.start.max(shared.confirmed)..positions.end;

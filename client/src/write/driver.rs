@@ -162,6 +162,7 @@ impl WriterDriver {
 
     /// Begins to close the ledger. [`closed`](Self::closed) returns the outcome once there is one.
     pub(super) fn close(&mut self) {
+        // If an earlier close has failed with a retryable error, continue that close.
         if let Some(Err(error)) = &self.closed
             && error.is_retryable()
         {
@@ -260,8 +261,11 @@ impl WriterDriver {
         }
         self.roll_if_refused();
         self.limit_ledger();
-        if self.writer.has_unsent_confirmed() && self.timers.check_idle(now, self.waiting()) {
-            self.writer.on_idle();
+        if self.writer.has_unsent_confirmed() {
+            let is_idle = self.timers.restart_if_idle(now, self.waiting());
+            if is_idle {
+                self.writer.on_idle();
+            }
         }
         if !self.in_flight.is_empty() {
             match self.timers.check_overdue(now) {
@@ -307,6 +311,7 @@ impl WriterDriver {
         self.timers.schedule(self.waiting());
     }
 
+    /// Confirms all entries up to one: frees their part of the budget, wakes their callers, and records the latency.
     fn confirm(&mut self, up_to: EntryId) {
         let unconfirmed = self.next - self.confirmations.position(up_to) - 1;
         let unconfirmed = usize::try_from(unconfirmed).unwrap_or(usize::MAX);
@@ -323,6 +328,7 @@ impl WriterDriver {
         self.roll_if_full();
     }
 
+    /// Fails the writer permanently, and wakes the tasks that wait for it.
     fn fail(&mut self, error: WriteError) {
         if matches!(error, WriteError::Fenced) {
             self.metrics().fenced_writers.increment(1);
@@ -338,7 +344,9 @@ impl WriterDriver {
             error => error,
         };
         self.in_flight.clear();
-        if self.log.ledger_bytes.is_some() {
+        let is_log = self.log.ledger_bytes.is_some();
+        if is_log {
+            // The log's task determines the outcome of each unconfirmed append.
             self.log.wake.notify_one();
         } else {
             let error = error.clone();
@@ -444,6 +452,7 @@ impl WriterDriver {
 impl Drop for WriterDriver {
     fn drop(&mut self) {
         self.warn_of_unconfirmed();
+        // Send the entries that are still staged.
         self.writer.flush();
         while let Some(WriterAction::Send { run, places }) = self.writer.next_action() {
             self.send_queue.push(&run, places);

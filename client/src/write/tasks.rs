@@ -61,6 +61,8 @@ impl Drop for EndWithRuntime {
     }
 }
 
+/// Calls the driver's `on_timer` whenever the task is woken, a timer expires, or the bookies change while a place is
+/// vacant. Ends when the driver is dropped.
 async fn run_timers(
     driver: EndWithRuntime,
     mut woken: watch::Receiver<()>,
@@ -76,7 +78,7 @@ async fn run_timers(
         registry_changes.mark_unchanged();
         let Some(driver) = driver.0.upgrade() else { return };
         let NextRun { at, needs_bookies } = driver.lock().on_timer(registry_changed);
-        // Or the writer would never be dropped.
+        // A strong reference that is held during the wait would keep the writer from being dropped.
         drop(driver);
         tokio::select! {
             woken = woken.changed() => if woken.is_err() {
@@ -89,6 +91,7 @@ async fn run_timers(
     }
 }
 
+/// Carries out the metadata requests for one ledger, one at a time, and passes each outcome to the writer.
 async fn run_metadata_requests(
     driver: Weak<Mutex<WriterDriver>>,
     catalog: Catalog,
@@ -131,7 +134,10 @@ async fn run_metadata_requests(
                     backoff.wait().await;
                     notify(&Writer::on_metadata_unavailable);
                 }
-                Err(error) => fail(error, unsettled == Some(known.version)),
+                Err(error) => {
+                    let may_be_changed = unsettled == Some(known.version);
+                    fail(error, may_be_changed);
+                }
             },
             MetadataRequest::Cas(version, metadata, incomplete) => {
                 let replaced =
@@ -143,7 +149,10 @@ async fn run_metadata_requests(
                         }
                         notify(&|writer| writer.on_cas(outcome));
                     }
-                    Err(error) => fail(error, unsettled == Some(known.version)),
+                    Err(error) => {
+                        let may_be_changed = unsettled == Some(known.version);
+                        fail(error, may_be_changed);
+                    }
                 }
             }
         }

@@ -108,7 +108,7 @@ impl Timers {
     }
 
     /// Returns whether it is time to send the last add confirmed. Starts that timer again if so.
-    pub(super) fn check_idle(&mut self, now: Instant, waiting: Waiting) -> bool {
+    pub(super) fn restart_if_idle(&mut self, now: Instant, waiting: Waiting) -> bool {
         let is_idle = self.idle_at(waiting) <= now;
         if is_idle {
             self.announced_at = now;
@@ -156,12 +156,14 @@ impl Timers {
         let is_in_time = |at: Instant| {
             if waiting.has_unconfirmed {
                 at <= self.deadline()
+            } else if waiting.is_followed {
+                at <= self.idle_at(waiting)
             } else {
-                !waiting.is_followed || at <= self.idle_at(waiting)
+                true
             }
         };
         if self.is_active && !self.scheduled_at.is_some_and(is_in_time) {
-            // Earlier than every timer, so that the task is woken once.
+            // Store a time before every timer, so that further calls do not wake the task again until it has run.
             self.scheduled_at = Some(self.appended_at.min(self.announced_at));
             self.wake();
         }
@@ -174,14 +176,21 @@ impl Timers {
 
     /// Returns when the task is to run again; none if it is to wait until it is woken.
     pub(super) fn end_run(&mut self, now: Instant, waiting: Waiting) -> Option<Instant> {
-        self.scheduled_at = waiting.is_active().then(|| {
-            let idle_at = self.idle_at(waiting);
-            let at = if idle_at > now { idle_at } else { now + self.idle_time() };
-            if waiting.has_unconfirmed { at.min(self.deadline()) } else { at }
-        });
+        if !waiting.is_active() {
+            self.scheduled_at = None;
+            return None;
+        }
+
+        let idle_at = self.idle_at(waiting);
+        let mut run_at = if idle_at > now { idle_at } else { now + self.idle_time() };
+        if waiting.has_unconfirmed {
+            run_at = run_at.min(self.deadline());
+        }
+        self.scheduled_at = Some(run_at);
         self.scheduled_at
     }
 
+    /// Returns when the last add confirmed is due to be sent without an entry.
     fn idle_at(&self, waiting: Waiting) -> Instant {
         if waiting.is_followed && !waiting.has_unconfirmed {
             return self.announced_at + IDLE;

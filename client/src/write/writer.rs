@@ -160,7 +160,8 @@ impl LedgerWriter {
         Footprint::of(&*self.driver).prefetch();
         let span = spans::begin(payload.len());
         // Once one call of a task yields, its later ones must yield too, or they would overtake it.
-        if !has_budget_remaining() || self.has_spent_budget(payload.len()) {
+        let may_yield = !has_budget_remaining() || self.count_towards_yield(payload.len());
+        if may_yield {
             consume_budget().await;
         }
         if let Some(charge) = self.try_charge(payload.len()) {
@@ -171,9 +172,10 @@ impl LedgerWriter {
         self.with_permit(payload.len(), append).await
     }
 
-    /// Returns whether the appends since the last time amount to one unit of the task's cooperative budget. If each
-    /// took one, a burst of small records would yield, and so end its run, too often.
-    fn has_spent_budget(&self, bytes: usize) -> bool {
+    /// Adds an append to `spent`. Returns true, and starts over, once that amounts to one unit of the task's
+    /// cooperative budget. If each append took a unit, a burst of small records would yield, and so end its run, too
+    /// often.
+    fn count_towards_yield(&self, bytes: usize) -> bool {
         // Concurrent appends may lose an update, which does no harm.
         let spent = self.spent.load(Ordering::Relaxed) + bytes.max(BUDGET_UNIT_BYTES / 8);
         self.spent.store(if spent < BUDGET_UNIT_BYTES { spent } else { 0 }, Ordering::Relaxed);
@@ -223,27 +225,31 @@ impl LedgerWriter {
     async fn with_permit<T>(
         &self,
         bytes: usize,
-        with: impl FnOnce(InFlightPermit) -> Result<T, Error>,
+        use_permit: impl FnOnce(InFlightPermit) -> Result<T, Error>,
     ) -> Result<T, Error> {
         if self.is_next()
             && let Some(permit) = self.budget.try_acquire(bytes)
         {
-            return with(permit);
+            return use_permit(permit);
         }
         self.waiting.fetch_add(1, Ordering::SeqCst);
         let _waiting = Waiting(&self.waiting);
         let _turn = self.append_turn.lock().await;
         // A writer with entries in flight waits for its own confirmations, so a stalled one takes no more.
-        let admitted = |driver: &WriterDriver| match self.budget.try_acquire(bytes) {
-            None if driver.confirmed() < driver.next() && driver.failure().is_none() => None,
-            permit => Some(permit),
+        let admitted = |driver: &WriterDriver| {
+            let permit = self.budget.try_acquire(bytes);
+            let keeps_waiting = permit.is_none()
+                && driver.confirmed() < driver.next()
+                && driver.failure().is_none();
+            if keeps_waiting { None } else { Some(permit) }
         };
         if let Some(permit) = self.wait_for(admitted).await {
-            return with(permit);
+            return use_permit(permit);
         }
+        // The writer has nothing in flight, or has failed. Wait until the budget has room, or return the failure.
         tokio::select! {
             biased;
-            Some(permit) = self.budget.acquire(bytes) => with(permit),
+            Some(permit) = self.budget.acquire(bytes) => use_permit(permit),
             failure = self.closed() => Err(failure),
         }
     }
@@ -323,6 +329,7 @@ impl LedgerWriter {
         self.wait_on(&self.changed, value).await
     }
 
+    /// Waits until `value` returns something for the driver's state. It is called again after each notification.
     async fn wait_on<T>(&self, notify: &Notify, value: impl Fn(&WriterDriver) -> Option<T>) -> T {
         loop {
             // Subscribe first: a change between the look and the wait must not be missed.

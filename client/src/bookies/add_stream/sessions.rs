@@ -69,6 +69,7 @@ impl Sessions {
         self.sent_in_a_row >= BURST_FROM
     }
 
+    /// Adds a session under the next number. The bookie is informed with the next frames.
     pub(super) fn open(
         &mut self,
         session: AddSession<'_>,
@@ -80,7 +81,8 @@ impl Sessions {
         let AddSession { request, queue, place, on_event, owner } = session;
         self.unopened.insert(number, OpenSession { session: number, ..request });
         let mut flag = ready.flag(number);
-        // The bookie has to know at once that the ledger has a writer: it may not append for long.
+        // Mark the session as ready even without entries, so that the bookie learns at once that the ledger has a
+        // writer.
         flag.set();
         let queue = queue.replica(place, flag, Arc::clone(backlog));
         let session = ActiveSession {
@@ -96,7 +98,8 @@ impl Sessions {
     /// Removes a session. The bookie is informed with the next frames.
     pub(super) fn end(&mut self, number: u32) -> Option<ActiveSession> {
         let session = self.active.swap_remove(&number)?;
-        if self.unopened.remove(&number).is_none() {
+        let is_known_to_bookie = self.unopened.remove(&number).is_none();
+        if is_known_to_bookie {
             self.ended.push(number);
         }
         Some(session)
@@ -137,8 +140,8 @@ impl Sessions {
         })
     }
 
-    /// Gathers the frames that are sent next: from the sessions that are ready, in their order, and
-    /// about which sessions begin and end. There may be none.
+    /// Gathers the frames to send next, if any: the entries of the ready sessions, and the frames that open and close
+    /// sessions.
     pub(super) fn next_frames(&mut self, ready: &ReadyList) -> Vec<Bytes> {
         let (batches, closed) = self.take_batches(ready);
         let bytes = batches.iter().map(|(_, batch)| TURN_BYTES + batch.copied_bytes()).sum();

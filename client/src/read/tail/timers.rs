@@ -33,6 +33,7 @@ impl TailDriver {
         due.fold(self.quiet_since + QUIET, Instant::min)
     }
 
+    /// Handles the timers that have expired: the retry backoff, the wait for the next entry, and the quiet period.
     pub(super) fn on_alarm(&mut self) {
         let now = Instant::now();
         if self.retry_at.is_some_and(|at| at <= now) {
@@ -42,8 +43,8 @@ impl TailDriver {
         if let Some(awaited) = &mut self.awaited {
             let stripe = &mut self.stripes[awaited.stripe];
             if awaited.overdue_at <= now {
-                // Not late at the same time: if this process was suspended, the entry may be among
-                // the events that wait.
+                // Restart both timers, so that the entry does not also count as late: if this process was suspended,
+                // the entry may be among the queued events.
                 awaited.overdue_at = now + OVERDUE;
                 awaited.late_at = now + stripe.lateness();
                 self.tail.on_overdue();
@@ -71,7 +72,10 @@ impl TailDriver {
         if self.awaited.map(|awaited| awaited.entry) == entry {
             return;
         }
-        if let Some(arrived) = self.awaited.filter(|awaited| Some(awaited.entry) != next) {
+        // If the tail no longer needs the entry that was awaited, that entry has arrived.
+        if let Some(arrived) = self.awaited
+            && Some(arrived.entry) != next
+        {
             let least = self.reader.connections.deadlines().read;
             self.stripes[arrived.stripe].on_arrival(arrived.since.elapsed(), least);
         }
@@ -85,12 +89,12 @@ impl TailDriver {
 
     /// Returns how long the bookie of a stripe may be silent while its entry is awaited.
     fn lateness(&self, stripe: usize) -> Duration {
-        // A near bookie was not chosen for its speed.
+        // A near bookie was chosen for its rack and not for its speed, so another bookie is tried sooner.
         let most = if self.tail.is_pushed_from_near() { HEDGING_DELAY } else { Duration::MAX };
         self.stripes[stripe].lateness().min(most)
     }
 
-    /// Gives a bookie more time for the awaited entry, which it has. Another one would have to queue the read again.
+    /// Gives a busy bookie more time for the awaited entry. Another bookie would have to queue the read again.
     pub(super) fn on_busy(&mut self, stripe: usize) {
         let late_at = Instant::now() + self.lateness(stripe);
         if let Some(awaited) = &mut self.awaited

@@ -34,16 +34,20 @@ impl WriterDriver {
         };
         self.next = self.confirmations.position(entry) + 1;
         self.metrics().on_append(payload.len());
+        // Entries that are staged together share the time of the first one.
         if !had_staged {
-            self.timers.on_append(in_flight == 0);
+            let is_first = in_flight == 0;
+            self.timers.on_append(is_first);
         }
         self.in_flight.push(charge, self.timers.appended_at());
         let append = self.confirmations.append(entry, self.ledger(), span);
         if in_flight < STAGED_FROM {
             self.writer.flush();
         } else if !had_staged && self.writer.has_staged() {
+            // This is the first staged entry. The timers' task sends it, with those that follow meanwhile.
             self.timers.wake();
         }
+        // An entry that only joins the staged ones leaves nothing to send or to schedule.
         if !had_staged || self.writer.has_action() {
             self.run_actions();
         }

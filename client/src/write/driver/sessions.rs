@@ -28,9 +28,11 @@ impl WriterDriver {
 
     /// Opens the add session of a place, unless it is open in this tenure.
     fn open_session(&mut self, place: usize, tenure: Tenure) {
-        if self.sessions[place].replace(tenure) == Some(tenure) {
+        if self.sessions[place] == Some(tenure) {
             return;
         }
+        self.sessions[place] = Some(tenure);
+
         let metadata = self.writer.metadata();
         let bookie = metadata.last_fragment().ensemble[place];
         tracing::debug!(ledger = %metadata.ledger, place, %bookie, "opening an add session");
@@ -60,6 +62,8 @@ impl WriterDriver {
         }
     }
 
+    /// Passes a bookie's acknowledgement or refusal to the protocol's writer. A denial is first checked with the
+    /// metastore.
     pub(super) fn on_add_event(
         &mut self,
         place: usize,
@@ -80,7 +84,8 @@ impl WriterDriver {
                 } else {
                     self.followed.remove(place);
                 }
-                // An acknowledgement that confirms nothing leads to no action. It may tell of a waiting tail.
+                // An acknowledgement that confirms nothing leads to no action. But if it reports a waiting tail, the
+                // timers may have to send the last add confirmed sooner.
                 if self.last_add_confirmed() > before || is_followed {
                     self.run_actions();
                 }
@@ -98,7 +103,7 @@ impl WriterDriver {
                     self.refused_by.insert(bookie, found.unwrap_or_default().process);
                 }
                 self.writer.on_refused(place, tenure, refusal);
-                // A place that could wait for a resting bookie may need it now.
+                // Choose again for all vacant places: without this bookie, an ack quorum may need one that is resting.
                 self.choose_soon();
                 self.run_actions();
             }
