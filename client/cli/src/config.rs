@@ -42,15 +42,19 @@ pub(crate) async fn connect(user: User, file: Option<&Path>) -> Result<Client, C
         return Ok(connected?);
     }
 
-    let Some(admin) = path(file).and_then(|file| Config::unnamed_admin_of_file(&file)) else {
+    let Some(admin_config) = path(file).and_then(|file| Config::unnamed_admin_of_file(&file))
+    else {
         return Ok(connected?);
     };
     let may_be_restricted = match &connected {
-        Ok(client) => client.catalog().denies_by_default().await != Ok(false),
+        Ok(client) => match client.catalog().denies_by_default().await {
+            Ok(false) => false,
+            Ok(true) | Err(_) => true,
+        },
         Err(error) => error.is_permission_denied(),
     };
     if may_be_restricted {
-        match Client::connect(with_valid_addresses(admin)).await {
+        match Client::connect(with_valid_addresses(admin_config)).await {
             Ok(admin) if admin.catalog().denies_by_default().await? => return Ok(admin),
             // An outage says nothing about the admin's certificate. As the client, the command would be denied.
             Err(error) if error.is_metastore_unavailable() => return Err(error.into()),

@@ -144,7 +144,8 @@ impl<R: AsyncRead + Unpin> InputEntries<R> {
         } else {
             rest.read_to_end(&mut entry).await?;
         }
-        if self.rejects_longer && entry.len() as u64 == self.bytes_max && !entry.ends_with(b"\n") {
+        let may_be_cut_off = entry.len() as u64 == self.bytes_max && !entry.ends_with(b"\n");
+        if self.rejects_longer && may_be_cut_off {
             self.check_line_end().await?;
         }
         self.returned += 1;

@@ -189,6 +189,7 @@ fn log_to_stderr(default_levels: &str, arguments: &Arguments) {
             .boxed(),
         LogFormat::Json => events.json().flatten_event(true).boxed(),
     };
+    // The stage layer needs trace events, so with it the levels filter only the printed events.
     if arguments.traces_appends() {
         tracing_subscriber::registry().with(events.with_filter(levels)).with(stage_layer()).init();
     } else {

@@ -76,8 +76,10 @@ pub(crate) fn table<const N: usize>(
             let before = if column < numbers { padding } else { 0 };
             text.extend(repeat_n(' ', before));
             text.push_str(&escaped(cell));
-            text.extend(repeat_n(' ', padding - before + 2));
+            text.extend(repeat_n(' ', padding - before));
+            text.push_str("  ");
         }
+        // Remove the spaces at the end of the row.
         text.truncate(start + text[start..].trim_end().len());
         text.push('\n');
     }

@@ -19,7 +19,9 @@ pub(crate) fn suggest(mut error: clap::Error) -> clap::Error {
     let usage = context(ContextKind::Usage);
     let parent = usage.split_whitespace().find(|word| matches!(*word, "log" | "ledger"));
     let meant = SYNONYMS.iter().find(|(_, words)| words.contains(&typed.as_str()));
-    let (Some(parent), Some((meant, _))) = (parent, meant) else { return error };
+    let Some(parent) = parent else { return error };
+    let Some((meant, _)) = meant else { return error };
+
     let mut tip = format!("use `inkfast {parent} {meant}`");
     if *meant == "write" {
         tip += &format!(", which creates the {parent} and appends standard input");

@@ -95,7 +95,7 @@ impl AccessCommand {
     /// Rejects names and patterns that can never match. `revoke` and `unblock` accept them, because earlier
     /// releases may have stored them.
     fn check(&self) -> Result<(), CommandError> {
-        let (client, checked) = match self {
+        let (client, log_validity) = match self {
             Self::Grant(args) => (&args.client, args.grant().check_pattern()),
             Self::Check { client, name, namespace } => {
                 (client, subject(name.clone(), *namespace).check_name())
@@ -106,10 +106,14 @@ impl AccessCommand {
                 ));
             }
             Self::Block(client) => (client, Ok(())),
-            _ => return Ok(()),
+            Self::Revoke { .. }
+            | Self::Unblock(_)
+            | Self::List(_)
+            | Self::Open
+            | Self::Close { .. } => return Ok(()),
         };
         client.check()?;
-        checked.map_err(|why| {
+        log_validity.map_err(|why| {
             CommandError::Usage(format!(
                 "LOG can never match: {why}; use a valid name, or in a grant a prefix with *"
             ))
@@ -130,13 +134,15 @@ impl AccessCommand {
         match self {
             Self::Grant(args) => args.run(catalog).await,
             Self::Revoke { client: ClientArg { client }, pattern } => {
+                // Without a pattern, all grants are revoked.
                 let is_kept = |grant: &Grant| match &pattern {
                     Some(revoked) => grant.pattern != *revoked,
                     None => false,
                 };
                 let before = catalog.access_rules().await?;
                 let granted = before.clients().get(&client).map(|access| &access.grants[..]);
-                if granted.unwrap_or_default().iter().all(is_kept) {
+                let revokes_nothing = granted.unwrap_or_default().iter().all(is_kept);
+                if revokes_nothing {
                     let why = "no matching grant; `inkfast access list` shows the existing grants";
                     return Err(CommandError::Failed(why.to_owned()));
                 }
@@ -149,7 +155,7 @@ impl AccessCommand {
             }
             Self::Check { client: ClientArg { client }, name, namespace } => {
                 let rules = catalog.access_rules().await?;
-                Ok(print_line(check(&rules, &client, &subject(name, namespace)))?)
+                Ok(print_line(describe_permissions(&rules, &client, &subject(name, namespace)))?)
             }
             Self::Block(ClientArg { client }) => {
                 catalog.change_access(&client, |access| access.is_blocked = true).await?;
@@ -180,12 +186,13 @@ impl GrantArgs {
         Grant { pattern: self.pattern.clone(), is_namespace, read, write, delete }
     }
 
+    /// Stores the grant in place of one with the same pattern, and warns if the client loses permissions by that.
     async fn run(self, catalog: &Catalog) -> Result<(), CommandError> {
         let client = &self.client.client;
         let grant = self.grant();
         let before = catalog.access_rules().await?;
         let replace = |access: &mut ClientAccess| {
-            access.grants.retain(|old| !is_for_same(old, &grant));
+            access.grants.retain(|old| !has_same_pattern(old, &grant));
             access.grants.push(grant.clone());
         };
         catalog.change_access(client, replace).await?;
@@ -199,7 +206,7 @@ impl GrantArgs {
         }
 
         let old_grants = before.clients().get(client).into_iter().flat_map(|access| &access.grants);
-        let replaced = old_grants.filter(|old| is_for_same(old, &grant));
+        let replaced = old_grants.filter(|old| has_same_pattern(old, &grant));
         let lost = names(replaced.flat_map(|old| old.lost_with(&grant)));
         if !lost.is_empty() {
             let subject = subject(self.pattern, self.namespace);
@@ -268,12 +275,12 @@ async fn check_connected(client: &Client) -> Result<(), CommandError> {
     )))
 }
 
-fn is_for_same(one: &Grant, other: &Grant) -> bool {
+fn has_same_pattern(one: &Grant, other: &Grant) -> bool {
     one.pattern == other.pattern && one.is_namespace == other.is_namespace
 }
 
 /// Describes a client's effective permissions.
-fn check(rules: &AccessRules, client: &str, subject: &Subject) -> String {
+fn describe_permissions(rules: &AccessRules, client: &str, subject: &Subject) -> String {
     if rules.is_blocked(client) {
         return format!("client {client} is blocked");
     }

@@ -122,8 +122,9 @@ impl BenchCommand {
 
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         let _progress = Progress::spinner("running the benchmark");
-        // The logs of a campaign belong to its standby too.
-        if !matches!(&self, Self::Idle(idle) if idle.campaign.is_some()) {
+        // After Ctrl-C, a benchmark deletes its data. A campaign must not, because its standby uses the same logs.
+        let is_campaign = matches!(&self, Self::Idle(idle) if idle.campaign.is_some());
+        if !is_campaign {
             handle_interrupts()?;
         }
         match self {
@@ -150,12 +151,12 @@ impl EntriesCommand {
                 return Err(CommandError::Usage(format!("{why}: pass --tasks {least} or more")));
             }
         }
-        let baseline = match &self {
-            Self::Append { .. } | Self::Read(_) if !load.no_baseline => {
-                let baseline = Baseline::measure_briefly(load.dir.as_deref(), load.entry_bytes);
-                Some(interruptible(baseline).await?)
-            }
-            _ => None,
+
+        let baseline = if load.no_baseline || matches!(self, Self::Tail(_)) {
+            None
+        } else {
+            let baseline = Baseline::measure_briefly(load.dir.as_deref(), load.entry_bytes);
+            Some(interruptible(baseline).await?)
         };
         let bookies = load.replication.replication()?.ensemble().max(BOOKIES_DEFAULT);
         let mut report =
@@ -167,7 +168,9 @@ impl EntriesCommand {
                 Self::Read(_) => {
                     Some(report.megabytes_per_second / baseline.network.stream_megabytes_per_second)
                 }
-                _ => Some(report.entries_per_second / baseline.network.echo_frames_per_second),
+                Self::Append { .. } | Self::Tail(_) => {
+                    Some(report.entries_per_second / baseline.network.echo_frames_per_second)
+                }
             };
             report.baseline = Some(baseline);
         }
@@ -181,6 +184,7 @@ impl EntriesCommand {
         }
     }
 
+    /// Runs the measurement and computes its rates. The caller adds the comparison with the baseline.
     async fn report(&self, client: &Client) -> Result<EntriesReport, CommandError> {
         let is_traced = matches!(self, Self::Append { trace: true, .. });
         let before = if is_traced { BookieAdds::ask(client).await? } else { None };

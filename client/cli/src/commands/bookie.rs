@@ -204,12 +204,13 @@ impl BookieCommand {
             }
             Self::ReadOnly { bookie, state, force } => {
                 let bookie = resolve(&catalog, &bookie).await?;
-                if state == Switch::On {
+                let is_read_only = state == Switch::On;
+                if is_read_only {
                     check_read_only(&catalog, bookie, force, config).await?;
                 }
-                catalog.set_read_only(bookie, state == Switch::On).await?;
-                let state = if state == Switch::On { "read-only" } else { "no longer read-only" };
-                Ok(print_line(format_args!("bookie {bookie} is {state}"))?)
+                catalog.set_read_only(bookie, is_read_only).await?;
+                let outcome = if is_read_only { "read-only" } else { "no longer read-only" };
+                Ok(print_line(format_args!("bookie {bookie} is {outcome}"))?)
             }
             Self::Drain(LeavingArgs { bookie, force }) => {
                 drain(&catalog, &resolve_all(&catalog, &bookie.bookie).await?, force, config).await
@@ -268,7 +269,7 @@ async fn set_repairs(
 pub(super) async fn resolve(catalog: &Catalog, bookie: &str) -> Result<BookieId, CommandError> {
     match resolve_all(catalog, bookie).await?[..] {
         [id] => Ok(id),
-        ref found => Err(several(bookie, found)),
+        ref found => Err(ambiguous_name(bookie, found)),
     }
 }
 
@@ -295,7 +296,7 @@ async fn resolve_all(catalog: &Catalog, bookie: &str) -> Result<Vec<BookieId>, C
     let named: Vec<_> =
         roster.select(|entry| has_address(entry) || entry.cookie.name == bookie).collect();
     if named.len() > 1 {
-        return Err(several(bookie, &named));
+        return Err(ambiguous_name(bookie, &named));
     }
     if named.len() == 1 {
         return Ok(named);
@@ -332,7 +333,7 @@ async fn on_host(roster: &Roster, host: &str) -> Vec<BookieId> {
     found.into_iter().collect()
 }
 
-fn several(text: &str, bookies: &[BookieId]) -> CommandError {
+fn ambiguous_name(text: &str, bookies: &[BookieId]) -> CommandError {
     let ids = Vec::from_iter(bookies.iter().map(ToString::to_string)).join(", ");
     CommandError::Failed(format!(
         "several bookies have or had the name or address {text}; use an id: {ids}"

@@ -66,7 +66,8 @@ impl CanStopArgs {
                 Ok(check) => self.verdict(&check).await?,
                 Err(reasons) => Verdict { reasons, ..Verdict::default() },
             };
-            if verdict.can_stop || !wait.pause(&verdict.reasons).await {
+            let checks_again = !verdict.can_stop && wait.pause(&verdict.reasons).await;
+            if !checks_again {
                 for warning in &verdict.warnings {
                     note(format_args!("warning: {warning}"));
                 }
@@ -79,7 +80,7 @@ impl CanStopArgs {
         }
     }
 
-    /// Fails if an argument matches no daemon.
+    /// Decides whether the daemons that the arguments name may be stopped. Fails if an argument matches no daemon.
     async fn verdict(&self, check: &StopCheck) -> Result<Verdict, CommandError> {
         let health = &check.health;
         let stopped = self.find(health).await?;

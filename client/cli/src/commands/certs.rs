@@ -1,6 +1,5 @@
 //! `inkfast certs`: the certificates for mutual TLS.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -130,14 +129,14 @@ impl CertsCommand {
     }
 }
 
+/// Creates the CA and, for each name, one certificate per role. Without names, each role gets an unnamed certificate.
 fn create(args: CreateArgs) -> Result<(), CommandError> {
     let CreateArgs { dir, name: names, cluster, validity } = args;
     let has_authority = dir.join("ca.pem").exists();
     let authority = match cluster {
         None if has_authority => CertificateAuthority::open(&dir)?,
-        cluster => {
-            CertificateAuthority::open_or_create(&dir, cluster.as_deref().unwrap_or("inkfast"))?
-        }
+        None => CertificateAuthority::open_or_create(&dir, "inkfast")?,
+        Some(cluster) => CertificateAuthority::open_or_create(&dir, &cluster)?,
     };
     let authority = authority.with_validity(DAY * validity.days);
     let outcome = |existed| if existed { "kept" } else { "created" };
@@ -167,20 +166,22 @@ fn show(args: &ShowArgs) -> Result<(), CommandError> {
     fail_with(view.problems(&args.dir))
 }
 
+/// Renews the certificates with the given names, or all of them. CAs, which have no role, are not renewed.
 fn renew(args: RenewArgs) -> Result<(), CommandError> {
     let RenewArgs { dir, name: names, validity } = args;
     let authority = CertificateAuthority::open(&dir)?.with_validity(DAY * validity.days);
     let found = StoredCertificate::list(&dir)?;
-    let has = |name: &String| found.iter().any(|it| it.name.as_ref() == Some(name));
-    if let Some(name) = names.iter().find(|name| !has(name)) {
+    let has_certificate = |name: &String| found.iter().any(|it| it.name.as_ref() == Some(name));
+    if let Some(name) = names.iter().find(|name| !has_certificate(name)) {
         let dir = dir.display();
         let why = format!("{dir} has no certificate named {name}: run `certs create` first");
         return Err(CommandError::Failed(why));
     }
-    let names: BTreeSet<_> = names.into_iter().map(Some).collect();
+
     for StoredCertificate { role, name, .. } in &found {
         let Some(role) = *role else { continue };
-        if names.is_empty() || names.contains(name) {
+        let is_named = name.as_ref().is_some_and(|name| names.contains(name));
+        if names.is_empty() || is_named {
             authority.renew(role, name.as_deref())?;
             print_certificate(&dir, role, name.as_deref(), "renewed")?;
         }

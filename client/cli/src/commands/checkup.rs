@@ -57,6 +57,8 @@ impl<'a> Checkup<'a> {
             }
             Err(error) => error,
         };
+
+        // If the metastore is unavailable, its members may still respond individually, and tell why.
         let mut causes = Vec::new();
         if matches!(&error, CommandError::Client(error) if error.is_metastore_unavailable())
             && let Ok(members) = Members::read(&self.store).await

@@ -95,6 +95,7 @@ async fn write_without_closing(log: &Log, file: &Path) -> Result<u64, CommandErr
     if let Some(last) = appends.pop() {
         last.await?;
     }
+    // Count the unconfirmed records, from the last one backwards.
     let mut unconfirmed = 0;
     for append in rest.into_iter().rev() {
         let is_confirmed = matches!(append.now_or_never(), Some(Ok(_)));

@@ -80,6 +80,7 @@ impl DoctorCommand {
     }
 }
 
+/// Checks each directory and prints the report. If there are problems, fails with advice for the worst kind.
 fn examine(dirs: &[PathBuf], output: &Output) -> Result<(), CommandError> {
     let mut reports = Vec::new();
     for dir in dirs {
@@ -139,6 +140,7 @@ fn record_line(ListedRecord { segment, offset, bytes, content }: &ListedRecord) 
     format!("{segment} {offset:>10}  {record} {bytes:>10}")
 }
 
+/// Writes an entry's payload to `out` or to standard output, from the first directory that has the entry.
 fn dump(
     dirs: &[PathBuf],
     ledger: LedgerId,

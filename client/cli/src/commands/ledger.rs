@@ -160,6 +160,7 @@ impl LedgerCommand {
 
     pub(crate) async fn run(self, client: &Client) -> Result<(), CommandError> {
         let result = match self {
+            // For `write`, a closed output remains an error, because the rest of the input was not written.
             Self::Write(write) => return write.run(client).await,
             Self::Read(read) => read.run(client).await,
             Self::Tail { id, from } => tail(client, id, EntryId::new(from)).await,
@@ -182,6 +183,7 @@ impl LedgerCommand {
 
 impl RecoverArgs {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
+        // The id is missing only with `--all`.
         let Self { id: Some(id), output, accept_loss, yes, .. } = self else {
             return recover_all(client).await;
         };
@@ -267,9 +269,11 @@ impl ReadArgs {
         let to = match self.to {
             Some(to) => EntryId::new(to),
             None => match reader.last_to_read().await? {
+                // Reading an empty ledger from its start is not an error.
                 None if from == EntryId::FIRST => return Ok(()),
                 // If `from` is beyond the end, the read below fails with the right error.
-                last => last.unwrap_or(from).max(from),
+                None => from,
+                Some(last) => last.max(from),
             },
         };
         let mut entries = Box::pin(reader.read(from..=to));
@@ -301,6 +305,7 @@ impl ListArgs {
         let mut ledgers = Box::pin(ledgers(client, self.namespace.as_deref()));
         let mut stdout = BufWriter::new(io::stdout().lock());
         let json = matches!(self.output.format, Format::Json);
+        // Each ledger is printed as it arrives, so the brackets and commas of the JSON array are written here.
         let (head, end) = if json { ("[", "\n]\n") } else { (view::ROW_HEAD, "\n") };
         stdout.write_all(head.as_bytes())?;
         let mut first = true;

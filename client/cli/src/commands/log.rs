@@ -234,10 +234,10 @@ impl ReadArgs {
         if let Some(count) = self.source.last {
             return printer.print_last(&log, count).await.map(drop);
         }
-        let from = self.source.first(client, &log, self.from).await?;
+        let from = self.source.start_position(client, &log, self.from).await?;
         let to = self.to.unwrap_or(u64::MAX - 1);
         let mut records = match from {
-            // --since may be later than --to.
+            // If `--since` is later than `--to`, the range is empty.
             Some(from) => log.read(from..from.max(to.saturating_add(1))),
             None => log.read(..=to),
         };
@@ -249,8 +249,10 @@ impl ReadArgs {
             printed += 1;
         }
         printer.flush()?;
-        if printed == 0
-            && self.limit != Some(0)
+
+        // Explain an empty result if the read began beyond the end of the log.
+        let found_nothing = printed == 0 && self.limit != Some(0);
+        if found_nothing
             && let Some(from) = from
             && let Some(end) = for_advice(log.end()).await
             && from > end
@@ -265,8 +267,9 @@ impl TailArgs {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
         let log = self.source.archive.attach(client)?.log(&self.name);
         let mut printer = Printer::new(&self.source.format);
-        let from = match self.source.first(client, &log, self.from).await? {
+        let from = match self.source.start_position(client, &log, self.from).await? {
             Some(from) => from,
+            // Print the `--last` records, if any, and continue from the position after them.
             None => printer.print_last(&log, self.source.last.unwrap_or(0)).await?,
         };
         printer.print_all(log.tail(from)).await
@@ -275,7 +278,7 @@ impl TailArgs {
 
 impl SourceArgs {
     /// Returns the position to begin with; none if none was given.
-    async fn first(
+    async fn start_position(
         &self,
         client: &Client,
         log: &Log,
@@ -364,13 +367,15 @@ async fn list(client: &Client, order: LogOrder, output: &Output) -> Result<(), C
     Ok(print_line(text)?)
 }
 
+/// Deletes a log, after a prompt that says how many records it has and how many of them are not archived.
 async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandError> {
     let log = client.log(name);
-    let read = async || Ok::<_, Error>(client.catalog().log(name).await?.map(|log| log.value));
+    let read_metadata =
+        async || Ok::<_, Error>(client.catalog().log(name).await?.map(|log| log.value));
 
     let mut archive_folder = None;
     // If there is no log, skip the prompt. The deletion below then reports the error.
-    if let Some(known) = log.needing(&[Right::Delete], read()).await?
+    if let Some(known) = log.needing(&[Right::Delete], read_metadata()).await?
         && !known.deleting
     {
         let (mut size, positions) = describe_size(&log, known.first()).await;
@@ -388,7 +393,7 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
         }
 
         confirm(format_args!("log {name}, {size}: it will be permanently deleted"), yes)?;
-        if read().await?.is_some_and(|now| now.id != known.id) {
+        if read_metadata().await?.is_some_and(|now| now.id != known.id) {
             let why = format!(
                 "log {name} was deleted and created again meanwhile, so nothing was changed"
             );

@@ -166,6 +166,7 @@ impl MetastoreCommand {
                 backup::of_directory(&dir, &file).await
             }
             Self::Backup { file, dir: None, .. } => {
+                // If the file is not a backup, fail before connecting.
                 backup::existing(&file).await?;
                 backup::run(&config::metastore(User::Admin, config)?, &file).await
             }
@@ -201,7 +202,9 @@ async fn transfer_leader(store: &RemoteMetastore, id: Uuid) -> Result<(), Error>
         let result = store.transfer_leader(id).await;
         let Err(Error::BadRequest { .. }) = result else { return result };
         let statuses = store.status().await;
-        if !statuses.iter().any(|(_, status)| status.as_ref().is_ok_and(|it| it.id == id)) {
+        let member_responds =
+            statuses.iter().any(|(_, status)| status.as_ref().is_ok_and(|it| it.id == id));
+        if !member_responds {
             return result;
         }
     }

@@ -85,6 +85,7 @@ impl Printer {
         Ok(())
     }
 
+    /// Prints `bytes`, which are the whole record, or else its command with the number `index`.
     fn print_payload(
         &mut self,
         record: &Record,

@@ -43,20 +43,23 @@ impl StatusArgs {
         }
 
         // Severities are ordered from the most severe to the mildest.
-        let mildest =
+        let mildest_problem =
             if self.ignore_warnings { Severity::Unhealthy } else { Severity::Certificate };
         loop {
             let checked =
                 checkup.read(async |client, store| Health::read(client, store).await).await;
             let (view, problems) = match checked {
                 Ok(health) => {
-                    let problems =
-                        health.findings.iter().filter(|finding| finding.severity <= mildest);
+                    let problems = health
+                        .findings
+                        .iter()
+                        .filter(|finding| finding.severity <= mildest_problem);
                     (Some(ClusterView::new(&health)), problems.map(|it| it.text.clone()).collect())
                 }
                 Err(causes) => (None, causes),
             };
-            if problems.is_empty() || !wait.pause(&problems).await {
+            let checks_again = !problems.is_empty() && wait.pause(&problems).await;
+            if !checks_again {
                 // A closed pipe must not hide a problem.
                 let printed = match view {
                     Some(view) => self.output.print(&view),
@@ -70,6 +73,7 @@ impl StatusArgs {
 
     /// Prints the status until the command is interrupted. Fails only if the first check does.
     async fn watch(&self, mut checkup: Checkup<'_>) -> Result<(), CommandError> {
+        // The time of the last successful check, and its number of under-replicated ledgers.
         let mut before: Option<(Instant, usize)> = None;
         loop {
             match checkup.read(async |client, store| Health::read(client, store).await).await {

@@ -85,10 +85,11 @@ impl Cluster {
         let mut was_ready = false;
         loop {
             let checked = readiness.check(&self.client, &self.metastore).await;
+            // Log only changes of the readiness.
             match (&checked, was_ready) {
                 (Ok(()), false) => tracing::info!("readiness check passed"),
                 (Err(why), true) => tracing::warn!(why, "readiness check failed"),
-                _ => {}
+                (Ok(()), true) | (Err(_), false) => {}
             }
             was_ready = checked.is_ok();
             drop(self.readiness.send_replace(checked));
@@ -139,7 +140,7 @@ impl Cluster {
             let _permit = permits.acquire().await;
             query.run(&self.client, &self.monitor, parameters).await
         };
-        let timed_out = |_| QueryError::Unavailable(timed_out(QUERY_TIMEOUT));
-        timeout(QUERY_TIMEOUT, run).await.map_err(timed_out)?
+        let unavailable = |_| QueryError::Unavailable(timed_out(QUERY_TIMEOUT));
+        timeout(QUERY_TIMEOUT, run).await.map_err(unavailable)?
     }
 }

@@ -42,9 +42,11 @@ pub(super) async fn serve(listener: TcpListener, routes: Arc<Routes>) {
             }
         };
         backoff.reset();
+        // Forget the connections that have ended.
         while tasks.try_join_next().is_some() {}
         connections.retain(|connection| !connection.task.is_finished());
         if connections.len() >= CONNECTIONS_MAX {
+            // Close the connection that has gone longest without a request.
             connections.sort_by_cached_key(|connection| *connection.used_at.lock());
             connections.remove(0).task.abort();
             // Waits until a socket is closed.

@@ -75,6 +75,7 @@ impl Metrics {
 /// Estimates for how long the process was paused during a sleep that ended late. Short pauses fit between two checks, so
 /// each check is a sample that stands for its whole interval.
 fn paused(interval: Duration, late: Duration) -> Duration {
+    // A pause longer than a tick is rarely missed, so it counts only with its measured length.
     if late > TICK_INTERVAL {
         late
     } else if late > PAUSE_MIN {

@@ -83,9 +83,11 @@ impl Routes {
     /// Sets the gauges whose values are known without waiting, and returns all metrics.
     fn metrics(&self) -> String {
         gauge!("inkfast_ready").set(f64::from(u8::from(self.readiness().is_ok())));
-        if let Some(identity) =
-            self.cluster.get().map(|it| &it.identity).or_else(|| self.client.get())
-        {
+        let identity = match self.cluster.get() {
+            Some(cluster) => Some(&cluster.identity),
+            None => self.client.get(),
+        };
+        if let Some(identity) = identity {
             let CertificateState { ends_at_ms, renew_at_ms, rejected } =
                 identity.certificate_state();
             gauge!("inkfast_certificate_end_timestamp_seconds").set(ends_at_ms as f64 / 1000.0);

@@ -55,7 +55,9 @@ impl LineQueue {
     /// Adds a line, or counts it as dropped if the queue is full. Never waits for the writer.
     pub(super) fn push(&self, line: &[u8]) {
         let mut state = self.state.lock();
-        if state.finished == state.pushed {
+        // The time for which the writer had nothing to write does not count as a stall.
+        let is_writer_idle = state.finished == state.pushed;
+        if is_writer_idle {
             state.progressed_at = Instant::now();
         }
         state.pushed += 1;
@@ -102,7 +104,7 @@ impl LineQueue {
                 self.finish(1);
             }
             if failed > 0 {
-                // A report would fail too.
+                // The output is still failing, so these lines are reported after the next successful write.
                 failed += batch.dropped;
             } else if batch.dropped > 0 {
                 report_dropped(batch.dropped);

@@ -68,9 +68,10 @@ pub(super) async fn measure_logs(
     let options = load.replication.log_options()?;
     let log = |number| client.log(&format!("bench-{run}-{number}")).with_options(options);
     let logs: Vec<_> = (0..count).map(log).collect();
-    let writers = iter(&logs).map(Log::take_over).buffer_unordered(CONCURRENT_LEDGERS_MAX);
-    // A takeover that Ctrl-C has dropped could create its log after the deletion.
-    let writers: Result<Vec<_>, _> = writers.try_collect().await;
+    let takeovers = iter(&logs).map(Log::take_over).buffer_unordered(CONCURRENT_LEDGERS_MAX);
+    // The takeovers finish outside `with_logs`, where Ctrl-C does not drop them. A dropped takeover could still create
+    // its log after the logs were deleted.
+    let writers: Result<Vec<_>, _> = takeovers.try_collect().await;
     with_logs(&logs, async { measure(load, tasks, writers?).await }).await
 }
 
@@ -94,7 +95,7 @@ pub(super) async fn measure<W: Writer>(
     let start = Instant::now();
     let schedule = Arc::new(Schedule::start(load.duration(), load.rate));
     let parts = cores().min(writers.len()).min(load.window);
-    let in_turn = |part| {
+    let drive_part = |part| {
         let writers = writers.iter().skip(part).step_by(parts).cloned().collect();
         let window = share(load.window, parts, part);
         // Reading the clock costs a tenth of an append. So without a rate, a burst of appends shares one start time.
@@ -103,7 +104,7 @@ pub(super) async fn measure<W: Writer>(
     };
     let latencies = match tasks {
         Some(tasks) => append_from_tasks(&writers, &payload, &schedule, tasks).await?,
-        None => Latencies::merged(run_all((0..parts).map(in_turn)).await?),
+        None => Latencies::merged(run_all((0..parts).map(drive_part)).await?),
     };
     let elapsed = start.elapsed();
 
@@ -154,14 +155,14 @@ async fn append_in_turn<W: Writer>(
     let mut latencies = Latencies::default();
     let mut pending = PendingAppends::<W>::new(writers.len());
     let mut ledgers = (0..writers.len()).cycle();
-    let mut over = false;
-    while !over || pending.count > 0 {
+    let mut is_over = false;
+    while !is_over || pending.count > 0 {
         tokio::select! {
             biased;
             confirmed = pending.confirmed(&mut latencies), if pending.count > 0 => confirmed?,
-            since = schedule.next(), if !over && pending.count < window => {
+            since = schedule.next(), if !is_over && pending.count < window => {
                 let Some(since) = since else {
-                    over = true;
+                    is_over = true;
                     continue;
                 };
                 let burst = burst.min(window - pending.count);
@@ -214,12 +215,13 @@ impl<W: Writer> PendingAppends<W> {
         Self { first: FuturesUnordered::new(), later, count: 0 }
     }
 
+    /// Queues an append behind the others of its ledger, or polls it from now on if there are none.
     fn push(&mut self, append: PendingAppend<W>) {
         self.count += 1;
         match &mut self.later[append.ledger] {
             Some(later) => later.push_back(append),
-            none => {
-                *none = Some(VecDeque::new());
+            None => {
+                self.later[append.ledger] = Some(VecDeque::new());
                 self.first.push(append);
             }
         }
@@ -242,6 +244,7 @@ impl<W: Writer> PendingAppends<W> {
                 self.later[ledger] = None;
                 return Ok(());
             };
+            // If the ledger's next append is confirmed too, record it now. Otherwise it becomes the one to poll.
             match (&mut next).now_or_never() {
                 Some(ready) => finished = ready,
                 None => {

@@ -63,6 +63,7 @@ impl IdleArgs {
         Ok(self.output.print(&with_client(config, BOOKIES_DEFAULT, measure).await?)?)
     }
 
+    /// Opens a writer for each log and appends one record. Then measures the CPU usage while all writers are idle.
     async fn measure(&self, logs: &[Log]) -> Result<IdleReport, Error> {
         let start = Instant::now();
         let open = async |log: &Log| {
@@ -76,7 +77,7 @@ impl IdleArgs {
             writer.append("first").await?.await?;
             Ok::<_, Error>(writer)
         };
-        // A standby waits for all of its logs.
+        // A standby's campaigns do not return while the leader lives, so all of them must run at once.
         let at_once = if self.campaign.is_some() { logs.len() } else { CONCURRENT_LOGS };
         let opening = iter(logs).map(open).buffer_unordered(at_once);
         let writers: Vec<_> = opening.try_collect().await?;

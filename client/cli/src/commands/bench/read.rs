@@ -131,6 +131,7 @@ impl ReadArgs {
         self.measure(ledgers).await
     }
 
+    /// Reads the ledgers with `--window` tasks, each of which has one read in flight.
     async fn measure(&self, ledgers: Vec<FilledLedger>) -> Result<Measurement, CommandError> {
         self.drop_caches()?;
         let start = Instant::now();
@@ -144,7 +145,8 @@ impl ReadArgs {
         }
         let mut totals = Measurement::default();
         while let Some(result) = tasks.join_next().await {
-            totals.add(&result.map_err(|error| CommandError::Failed(error.to_string()))??);
+            let measured = result.map_err(|error| CommandError::Failed(error.to_string()))?;
+            totals.add(&measured?);
         }
         Ok(Measurement { elapsed: start.elapsed(), ..totals })
     }

@@ -45,8 +45,9 @@ impl ReplayArgs {
         }
         let run = Uuid::new_v4().simple();
         let log = |number| client.log(&format!("bench-{run}-{number}")).with_options(options);
-        // The last log gets the appends during the replay.
-        let logs: Vec<_> = (0..count + usize::from(self.append_rate.is_some())).map(log).collect();
+        // With `--append-rate`, one more log gets the appends during the replay.
+        let log_count = if self.append_rate.is_some() { count + 1 } else { count };
+        let logs: Vec<_> = (0..log_count).map(log).collect();
         let measured = async {
             self.fill(read, &logs[..count]).await?;
             read.drop_caches()?;
@@ -61,9 +62,9 @@ impl ReplayArgs {
     async fn fill(&self, read: &ReadArgs, logs: &[Log]) -> Result<(), Error> {
         let small = Bytes::from(vec![b'x'; read.load.entry_bytes]);
         let large = Bytes::from(vec![b'x'; LARGE_BYTES]);
-        let record_bytes =
+        let mean_record_bytes =
             small.len() as u64 + self.large_every.map_or(0, |n| LARGE_BYTES as u64 / n);
-        let records = read.entries_each(record_bytes, logs.len());
+        let records = read.entries_each(mean_record_bytes, logs.len());
         let writers = iter(logs).map(Log::take_over).buffered(CONCURRENT_LEDGERS_MAX);
         let writers: Vec<_> = writers.try_collect().await?;
         for number in 1..=records {
@@ -73,7 +74,7 @@ impl ReplayArgs {
             for writer in &writers {
                 appends.push(writer.append(record.clone()).await?);
             }
-            // A burst could exceed the size of a segment.
+            // With `--segment-bytes`, even a single log waits, because a burst could exceed the size of a segment.
             if writers.len() > 1 || self.segment_bytes.is_some() {
                 try_join_all(appends).await?;
             }
@@ -87,15 +88,18 @@ impl ReplayArgs {
         Ok(())
     }
 
+    /// Reads each log once, `--window` of them at a time. Meanwhile it measures appends to `appended_to`, if given.
     async fn replay(
         &self,
         read: &ReadArgs,
         client: &Client,
         logs: &[Log],
-        other: Option<&Log>,
+        appended_to: Option<&Log>,
     ) -> Result<Measurement, CommandError> {
         let mut writer = None;
-        if let Some((log, rate)) = other.zip(self.append_rate) {
+        if let Some(log) = appended_to
+            && let Some(rate) = self.append_rate
+        {
             writer = Some((log.take_over().await?, rate));
         }
 
@@ -103,14 +107,14 @@ impl ReplayArgs {
         let mut append_latencies = Latencies::default();
         let mut entries = 0;
         let mut bytes = 0;
-        let read_before = read_bytes(client).await?;
+        let read_before = bytes_read_by_bookies(client).await?;
         let start = Instant::now();
         let replays = iter(logs).map(|log| tokio::spawn(read_all(log.clone())));
         let replaying = async {
             let mut replays = replays.buffer_unordered(read.load.window);
-            while let Some(replayed) = replays.next().await {
-                let replayed =
-                    replayed.map_err(|error| CommandError::Failed(error.to_string()))??;
+            while let Some(joined) = replays.next().await {
+                let outcome = joined.map_err(|error| CommandError::Failed(error.to_string()))?;
+                let replayed = outcome?;
                 latencies.record(replayed.elapsed);
                 entries += replayed.records;
                 bytes += replayed.bytes;
@@ -122,7 +126,7 @@ impl ReplayArgs {
             error = keep_appending(writer, &mut append_latencies) => return Err(error.into()),
         }
         let elapsed = start.elapsed();
-        let read_bytes = read_bytes(client).await?.saturating_sub(read_before);
+        let read_bytes = bytes_read_by_bookies(client).await?.saturating_sub(read_before);
         let cost = ReplayCost {
             read_amplification: read_bytes as f64 / bytes.max(1) as f64,
             append_latency_us: self.append_rate.map(|_| append_latencies.quantiles()),
@@ -170,7 +174,7 @@ async fn keep_appending(writer: Option<(LogWriter, u32)>, latencies: &mut Latenc
 }
 
 /// Returns the bytes that the bookies have read since their start. Those that do not respond count as 0.
-async fn read_bytes(client: &Client) -> Result<u64, Error> {
+async fn bytes_read_by_bookies(client: &Client) -> Result<u64, Error> {
     let mut bytes = 0;
     for bookie in client.list_bookies().await? {
         bytes += client.bookie_load(bookie.id).await.map_or(0, |load| load.read_bytes);

@@ -44,7 +44,7 @@ impl Schedule {
     /// `None` when the measurement is over.
     pub(super) async fn next(&self) -> Option<Instant> {
         let due = self.next_in_time().await;
-        // Reading the flag first keeps the cores from competing for it.
+        // Only the first caller finds the flag set, and clears it. The load spares later callers a contended write.
         let owes = &self.owes_operation;
         let is_first = owes.load(Ordering::Relaxed) && owes.swap(false, Ordering::Relaxed);
         if due.is_none() && is_first {
@@ -53,9 +53,10 @@ impl Schedule {
         due
     }
 
+    /// Waits until the next operation is due, and returns that time. Returns `None` after the end or Ctrl-C.
     async fn next_in_time(&self) -> Option<Instant> {
         let due = match &self.due {
-            Some(due) => Some(due.lock().await.recv().await?),
+            Some(due_times) => Some(due_times.lock().await.recv().await?),
             None => None,
         };
         let now = Instant::now();
@@ -66,6 +67,8 @@ impl Schedule {
     }
 }
 
+/// Sends the due time of each operation until `end`. At 3,000 operations per second, a tick has 3 operations: the
+/// thread sleeps until the third is due, and then sends the times of all three.
 fn run_clock(rate: u32, end: Instant, sender: &mpsc::Sender<Instant>) {
     let start = Instant::now();
     let due = |count: u64| start + Duration::from_secs_f64(count as f64 / f64::from(rate));

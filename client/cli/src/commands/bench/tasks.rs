@@ -28,7 +28,8 @@ pub(super) async fn run_all<T: Send + 'static>(
     let mut results = Vec::new();
     while let Some(ended) = tasks.join_next().await {
         let failed = |error| CommandError::Failed(format!("the benchmark failed: {error}"));
-        results.push(ended.map_err(failed)??);
+        let outcome = ended.map_err(failed)?;
+        results.push(outcome?);
     }
     Ok(results)
 }

@@ -41,6 +41,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for StageLayer {
         }
     }
 
+    /// Records the time that an append took to reach its next stage. The first append to get there adds the histogram.
     fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
         let Some(span) = context.event_span(event) else { return };
         if let Some(append) = span.extensions_mut().get_mut::<TracedAppend>() {
@@ -99,7 +100,9 @@ impl Trace {
         Self {
             queued_us: stages.next(),
             acknowledged_us: stages.collect(),
-            in_bookie_us: after.and_then(|after| after.mean_us_since(&before?)),
+            in_bookie_us: before
+                .zip(after)
+                .and_then(|(before, after)| after.mean_us_since(&before)),
         }
     }
 }

@@ -45,13 +45,15 @@ impl Force {
         Ok(())
     }
 
-    /// Fails if a drain does a harm that is more than a warning.
+    /// Fails if a drain would block takeovers or misplace ledgers, in the cases that `bookie drain --help` lists.
     fn refuse_drain(self, found: &Withdrawal, is_down: bool) -> Result<(), CommandError> {
         let is_terminal = io::stdin().is_terminal();
-        if found.is_needed_for_its_rack || (!is_down && is_terminal) {
+        let protects_takeovers = found.is_needed_for_its_rack || (!is_down && is_terminal);
+        if protects_takeovers {
             self.refuse(found.blocked.as_deref())?;
         }
-        if found.violates_strict_rule || (found.violates_rule && is_terminal) {
+        let protects_placement = found.violates_strict_rule || (found.violates_rule && is_terminal);
+        if protects_placement {
             self.refuse(found.misplaced.as_deref())?;
         }
         Ok(())
@@ -98,7 +100,9 @@ pub(super) async fn check_drain(
     let mut is_waiting = false;
     loop {
         let roster = watch.current().await?;
-        if !is_waiting && roster.select(RosterEntry::is_writable).all(|it| bookies.contains(&it)) {
+        let drains_all_writable =
+            roster.select(RosterEntry::is_writable).all(|it| bookies.contains(&it));
+        if !is_waiting && drains_all_writable {
             return Err(CommandError::Failed(
                 "no other bookie is writable: start one first".to_owned(),
             ));
@@ -120,6 +124,7 @@ pub(super) async fn check_drain(
             let earlier = &bookies[..index];
             let by_then = roster.with(|id, entry| entry.is_drained |= earlier.contains(&id));
             let found = Withdrawal::assess(catalog, &by_then, bookie, bookies).await?;
+            // Whether the bookie is down matters only if its drain, or that of another one, blocks takeovers.
             let may_matter = found.blocked.is_some() || bookies.len() > 1;
             let is_down = may_matter && !is_up(catalog, bookie, config).await?;
             force.refuse_drain(&found, is_down)?;

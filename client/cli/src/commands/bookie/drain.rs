@@ -33,9 +33,13 @@ pub(super) async fn decommission(
     config: Option<&Path>,
 ) -> Result<(), CommandError> {
     drain(catalog, &[bookie], force, config).await?;
-    if is_up(catalog, bookie, config).await?
-        || !wait_for_registration(catalog, bookie, |found| found.is_none()).await?
-    {
+    let has_stopped = if is_up(catalog, bookie, config).await? {
+        false
+    } else {
+        // A killed bookie stays registered until its lease expires.
+        wait_for_registration(catalog, bookie, |found| found.is_none()).await?
+    };
+    if !has_stopped {
         return Err(CommandError::Failed(format!(
             "bookie {bookie} is drained but still running: stop it, and repeat the command; if it was \
              killed, wait for its lease to expire"
@@ -54,14 +58,14 @@ pub(super) async fn give_up(
     bookie: BookieId,
     yes: bool,
 ) -> Result<(), CommandError> {
-    let is_running = || {
+    let running_error = || {
         CommandError::Failed(format!(
             "bookie {bookie} is running: decommission it without --accept-loss; if it was killed, wait for its \
              lease to expire"
         ))
     };
     if catalog.registration(bookie).await?.is_some() {
-        return Err(is_running());
+        return Err(running_error());
     }
     let ledgers = counted(catalog.all_ledgers_of(bookie).await?.len(), "ledger");
     confirm(
@@ -71,8 +75,9 @@ pub(super) async fn give_up(
         ),
         yes,
     )?;
-    if !catalog.give_up_bookie(bookie).await? {
-        return Err(is_running());
+    let is_given_up = catalog.give_up_bookie(bookie).await?;
+    if !is_given_up {
+        return Err(running_error());
     }
     if catalog.ledgers_of(bookie, None).await?.is_empty() {
         catalog.remove_bookie(bookie).await?;
@@ -144,13 +149,15 @@ async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), Comm
     loop {
         let bookies = audited_bookies(&client).await?;
         let ledgers = bookies.get(bookie).map(|it| &it.ledgers[..]).unwrap_or_default();
-        if !ledgers.is_empty() && bookies.get(bookie).is_some_and(|it| !it.entry.is_drained) {
+        let is_cancelled = bookies.get(bookie).is_some_and(|it| !it.entry.is_drained);
+        if is_cancelled && !ledgers.is_empty() {
             return Err(cancelled(bookie));
         }
 
         seen.extend(ledgers);
         let count = ledgers.len();
         let incomplete = bookies.incomplete(|_| true);
+        // A ledger is unfinished while it is on this bookie, or any bookie is missing entries of it.
         let is_unfinished = |ledger: &&LedgerId| {
             ledgers.binary_search(ledger).is_ok() || incomplete.contains_key(ledger)
         };

@@ -40,16 +40,19 @@ impl ImpactView {
         let audited = audited_bookies(client).await?;
         let mut under_replicated = audited.under_replicated();
         let named = bookies.iter().filter_map(|bookie| audited.get(*bookie));
+        // The ledgers of the named bookies that the scan has not reached yet.
         let mut unseen: BTreeSet<_> = named.flat_map(|bookie| bookie.ledgers.clone()).collect();
         let mut view = Self::default();
         let mut visit = |known: VersionedLedger| {
             let metadata = known.value;
-            if !unseen.remove(&metadata.ledger) {
+            let is_on_named_bookie = unseen.remove(&metadata.ledger);
+            if !is_on_named_bookie {
                 return;
             }
-            let mut without = under_replicated.remove(&metadata.ledger).unwrap_or_default();
-            without.extend(bookies);
-            let affected = match metadata.impact_without(&without) {
+            let mut unavailable_bookies =
+                under_replicated.remove(&metadata.ledger).unwrap_or_default();
+            unavailable_bookies.extend(bookies);
+            let affected = match metadata.impact_without(&unavailable_bookies) {
                 None => return,
                 Some(Impact::Unreadable) => &mut view.unreadable,
                 Some(Impact::Unrecoverable) => &mut view.unrecoverable,

@@ -105,11 +105,13 @@ impl RebalanceArgs {
             moved = moving => moved,
             never = report(&mut reporter, view.bytes, &finished_bytes) => match never {},
         };
-        // The report also expires.
+        // If the progress report cannot be removed in time, it expires automatically.
         let _ = timeout(REPORT_INTERVAL, reporter.finish()).await;
         moved
     }
 
+    /// Carries out the plan's moves, or with `--no-wait` only begins them. A semaphore for each target limits its
+    /// concurrent moves. The first Ctrl-C lets no further move begin, and the second one stops waiting.
     async fn move_all(
         &self,
         client: &Client,

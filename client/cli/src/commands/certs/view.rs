@@ -48,10 +48,11 @@ impl CertificateView {
     fn new(certificate: &StoredCertificate) -> Self {
         let StoredCertificate { file, role, subject, issuer, signer, ends_at_ms, warning, .. } =
             certificate;
+        // The subject is NAME.ROLE.CLUSTER.inkfast for a process, and ca.CLUSTER.inkfast for a cluster's own CA.
         let peer = subject.parse::<PeerName>().ok();
-        let authority_of = subject.strip_prefix("ca.").and_then(|it| it.strip_suffix(".inkfast"));
+        let cluster_of_ca = subject.strip_prefix("ca.").and_then(|it| it.strip_suffix(".inkfast"));
         let role = peer.as_ref().map(|peer| peer.role).or(*role);
-        let cluster = peer.as_ref().map(|peer| peer.cluster.as_str()).or(authority_of);
+        let cluster = peer.as_ref().map(|peer| peer.cluster.as_str()).or(cluster_of_ca);
         Self {
             file: file.clone(),
             role: role.map_or_else(|| "authority".to_owned(), |role| role.to_string()),
@@ -78,8 +79,8 @@ impl fmt::Display for CertificatesView {
                 signer => format!("{} ({signer})", it.issuer),
             };
             let end = date(it.ends_at_ms);
-            let end = end.split(' ').next().unwrap_or(&end).to_owned();
-            [it.file.clone(), it.role.clone(), text(&it.name), text(&it.cluster), end, issuer]
+            let last_day = end.split(' ').next().unwrap_or(&end).to_owned();
+            [it.file.clone(), it.role.clone(), text(&it.name), text(&it.cluster), last_day, issuer]
         });
         let heads = ["FILE", "ROLE", "NAME", "CLUSTER", "ENDS", "ISSUER"];
         f.write_str(&table(heads, 0, &rows.collect::<Vec<_>>()))

@@ -54,6 +54,7 @@ pub(super) async fn run(address: String) -> Result<(), CommandError> {
     result
 }
 
+/// Sets up repairs, an archive and the console. Then runs the workloads, the archiver and the failures until an error.
 async fn show(cluster: &mut Cluster, http: &mut HttpServer) -> Result<Infallible, CommandError> {
     let admin = Client::connect(cluster.admin_config()).await?;
     let mut settings = admin.catalog().repair_settings().await?;

@@ -82,7 +82,7 @@ impl Workload {
             let wave = (since.elapsed().as_secs_f64() / 9.0 + self.rate).sin();
             due += self.rate * TICK.as_secs_f64() * 0.25_f64.mul_add(wave, 1.0);
             while due >= 1.0 {
-                // A failure also fails the next append.
+                // The confirmation is not awaited: if this append fails, the next one returns the error.
                 drop(writer.append((self.record)(position) + "\n").await?);
                 position += 1;
                 due -= 1.0;
@@ -97,7 +97,8 @@ async fn consume(log: &Log, cursor: &str, commit_seconds: u64) {
         log.created().await?;
         let mut consumer = log.consumer(cursor, Start::Beginning).await?;
         let mut committed_at = Instant::now();
-        while consumer.next().await.transpose()?.is_some() {
+        while let Some(record) = consumer.next().await {
+            record?;
             if committed_at.elapsed().as_secs() >= commit_seconds {
                 consumer.commit().await?;
                 committed_at = Instant::now();

@@ -20,9 +20,10 @@ pub(super) async fn force_close(
     yes: bool,
 ) -> Result<LedgerReader, CommandError> {
     let remains = client.examine_remains(id).await?;
-    let entry = |entry: Option<EntryId>| entry.map_or_else(|| "none".to_owned(), |e| e.to_string());
-    let last = entry(remains.last);
-    let confirmed = entry(remains.confirmed);
+    let id_or_none =
+        |entry: Option<EntryId>| entry.map_or_else(|| "none".to_owned(), |e| e.to_string());
+    let last = id_or_none(remains.last);
+    let confirmed = id_or_none(remains.confirmed);
     let what = format!(
         "ledger {id} cannot be recovered: {why}\n\
          last entry known to be confirmed: {confirmed}\n\
@@ -71,15 +72,16 @@ async fn describe_lost(
     if ranges.is_empty() {
         return Ok(" none".to_owned());
     }
-    let mut segment = None;
+    // If the ledger is a segment, this is the name of its log and the position of its first entry.
+    let mut start_in_log = None;
     if let Some(name) = client.ledger_metadata(id).await?.log {
         let link = client.catalog().log(&name).await?.and_then(|log| log.value.link_of(id));
-        segment = link.map(|link| (name, link.segment.first));
+        start_in_log = link.map(|link| (name, link.segment.first));
     }
     let mut text = String::new();
     for range in ranges.iter().take(RANGES_MAX) {
         let _ = write!(text, "\n  entries {}", range.display(0));
-        if let Some((log, first)) = &segment {
+        if let Some((log, first)) = &start_in_log {
             let _ = write!(text, ": positions {} of log {log}", range.display(*first));
         }
     }

@@ -73,9 +73,10 @@ impl WriteArgs {
         if show_progress {
             draw_progress(writer, "\n");
         }
+        // The loop may have ended before it printed the last confirmation.
         if self.confirmations
             && let Some(confirmed) = writer.last_add_confirmed()
-            && printed < Some(confirmed)
+            && printed.is_none_or(|last_printed| last_printed < confirmed)
         {
             print_line(format_args!("confirmed {confirmed}"))?;
         }

@@ -87,6 +87,7 @@ pub(super) async fn archived_before(
 async fn check_owner(client: &Client, log: &Log, cursor: &str) -> Result<(), CommandError> {
     let catalog = client.catalog();
     let caller = client.certificate_name();
+    // This concerns only clients, and only while the ACLs are not enforced.
     if !is_archive_cursor(cursor)
         || caller.role != Role::Client
         || catalog.denies_by_default().await?
@@ -125,6 +126,7 @@ impl CursorsArgs {
         Ok(Some((cursor, target)))
     }
 
+    /// Applies `--set` or `--delete`, and prints the log's cursors. Without a log, prints the cursors of all logs.
     pub(super) async fn run(
         &self,
         client: &Client,
@@ -138,15 +140,15 @@ impl CursorsArgs {
         let log = client.log(name);
         let before = log.cursors().await?;
         let mut moved_to = None;
-        if let Some((name, target)) = self.target()? {
-            check_owner(client, &log, name).await?;
-            let position = target.position(&log, name).await?;
-            set(&log, name, position).await?;
-            match before.get(name) {
-                Some(before) => {
-                    note(format_args!("cursor {name:?} moved from {before} to {position}"))
+        if let Some((cursor, target)) = self.target()? {
+            check_owner(client, &log, cursor).await?;
+            let position = target.position(&log, cursor).await?;
+            set(&log, cursor, position).await?;
+            match before.get(cursor) {
+                Some(previous) => {
+                    note(format_args!("cursor {cursor:?} moved from {previous} to {position}"))
                 }
-                None => note(format_args!("cursor {name:?} created at {position}")),
+                None => note(format_args!("cursor {cursor:?} created at {position}")),
             }
             if let Some(first) = for_advice(log.first()).await
                 && position < first
@@ -157,15 +159,15 @@ impl CursorsArgs {
             }
             moved_to = Some(position);
         }
-        if let Some(name) = &self.delete {
-            let Some(position) = before.get(name) else {
+        if let Some(cursor) = &self.delete {
+            let Some(position) = before.get(cursor) else {
                 return Err(CommandError::Failed(format!(
-                    "log {} has no cursor {name:?}; omit --delete to list its cursors",
+                    "log {} has no cursor {cursor:?}; omit --delete to list its cursors",
                     log.name()
                 )));
             };
-            log.cursor(name).delete().await?;
-            note(format_args!("cursor {name:?} deleted at {position}"));
+            log.cursor(cursor).delete().await?;
+            note(format_args!("cursor {cursor:?} deleted at {position}"));
         }
         // The lag is read after the change, which must not wait for bookies that are down.
         let positions = (log.positions().await)
@@ -186,6 +188,7 @@ impl CursorsArgs {
 }
 
 impl Target {
+    /// Returns the position that the target stands for. Refuses `end` and times for the cursor of an archive.
     async fn position(self, log: &Log, cursor: &str) -> Result<u64, CommandError> {
         if is_archive_cursor(cursor) && matches!(self, Self::End | Self::Time(_)) {
             return Err(CommandError::Failed(format!(

@@ -131,17 +131,21 @@ impl OptionsArgs {
         printed
     }
 
+    /// Stores a log's new options and properties, unless this is a dry run, and returns the result. Warns if the
+    /// cluster could not take the log over with these options.
     async fn change(&self, client: &Client, name: &str) -> Result<SettingsView, CommandError> {
         let log = client.log(name);
         let options = self.changes.apply(name, log.options().await?)?;
         options.rule().check()?;
         let has_changes = !self.changes.is_empty() || !self.properties.is_empty();
+        // A dry run writes nothing, so only an explicit check reveals a missing permission.
         if self.logs.dry_run && has_changes {
             log.check_permission(Right::Write).await?;
         }
 
         let properties = self.properties.apply(&log, self.logs.dry_run).await?;
         if !self.changes.is_empty() && !self.logs.dry_run {
+            // If takeovers warn about the inherited replication, a change of other options must not mark it as chosen.
             let is_replication_set =
                 self.changes.has_replication() || log.replication_warning().await?.is_none();
             log.store_options(options, is_replication_set).await?;

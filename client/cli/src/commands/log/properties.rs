@@ -47,7 +47,8 @@ impl PropertyChanges {
             let mut properties = log.properties().await?;
             let before = properties.values.clone();
             for name in &self.delete_property {
-                if properties.values.remove(name).is_none() {
+                let removed = properties.values.remove(name);
+                if removed.is_none() {
                     note(format_args!("warning: log {} has no property {name:?}", log.name()));
                 }
             }

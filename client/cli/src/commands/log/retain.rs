@@ -80,7 +80,7 @@ impl RetainArgs {
                 let view = self.preview(client, name, new).await?;
                 if let Some(new) = to_store {
                     if view.expired_records > 0 && !self.yes && io::stdin().is_terminal() {
-                        confirm(format_args!("with this policy, {view}"), false)?;
+                        confirm(format_args!("with this policy, {view}"), self.yes)?;
                     }
                     client.log(name).set_retention(new).await?;
                 }
@@ -137,17 +137,20 @@ impl RetainArgs {
         let log = client.log(name);
         let right = if new.is_some() { Right::Delete } else { Right::Read };
         let old = log.needing(&[right], log.retention()).await?;
-        if new.is_some() && (self.logs.dry_run || self.logs.name.is_none()) {
+        // A dry run never stores the policy, and a batch only after all previews. So they check the permission here.
+        let is_batch = self.logs.name.is_none();
+        if new.is_some() && (self.logs.dry_run || is_batch) {
             log.check_permission(right).await?;
         }
         let status = log.retention_status(new.unwrap_or(old)).await?;
         let is_paused = client.catalog().is_retention_paused().await?;
         warn_of_large_segments(&log, &status).await;
+        let will_wait_for_cursors = !self.forever && new.is_some_and(|new| !new.ignores_cursors);
         match status.retention.archived_by {
             Some(archiver) => {
                 for_advice(warn_of_archiver(client, name, archiver)).await;
             }
-            None if new.is_some_and(|new| !self.forever && !new.ignores_cursors) => {
+            None if will_wait_for_cursors => {
                 note_archive_cursors(&log).await;
             }
             None => {}
@@ -160,13 +163,13 @@ impl RetainArgs {
             for warning in removal_warnings(old, new) {
                 note(format_args!("warning: log {name}: {warning}"));
             }
-            let passes_cursors =
+            let stops_waiting_for_cursors =
                 new.ignores_cursors && !old.ignores_cursors && !log.cursors().await?.is_empty();
-            if passes_cursors {
+            if stops_waiting_for_cursors {
                 note(format_args!("warning: log {name}: the policy does not wait for its cursors"));
             }
             let drops_archiver = old.archived_by.is_some() && new.archived_by != old.archived_by;
-            drops_protection = passes_cursors || drops_archiver;
+            drops_protection = stops_waiting_for_cursors || drops_archiver;
         }
 
         Ok(RetainView {
@@ -243,7 +246,9 @@ async fn warn_of_large_segments(log: &Log, status: &RetentionStatus) {
     }
     let Some(limit) = status.retention.bytes else { return };
     let Some(info) = for_advice(log.info()).await else { return };
-    let kept = info.bytes.saturating_sub(status.bytes);
+    let expired_bytes = status.bytes;
+    let kept = info.bytes.saturating_sub(expired_bytes);
+    // Warn above twice the limit, but never about less than 2 MiB.
     if kept / 2 > limit.max(1 << 20) {
         note(format_args!(
             "warning: log {}: {kept} bytes remain for now, because segments are not split; to free them sooner, run \

@@ -80,9 +80,10 @@ pub(super) async fn readable<'a, T: 'a>(
     let may_read = |item: &&T| permissions.may_read(&Subject::Log(log_of(item).clone()));
     let (allowed, denied): (Vec<_>, Vec<_>) = items.partition(may_read);
     if !denied.is_empty() {
-        let denied = counted(BTreeSet::from_iter(denied.into_iter().map(log_of)).len(), "log");
+        let denied_logs: BTreeSet<_> = denied.into_iter().map(log_of).collect();
+        let logs = counted(denied_logs.len(), "log");
         note(format_args!(
-            "warning: {denied} omitted: client '{}' has no read permission",
+            "warning: {logs} omitted: client '{}' has no read permission",
             client.certificate_name().name
         ));
     }

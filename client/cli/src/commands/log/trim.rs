@@ -78,12 +78,13 @@ impl TrimArgs {
             None => None,
         };
         if !self.consumed {
-            // Only this warning needs the bookies and the permission to read, not the trim.
+            // The warning needs the bookies and the permission to read. The trim needs neither, so a failure is
+            // ignored.
             for_advice(self.before.warn_if_total(&log, &known)).await;
         }
 
         let Remainder { first, holder } = if self.consumed || self.dry_run {
-            self.trim_to_position(&log, known).await?
+            self.trim_consumed_or_preview(&log, known).await?
         } else {
             let first = match self.before {
                 Before::Position(position) => log.trim(position).await?,
@@ -113,8 +114,13 @@ impl TrimArgs {
         Ok(())
     }
 
-    /// Carries out `--consumed` and `--dry-run`.
-    async fn trim_to_position(&self, log: &Log, known: LogMetadata) -> Result<Remainder, Error> {
+    /// Returns what is left of the log after a trim with `--consumed`, or would be left in a dry run. Only the former
+    /// deletes records.
+    async fn trim_consumed_or_preview(
+        &self,
+        log: &Log,
+        known: LogMetadata,
+    ) -> Result<Remainder, Error> {
         let (known, before) = match self.before {
             Before::Position(position) => (known, position),
             Before::Age(age) => {
@@ -123,8 +129,10 @@ impl TrimArgs {
             }
         };
         // A trim deletes only whole segments.
-        let segment_start =
-            |position| known.segments[known.segment_of(position).unwrap_or(0)].first;
+        let segment_start = |position| {
+            let index = known.segment_of(position).unwrap_or(0);
+            known.segments[index].first
+        };
         let requested = segment_start(before);
         if !self.consumed {
             // Without `--consumed`, this is a dry run.

@@ -107,21 +107,23 @@ pub(crate) enum LogOrder {
 pub(super) async fn all_logs(client: &Client, format: Format) -> Result<Vec<ListedLog>, Error> {
     let permissions = Permissions::read(client).await?;
     let mut logs = Vec::new();
-    let mut others = Vec::new();
-    for (name, info) in scan_logs(client, matches!(format, Format::Json)).await? {
+    let mut to_read_individually = Vec::new();
+    let with_announcements = matches!(format, Format::Json);
+    for (name, info) in scan_logs(client, with_announcements).await? {
         match info {
             Some(info) => logs.push(ListedLog::Read(Box::new(LogView::new(&name, &info, None)))),
-            None => match permissions
-                .check_any(&[Right::Read, Right::Delete], &Subject::Log(name.clone()))
-            {
-                Ok(()) => others.push(name),
-                Err(denial) => {
-                    logs.push(ListedLog::Unreadable { log: name, error: denial.to_string() })
+            None => {
+                let subject = Subject::Log(name.clone());
+                match permissions.check_any(&[Right::Read, Right::Delete], &subject) {
+                    Ok(()) => to_read_individually.push(name),
+                    Err(denial) => {
+                        logs.push(ListedLog::Unreadable { log: name, error: denial.to_string() })
+                    }
                 }
-            },
+            }
         }
     }
-    logs.extend(read_logs(client, others).await);
+    logs.extend(read_logs(client, to_read_individually).await);
     logs.sort_by(|one, other| one.name().cmp(other.name()));
     Ok(logs)
 }
@@ -232,7 +234,7 @@ impl LogView {
     ) -> Result<Self, Error> {
         let (info, retention) = tokio::join!(timeout(patience, log.info()), log.retention());
         let retention = retention?;
-        let retention = if retention == Retention::default() {
+        let policy = if retention == Retention::default() {
             None
         } else {
             let status = log.retention_status(retention).await?;
@@ -244,10 +246,11 @@ impl LogView {
             Ok(Err(error @ (Error::NotEnoughBookies(_) | Error::Unreadable { .. }))) => {
                 error.to_string()
             }
-            Ok(info) => return Ok(Self::new(log.name(), &info?, retention)),
+            Ok(Err(error)) => return Err(error),
+            Ok(Ok(info)) => return Ok(Self::new(log.name(), &info, policy)),
             Err(_) => format!("the bookies have not reported the end within {patience:?}"),
         };
-        let known = Self::new(log.name(), &log.info_of_metadata().await?, retention);
+        let known = Self::new(log.name(), &log.info_of_metadata().await?, policy);
         Ok(Self {
             next: None,
             records: None,

@@ -74,8 +74,9 @@ impl WriteArgs {
         let mut fates = Fates { appends, next: None, print, confirmed: 0, unknown: 0 };
         // The closure owns the sender, so the channel closes at the end of the input.
         let append = async move |record: Bytes| {
+            let unconfirmed = writer.append(record).await?;
             // The send fails only if an earlier append has failed, and that error ends the command.
-            drop(sender.send(writer.append(record).await?).await);
+            drop(sender.send(unconfirmed).await);
             Ok(())
         };
         let ended = tokio::select! {
@@ -119,6 +120,8 @@ impl Fates {
         while self.settle_next().await.is_some() {}
     }
 
+    /// Waits for the outcome of the next append, and counts it. Returns `None` after the last append. The append stays
+    /// in `self.next` during the wait, so that it is not lost if this future is dropped.
     async fn settle_next(&mut self) -> Option<Result<(), CommandError>> {
         if self.next.is_none() {
             self.next = self.appends.recv().await;

@@ -36,6 +36,7 @@ impl ScheduledName {
         let text = file.file_name()?.to_str()?;
         let (cluster, revision) = text.strip_suffix(".backup")?.rsplit_once('-')?;
         let name = Self { cluster: cluster.parse().ok()?, revision: revision.parse().ok()? };
+        // Accept only the spelling that a member writes, with the leading zeros.
         (name.file_name() == text).then_some(name)
     }
 
@@ -117,11 +118,13 @@ async fn receive(backup: &mut Backup, part: &Path, readers: Readers) -> Result<u
     Ok(bytes)
 }
 
+/// Renames the new backup `part` to `file`. Fails if `file` is anything but a backup that the new one supersedes.
 async fn put_in_place(part: &Path, file: &Path) -> Result<(), CommandError> {
     if let Some(old) = existing(file).await? {
         let new = check_backup(part).await?;
         check_replacement(&old, &new).map_err(|why| refused(file, &why))?;
-        // The metastore was restored in between, perhaps from an older backup.
+        // A leap of the revision means that the metastore was restored between the two backups. The old one may have
+        // data that the restore has lost, so it is kept.
         if new.revision.get() - old.revision.get() >= LEAP {
             let mut kept = file.as_os_str().to_owned();
             kept.push(format!(".before-restore-{}", old.revision));

@@ -137,6 +137,7 @@ impl RecoverArgs {
             )));
         }
 
+        // A dry run has no directory and no member, and ends here.
         let (Some(member), Some(dir), Some(cluster)) = (member, dir, endpoint.cluster()) else {
             print_dry_run(&report)?;
             return Ok(None);
@@ -168,7 +169,8 @@ impl RestoreArgs {
                        can those of ledgers that have moved to other bookies since, every log gets a gap, and logs from \
                        after the backup are missing, so that their writers start again at position 0; use `inkfast \
                        metastore recover` instead, which can also undo this for each log until it is taken over";
-        confirm(warning, self.yes || self.dry_run || !io::stdin().is_terminal())?;
+        let skips_prompt = self.yes || self.dry_run || !io::stdin().is_terminal();
+        confirm(warning, skips_prompt)?;
 
         let dir = if self.dry_run { None } else { self.dir };
         let Some(dir) = dir else {

@@ -130,6 +130,7 @@ pub(crate) async fn settings_in(
     source: PathBuf,
     current: Option<Uuid>,
 ) -> Result<(PathBuf, Settings), CommandError> {
+    // The newest backup of each cluster.
     let mut best = BTreeMap::<Uuid, Backup>::new();
     let mut unreadable = Vec::new();
     for file in expand(source.clone()) {
@@ -187,5 +188,7 @@ fn expand(path: PathBuf) -> Vec<Source> {
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, inkfast_metastore_server::Error> + Send + 'static,
 ) -> Result<T, CommandError> {
-    Ok(spawn_blocking(work).await.map_err(|error| CommandError::Failed(error.to_string()))??)
+    let outcome =
+        spawn_blocking(work).await.map_err(|error| CommandError::Failed(error.to_string()))?;
+    Ok(outcome?)
 }

@@ -47,6 +47,7 @@ impl Schedule {
     ) {
         let publish = async {
             loop {
+                // Without a backup, the age counts from the start of the schedule.
                 let age = self.newest.lock().unwrap_or(self.started).elapsed().unwrap_or_default();
                 gauge!("inkfast_backup_age_seconds").set(age.as_secs_f64());
                 gauge!("inkfast_backup_interval_seconds").set(self.interval.as_secs_f64());
@@ -63,17 +64,21 @@ impl Schedule {
                 let written = written.unwrap_or_else(timed_out);
                 let failure = written.as_ref().err().map(ToString::to_string);
                 report(BackupState { failure, newest_at_ms: self.newest.lock().map(to_unix_ms) });
-                let pause = written.unwrap_or_else(|error| {
-                    tracing::warn!(%error, "scheduled backup failed, retrying");
-                    RETRY_INTERVAL.min(self.interval)
-                });
+                let pause = match written {
+                    Ok(until_due) => until_due,
+                    Err(error) => {
+                        tracing::warn!(%error, "scheduled backup failed, retrying");
+                        RETRY_INTERVAL.min(self.interval)
+                    }
+                };
                 sleep(pause).await;
             }
         };
         tokio::join!(publish, write);
     }
 
-    /// Returns the time until the next backup is due.
+    /// Writes a backup and deletes the oldest ones, unless the newest is younger than the interval. Returns the time
+    /// until the next backup is due.
     async fn write_if_due(
         &self,
         store: &RemoteMetastore,

@@ -181,7 +181,8 @@ impl BookieSettings {
             ..default
         };
         let http = http_config(self.http.as_ref(), &self.http_host, self.http_records)?;
-        let lost = self.rejoin_empty.clone();
+        // The outer option is the flag, and the inner one is its optional value.
+        let rejoin_empty = self.rejoin_empty.clone();
         let config = self.config()?;
         let mut signals = StopSignals::new()?;
         let mut http = serve_http(http, config.advertise.iter().chain([&config.listen])).await?;
@@ -189,7 +190,7 @@ impl BookieSettings {
         let metastore = config.metastore.clone();
         let identity = config.identity.clone();
         let starting = async {
-            let (config, options) = match lost {
+            let (config, options) = match rejoin_empty {
                 Some(lost) => LostBookie::apply(lost, config, options).await?,
                 None => (config, options),
             };
@@ -223,6 +224,7 @@ impl BookieSettings {
             check_dir(dir)?;
         }
 
+        // If no address is usable, `addresses` gets all of them, and reports the first.
         let usable = crate::config::skip_invalid(&self.metastore);
         let metastore = addresses("--metastore", usable.unwrap_or(self.metastore))?;
         let metastore = if metastore.is_empty() { None } else { Some(metastore) };

@@ -61,6 +61,7 @@ impl ClusterArgs {
         print_usage(&cluster, is_temporary, http.address())?;
         let mut commands = controlled.then(read_lines);
         loop {
+            // A signal or the end of the input gives `None`. Without `--controlled`, the last branch is disabled.
             let command = tokio::select! {
                 error = cluster.failed() => return Err(error.into()),
                 () = signals.received() => None,
@@ -105,11 +106,15 @@ fn read_lines() -> Receiver<String> {
 
 /// Executes a command of `--controlled`, and returns what follows `ok` in the response.
 async fn execute(cluster: &mut Cluster, command: &str) -> Result<String, String> {
-    let (verb, index) = command.split_once(' ').unwrap_or((command, ""));
+    let (verb, argument) = command.split_once(' ').unwrap_or((command, ""));
     let count = cluster.bookies().count();
-    let index = index.parse().ok().filter(|index| *index < count).ok_or_else(|| {
-        format!("there is no bookie '{index}': use an index from 0 to {}", count - 1)
-    });
+    // An invalid index fails only the commands that use it.
+    let index = match argument.parse::<usize>() {
+        Ok(index) if index < count => Ok(index),
+        Ok(_) | Err(_) => {
+            Err(format!("there is no bookie '{argument}': use an index from 0 to {}", count - 1))
+        }
+    };
     match verb {
         "config" => return Ok(format!(" {}", cluster.client_file().display())),
         "stop" => cluster.stop_bookie(index?).await,

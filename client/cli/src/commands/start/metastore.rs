@@ -182,6 +182,7 @@ impl MetastoreSettings {
         Ok(())
     }
 
+    /// Validates the backup settings, and returns their schedule. There is none without `--backup-dir`.
     fn schedule(&self) -> Result<Option<Schedule>, CommandError> {
         let usage = |why: &str| Err(CommandError::Usage(why.to_owned()));
         let Some(dir) = &self.backup_dir else {

@@ -52,12 +52,16 @@ impl LostBookie {
                            --listen has an IP address and a port";
                 return Err(CommandError::Usage(why.to_owned()));
             }
-            _ => return Ok((config, Options { rejoins_in_place: true, ..options })),
+            // The lost bookie had this bookie's own address.
+            Some(Self::Address(_)) | None => {
+                return Ok((config, Options { rejoins_in_place: true, ..options }));
+            }
         };
         Ok((Config { rejoin_empty: Some(id), ..config }, options))
     }
 }
 
+/// Returns the bookie that ran at an address. Retries for as long as the metastore is unavailable.
 async fn look_up(config: &Config, address: &str) -> Result<BookieId, CommandError> {
     let endpoint = endpoint_of(&config.net, &config.identity)?;
     let store =

@@ -79,13 +79,13 @@ impl ClusterView {
     pub(crate) fn new(health: &Health) -> Self {
         let down = health.bookies.iter().filter(|bookie| bookie.is_down());
         let down: BTreeSet<_> = down.map(|bookie| bookie.id).collect();
-        let mut counts = BTreeMap::<usize, usize>::new();
+        let mut ledgers_by_bookies_down = BTreeMap::<usize, usize>::new();
         for under_replicated in health.under_replicated.values() {
             let bookies_down = under_replicated.intersection(&down).count();
-            *counts.entry(bookies_down).or_default() += 1;
+            *ledgers_by_bookies_down.entry(bookies_down).or_default() += 1;
         }
         // Leave out the ledgers that have incomplete replicas, but no bookie that is down.
-        counts.remove(&0);
+        ledgers_by_bookies_down.remove(&0);
         let degraded = |(bookies_away, ledgers)| DegradedLedgers { bookies_away, ledgers };
         let all_except = |severity| {
             let findings = health.findings.iter().filter(|it| it.severity != severity);
@@ -113,7 +113,7 @@ impl ClusterView {
             },
             metastore: StatusView::new(&health.members),
             bookies: BookiesView::new(&health.bookies),
-            degraded_ledgers: counts.into_iter().rev().map(degraded).collect(),
+            degraded_ledgers: ledgers_by_bookies_down.into_iter().rev().map(degraded).collect(),
             incomplete_ledgers: IncompleteLedgers {
                 count: health.incomplete.len(),
                 missing_bytes: health.incomplete.values().sum(),
@@ -192,7 +192,7 @@ impl fmt::Display for ClusterView {
             write!(f, "\n\nWARNING: {warning}")?;
         }
         let degraded: usize = self.degraded_ledgers.iter().map(|degraded| degraded.ledgers).sum();
-        let under_replicated = degraded.max(count);
+        let under_replicated = degraded.max(self.incomplete_ledgers.count);
         if let Some(rate) = self.repaired_per_second
             && rate > 0.0
             && under_replicated > 0

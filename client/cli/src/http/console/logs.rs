@@ -76,7 +76,8 @@ struct ShownRecord<'a> {
 /// Lists the figures of the logs whose names contain `find`, in the order `sort`, from number `from` on.
 pub(super) async fn stats(monitor: &Monitor, parameters: &Parameters) -> Json {
     let sort = parameters.text("sort").unwrap_or("name");
-    let order = StatsOrder::from_str(sort, false)
+    let ignore_case = false;
+    let order = StatsOrder::from_str(sort, ignore_case)
         .map_err(|_| invalid("sort", sort, "name, size, rate, lag or records-behind"))?;
     let is_wanted: fn(&LogStats) -> bool = match parameters.text("only").unwrap_or_default() {
         "" => |_| true,

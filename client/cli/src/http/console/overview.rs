@@ -71,6 +71,8 @@ struct BookieSummary {
     load: Option<Rates>,
 }
 
+/// Describes the cluster as of the last successful survey. If a later survey has failed, the members and the findings
+/// come from that failure instead.
 pub(super) fn overview(monitor: &Monitor) -> Json {
     let state = monitor.state();
     let survey = state.survey.as_deref();
@@ -80,7 +82,9 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
     };
     let findings = match (&state.failure, survey) {
         (None, Some(survey)) => survey.health.findings.clone(),
-        _ => members.map(|members| members.findings()).unwrap_or_default(),
+        (Some(_), _) | (None, None) => {
+            members.map(|members| members.findings()).unwrap_or_default()
+        }
     };
     let summary = |bookie: &Bookie| BookieSummary {
         view: BookieView::new(bookie),

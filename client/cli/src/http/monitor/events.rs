@@ -65,6 +65,7 @@ impl Events {
         self.0.truncate(EVENTS_MAX);
     }
 
+    /// Adds an event for each change between two consecutive surveys.
     pub(super) fn compare(&mut self, previous: &Survey, survey: &Survey) {
         let mut changes: Vec<_> = survey
             .logs
@@ -73,8 +74,8 @@ impl Events {
             .map(|log| Change::Takeover { log: log.log.clone(), epoch: log.epoch })
             .take(TAKEOVERS_MAX)
             .collect();
-        changes.extend(of_members(previous, survey));
-        changes.extend(of_bookies(previous, survey));
+        changes.extend(member_changes(previous, survey));
+        changes.extend(bookie_changes(previous, survey));
 
         let before = &previous.health;
         let now = &survey.health;
@@ -95,7 +96,8 @@ impl Events {
     }
 }
 
-fn of_bookies(previous: &Survey, survey: &Survey) -> Vec<Change> {
+/// Returns a change for each bookie that is new, or has another state than before.
+fn bookie_changes(previous: &Survey, survey: &Survey) -> Vec<Change> {
     let state = |bookie: &Bookie| BookieView::new(bookie).state;
     let before: HashMap<_, _> =
         previous.health.bookies.iter().map(|it| (it.id, state(it))).collect();
@@ -105,15 +107,19 @@ fn of_bookies(previous: &Survey, survey: &Survey) -> Vec<Change> {
         .collect()
 }
 
-fn of_members(previous: &Survey, survey: &Survey) -> Vec<Change> {
+/// Returns a change for each member that is new or has become reachable or unreachable, and one for an election.
+fn member_changes(previous: &Survey, survey: &Survey) -> Vec<Change> {
     let before = &previous.health.members;
     let now = &survey.health.members;
     let mut changes = Vec::new();
     for Member { id, address, report, .. } in &now.all {
-        if !before.all.iter().any(|it| it.id == *id && it.report.is_ok() == report.is_ok()) {
+        let is_unchanged =
+            before.all.iter().any(|it| it.id == *id && it.report.is_ok() == report.is_ok());
+        if !is_unchanged {
             changes.push(Change::Member { address: address.clone(), reachable: report.is_ok() });
         }
-        if now.leader == Some(*id) && (before.leader, before.term) != (now.leader, now.term) {
+        let had_election = before.leader != now.leader || before.term != now.term;
+        if had_election && now.leader == Some(*id) {
             changes.push(Change::Election { address: address.clone(), term: now.term });
         }
     }

@@ -43,6 +43,8 @@ impl History {
         self.surveys.push(time_ms, [None; 3]);
     }
 
+    /// Adds a point for the cluster and for each known bookie. A bookie that has not responded gets unknown values, and
+    /// is forgotten once none of its points has a rate.
     pub(super) fn add_loads(&mut self, time_ms: u64, loads: &Loads) {
         self.latencies.push(time_ms, [loads.latency.p50_ms, loads.latency.p99_ms]);
         for bookie in loads.bookies.keys() {
@@ -64,7 +66,8 @@ impl History {
                     journal.p99_ms,
                 ],
             );
-            load.is_some() || ring.0.iter().any(|(_, values)| values[0].is_some())
+            load.is_some()
+                || ring.0.iter().any(|(_, [entries_per_second, ..])| entries_per_second.is_some())
         });
     }
 
@@ -93,7 +96,7 @@ impl History {
 
 impl<const N: usize> Ring<N> {
     fn push(&mut self, time_ms: u64, values: [Option<f64>; N]) {
-        // Later points exist if the clock was set back.
+        // Drop the points that are too old, and those in the future, which exist if the clock was set back.
         self.0.retain(|(at, _)| (time_ms.saturating_sub(AGE_MAX_MS)..=time_ms).contains(at));
         #[expect(clippy::cast_possible_truncation, reason = "a chart needs few digits")]
         self.0.push_back((time_ms, values.map(|value| value.map(|value| value as f32))));

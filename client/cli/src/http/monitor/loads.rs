@@ -108,7 +108,7 @@ pub(super) fn of_members(previous: &Survey, survey: &Survey) -> MemberLoads {
 
 impl LoadReader {
     pub(super) async fn read(&mut self, client: &Client) -> Loads {
-        // Writes continue without the metastore, and so do their charts.
+        // If the metastore does not respond, ask the bookies of the last round, because writes continue without it.
         if let Ok(Ok(running)) = timeout(DEADLINE, client.catalog().registrations()).await {
             self.bookies = running.into_iter().map(|(bookie, _)| bookie).collect();
         }
@@ -127,15 +127,16 @@ impl LoadReader {
         Loads { unresponsive, ..self.compare(samples) }
     }
 
+    /// Returns the loads between the previous samples and these, which it keeps for the next call.
     fn compare(&mut self, samples: BTreeMap<BookieId, Sample>) -> Loads {
         let mut bookies = BTreeMap::new();
         let mut all = Histogram::default();
         for (bookie, now) in &samples {
             // The counters begin at zero in a new process.
-            let is_same = |it: &&Sample| {
+            let is_same_process = |it: &&Sample| {
                 it.load.adds <= now.load.adds && it.load.read_bytes <= now.load.read_bytes
             };
-            let before = self.previous.get(bookie).filter(is_same);
+            let before = self.previous.get(bookie).filter(is_same_process);
             bookies.insert(*bookie, BookieLoad::between(before, now, &mut all));
         }
         self.previous = samples;
@@ -144,32 +145,35 @@ impl LoadReader {
 }
 
 impl BookieLoad {
-    /// Also adds the bookie's write latencies to `all`.
+    /// Returns a bookie's load between two samples. Without `before`, the rates and latencies are unknown. Also adds
+    /// the bookie's write latencies to `all`.
     fn between(before: Option<&Sample>, now: &Sample, all: &mut Histogram) -> Self {
         let rate = |counter: fn(&Load) -> u64| {
-            let growth = counter(&now.load).checked_sub(counter(&before?.load))?;
-            Some(growth as f64 / (now.at - before?.at).as_secs_f64())
+            let before = before?;
+            let growth = counter(&now.load).checked_sub(counter(&before.load))?;
+            Some(growth as f64 / (now.at - before.at).as_secs_f64())
         };
 
         let mut writes = Histogram::default();
         let mut journals = Histogram::default();
-        let directory = |now: &DirectoryLoad| {
+        let directory = |current: &DirectoryLoad| {
             let mut journal = Histogram::default();
-            if let Some(before) =
-                before.and_then(|it| it.load.directories.iter().find(|it| it.path == now.path))
+            if let Some(before) = before
+                && let Some(earlier) =
+                    before.load.directories.iter().find(|it| it.path == current.path)
             {
                 for sum in [&mut writes, &mut *all] {
-                    sum.add_growth(&before.add_histogram, &now.add_histogram);
+                    sum.add_growth(&earlier.add_histogram, &current.add_histogram);
                 }
                 for sum in [&mut journal, &mut journals] {
-                    sum.add_growth(&before.journal_histogram, &now.journal_histogram);
+                    sum.add_growth(&earlier.journal_histogram, &current.journal_histogram);
                 }
             }
             Directory {
-                path: now.path.clone(),
-                capacity_bytes: now.capacity_bytes,
-                free_bytes: now.free_bytes,
-                writable: now.is_writable,
+                path: current.path.clone(),
+                capacity_bytes: current.capacity_bytes,
+                free_bytes: current.free_bytes,
+                writable: current.is_writable,
                 journal_latency: journal.latency(),
             }
         };
@@ -198,7 +202,8 @@ impl Histogram {
         Latency { p50_ms: self.quantile_ms(0.5), p99_ms: self.quantile_ms(0.99) }
     }
 
-    /// Interpolates within the bucket.
+    /// Finds the bucket of a quantile, and interpolates within it. The scale is logarithmic: the position `p` stands
+    /// for `2^(p / BUCKETS_PER_DOUBLING)` microseconds. Returns `None` if the histogram is empty.
     fn quantile_ms(&self, quantile: f64) -> Option<f64> {
         let mut rank = self.0.iter().sum::<u64>() as f64 * quantile;
         for (bucket, count) in self.0.iter().enumerate().filter(|(_, count)| **count > 0) {

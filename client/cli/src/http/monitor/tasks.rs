@@ -61,8 +61,10 @@ pub(in crate::http) struct TaskView {
 }
 
 impl Tasks {
+    /// Updates the tasks from a new survey, and drops those without remaining work.
     pub(super) fn update(&mut self, previous: Option<&Survey>, survey: &Survey) {
         let mut known = std::mem::take(&mut self.0);
+        // Compute the earlier work without the ledgers that were deleted since, so that a deletion is not progress.
         let before = previous.map(|it| remaining(it, |id| survey.ledgers.contains_key(id)));
         let before: BTreeMap<_, _> = before.into_iter().flatten().collect();
         for (kind, work) in remaining(survey, |_| true) {
@@ -94,21 +96,24 @@ impl Tasks {
     }
 }
 
-/// Returns the tasks that have work left, in the ledgers that count.
-fn remaining(survey: &Survey, counts: impl Fn(&LedgerId) -> bool) -> Vec<(Kind, Work)> {
+/// Returns the tasks that have work left. Ledgers for which `is_included` is false are ignored.
+fn remaining(survey: &Survey, is_included: impl Fn(&LedgerId) -> bool) -> Vec<(Kind, Work)> {
     let Survey { health, ledgers, .. } = survey;
     let rebalances = &health.rebalances;
-    let find = |id: &LedgerId| if counts(id) { ledgers.get(id) } else { None };
+    let find = |id: &LedgerId| if is_included(id) { ledgers.get(id) } else { None };
     let missing = health.under_replicated.iter().filter_map(|(id, bookies)| {
         find(id).map(|ledger| bookies.iter().map(|bookie| ledger.bytes_on(*bookie)).sum())
     });
     let mut all = vec![(Kind::Repair, Work::of_ledgers(missing))];
+
     for bookie in health.bookies.iter().filter(|bookie| bookie.entry.is_drained) {
         let stored = bookie.ledgers.iter().filter_map(find).map(|it| it.bytes_on(bookie.id));
         all.push((Kind::Drain(bookie.id), Work::of_ledgers(stored)));
     }
+
     let misplaced = health.misplaced.keys().filter_map(find).map(|ledger| ledger.bytes_min());
     all.push((Kind::Placement, Work::of_ledgers(misplaced)));
+
     let bytes =
         rebalances.iter().map(|it| it.planned_bytes.saturating_sub(it.finished_bytes)).sum();
     let done = Some(rebalances.iter().map(|it| it.finished_bytes).sum());
@@ -137,7 +142,7 @@ impl Task {
     fn update(&mut self, now: Instant, remaining: Work) {
         let decrease = self.remaining.total().saturating_sub(remaining.total());
         let done = remaining.done.unwrap_or_else(|| self.done().saturating_add(decrease));
-        // The wait for the beginning says nothing about the speed.
+        // Until there is progress, keep only the newest point, so that the wait does not lower the measured speed.
         self.done.retain(|(at, _)| done > 0 && now - *at <= WINDOW);
         self.done.push_back((now, done));
         self.remaining = remaining;

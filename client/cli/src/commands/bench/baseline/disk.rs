@@ -41,6 +41,7 @@ pub(super) async fn measure(dir: &Path, duration: Duration) -> Result<DiskFigure
     })
 }
 
+/// Creates a temporary journal, appends small and then large records to it, and reads its files.
 async fn measure_in(
     dir: &Path,
     duration: Duration,

@@ -55,9 +55,10 @@ pub(super) async fn measure(
     Ok(figures.map_err(inkfast::Error::from)?)
 }
 
+/// Connects a client to an echo server on loopback, and measures first the echoes and then a one-way stream.
 async fn measure_between(
-    client: &Identity,
-    server: &Identity,
+    client_identity: &Identity,
+    server_identity: &Identity,
     frame_bytes: usize,
     duration: Duration,
 ) -> Result<NetworkFigures, Error> {
@@ -70,9 +71,9 @@ async fn measure_between(
         reset_key: [0; 64],
         roles: &[Role::Client],
     };
-    let server = Endpoint::server(&Net::Os, server, config).await?;
+    let server = Endpoint::server(&Net::Os, server_identity, config).await?;
     tokio::spawn(serve(server.clone(), EchoService));
-    let client = Endpoint::client(&Net::Os, client, Uuid::new_v4(), Some(cluster))?;
+    let client = Endpoint::client(&Net::Os, client_identity, Uuid::new_v4(), Some(cluster))?;
     let addresses = vec![server.local_addr().to_string()];
     let target = Target { role: Role::Bookie, instance: Some(instance), addresses };
     let connection = Remote::new(&client, target).connection().await?;
@@ -142,6 +143,7 @@ async fn count_streamed_bytes(
         while let Some(frame) = stream.receiver.next_buffered()? {
             bytes += frame.body.len();
         }
+        // The timeout does not fire as long as a frame is always ready.
         if tokio::time::Instant::now() > end {
             break;
         }
@@ -160,6 +162,7 @@ impl Service for EchoService {
     }
 }
 
+/// Echoes the frames in batches. A `REPEAT` frame is instead sent back until the stream fails.
 async fn respond(Stream { mut sender, mut receiver }: Stream) -> Result<(), Error> {
     while let Some(frame) = receiver.next().await? {
         let mut frames = FrameBatch::default();
