@@ -99,11 +99,14 @@ impl ConnectionLimits {
         Ok(Slot { _permit: permit, _name: name })
     }
 
+    /// Counts a connection towards the limit of its name, until the returned reference is dropped.
     fn count_name(&self, name: &str, limit: usize) -> Result<Arc<()>, String> {
         let mut names = self.names.lock();
-        names.retain(|_, count| Arc::strong_count(count) > 1);
+        // The map holds one reference itself.
+        let connections = |count: &Arc<()>| Arc::strong_count(count) - 1;
+        names.retain(|_, count| connections(count) > 0);
         let count = names.entry(name.to_owned()).or_default();
-        if Arc::strong_count(count) > limit {
+        if connections(count) >= limit {
             return Err(format!(
                 "too many clients with the certificate '{name}' are connected: the limit is \
                  --max-clients-per-name {limit}"
@@ -121,7 +124,7 @@ impl ConnectionLimits {
                     self.clients.total
                 )
             }
-            _ => format!(
+            Role::Bookie | Role::Metastore | Role::Admin => format!(
                 "too many processes with the role {role} are connected: the limit is {OTHERS_MAX}"
             ),
         })

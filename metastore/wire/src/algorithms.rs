@@ -57,6 +57,7 @@ pub(crate) fn explain_unsupported_chain(
     None
 }
 
+/// Names the algorithm of a certificate's key, unless it is supported.
 fn unsupported_key(certificate: &X509Certificate<'_>, rsa_bits_max: usize) -> Option<String> {
     let key = certificate.public_key();
     if let Ok(PublicKey::RSA(rsa)) = key.parsed() {
@@ -70,10 +71,11 @@ fn unsupported_key(certificate: &X509Certificate<'_>, rsa_bits_max: usize) -> Op
     match oid.as_str() {
         // Ed25519, P-256, P-384
         "1.3.101.112" | "1.2.840.10045.3.1.7" | "1.3.132.0.34" => None,
-        oid => Some(name(oid)),
+        oid => Some(algorithm_name(oid)),
     }
 }
 
+/// Names the algorithm of a certificate's signature, unless it is supported.
 fn unsupported_signature(certificate: &X509Certificate<'_>) -> Option<String> {
     match certificate.signature_algorithm.algorithm.to_id_string().as_str() {
         // Ed25519; ECDSA with SHA-256 and SHA-384; RSA-PSS; RSA with SHA-256, SHA-384 and SHA-512
@@ -84,11 +86,11 @@ fn unsupported_signature(certificate: &X509Certificate<'_>) -> Option<String> {
         | "1.2.840.113549.1.1.11"
         | "1.2.840.113549.1.1.12"
         | "1.2.840.113549.1.1.13" => None,
-        oid => Some(name(oid)),
+        oid => Some(algorithm_name(oid)),
     }
 }
 
-fn name(oid: &str) -> String {
+fn algorithm_name(oid: &str) -> String {
     let name = match oid {
         "1.3.132.0.35" => "ECDSA P-521",
         "1.3.132.0.10" => "ECDSA secp256k1",

@@ -164,8 +164,10 @@ impl CertificateAuthority {
             return Ok(true);
         }
         let authority = Self::open(dir)?;
-        // If a crash has left a new certificate without its key, there is another one first.
-        if certificates.len() > 1 && certificates[0] == authority.certificate {
+        // The first certificate normally belongs to the key. If not, a crash has left a new certificate without its
+        // key, and the rotation begins again.
+        let is_rotating = certificates.len() > 1 && certificates[0] == authority.certificate;
+        if is_rotating {
             return Ok(false);
         }
         create(dir, &authority.cluster, &[authority.certificate])?;
@@ -183,7 +185,8 @@ impl CertificateAuthority {
             return Ok(false);
         }
         for certificate in StoredCertificate::list(dir)? {
-            if certificate.role.is_some() && certificate.signer != Signer::Current {
+            let is_of_process = certificate.role.is_some();
+            if is_of_process && certificate.signer != Signer::Current {
                 let why =
                     "the certificate is not signed by the new CA: renew the certificates first";
                 return Err(IdentityError::bad(&dir.join(&certificate.file), why));
@@ -260,6 +263,7 @@ fn process_params(peer: &PeerName, validity: Duration) -> Result<CertificatePara
     Ok(params)
 }
 
+/// Returns the parameters that the certificates of CAs and of processes have in common.
 fn params(
     common_name: String,
     names: Vec<String>,
@@ -303,6 +307,7 @@ fn write<const N: usize>(files: [(&PathBuf, String); N]) -> Result<(), IdentityE
     Ok(())
 }
 
+/// Writes and fsyncs a new file, in place of any existing one. On Unix, only its owner can read it.
 fn write_new(path: &Path, content: &str) -> io::Result<()> {
     // A crash may have left the file. `create_new` below guarantees that no other process has the new one open.
     match fs::remove_file(path) {

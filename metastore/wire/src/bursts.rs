@@ -6,12 +6,12 @@
 
 use std::cell::Cell;
 use std::future::poll_fn;
+use std::io;
 use std::net::UdpSocket;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Instant;
-use std::{io, mem};
 
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 
@@ -33,12 +33,14 @@ impl Runtime for BurstRuntime {
         let mut has_yielded = false;
         tokio::spawn(poll_fn(move |context| {
             let is_burst_expected = IS_BURST_EXPECTED.take();
-            if !mem::take(&mut has_yielded) && is_burst_expected {
+            // Never yield twice in a row, so that the task cannot starve.
+            if is_burst_expected && !has_yielded {
                 has_yielded = true;
                 // This moves the task to the end of the queue.
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
+            has_yielded = false;
             task.as_mut().poll(context)
         }));
     }

@@ -40,7 +40,9 @@ impl Chain<'_> {
         authority_file: &str,
     ) -> Result<(PeerName, CertificationPath), String> {
         let name = PeerName::of_certificate(&self.certificates[0])?;
-        if let Some(role) = role.filter(|role| *role != name.role) {
+        if let Some(role) = role
+            && role != name.role
+        {
             return Err(format!("the certificate is for the role {}, not {role}", name.role));
         }
         let now = UnixTime::now();
@@ -50,9 +52,9 @@ impl Chain<'_> {
             })
         };
         // Servers connect to each other, so every role is a TLS client.
-        let path = path_for(KeyUsage::client_auth(), "clientAuth")?;
+        let client_path = path_for(KeyUsage::client_auth(), "clientAuth")?;
         if matches!(name.role, Role::Client | Role::Admin) {
-            return Ok((name, path));
+            return Ok((name, client_path));
         }
         let server_path = path_for(KeyUsage::server_auth(), "serverAuth")?;
         let server_name = role_name(&name.cluster, name.role);
@@ -62,8 +64,8 @@ impl Chain<'_> {
                  with both {server_name} and {name}"
             ));
         }
-        let is_shorter = server_path.state.ends_at_ms < path.state.ends_at_ms;
-        Ok((name, if is_shorter { server_path } else { path }))
+        let server_expires_first = server_path.state.ends_at_ms < client_path.state.ends_at_ms;
+        Ok((name, if server_expires_first { server_path } else { client_path }))
     }
 
     /// Finds the path to a CA, also of a chain that has expired, is not valid yet, or lacks a usage.
@@ -80,6 +82,7 @@ impl Chain<'_> {
         })
     }
 
+    /// Verifies the chain for one key usage at one time, and returns the dates of its path to a CA.
     fn path(self, usage: KeyUsage, time: UnixTime) -> Result<CertificationPath, webpki::Error> {
         let provider = crypto_provider();
         let algorithms = provider.signature_verification_algorithms.all;

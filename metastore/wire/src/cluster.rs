@@ -79,25 +79,27 @@ impl KnownCluster {
         if ours != cluster {
             return Err(format!("the server belongs to cluster {cluster}, the client to {ours}"));
         }
-        if server.is_metastore {
-            self.learn(server.newest.max(server.generation).unwrap_or(0));
+        if !server.is_metastore {
+            return Ok(());
         }
-        if server.is_metastore && checks_generation {
-            self.check_generation(server)
-        } else {
-            Ok(())
+
+        self.learn(server.newest.unwrap_or(0).max(server.generation.unwrap_or(0)));
+        if checks_generation {
+            self.check_generation(server)?;
         }
+        Ok(())
     }
 
+    /// Fails if a metastore lacks the data of the newest generation. Outdated data is logged once per newest
+    /// generation.
     fn check_generation(&self, server: &Origin) -> Result<(), String> {
         let newest = self.newest();
-        let generation = match *server {
-            Origin { generation: None, newest: Some(_), .. } if newest > 0 => {
-                return Err("this metastore has not joined its cluster yet".into());
-            }
-            // That of earlier releases reads as 0.
-            Origin { generation, .. } => generation.unwrap_or(0),
-        };
+        // An earlier release reports neither field, and counts as generation 0.
+        let has_no_data = server.generation.is_none() && server.newest.is_some();
+        if has_no_data && newest > 0 {
+            return Err("this metastore has not joined its cluster yet".into());
+        }
+        let generation = server.generation.unwrap_or(0);
         if generation >= newest {
             return Ok(());
         }
@@ -106,7 +108,8 @@ impl KnownCluster {
              newest is {newest}; if that member still runs, stop it, empty its directory, \
              and start it with --join; if no newer member is left, run `inkfast metastore recover`"
         );
-        if self.logged.swap(newest, Ordering::Relaxed) != newest {
+        let last_logged = self.logged.swap(newest, Ordering::Relaxed);
+        if last_logged != newest {
             tracing::error!(why, "outdated metastore rejected");
         }
         Err(why)

@@ -139,11 +139,13 @@ impl Controller for LossTolerant {
         self.rtt_min = self.rtt_min.min(rtt.get());
         self.current_rtt_min = self.current_rtt_min.min(now.saturating_duration_since(sent));
         self.samples += 1;
+        // Begin the next sampling period once this one has enough packets and has lasted a round trip.
         if self.samples >= SAMPLES_MIN && now >= self.period_end {
             self.previous_rtt_min = mem::replace(&mut self.current_rtt_min, Duration::MAX);
             self.samples = 0;
             self.period_end = now + rtt.get();
         }
+        // An acknowledged packet lowers the moving average of the loss.
         self.loss -= self.loss / LOSS_PACKETS;
         self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
     }
@@ -155,7 +157,8 @@ impl Controller for LossTolerant {
         is_persistent_congestion: bool,
         lost_bytes: u64,
     ) {
-        self.loss += lost_bytes as f64 / self.mtu as f64 / LOSS_PACKETS;
+        let lost_packets = lost_bytes as f64 / self.mtu as f64;
+        self.loss += lost_packets / LOSS_PACKETS;
         // An event without a loss is an ECN mark, by which a router reports that its queue grows.
         let is_marked = lost_bytes == 0;
         if is_marked || is_persistent_congestion || self.is_congested() {

@@ -31,6 +31,7 @@ pub(crate) async fn connect(
         let endpoint = endpoint.clone();
         let dialer = dialer.clone();
         async move {
+            // The IP addresses of one host name race each other, as the host names do.
             let addresses = endpoint.resolver().resolve_until(deadline, &host_port).await?;
             first_connection(addresses.into_iter().map(|address| {
                 let connecting = dialer.clone().connect(endpoint.clone(), address, role, instance);
@@ -67,8 +68,12 @@ where
     while let Some(outcome) = running.join_next().await {
         match outcome {
             Ok(Ok(connection)) => return Ok(connection),
-            Ok(Err(error)) if information(&error) >= information(&failure) => failure = error,
-            _ => {}
+            Ok(Err(error)) => {
+                if information(&error) >= information(&failure) {
+                    failure = error;
+                }
+            }
+            Err(_panicked_or_cancelled) => {}
         }
     }
     Err(failure)

@@ -85,11 +85,13 @@ impl<'a> VerifiedChain<'a> {
         })
     }
 
+    /// Builds the TLS configurations for outgoing and for incoming connections.
     fn configure(self, key: PrivateKeyDer<'static>) -> Result<Credentials, rustls::Error> {
         let Self { name, state, roots, certificates: chain, .. } = self;
         let mut provider = crypto_provider();
         // Encryption is the largest cost of a read, and AES-128 takes a quarter less time than AES-256.
         let fastest = rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
+        // Move it to the front: `false` sorts first.
         provider.cipher_suites.sort_by_key(|suite| suite.suite() != fastest);
         let provider = Arc::new(provider);
         let versions = &[&rustls::version::TLS13];

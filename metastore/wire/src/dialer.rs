@@ -97,14 +97,16 @@ async fn repeat_handshake(
     let ended = loop {
         tokio::select! {
             biased;
-            Some(ended) = handshakes.join_next() => {
-                if let Some(ended) = ended.unwrap_or_else(|_| Some(Err(cancelled()))) {
-                    break ended;
-                }
-            }
+            Some(joined) = handshakes.join_next() => match joined {
+                Ok(Some(ended)) => break ended,
+                // This handshake got no response. Another one may.
+                Ok(None) => {}
+                Err(_) => break Err(cancelled()),
+            },
             () = sleep_until(next) => {
                 next = Instant::now() + backoff.next_delay();
-                if !outcome.is_closed() {
+                let is_caller_waiting = !outcome.is_closed();
+                if is_caller_waiting {
                     handshakes.spawn(handshake(endpoint.clone(), address, role, instance));
                 } else if handshakes.is_empty() {
                     break Err(Error::TimedOut { what: format!("connecting to {address}") });
@@ -123,7 +125,10 @@ async fn handshake(
     instance: Option<Uuid>,
 ) -> Option<Outcome> {
     let started_at = Instant::now();
-    match timeout(HANDSHAKE_DEADLINE, endpoint.connect(address, role, instance)).await.ok()? {
+    let connecting = timeout(HANDSHAKE_DEADLINE, endpoint.connect(address, role, instance));
+    let Ok(outcome) = connecting.await else { return None };
+    match outcome {
+        // QUIC's idle timeout has ended the handshake.
         Err(Error::Unreachable { .. }) if started_at.elapsed() > OUTSTANDING => None,
         outcome => Some(outcome),
     }

@@ -96,12 +96,12 @@ pub async fn check_listen_address(
     listen: &str,
     is_advertised: bool,
 ) -> Result<(), Error> {
-    match listen.parse::<SocketAddr>() {
-        Ok(address) if address.ip().is_unspecified() && !is_advertised => {
-            return Err(Error::UnspecifiedAddress { address: listen.to_string() });
-        }
-        _ => {}
+    let is_wildcard =
+        listen.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
+    if is_wildcard && !is_advertised {
+        return Err(Error::UnspecifiedAddress { address: listen.to_string() });
     }
+
     let addresses = Resolver::new(net).resolve(listen).await?;
     if let [address, others @ ..] = &addresses[..]
         && !others.is_empty()
@@ -296,9 +296,8 @@ impl Endpoint {
             tracing::debug!("endpoint closed before all peers acknowledged it");
             // A cancelled handshake keeps its connection, and so the socket, for seconds. Other
             // sockets take its place to free the address: two, since quinn keeps the previous one.
-            for socket in
-                [self.inner.net.bind_any(), self.inner.net.bind_any()].into_iter().flatten()
-            {
+            let replacements = [self.inner.net.bind_any(), self.inner.net.bind_any()];
+            for socket in replacements.into_iter().flatten() {
                 let _ = quinn.rebind_abstract(socket);
             }
         }
@@ -402,8 +401,9 @@ impl Endpoint {
         if self.adopts_cluster {
             self.adopt_or_match_cluster(server.cluster);
         }
-        // Servers verify each other by their instance ids.
-        self.inner.cluster.check(server, self.roles().is_empty())
+        // Only clients check the generation. Servers verify each other by their instance ids.
+        let is_client = self.roles().is_empty();
+        self.inner.cluster.check(server, is_client)
     }
 }
 

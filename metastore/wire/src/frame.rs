@@ -104,8 +104,8 @@ impl FrameBatch {
         frame[..FRAME_HEADER_BYTES].copy_from_slice(&header);
         let is_adjacent = self.open_chunk.as_ptr_range().end == frame.as_ptr();
         // Growing a large chunk would copy all of it.
-        if frame.len() > COPY_BYTES_MAX || (self.open_chunk.len() > COPY_BYTES_MAX && !is_adjacent)
-        {
+        let would_grow_large_chunk = self.open_chunk.len() > COPY_BYTES_MAX && !is_adjacent;
+        if frame.len() > COPY_BYTES_MAX || would_grow_large_chunk {
             self.close_chunk();
         }
         // Copies only if the two are not neighbours in memory, and neither of them is empty.

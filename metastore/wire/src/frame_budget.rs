@@ -45,11 +45,14 @@ impl FrameBudget {
         if frame_bytes <= UNCOUNTED_BYTES_MAX {
             return Ok(None);
         }
-        let [frame, received] = [frame_bytes, received_bytes]
-            .map(|bytes| u32::try_from(bytes).expect("a frame's length fits into 32 bits"));
+        let permits =
+            |bytes: usize| u32::try_from(bytes).expect("a frame's length fits into 32 bits");
+        let frame = permits(frame_bytes);
+        let received = permits(received_bytes);
         if let Ok(permit) = Arc::clone(&self.arriving).try_acquire_many_owned(frame) {
             return Ok(Some(permit));
         }
+        // The frame has to wait. Meanwhile, its received part counts towards the budget of waiting frames.
         let _waiting = self.waiting.try_acquire_many(received).map_err(|_| {
             Error::lost("too many partially received frames from clients with this certificate")
         })?;

@@ -27,6 +27,7 @@ impl FrameDecoder {
     /// Returns the next frame that has been received whole. After an error, every further call
     /// returns the same error.
     pub(crate) fn next(&mut self) -> Result<Option<Frame>, Error> {
+        // A frame that lies within the first chunk needs no copy.
         if self.partial.is_empty()
             && let Some(chunk) = self.chunks.front_mut()
             && let Some(length) = chunk.first_chunk()
@@ -41,6 +42,8 @@ impl FrameDecoder {
             }
             self.collect(end);
         }
+
+        // Any other frame is collected in `partial`: first its length field, then the rest.
         self.collect(LENGTH_BYTES);
         let Some(length) = self.partial.first_chunk() else { return Ok(None) };
         let end = LENGTH_BYTES + decode_length(*length)?;
@@ -67,7 +70,8 @@ impl FrameDecoder {
     /// Moves received data to `partial` until `partial` has `end` bytes.
     fn collect(&mut self, end: usize) {
         let received: usize = self.chunks.iter().map(Bytes::len).sum();
-        self.partial.reserve(received.min(end.saturating_sub(self.partial.len())));
+        let missing = end.saturating_sub(self.partial.len());
+        self.partial.reserve(received.min(missing));
         while self.partial.len() < end
             && let Some(chunk) = self.chunks.front_mut()
         {

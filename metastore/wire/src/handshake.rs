@@ -57,6 +57,7 @@ pub(crate) async fn connect(
     }
 }
 
+/// Sends our `Hello`, and returns the server's `Welcome` without checking it.
 async fn exchange_hello(
     endpoint: &Endpoint,
     quinn: &quinn::Connection,
@@ -133,13 +134,14 @@ pub(crate) async fn accept(
     let name = certified_name(quinn).map_err(|why| refuse(CLOSE_REFUSED, why))?;
     let stream = quinn.accept_bi().await.map_err(Error::connection_lost)?;
     let mut stream = Stream::new(stream).with_budget(limits.frame_budget(&name));
-    let checked = match receive::<Hello>(&mut stream, KIND_HELLO).await {
-        Ok(hello) => check_hello(endpoint, name, &hello).map(|it| (it, hello.is_health_check)),
-        Err(error) => Err(error.to_string()),
-    };
-    let ((peer, cluster), is_health_check) = checked.map_err(|why| refuse(CLOSE_REFUSED, why))?;
-    let slot =
-        limits.take_slot(&peer.name, is_health_check).map_err(|why| refuse(CLOSE_BUSY, why))?;
+    let received = receive::<Hello>(&mut stream, KIND_HELLO).await;
+    let hello = received.map_err(|error| refuse(CLOSE_REFUSED, error.to_string()))?;
+
+    let (peer, cluster) =
+        check_hello(endpoint, name, &hello).map_err(|why| refuse(CLOSE_REFUSED, why))?;
+    let slot = limits
+        .take_slot(&peer.name, hello.is_health_check)
+        .map_err(|why| refuse(CLOSE_BUSY, why))?;
     let welcome = Welcome {
         version: peer.version,
         cluster: encode_uuid(cluster),
@@ -162,17 +164,18 @@ fn check_hello(endpoint: &Endpoint, name: PeerName, hello: &Hello) -> Result<(Pe
     if !endpoint.roles().contains(&name.role) {
         return Err(format!("the role {} may not connect to a {}", name.role, ours.role));
     }
-    let theirs = hello.version_min..=hello.version_max;
-    let version = common_version(&theirs, &endpoint.versions())?;
-    let theirs = hello.cluster.as_deref().map(decode_uuid).transpose()?;
+    let offered_versions = hello.version_min..=hello.version_max;
+    let version = common_version(&offered_versions, &endpoint.versions())?;
+    let their_cluster = hello.cluster.as_deref().map(decode_uuid).transpose()?;
     let cluster = endpoint.cluster().ok_or("the server does not know its cluster id yet")?;
-    if let Some(theirs) = theirs
+    if let Some(theirs) = their_cluster
         && theirs != cluster
     {
         return Err(format!("the client belongs to cluster {theirs}, the server to {cluster}"));
     }
     let instance = endpoint.instance();
-    if let Some(expected) = hello.expected_instance.as_deref().map(decode_uuid).transpose()?
+    let expected_instance = hello.expected_instance.as_deref().map(decode_uuid).transpose()?;
+    if let Some(expected) = expected_instance
         && expected != instance
     {
         return Err(format!("the server has the instance id {instance}, expected {expected}"));

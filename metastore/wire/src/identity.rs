@@ -87,7 +87,7 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// Fails if the missing certificate of a role has a name that was not given.
+/// Explains a missing `<role>.pem`: fails with advice if the directory has any `<role>-<name>.pem` instead.
 fn check_unnamed(dir: &Path, role: Role, missing: &Path) -> Result<(), IdentityError> {
     let name_of = |file: OsString| {
         let name = file.to_str()?.strip_suffix(".pem")?.strip_prefix(&format!("{role}-"))?;

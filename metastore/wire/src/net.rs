@@ -137,7 +137,8 @@ fn bind_os(address: SocketAddr) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
 
 /// Opens a socket. One that is bound to all IPv6 addresses reaches IPv4 peers as well.
 fn open_socket(address: SocketAddr) -> io::Result<UdpSocket> {
-    if !address.is_ipv6() || !address.ip().is_unspecified() {
+    let is_ipv6_wildcard = address.is_ipv6() && address.ip().is_unspecified();
+    if !is_ipv6_wildcard {
         return UdpSocket::bind(address);
     }
     let socket = Socket::new(Domain::IPV6, Type::DGRAM, Some(Protocol::UDP))?;

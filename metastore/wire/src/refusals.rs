@@ -33,7 +33,7 @@ pub(crate) struct RefusalLog {
 
 impl RefusalLog {
     pub(crate) fn log(&self, client: SocketAddr, why: &str) {
-        if self.is_due(client.ip(), why) {
+        if self.record_if_due(client.ip(), why) {
             tracing::warn!(%client, why, "connection refused");
         } else {
             tracing::debug!(%client, why, "connection refused again");
@@ -44,14 +44,15 @@ impl RefusalLog {
     pub(crate) fn log_peer(&self, peer: &PeerName, address: SocketAddr, reason: &str) {
         let Some(why) = denial(reason) else { return self.log(address, reason) };
         let PeerName { name, role, .. } = peer;
-        if self.is_due(address.ip(), reason) {
+        if self.record_if_due(address.ip(), reason) {
             tracing::warn!(target: AUDIT, name, %role, %address, "connection refused: {why}");
         } else {
             tracing::debug!(%address, why, "connection refused again");
         }
     }
 
-    fn is_due(&self, client: IpAddr, why: &str) -> bool {
+    /// Returns whether a refusal is to be logged as a warning. If so, records it as logged.
+    fn record_if_due(&self, client: IpAddr, why: &str) -> bool {
         let mut logged = self.logged.lock();
         logged.retain(|_, at| at.elapsed() < LOG_INTERVAL);
         let refusal = (client, why.to_owned());
@@ -95,15 +96,15 @@ mod tests {
     async fn a_refusal_is_logged_once_a_minute() {
         let log = RefusalLog::default();
         let [one, other] = [1, 2].map(|last| IpAddr::from([127, 0, 0, last]));
-        assert!(log.is_due(one, "wrong cluster"));
-        assert!(!log.is_due(one, "wrong cluster"));
-        assert!(log.is_due(one, "wrong role"));
-        assert!(log.is_due(other, "wrong cluster"));
+        assert!(log.record_if_due(one, "wrong cluster"));
+        assert!(!log.record_if_due(one, "wrong cluster"));
+        assert!(log.record_if_due(one, "wrong role"));
+        assert!(log.record_if_due(other, "wrong cluster"));
         tokio::time::advance(LOG_INTERVAL).await;
-        assert!(log.is_due(one, "wrong cluster"));
+        assert!(log.record_if_due(one, "wrong cluster"));
         for attempt in 1..LOGGED_MAX {
-            assert!(log.is_due(one, &attempt.to_string()));
+            assert!(log.record_if_due(one, &attempt.to_string()));
         }
-        assert!(!log.is_due(one, "one more"));
+        assert!(!log.record_if_due(one, "one more"));
     }
 }

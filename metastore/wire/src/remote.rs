@@ -71,6 +71,7 @@ impl Remote {
     /// Creates a remote without connecting yet.
     pub fn new(endpoint: &Endpoint, target: Target) -> Self {
         let state = State {
+            // A channel without a sender counts as a cancelled attempt, so the first use starts a new one.
             attempt: watch::channel(None).1,
             backoff: BACKOFF,
             next_attempt_at: Instant::now(),
@@ -107,7 +108,7 @@ impl Remote {
     pub async fn await_lookups(&self) {
         let lookups = async {
             for address in &self.0.target.addresses {
-                // Connecting reports an error.
+                // If the lookup fails, the attempt to connect will report it.
                 let _ = self.0.endpoint.resolve(address).await;
             }
         };

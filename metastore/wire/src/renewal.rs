@@ -90,6 +90,7 @@ impl CurrentCredentials {
         CertificateState { rejected: state.rejected.clone(), ..state.credentials.state.clone() }
     }
 
+    /// Locks the state, and reloads the files first if they have changed.
     fn refreshed(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
         match &self.files {
@@ -123,6 +124,7 @@ impl CurrentCredentials {
         }
     }
 
+    /// Passes on what was read, unless its certificate has another name than this process.
     /// Peers know a process by its name, so the name cannot change while it runs.
     fn check_name<T>(
         &self,
@@ -168,7 +170,7 @@ impl CredentialFiles {
     fn read(&self) -> Result<(Credentials, [Option<Version>; 3]), IdentityError> {
         let mut reads = 1;
         loop {
-            // Before the files are read: a later change leads to another version.
+            // Take the versions first, so that a change during the read causes another reload.
             let versions = self.versions();
             match self.read_once() {
                 Ok(credentials) => return Ok((credentials, versions)),
@@ -188,6 +190,7 @@ impl CredentialFiles {
         .with_key(Part { path: key, bytes: &read(key)? })
     }
 
+    /// Returns the versions of the CA certificate, the certificate and the key. A missing file has none.
     fn versions(&self) -> [Option<Version>; 3] {
         [&self.authority, &self.certificate, &self.key].map(|path| {
             let metadata = fs::metadata(path).ok()?;

@@ -73,20 +73,20 @@ impl Resolver {
             return addresses.map_err(|error| failed(error.to_string()));
         };
 
-        let (mut host, completed) = self.join_lookup(name, host_port).map_err(failed)?;
+        let (mut updates, completed_before) = self.join_lookup(name, host_port).map_err(failed)?;
         // If an earlier lookup has left addresses, use those rather than wait for a slow lookup.
         let deadline = {
-            let host = host.borrow();
+            let host = updates.borrow();
             if host.addresses.is_empty() {
                 deadline
             } else {
                 deadline.min(host.started_at + SLOW_LOOKUP)
             }
         };
-        let lookup = host.wait_for(|host| host.completed > completed);
+        let lookup = updates.wait_for(|host| host.completed > completed_before);
         let is_complete = timeout_at(deadline, lookup).await.is_ok();
 
-        let host = host.borrow();
+        let host = updates.borrow();
         if !host.addresses.is_empty() {
             let mut addresses = host.addresses.clone();
             for address in &mut addresses {
@@ -115,6 +115,7 @@ impl Resolver {
         host_port: &str,
     ) -> Result<(watch::Receiver<Host>, u64), String> {
         let mut hosts = self.hosts.lock();
+        // If the table is full, evict the idle name that was looked up longest ago.
         if hosts.len() >= HOSTS_MAX && !hosts.contains_key(name) {
             let idle = hosts.iter().filter(|(_, host)| !host.borrow().is_in_flight);
             let oldest = idle.min_by_key(|(_, host)| host.borrow().started_at);
@@ -149,6 +150,7 @@ impl Resolver {
     }
 }
 
+/// Returns this process's table of host names, and creates it on first use.
 fn os_hosts() -> Arc<Hosts> {
     let mut shared = OS_HOSTS.lock();
     let process = process::id();
@@ -188,9 +190,10 @@ impl Drop for Lookup {
             host.completed += 1;
             host.is_in_flight = false;
             match outcome {
-                Ok(addresses) => (host.addresses, host.failure) = (addresses, None),
+                Ok(addresses) => { host.addresses = addresses; host.failure = None; }
                 Err(error) => {
-                    if host.failure.is_none() && !host.addresses.is_empty() {
+                    let is_first_failure = host.failure.is_none();
+if is_first_failure && !host.addresses.is_empty() {
                         let name = &self.name;
                         tracing::info!(%name, %error, "DNS lookup failed, using the last addresses");
                     }

@@ -85,7 +85,7 @@ pub async fn serve_with<S: Service>(
     let refusals = Arc::new(RefusalLog::default());
     let mut connections = JoinSet::new();
     let mut certificate_check = interval(CERTIFICATE_CHECK_INTERVAL);
-    let mut certificate_warnings = (Vec::new(), Instant::now());
+    let mut certificate_warnings = LoggedWarnings { warnings: Vec::new(), at: Instant::now() };
     loop {
         let incoming = tokio::select! {
             incoming = endpoint.accept() => incoming,
@@ -109,7 +109,7 @@ pub async fn serve_with<S: Service>(
                 connections.spawn(serving);
             }
             None if validated.is_none() => {
-                // Fails only if the address is validated.
+                // Ask the client to prove its address. This fails only for an address that is validated already.
                 let _ = incoming.retry();
             }
             None => {
@@ -120,19 +120,26 @@ pub async fn serve_with<S: Service>(
     }
 }
 
+/// The warnings about the certificate that were logged last.
+struct LoggedWarnings {
+    warnings: Vec<String>,
+    at: Instant,
+}
+
 /// Logs the warnings about this process's certificate if they are new, or due to be repeated.
-/// `logged` has those that were logged last, and the time.
-fn warn_of_certificate(endpoint: &Endpoint, logged: &mut (Vec<String>, Instant)) {
+fn warn_of_certificate(endpoint: &Endpoint, logged: &mut LoggedWarnings) {
     let warnings = endpoint.identity().certificate_state().warnings(now_ms());
-    if warnings == logged.0 && logged.1.elapsed() < CERTIFICATE_WARNING_INTERVAL {
+    if warnings == logged.warnings && logged.at.elapsed() < CERTIFICATE_WARNING_INTERVAL {
         return;
     }
     for warning in &warnings {
         tracing::warn!(name = %endpoint.name(), "the certificate of this process {warning}");
     }
-    *logged = (warnings, Instant::now());
+    *logged = LoggedWarnings { warnings, at: Instant::now() };
 }
 
+/// Completes the handshake, asks the service to admit the peer, and serves each stream in a task until the connection
+/// closes.
 async fn serve_connection<S: Service>(
     endpoint: Endpoint,
     incoming: quinn::Incoming,
@@ -206,13 +213,15 @@ async fn accept(
         None => Error::connection_lost(error),
     };
     let connecting = incoming.accept_with(endpoint.server_config()).map_err(ended)?;
-    let quinn = timeout_at(deadline, connecting).await.map_err(|_| timed_out())?.map_err(ended)?;
+    let connected = timeout_at(deadline, connecting).await.map_err(|_| timed_out())?;
+    let quinn = connected.map_err(ended)?;
+
     // The round trip includes the time for which an overloaded machine leaves packets unread.
     let deadline = deadline.min(Instant::now() + HELLO_DEADLINE + 4 * quinn.rtt());
     match timeout_at(deadline, handshake::accept(endpoint, &quinn, limits)).await {
         Ok(accepted) => accepted.map(|(peer, slot)| (quinn, peer, slot)),
         Err(_) => {
-            // Not a refusal: a client that all members refuse gives up.
+            // Close as busy, so that the client retries. It would give up if all members refused it.
             quinn.close(CLOSE_BUSY, timed_out().to_string().as_bytes());
             Err(timed_out())
         }

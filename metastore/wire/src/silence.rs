@@ -29,10 +29,13 @@ impl SilenceDetector {
         let (acknowledged, sent) = connection.acknowledged_and_sent();
         if acknowledged != self.acknowledged {
             *self = Self { acknowledged, sent, unacknowledged_since: None };
-        } else if sent != self.sent {
-            let since = *self.unacknowledged_since.get_or_insert_with(Instant::now);
-            return since.elapsed() > SILENCE_MIN + 3 * connection.round_trip();
+            return false;
         }
-        false
+        if sent == self.sent {
+            // Nothing was sent since the last acknowledgement.
+            return false;
+        }
+        let since = *self.unacknowledged_since.get_or_insert_with(Instant::now);
+        since.elapsed() > SILENCE_MIN + 3 * connection.round_trip()
     }
 }

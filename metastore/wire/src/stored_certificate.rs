@@ -69,9 +69,12 @@ impl StoredCertificate {
             let Some((role, name)) = file.strip_suffix(".pem").and_then(identity_of) else {
                 continue;
             };
-            let file = dir.join(&file);
-            let found = Self::of_chain(&file, &authorities)?;
-            let warning = load(&path, &file, role).err().map(predicate).or(found.warning);
+            let certificate_path = dir.join(&file);
+            let found = Self::of_chain(&certificate_path, &authorities)?;
+            let warning = match load(&path, &certificate_path, role) {
+                Ok(()) => found.warning,
+                Err(error) => Some(predicate(error)),
+            };
             list.push(Self { role: Some(role), name, warning, ..found });
         }
         Ok(list)
@@ -91,6 +94,7 @@ impl StoredCertificate {
         Ok(Self { signer, ends_at_ms: path.state.ends_at_ms, warning, ..found })
     }
 
+    /// Describes one certificate without its chain. The caller fills in the role, the name and the signer.
     fn decode(path: &Path, certificate: &CertificateDer<'_>) -> Result<Self, IdentityError> {
         let parsed = parse(certificate).map_err(|error| IdentityError::bad(path, error))?;
         let peer = PeerName::of_certificate(certificate).ok().map(|name| name.to_string());

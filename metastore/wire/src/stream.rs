@@ -200,7 +200,7 @@ impl FrameReceiver {
             self.stream.read_chunks(&mut chunks).await
         } else {
             self.reserve().await?;
-            // It is kept across calls, so that a client cannot extend the deadline by a trickle of bytes.
+            // The start time is kept across calls, so that a trickle of bytes from a client extends no deadline.
             let began = *self.frame_began.get_or_insert_with(Instant::now);
             let read = self.stream.read_chunks(&mut chunks);
             timeout_at(began + FRAME_DEADLINE, read).await.map_err(|_| Error::TimedOut {
@@ -215,7 +215,10 @@ impl FrameReceiver {
         match count {
             Some(count) => {
                 // A server's large frames may share a slow link, so only its silence counts.
-                self.frame_began.take_if(|_| self.budget.is_none());
+                let is_from_server = self.budget.is_none();
+                if is_from_server {
+                    self.frame_began = None;
+                }
                 self.decoder.push(chunks.into_iter().take(count));
             }
             None if self.is_between_frames() => return Ok(false),
@@ -237,11 +240,12 @@ impl FrameReceiver {
             && let Some((frame_bytes, received_bytes)) = self.decoder.incomplete_frame()
         {
             let reserving = budget.reserve(frame_bytes, received_bytes);
-            self.reserved = timeout(FRAME_DEADLINE, reserving).await.map_err(|_| {
+            let reservation = timeout(FRAME_DEADLINE, reserving).await.map_err(|_| {
                 let what =
                     "waiting for memory held by slow frames from clients with this certificate";
                 Error::TimedOut { what: format!("{what} (limit {FRAME_DEADLINE:?})") }
-            })??;
+            })?;
+            self.reserved = reservation?;
         }
         Ok(())
     }

@@ -27,6 +27,8 @@ pub fn read_text(path: &Path) -> io::Result<String> {
     decode(&read_bytes(path)?).map_err(io::Error::other)
 }
 
+/// Decodes text as UTF-16 if it begins with the byte order mark or an ASCII character of UTF-16, and otherwise as
+/// UTF-8.
 fn decode(bytes: &[u8]) -> Result<String, String> {
     // Without a byte order mark, the first character is taken to be ASCII.
     let decode_unit: fn([u8; 2]) -> u16 = match bytes {
@@ -63,7 +65,8 @@ pub fn normalise_pem(path: &Path, bytes: &[u8]) -> String {
 
 /// Returns the normalised text, and the numbers of the lines that begin a block of no use.
 fn split_blocks(bytes: &[u8]) -> (String, Vec<usize>) {
-    // PEM is ASCII. So this decodes UTF-16 and drops byte order marks, even in parts that were joined.
+    // PEM is ASCII. So dropping the zero bytes decodes UTF-16, and dropping 0xfe and 0xff removes its byte order marks.
+    // This works even if files of different encodings were concatenated.
     let bytes =
         Vec::from_iter(bytes.iter().copied().filter(|byte| !matches!(byte, 0 | 0xfe | 0xff)));
     let text = String::from_utf8_lossy(&bytes).replace('\u{feff}', "").replace("\r\n", "\n");

@@ -33,7 +33,9 @@ pub(crate) fn common_name(name: &X509Name<'_>) -> String {
 pub(crate) fn explain(tls_error: &str) -> Option<String> {
     let time_after = |words: &str| {
         let (_, rest) = tls_error.split_once(words)?;
-        rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok().map(date)
+        let digits = rest.split(|c: char| !c.is_ascii_digit()).next()?;
+        let seconds = digits.parse().ok()?;
+        Some(date(seconds))
     };
     if let Some(end) = time_after("certificate is not valid after ") {
         return Some(format!("expired on {end}: renew it"));
@@ -57,8 +59,8 @@ pub(crate) fn explain_peer(tls_error: &str) -> String {
     }
     // "certificate not valid for name "A"; certificate is only valid for DnsName("B") or DnsName("C")"
     if let Some((_, names)) = tls_error.split_once("certificate not valid for name ") {
-        let mut names = names.split('"').skip(1).step_by(2);
-        if let (Some(expected), Some(found)) = (names.next(), names.next()) {
+        let mut quoted = names.split('"').skip(1).step_by(2);
+        if let (Some(expected), Some(found)) = (quoted.next(), quoted.next()) {
             return format!(
                 "is for {found}, not {expected}: check the address and the cluster's name"
             );

@@ -47,13 +47,14 @@ impl Window {
         awaited: impl Future<Output = T>,
     ) -> Option<(T, Duration)> {
         let called_at = Instant::now();
-        let stalled = || called_at.max(*self.progressed_at.lock()).elapsed();
+        let time_without_progress = || called_at.max(*self.progressed_at.lock()).elapsed();
         let mut awaited = pin!(awaited);
         loop {
-            let left = timeout.saturating_sub(stalled());
+            let left = timeout.saturating_sub(time_without_progress());
             match tokio::time::timeout(left, &mut awaited).await {
-                Ok(output) => return Some((output, stalled())),
+                Ok(output) => return Some((output, time_without_progress())),
                 Err(_) if left.is_zero() => return None,
+                // Some work may have succeeded meanwhile, which restarts the timeout.
                 Err(_) => {}
             }
         }
