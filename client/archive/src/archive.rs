@@ -135,6 +135,7 @@ impl Archive {
         Ok(())
     }
 
+    /// Returns the id in the archive's marker, or `None` if there is no marker.
     async fn marker(&self) -> Result<Option<Uuid>, Error> {
         let Some(marker) = self.requests.marker().await? else { return Ok(None) };
         let advice = "; to replace it, delete that object and run `inkfast archive init`, which keeps all records";

@@ -184,6 +184,7 @@ impl Archiver {
                     Ok(Ending::Stalled(position)) => {
                         let error = self.probes.start(self.client.log(&name), position);
                         if deadline.is_none() {
+                            // The log is copied again below, and counts as done only then.
                             continue;
                         }
                         pass.failed.insert(name, error);
@@ -218,6 +219,7 @@ impl Archiver {
         let cost = Duration::from_secs_f64(bytes as f64 / self.rate as f64);
         let until = {
             let mut paid_at = self.paid_at.lock();
+            // A pause earns credit for at most `CATCH_UP`.
             let earliest = now.checked_sub(CATCH_UP).unwrap_or(now);
             *paid_at = earliest.max(*paid_at) + cost;
             *paid_at

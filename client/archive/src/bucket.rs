@@ -96,11 +96,17 @@ pub fn open_bucket(
         Error::Invalid(why.to_owned())
     };
     let is_plain = |url: &Url| {
-        (url.username(), url.password(), url.port(), url.query(), url.fragment())
-            == ("", None, None, None, None)
+        let has_credentials = !url.username().is_empty() || url.password().is_some();
+        !has_credentials
+            && url.port().is_none()
+            && url.query().is_none()
+            && url.fragment().is_none()
     };
-    let parsed = Url::parse(url).ok().filter(|parsed| url.contains("://") && is_plain(parsed));
-    let parsed = parsed.ok_or_else(invalid)?;
+    let parsed = Url::parse(url).map_err(|_| invalid())?;
+    if !url.contains("://") || !is_plain(&parsed) {
+        return Err(invalid());
+    }
+
     match (parsed.scheme(), parsed.host_str()) {
         ("file", None) => Ok(Arc::new(Directory(parsed.to_file_path().map_err(|()| invalid())?))),
         ("s3", Some(bucket)) => {

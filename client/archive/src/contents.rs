@@ -51,7 +51,7 @@ impl Contents {
         self.check_readable(|folder| names::unescape(folder).is_none() && !names::is_cut(folder))
     }
 
-    /// Fails if one of some folders directly in `logs` is unreadable, or has a folder that is.
+    /// Fails if a folder `logs/<name>`, or one in it, is unreadable, and `is_wanted` accepts that escaped name.
     fn check_readable(&self, is_wanted: impl Fn(&str) -> bool) -> Result<(), Error> {
         for (path, error) in &self.unreadable {
             // The path is `logs/<name>`, or `logs/<name>/<id>`.
@@ -72,7 +72,8 @@ impl Archive {
         Ok(self.contents(Some(name)).await?.logs)
     }
 
-    /// Lists the logs that have had a name, or all logs. In the latter case, the failure of one name is only its own.
+    /// Lists the logs that have had a name, or all logs. In the latter case, a name that cannot be listed is reported
+    /// as unreadable, and does not fail the call.
     pub async fn contents(&self, name: Option<&str>) -> Result<Contents, Error> {
         self.id().await?;
         let mut all = Contents::default();
@@ -126,15 +127,16 @@ impl Archive {
         }
 
         let name = match name {
+            // The folder's name was truncated, so only the objects have the whole name.
             None => self.whole_name(escaped, &ids).await?,
-            name => name,
+            Some(name) => Some(name),
         };
         for id in ids {
             let path = format!("{folder}/{id}");
             match names::parse_folder_id(&id) {
-                Some((cluster, id)) => {
+                Some((cluster, log_id)) => {
                     if let Some(name) = &name {
-                        contents.logs.push(LogIdentity { name: name.clone(), cluster, id });
+                        contents.logs.push(LogIdentity { name: name.clone(), cluster, id: log_id });
                     }
                 }
                 None => self.note_unknown(path, &mut contents).await?,
@@ -149,6 +151,7 @@ impl Archive {
         let mut folders = vec![(path.clone(), 0)];
         while let Some((folder, depth)) = folders.pop() {
             let entries = match Pages::new(self, folder.clone(), SAMPLES).next().await {
+                // The bucket refuses to list this folder.
                 Err(Error::Invalid(_)) => continue,
                 page => page?.unwrap_or_default(),
             };
@@ -161,7 +164,8 @@ impl Archive {
                     contents.unreadable.push((path, error));
                     return Ok(());
                 }
-                if bytes.is_none() && depth < 2 {
+                let is_folder = bytes.is_none();
+                if is_folder && depth < 2 {
                     folders.push((format!("{folder}/{name}"), depth + 1));
                 }
             }

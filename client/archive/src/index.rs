@@ -100,6 +100,7 @@ impl Index {
         let mut branch_end = 0;
         let mut other_ends = Vec::new();
         for (epoch, positions) in epochs(&self.parts, &self.starts) {
+            // The epoch follows an end if it begins exactly there, or a whole number of gaps later.
             let follows = |end: &u64| *end <= positions.start && is_gap(&(*end..positions.start));
             let continues_only_branch =
                 epoch > chosen && follows(&branch_end) && !other_ends.iter().any(follows);
@@ -247,6 +248,7 @@ impl Index {
             return Plan { parts, end: next, obstacle: None };
         }
 
+        // The range cannot be read to its end. Find out why.
         let log = self.log.name.clone();
         let resume_at = rest.first().map_or(u64::MAX, |part| part.positions.start);
         let is_before_all_parts = rest.len() == self.parts.len();
@@ -278,6 +280,7 @@ fn overlap(one: &Range<u64>, other: &Range<u64>) -> Option<Range<u64>> {
 fn epochs(parts: &[Part], starts: &[EpochStart]) -> BTreeMap<u64, Range<u64>> {
     let mut epochs = BTreeMap::new();
     for Part { object, positions, .. } in parts {
+        // The parts are sorted, so the first part of an epoch has its lowest position.
         let known = epochs.entry(object.epoch).or_insert_with(|| positions.clone());
         known.end = positions.end.max(known.end);
     }

@@ -104,20 +104,22 @@ impl Lineage {
         Ok(self)
     }
 
-    /// Reads the origins of a known log. A reader may have the permission for the log's own folder alone.
+    /// Reads the origins of a known log. An origin that the bucket refuses to list counts as empty, because a reader
+    /// may have the permission for the log's own folder alone.
     async fn read_origins(&mut self, archive: &Archive, log: &LogIdentity) -> Result<(), Error> {
-        let mut near = log.clone();
-        while let Some(Origin { log, .. }) = self.folders[&near].origin.clone()
-            && !self.folders.contains_key(&log)
+        let mut descendant = log.clone();
+        while let Some(Origin { log: origin, .. }) = self.folders[&descendant].origin.clone()
+            && !self.folders.contains_key(&origin)
         {
-            match self.read_folder(archive, &log).await {
+            match self.read_folder(archive, &origin).await {
+                Ok(()) => {}
                 Err(refusal @ Error::Invalid(_)) => {
-                    self.folders.insert(log.clone(), Folder::empty(&log, None));
-                    self.unlisted.insert(log.clone(), refusal);
+                    self.folders.insert(origin.clone(), Folder::empty(&origin, None));
+                    self.unlisted.insert(origin.clone(), refusal);
                 }
-                read => read?,
+                Err(error) => return Err(error),
             }
-            near = log;
+            descendant = origin;
         }
         Ok(())
     }
@@ -298,7 +300,7 @@ async fn first_usable(
     for object in objects {
         match archive.fetch(log.clone(), object).await {
             Ok(Ok(records)) => return Ok(Sample::Usable(Box::new(records))),
-            Ok(Err(_)) => {}
+            Ok(Err(_unusable)) => {}
             Err(error) if error.is_retryable() => return Err(error),
             Err(refusal) => outcome = Sample::Refused(refusal),
         }

@@ -29,7 +29,8 @@ pub(crate) struct Listing {
     archive: Archive,
     log: LogIdentity,
     starts: Vec<EpochStart>,
-    first: Vec<ObjectName>,
+    /// The objects that were listed so far, in order.
+    listed: Vec<ObjectName>,
     ignored: Option<(usize, String)>,
     /// The pages that are not listed yet, or `None` if the listing is complete.
     rest: Option<Pages>,
@@ -59,6 +60,7 @@ pub(crate) struct Pages {
 }
 
 impl Listing {
+    /// Lists the beginning of a log's folder, or all of a small one.
     pub(crate) async fn open(archive: &Archive, log: &LogIdentity) -> Result<Self, Error> {
         // Read the marker first. Its timeout is shorter than that of a listing, so a hung archive is detected sooner.
         archive.id().await?;
@@ -66,7 +68,7 @@ impl Listing {
             archive: archive.clone(),
             log: log.clone(),
             starts: Vec::new(),
-            first: Vec::new(),
+            listed: Vec::new(),
             ignored: None,
             rest: Some(Pages::of(archive, log, PAGE)),
         };
@@ -86,7 +88,7 @@ impl Listing {
     /// Lists pages until it has more than this many objects.
     async fn extend(&mut self, objects_max: usize) -> Result<(), Error> {
         while let Some(pages) = &mut self.rest
-            && self.first.len() <= objects_max
+            && self.listed.len() <= objects_max
         {
             let Some(page) = pages.next().await? else {
                 self.rest = None;
@@ -94,7 +96,7 @@ impl Listing {
             };
             for entry in page {
                 if let Some(object) = classify(entry, &mut self.starts, &mut self.ignored) {
-                    self.first.push(object);
+                    self.listed.push(object);
                 }
             }
         }
@@ -103,8 +105,8 @@ impl Listing {
 
     /// Returns the outline of the objects that were listed.
     pub(crate) fn into_outline(self) -> Outline {
-        let mut outline = Outline::of(Index::new(self.log, self.first.clone(), Vec::new()));
-        for object in &self.first {
+        let mut outline = Outline::of(Index::new(self.log, self.listed.clone(), Vec::new()));
+        for object in &self.listed {
             outline.count(object, 0);
         }
         Outline { ignored: self.ignored, ..outline }
@@ -114,11 +116,11 @@ impl Listing {
     pub(crate) async fn window(&self, position: u64) -> Result<(Index, u64), Error> {
         let index = |objects| Index::new(self.log.clone(), objects, self.starts.clone());
         if self.rest.is_none() {
-            return Ok((index(self.first.clone()), u64::MAX));
+            return Ok((index(self.listed.clone()), u64::MAX));
         }
-        let listed_end = self.first.last().map_or(u64::MAX, |object| object.first);
+        let listed_end = self.listed.last().map_or(u64::MAX, |object| object.first);
         if position < listed_end {
-            return Ok((index(self.first.clone()), listed_end));
+            return Ok((index(self.listed.clone()), listed_end));
         }
 
         let (mut objects, end) = self.around(listed_end, position).await?;
@@ -138,7 +140,7 @@ impl Listing {
         }
         // Add the folder's first object, so that a missing position counts as a hole, and not as being before the start
         // of the archive.
-        objects.push(self.first[0].clone());
+        objects.push(self.listed[0].clone());
         Ok((index(objects), end))
     }
 
@@ -154,7 +156,8 @@ impl Listing {
             let mut objects = pages.next_objects().await?.unwrap_or_default();
             // If no object begins in `probe..=position`, go further back. Stop at `low` in any case, because the object
             // there may have expired.
-            if objects.first().is_none_or(|it| position < it.first) && low < probe {
+            let is_probe_too_late = objects.first().is_none_or(|it| position < it.first);
+            if is_probe_too_late && low < probe {
                 high = probe;
                 step = step.saturating_mul(16);
                 continue;
@@ -166,6 +169,7 @@ impl Listing {
                     if position < last {
                         return Ok((objects, last));
                     }
+                    // Two pages have not reached `position`, so search again from the last object.
                     if page > 0 && last > probe {
                         low = last;
                         high = high.max(last + 1);
@@ -207,7 +211,10 @@ impl Archive {
                     && object.first <= range.end
                 {
                     range.end = range.end.max(object.end);
-                } else if let Some(previous) = open.insert(object.epoch, object) {
+                    continue;
+                }
+                let replaced = open.insert(object.epoch, object);
+                if let Some(previous) = replaced {
                     ranges.push(previous);
                 }
             }
@@ -223,7 +230,9 @@ impl Archive {
     ) -> impl Stream<Item = Result<ObjectName, Error>> + use<> {
         let next = async |mut pages: Pages| {
             let page = pages.next_objects().await?;
-            Ok::<_, Error>(page.map(|page| (stream::iter(page.into_iter().map(Ok)), pages)))
+            let Some(page) = page else { return Ok::<_, Error>(None) };
+            let objects = stream::iter(page.into_iter().map(Ok));
+            Ok(Some((objects, pages)))
         };
         stream::try_unfold(Pages::of(self, log, LARGE_PAGE), next).try_flatten()
     }
@@ -254,6 +263,7 @@ impl Outline {
         }
     }
 
+    /// Adds an object to the totals, and to the samples of the oldest and the newest objects.
     pub(crate) fn count(&mut self, object: &ObjectName, bytes: u64) {
         self.objects += 1;
         self.bytes = self.bytes.saturating_add(bytes);
@@ -309,6 +319,7 @@ fn classify(
     } else if !entry.is_hidden() {
         let (count, example) = ignored.get_or_insert_with(|| (0, entry.name.clone()));
         *count += 1;
+        // Prefer an example that looks like a renamed object, which `check_names` reports.
         if !names::resembles_object(example) {
             *example = entry.name;
         }

@@ -117,6 +117,7 @@ pub(crate) fn parse_folder_id(text: &str) -> Option<(Uuid, u64)> {
     (folder_id(&log) == text).then_some((log.cluster, log.id))
 }
 
+/// Encodes a log's name as the name of a folder. A long name is truncated, and gets its hash as a suffix.
 pub(crate) fn escape(name: &str) -> String {
     let mut escaped = String::new();
     for byte in name.bytes() {

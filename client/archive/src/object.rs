@@ -76,16 +76,16 @@ pub(crate) fn decode_marker(bytes: Bytes) -> Result<Uuid, Flaw> {
 impl ObjectBuilder {
     /// Returns whether the record continues the object.
     pub(crate) fn accepts(&self, record: &Record) -> bool {
-        let is_next = (record.position, record.epoch) == (self.positions().end, self.object.epoch);
-        self.is_empty()
-            || is_next
-                && self.payloads.len() + self.object.lengths.len() * RECORD_BYTES < FULL_BYTES
+        let is_next = record.position == self.positions().end && record.epoch == self.object.epoch;
+        let bytes = self.payloads.len() + self.object.lengths.len() * RECORD_BYTES;
+        self.is_empty() || (is_next && bytes < FULL_BYTES)
     }
 
     pub(crate) fn push(&mut self, record: &Record) {
         assert!(self.accepts(record), "record {} does not continue its object", record.position);
         if self.is_empty() {
-            (self.object.first, self.object.epoch) = (record.position, record.epoch);
+            self.object.first = record.position;
+            self.object.epoch = record.epoch;
         }
         let time_ms = record.time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let time_ms = u64::try_from(time_ms).unwrap_or(u64::MAX);
@@ -110,7 +110,8 @@ impl ObjectBuilder {
     /// Returns the name and the contents of the object.
     pub(crate) fn finish(self, log: &LogIdentity, origin: Option<&Origin>) -> (ObjectName, Bytes) {
         assert!(!self.is_empty(), "an object has no records");
-        let (Range { start: first, end }, epoch) = (self.positions(), self.object.epoch);
+        let Range { start: first, end } = self.positions();
+        let epoch = self.object.epoch;
         let (codec, payloads) = compress(self.payloads);
         let object = Object {
             readable_from: FORMAT_VERSION,
@@ -155,16 +156,21 @@ impl ObjectRecords {
         let mut object = Object::decode(bytes).map_err(corrupt)?;
         check_version(object.readable_from)?;
         let count = object.lengths.len();
-        let is_named_right = (&object.log, &object.cluster[..], object.log_id)
-            == (&log.name, &log.cluster.as_bytes()[..], log.id)
-            && (object.first, count as u64, object.epoch)
-                == (name.first, name.end - name.first, name.epoch);
-        if !is_named_right || object.time_steps_ms.len() != count {
+        let matches_folder = object.log == log.name
+            && object.cluster[..] == log.cluster.as_bytes()[..]
+            && object.log_id == log.id;
+        let matches_name = object.first == name.first
+            && count as u64 == name.end - name.first
+            && object.epoch == name.epoch;
+        if !matches_folder || !matches_name || object.time_steps_ms.len() != count {
             return Err(corrupt("its header does not match its name and folder"));
         }
-        let size: u64 = object.lengths.iter().copied().map(u64::from).sum();
-        let size = usize::try_from(size).ok().filter(|size| *size <= OBJECT_BYTES_MAX);
-        let size = size.ok_or_else(|| corrupt("its records exceed the size limit"))?;
+
+        let total_length: u64 = object.lengths.iter().copied().map(u64::from).sum();
+        let size = match usize::try_from(total_length) {
+            Ok(size) if size <= OBJECT_BYTES_MAX => size,
+            _ => return Err(corrupt("its records exceed the size limit")),
+        };
         if Codec::try_from(object.codec).map_err(corrupt)? == Codec::Lz4 {
             let mut payloads = vec![0; size];
             let found = lz4_flex::block::decompress_into(&object.payloads, &mut payloads);

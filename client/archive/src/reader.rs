@@ -94,6 +94,8 @@ impl Reader {
         stream::try_unfold(reader, next).boxed()
     }
 
+    /// Returns the next batch of records, or `None` at the end of the range. Takes the next object once the current one
+    /// is used up, and plans more objects once none is left.
     async fn next(&mut self) -> Result<Option<Vec<Record>>, Error> {
         loop {
             let batch: Vec<_> = self.records.by_ref().take(BATCH_RECORDS_MAX).collect();
@@ -159,6 +161,7 @@ impl Reader {
         let mut known_end = u64::MAX;
         let mut branch = None;
         for depth in 0.. {
+            // Look for the origins only once the log's own folder has turned out to lack the record.
             if depth > 0
                 && let Some(find_origins) = self.origins.take()
             {
@@ -181,18 +184,20 @@ impl Reader {
                 None => listing.insert(Listing::open(&self.archive, &origin.log).await?),
             };
             branch = origin.branch.or(branch);
+            // If objects are left out, others that overlap them are needed, which a partial listing may omit.
             if branch.is_some() || !self.unusable.is_empty() {
                 listing.complete().await?;
             }
-            let (index, end) = listing.window(from.min(origin.end - 1)).await?;
+            let last_shared = origin.end - 1;
+            let (index, window_end) = listing.window(from.min(last_shared)).await?;
             let mut index = index.resolve(branch);
             for (object, _) in &self.unusable {
                 index.exclude(object);
             }
 
             all.inherit(&index, origin.end);
-            if end < origin.end {
-                known_end = known_end.min(end);
+            if window_end < origin.end {
+                known_end = known_end.min(window_end);
             }
             if all.next_record(from) == Some(from) {
                 break;
@@ -201,6 +206,7 @@ impl Reader {
         Ok((all, known_end))
     }
 
+    /// Starts to fetch the next planned objects, until `FETCHES_MAX` fetches are in flight.
     fn fetch_ahead(&mut self) {
         for part in self.parts.by_ref().take(FETCHES_MAX - self.fetches.len()) {
             let archive = self.archive.clone();

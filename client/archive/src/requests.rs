@@ -36,7 +36,7 @@ pub(crate) struct Requests {
     /// None unless requests are repeated for [`PATIENCE`].
     on_wait: Option<OnWait>,
     /// Whether the marker was found. Until then, an unreachable bucket is treated as a configuration error.
-    has_begun: AtomicBool,
+    has_found_marker: AtomicBool,
     /// The current outage of each kind of request. They are tracked separately, because a full bucket still serves
     /// reads.
     outages: Mutex<[Option<Outage>; 4]>,
@@ -63,7 +63,7 @@ impl Requests {
             url,
             listed: AtomicUsize::new(0),
             on_wait,
-            has_begun: AtomicBool::new(false),
+            has_found_marker: AtomicBool::new(false),
             outages: Mutex::default(),
         }
     }
@@ -79,16 +79,19 @@ impl Requests {
 
     /// Returns the marker. A command that has found it once waits for it to come back.
     pub(crate) async fn marker(&self) -> Result<Option<Bytes>, Error> {
+        let is_patient = self.on_wait.is_some();
         let get = || async {
             match self.bucket.get(MARKER, OBJECT_BYTES_MAX).await? {
-                None if self.on_wait.is_some() && self.has_begun.load(Ordering::Relaxed) => {
+                None if is_patient && self.has_found_marker.load(Ordering::Relaxed) => {
                     Err(unmounted())
                 }
                 found => Ok(found),
             }
         };
         let found = self.repeat(Kind::Marker, "read its marker", get).await?;
-        self.has_begun.fetch_or(found.is_some(), Ordering::Relaxed);
+        if found.is_some() {
+            self.has_found_marker.store(true, Ordering::Relaxed);
+        }
         Ok(found)
     }
 
@@ -130,6 +133,8 @@ impl Requests {
         Ok(())
     }
 
+    /// Sends a request, and retries it for a limited time while the bucket is busy or unreachable. In an error, `what`
+    /// follows "cannot".
     async fn repeat<T, F: Future<Output = Result<T, BucketError>>>(
         &self,
         kind: Kind,
@@ -156,7 +161,7 @@ impl Requests {
 
             // A request to a remote bucket is always retried briefly. A longer wait needs a sign that the URL is right.
             let is_brief = self.bucket.is_remote() && began.elapsed() < BRIEF_PATIENCE;
-            let is_url_right = has_responded || self.has_begun.load(Ordering::Relaxed);
+            let is_url_right = has_responded || self.has_found_marker.load(Ordering::Relaxed);
             let should_retry = is_brief || (is_url_right && self.keeps_waiting(kind, &error));
             if !should_retry {
                 return Err(error);
@@ -165,6 +170,7 @@ impl Requests {
         }
     }
 
+    /// Awaits one request, with a timeout if the bucket is local. A remote bucket has its own timeouts.
     async fn attempt<T>(
         &self,
         kind: Kind,
@@ -175,7 +181,7 @@ impl Requests {
         }
         let deadline = match kind {
             Kind::List => PAGE_TIMEOUT,
-            _ => OBJECT_TIMEOUT,
+            Kind::Marker | Kind::Get | Kind::Put => OBJECT_TIMEOUT,
         };
         let timed_out = |_| Err(BucketError::Unavailable(format!("timed out after {deadline:?}")));
         timeout(deadline, request).await.unwrap_or_else(timed_out)

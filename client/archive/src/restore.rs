@@ -64,6 +64,7 @@ impl Restore {
         let first = plan.positions().start;
         let mut is_new = false;
         for _ in 0..TRIES_MAX {
+            // Each change of the log is followed by another read, which shows whether it has succeeded.
             let Some(known) = catalog.log(log.name()).await? else {
                 is_new = log.create_for_restore(first, plan.state(), &plan.origin, saved).await?;
                 continue;
@@ -100,6 +101,7 @@ impl Restore {
         stop: impl Future,
     ) -> Result<bool, Error> {
         let mut stop = pin!(stop);
+        // `tries` counts the steps since the copied records last reached further.
         let mut furthest = 0;
         let mut tries = 0;
         while tries < TRIES_MAX {
@@ -108,7 +110,7 @@ impl Restore {
                 self.check_complete().await?;
                 return Ok(true);
             };
-            let Some((last, count)) = self.close_last(&known).await? else {
+            let Some((last, count)) = self.close_last_ledger(&known).await? else {
                 tries += 1;
                 continue;
             };
@@ -125,7 +127,7 @@ impl Restore {
             report(self.plan.records_before(end));
 
             let Some(range) = self.plan.next_range(end) else {
-                if self.end(&known, &last, end, None).await? {
+                if self.commit_end(&known, &last, end, None).await? {
                     return Ok(true);
                 }
                 continue;
@@ -163,21 +165,25 @@ impl Restore {
     pub async fn unlock(&mut self) -> Result<(), Error> {
         let mut confirmed = 0;
         if let Some(writer) = self.writer.take() {
-            // If the close fails, `close_last` recovers the ledger below.
+            // If the close fails, `close_last_ledger` recovers the ledger below.
             let _ = timeout(CLOSE_TIMEOUT / 2, writer.close()).await;
             confirmed = writer.confirmed_end();
         }
         for _ in 0..TRIES_MAX {
             let known = self.read_log().await?;
             let Some(state) = known.value.restoring else { return Ok(()) };
-            let state = Some(Restoring { is_locked: false, ..state });
-            let is_unlocked = match timeout(CLOSE_TIMEOUT, self.close_last(&known)).await {
+            let unlocked = Some(Restoring { is_locked: false, ..state });
+            let is_unlocked = match timeout(CLOSE_TIMEOUT, self.close_last_ledger(&known)).await {
                 Ok(Ok(Some((last, count)))) => {
                     let end = known.value.copied_end(count);
-                    self.plan.reaches(end) && self.end(&known, &last, end, state).await?
+                    self.plan.reaches(end) && self.commit_end(&known, &last, end, unlocked).await?
                 }
+                // The log has changed, so read it again.
                 Ok(Ok(None)) => false,
-                _ => self.unlock_without_bookies(known, confirmed, state).await?,
+                // Closing the last ledger has failed or timed out.
+                Ok(Err(_)) | Err(_) => {
+                    self.unlock_without_bookies(known, confirmed, unlocked).await?
+                }
             };
             if is_unlocked {
                 return Ok(());
@@ -212,7 +218,7 @@ impl Restore {
 
     /// Ends the restore after the records before `end`. If `restoring` is set, the restore is only interrupted, and can
     /// be continued. Returns false if the log must be read again.
-    async fn end(
+    async fn commit_end(
         &self,
         known: &VersionedLog,
         last: &VersionedLedger,
@@ -230,6 +236,7 @@ impl Restore {
             self.continue_at(known, log, last, position).await?
         };
 
+        // The next writer leaves a gap only if `restored` stays set.
         change.log = change.log.map(|log| match ending {
             Ending::Gap => LogMetadata { restoring, ..log },
             Ending::NoGap => LogMetadata { restoring, restored: None, ..log },
@@ -269,7 +276,7 @@ impl Restore {
 
     /// Recovers the last ledger unless it is closed, and returns it with the number of its records. Returns `None` if
     /// the log has changed.
-    async fn close_last(
+    async fn close_last_ledger(
         &self,
         known: &VersionedLog,
     ) -> Result<Option<(VersionedLedger, u64)>, Error> {
@@ -278,6 +285,7 @@ impl Restore {
         let mut last = catalog.existing_ledger(ledger).await?;
         if last.as_ref().is_some_and(|last| last.value.entry_count().is_none()) {
             match self.client.recover_ledger(ledger).await {
+                // A missing ledger is handled below.
                 Ok(_) | Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -356,7 +364,8 @@ async fn copy(
 ) -> Result<(), Error> {
     // The writer starts at another position if an admin has forced the end of the previous segment, which leaves a gap.
     // In that case, copy nothing: the next step of the restore removes the gap.
-    if writer.flush().await? == range.start {
+    let writer_position = writer.flush().await?;
+    if writer_position == range.start {
         let mut batches = plan.source.read(archive, range);
         while let Some(batch) = batches.try_next().await? {
             let end = batch.last().map(|last| last.position + 1);

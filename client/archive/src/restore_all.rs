@@ -204,6 +204,7 @@ impl<'a> RestoreAll<'a> {
         while let Some((name, restore)) = begun.next().await {
             match restore {
                 Ok(Some(restore)) => restores.push(restore),
+                // A complete log has got the name since the plan was made.
                 Ok(None) => {
                     self.outcomes.insert(name, Outcome::Present(None));
                 }
@@ -259,9 +260,10 @@ impl<'a> RestoreAll<'a> {
     /// two belong together. The backup's ACLs must not be installed in that case.
     fn may_have_wrong_backup(&self) -> bool {
         let fits = |outcome: &Outcome| match outcome {
+            // The log has both settings in the backup and records in the archive.
             Outcome::Planned(summary) => summary.has_settings && summary.time.is_some(),
             Outcome::Present(_) => true,
-            _ => false,
+            Outcome::Restored(_) | Outcome::Deleted | Outcome::Failed(_) => false,
         };
         self.has_failures() && !self.outcomes.values().any(fits)
     }

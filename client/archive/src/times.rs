@@ -27,7 +27,8 @@ impl Lineage {
             match source.read(archive, position..position + 1).try_next().await {
                 Ok(Some(records)) => return Ok(records.first().map(|record| record.time)),
                 Err(error) if error.is_retryable() => return Err(error),
-                _ => {}
+                // This log has no usable record at the position, but a later one of the chain may.
+                Ok(None) | Err(_) => {}
             }
         }
         Ok(None)

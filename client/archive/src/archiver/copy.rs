@@ -121,6 +121,8 @@ impl LogCopy<'_> {
         Err(Error::CursorMoved(archive_cursor(self.archive)))
     }
 
+    /// Makes one attempt to copy the records from the cursor to the end of the log. Fails with a conflict if the cursor
+    /// changes meanwhile.
     async fn try_copy(&self) -> Result<Ending, Error> {
         let log = self.archiver.client.log(self.name);
         let reader = log.reader();
@@ -149,6 +151,7 @@ impl LogCopy<'_> {
         let identity = log.identity(known.value.id)?;
         self.check_archive(&identity, &mut progress).await?;
         let header = Header { log: identity, origin: log.origin(known.value.id).await? };
+        // After a restore from a backup alone, a recovery may still replace the last segment, so that is not copied.
         let is_provisional = match known.value.restored {
             Some(RestoreCause::Unknown) => {
                 self.archiver.client.catalog().history().await?.is_provisional(&known.value)
@@ -189,6 +192,7 @@ impl LogCopy<'_> {
         Ok(Ending::Finished)
     }
 
+    /// Awaits a read from the bookies. Returns `None` if it takes longer than `patience`.
     async fn unless_stalled<T>(&self, read: impl Future<Output = T>) -> Option<T> {
         match self.patience {
             Some(patience) => timeout(patience, read).await.ok(),
@@ -211,6 +215,7 @@ impl LogCopy<'_> {
         let found = client.catalog().cursor(log.value.id, &cursor).await?;
         let (version, position) = found.unzip();
         let written = self.archiver.written.lock().get(self.name).copied();
+        // Unless this process has written this version of the cursor, assume that objects may lie beyond it.
         let has_later = match written {
             Some(written) if Some(written.version) == version => written.has_later,
             _ => true,
@@ -234,7 +239,8 @@ impl LogCopy<'_> {
     /// Moves the cursor back if it is beyond the log's last object. That happens if the archive was rolled back, or is
     /// a copy of another archive. The folder is listed only if this process has not written the cursor.
     async fn check_archive(&self, log: &LogIdentity, progress: &mut Progress) -> Result<(), Error> {
-        if self.archiver.written.lock().get(self.name).map(|it| it.version) == progress.version {
+        let written_version = self.archiver.written.lock().get(self.name).map(|it| it.version);
+        if written_version == progress.version {
             return Ok(());
         }
         let listing = Listing::open(&self.archiver.archive, log).await?;
@@ -293,6 +299,7 @@ impl LogCopy<'_> {
             {
                 break StreamState::Stalled;
             }
+            // Leave a record in the stream if it belongs in the next object.
             if matches!(records.as_mut().peek().await, Some(Ok(next)) if !object.accepts(next)) {
                 break StreamState::Continues;
             }
@@ -315,6 +322,7 @@ impl LogCopy<'_> {
         Ok(Filled { object: Some(Encoded { name, bytes, payload_bytes }), stream })
     }
 
+    /// Stores the object, if there is one, and then moves the cursor to its end.
     async fn store(
         &self,
         log: &LogIdentity,
@@ -354,6 +362,7 @@ impl LogCopy<'_> {
         Ok(())
     }
 
+    /// Sets the cursor on the condition of its version, and remembers that this process has written it.
     async fn move_cursor(&self, progress: &mut Progress, position: u64) -> Result<(), Error> {
         let catalog = self.archiver.client.catalog();
         let cursor = archive_cursor(self.archive);

@@ -56,7 +56,7 @@ impl Probes {
         let finish = async |(name, mut probe): (String, Probe)| {
             let outcome = match probe.task.join_next().await {
                 Some(Ok(read)) => read.map(|()| Probed::Succeeded),
-                _ => Err(Error::RuntimeEnded { begun: true }),
+                Some(Err(_)) | None => Err(Error::RuntimeEnded { begun: true }),
             };
             (name, outcome)
         };

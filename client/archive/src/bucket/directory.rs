@@ -31,6 +31,7 @@ impl Bucket for Directory {
     async fn put(&self, path: &str, bytes: Bytes) -> Result<(), BucketError> {
         self.run(path, move |root, path| {
             let mut folder = root.to_owned();
+            // Create each folder below the root, but never the root itself, which may only be unmounted.
             for part in path.parent().into_iter().flatten() {
                 folder.push(part);
                 create_folder(&folder)?;
@@ -70,8 +71,8 @@ impl Bucket for Directory {
             let path = root.join(folder);
             let is_logs_folder = folder == Path::new(LOGS);
             let is_name_folder = folder.parent() == Some(Path::new(LOGS));
-            // A dangling link here hides all logs, or those with one name. One level down, an error would stop the
-            // reads of the name's other logs, so the link is listed as a file.
+            // If `logs` or `logs/<name>` is a dangling link, fail: an empty listing would hide its logs. A dangling
+            // `logs/<name>/<id>` is listed as a file instead, so that the name's other logs stay readable.
             if (is_logs_folder || is_name_folder) && path.is_symlink() && !path.try_exists()? {
                 let why = "it is a symbolic link without a target: mount that, or remove the link to give \
                            its records up";
@@ -91,6 +92,7 @@ fn page(
     limit: usize,
     is_folder: impl Fn(&Path) -> bool,
 ) -> io::Result<Vec<Entry>> {
+    // The heap keeps the `limit` lowest keys: `pop` removes the highest one.
     let mut first = BinaryHeap::new();
     for entry in unless_missing(fs::read_dir(folder))?.into_iter().flatten() {
         let entry = entry?;
@@ -111,7 +113,8 @@ fn page(
             first.pop();
         }
     }
-    let entry = |(key, name): (String, OsString)| match key.strip_suffix('/') {
+
+    let to_entry = |(key, name): (String, OsString)| match key.strip_suffix('/') {
         Some(name) => Ok(Entry { name: name.to_owned(), bytes: None }),
         None => {
             // An object that was deleted since the listing gets the size 0. A later read reports that it is missing.
@@ -119,7 +122,7 @@ fn page(
             Ok(Entry { name: key, bytes: Some(size) })
         }
     };
-    first.into_sorted_vec().into_iter().map(entry).collect()
+    first.into_sorted_vec().into_iter().map(to_entry).collect()
 }
 
 impl Directory {

@@ -110,9 +110,11 @@ impl HttpService for Service {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (head, body) = request.into_parts();
         let rest = body.collect().await?.to_bytes();
-        let token = head.headers.get("x-amz-security-token").cloned();
-        let [is_listing, has_offset] = ["list-type=", "start-after="]
-            .map(|name| head.uri.query().is_some_and(|query| query.contains(name)));
+        let session_token = head.headers.get("x-amz-security-token").cloned();
+        let query = head.uri.query().unwrap_or_default();
+        let is_listing = query.contains("list-type=");
+        let has_offset = query.contains("start-after=");
+
         let extra_seconds = rest.len().min(BUFFERED_BYTES_MAX) / BUFFERED_RATE;
         let limit = if is_listing { LISTING_TIMEOUT } else { STALL_TIMEOUT };
         let limit = limit + Duration::from_secs(extra_seconds as u64);
@@ -124,22 +126,25 @@ impl HttpService for Service {
             let deadline = *moved_at.lock() + limit;
             match timeout_at(deadline, &mut response).await {
                 Ok(response) => break response.map_err(failure)?.into_parts(),
+                // The upload has made progress meanwhile, which extends the deadline.
                 Err(_) if *moved_at.lock() + limit > deadline => {}
                 Err(_) => return Err(stalled(limit)),
             }
         };
         let body = download(body).await?;
+
         // Check that a listing is one: `object_store` would parse any other XML or HTML page as an empty listing.
         let has = |text: &str| body.windows(text.len()).any(|it| it == text.as_bytes());
-        if !head.status.is_success() || is_listing && !has("<ListBucketResult") {
-            let token = token.as_ref().and_then(|token| token.to_str().ok());
+        let is_false_listing = is_listing && !has("<ListBucketResult");
+        if !head.status.is_success() || is_false_listing {
+            let token = session_token.as_ref().and_then(|token| token.to_str().ok());
             return Err(failure(Rejection::new(head.status.as_u16(), &body, token)));
         }
         // Without a token, a listing can continue only after its last key, and only if the server supports that.
         let has_token = has("<NextContinuationToken>") && !has("<NextContinuationToken></");
-        let continues = has_token
-            || (has("<Contents>") || has("<CommonPrefixes>"))
-                && (!has_offset || has("<StartAfter>"));
+        let has_last_key = has("<Contents>") || has("<CommonPrefixes>");
+        let ignores_offset = has_offset && !has("<StartAfter>");
+        let continues = has_token || (has_last_key && !ignores_offset);
         if is_listing && has("<IsTruncated>true") && !continues {
             return Err(failure(Rejection::cut_short()));
         }
@@ -156,11 +161,12 @@ where
 {
     let size = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     let mut bytes = Vec::with_capacity(size.min(OBJECT_BYTES_MAX));
-    while bytes.len() <= OBJECT_BYTES_MAX
-        && let Some(frame) =
-            timeout(STALL_TIMEOUT, body.frame()).await.map_err(|_| stalled(STALL_TIMEOUT))?
-    {
-        bytes.extend_from_slice(&frame.map_err(failure)?.into_data().unwrap_or_default());
+    while bytes.len() <= OBJECT_BYTES_MAX {
+        let received = timeout(STALL_TIMEOUT, body.frame()).await;
+        let Some(frame) = received.map_err(|_| stalled(STALL_TIMEOUT))? else { break };
+        if let Ok(data) = frame.map_err(failure)?.into_data() {
+            bytes.extend_from_slice(&data);
+        }
     }
     Ok(bytes)
 }

@@ -28,6 +28,7 @@ pub(super) struct Rejection {
 }
 
 impl Rejection {
+    /// Extracts the code and the message from an XML response, and redacts the session token in them.
     pub(super) fn new(status: u16, body: &[u8], token: Option<&str>) -> Self {
         let body = String::from_utf8_lossy(body);
         let element = |name: &str| {
@@ -66,6 +67,7 @@ impl Rejection {
         let message = self.message.to_lowercase();
         let says = |words: &[&str]| words.iter().any(|it| message.contains(it));
         let advice = match (self.status, self.code.as_str()) {
+            // The response has no error code of S3.
             (200..=299 | 404, "") => {
                 return BucketError::Unavailable(format!(
                     "the response is not one of S3 ({self}); check AWS_ENDPOINT_URL"

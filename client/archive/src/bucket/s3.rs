@@ -39,24 +39,27 @@ pub(super) struct S3 {
 }
 
 impl S3 {
-    /// Fails with the reason if the variables cannot work.
+    /// Configures a bucket from environment variables. Fails with the reason if they cannot work.
     pub(super) fn new(
         bucket: &str,
         prefix: &str,
         variables: &BTreeMap<String, String>,
     ) -> Result<Self, String> {
         let get = |name: &str| variables.get(name).map(|it| it.trim()).filter(|it| !it.is_empty());
-        let is_on =
-            |name| get(name).is_some_and(|it| ["1", "true", "yes"].contains(&&*it.to_lowercase()));
-        if !CREDENTIALS.iter().any(|names| names.iter().all(|it| get(it).is_some()))
-            && !is_on(INSTANCE_VARIABLE)
-        {
+        let is_on = |name| {
+            get(name).is_some_and(|it| matches!(it.to_lowercase().as_str(), "1" | "true" | "yes"))
+        };
+        let has_credentials =
+            CREDENTIALS.iter().any(|names| names.iter().all(|name| get(name).is_some()));
+        if !has_credentials && !is_on(INSTANCE_VARIABLE) {
             return Err(format!(
                 "no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or {INSTANCE_VARIABLE}=1 to use \
                  the role of this EC2 instance"
             ));
         }
         check_label("the bucket's name", bucket)?;
+
+        // Pass on each variable that `object_store` knows.
         let allows_http = is_on("AWS_ALLOW_HTTP");
         let mut builder = AmazonS3Builder::new();
         let mut options = ClientOptions::new();
@@ -69,6 +72,7 @@ impl S3 {
                 }
             }
         }
+
         let bundle = get("AWS_CA_BUNDLE");
         let https = Https::new(bundle)
             .map_err(|error| format!("AWS_CA_BUNDLE={}: {error}", bundle.unwrap_or_default()))?;
@@ -167,6 +171,7 @@ impl Bucket for S3 {
                 entries.dedup();
                 return Ok(entries);
             }
+            // A server that repeats its token would never end the listing.
             if page_token == options.page_token {
                 break;
             }

@@ -66,8 +66,9 @@ impl RestorePlan {
         let hole_end = loop {
             let Plan { end, obstacle, .. } = index.plan(next..before);
             ranges.push(next..end);
+            let has_records = next < end;
             match obstacle {
-                Some(Error::Lost { to, .. }) if next < end => {
+                Some(Error::Lost { to, .. }) if has_records => {
                     let continues_after_gap = to < before && is_gap(&(end..to));
                     if !continues_after_gap {
                         break Some(to);

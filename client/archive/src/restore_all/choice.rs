@@ -35,6 +35,7 @@ impl Candidates<'_> {
             None => self.lineage.newest(&all),
         };
         if id.is_none() {
+            // Leave out the logs that were deleted before the backup. If none remains, take the backup's log, if any.
             newest.retain(|log| Some(*log) == saved || !self.precedes_backup(log));
             if newest.is_empty() {
                 return Ok(saved.cloned());
@@ -48,6 +49,7 @@ impl Candidates<'_> {
                 ids.join(", ")
             )));
         };
+        // The log has ended in another cluster before the backup, so the backup does not tell whether it was deleted.
         if id.is_none()
             && let Some(backup) = self.backup
             && backup.cluster != log.cluster
@@ -94,14 +96,19 @@ impl Candidates<'_> {
         let settings = self.settings_of(log);
         let index = lineage.index(log, branch);
         let end = index.positions().end.min(before.unwrap_or(u64::MAX));
+        // Begin where the backup or the folder begins, but after the last hole.
         let wanted_first = match settings {
             Some((saved, shared_end)) => saved.metadata.first().min(shared_end),
             None => lineage.outline(log).index.positions().start,
         };
         let first = wanted_first.max(index.after_last_hole(end).unwrap_or(0));
         let mut plan = match index.next_record(first).filter(|first| *first < end) {
-            Some(first) => RestorePlan::new(lineage, log, branch, (Some(first), before))?,
+            Some(first_record) => {
+                RestorePlan::new(lineage, log, branch, (Some(first_record), before))?
+            }
+            // The archive has no record of the log at all.
             None if index.is_empty() => RestorePlan::empty(lineage, log, branch, first),
+            // No archived record is in `first..end`, so the log begins after those that the archive has.
             None => RestorePlan::empty(lineage, log, branch, end),
         };
 
@@ -117,9 +124,11 @@ impl Candidates<'_> {
         for position in saved.cursors.values_mut() {
             *position = shared_end.min(*position);
         }
-        let end = plan.positions().end;
-        if saved.metadata.sealed && end <= saved.end().min(shared_end) {
-            plan.ending = Ending::Seal { has_gap: end < saved.end() };
+
+        // Seal the log again, unless it has records that the sealed log did not have.
+        let restored_end = plan.positions().end;
+        if saved.metadata.sealed && restored_end <= saved.end().min(shared_end) {
+            plan.ending = Ending::Seal { has_gap: restored_end < saved.end() };
         }
         Ok((plan, Some(saved)))
     }
