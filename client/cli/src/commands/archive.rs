@@ -129,8 +129,10 @@ impl ArchiveCommand {
                 if created {
                     warn_of_existing_logs(&archive).await;
                 }
-                let others = std::fs::read_dir(archive.to_string().trim_start_matches("file://"));
-                if created && others.is_ok_and(|entries| entries.count() > 2) {
+                // An archive has at most two entries of its own: the marker and the folder of the logs.
+                let directory =
+                    std::fs::read_dir(archive.to_string().trim_start_matches("file://"));
+                if created && directory.is_ok_and(|entries| entries.count() > 2) {
                     note(
                         "warning: the directory has other files: give the archive one of its own, on another disk than the daemons'",
                     );
@@ -182,6 +184,7 @@ impl ArchiveOption {
     /// Returns an archive that does not wait for a failing bucket to recover.
     pub(crate) fn open_without_patience(&self) -> Result<Option<Archive>, CommandError> {
         let archive = match self.archive.as_deref() {
+            // An empty option turns the archive off, even if the variable is set.
             Some("") => Ok(None),
             Some(url) => Archive::open(url).map(Some),
             None => Archive::from_env(),
@@ -196,12 +199,12 @@ impl HistoryArgs {
     }
 
     /// Returns the logs that have had a name, and the chosen log: the one with the given id, or else the one that
-    /// descends from all others. Unless `needs_all` is set, only the beginning of each folder is listed.
+    /// descends from all others. Without `needs_full_listing`, only the beginning of each folder is listed.
     async fn choose(
         &self,
         archive: &Archive,
         name: &str,
-        needs_all: bool,
+        needs_full_listing: bool,
     ) -> Result<(Lineage, LogIdentity), CommandError> {
         let Contents { logs: all, unreadable, .. } = find(archive, Some(name)).await?;
         for (_, why) in &unreadable {
@@ -210,7 +213,7 @@ impl HistoryArgs {
 
         let has_given_id = |log: &&LogIdentity| self.id.as_ref().is_none_or(|id| has_id(log, id));
         let mut chosen = Vec::from_iter(all.iter().filter(has_given_id).cloned());
-        let lineage = if needs_all {
+        let lineage = if needs_full_listing {
             let progress = Progress::spinner("listing");
             while_listing(archive, &progress, Lineage::read(archive, &all)).await?
         } else {

@@ -154,6 +154,7 @@ impl Check<'_> {
         Ok(())
     }
 
+    /// Fetches and decodes one object, and returns its problem if it has one. Fails only with a retryable error.
     async fn verify(
         &self,
         log: &LogIdentity,
@@ -215,6 +216,7 @@ impl Problem {
         Self { log: path, id: String::new(), kind: "unreadable", from: 0, to: 0, message }
     }
 
+    /// Returns the problems that the names in a folder show, without fetching any object.
     fn of_listing(outline: &Outline) -> Vec<Self> {
         let log = &outline.index.log;
         let mut problems = Vec::new();

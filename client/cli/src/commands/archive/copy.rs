@@ -135,6 +135,7 @@ impl CopyArgs {
     }
 }
 
+/// Warns of each pattern that looks like a glob, because only a trailing `*` is a wildcard.
 pub(crate) fn warn_of_wildcards(patterns: &[Pattern]) {
     for pattern in patterns.iter().map(ToString::to_string) {
         if pattern.strip_suffix('*').unwrap_or(&pattern).contains(['*', '?', '[']) {
@@ -159,6 +160,7 @@ async fn check_cluster(config: &Config, known: Option<Uuid>) -> Result<(), Comma
     }
 }
 
+/// Runs a single pass, and prints its result. Fails if any log has failed, or if no log matches at all.
 async fn run_once(archiver: &Archiver, output: &Output) -> Result<(), CommandError> {
     let view = Mutex::new(PassView::default());
     let progress = Progress::bar("copying logs");
@@ -217,7 +219,7 @@ pub(crate) async fn run_passes(
     interval: Duration,
     may_retry: impl AsyncFn() -> Result<(), CommandError>,
 ) -> CommandError {
-    describe();
+    describe_metrics();
     let state =
         Mutex::new(PassState { complete_pass_began: Instant::now(), logs: 0, failed_logs: 0 });
     let publish = async {
@@ -238,7 +240,7 @@ pub(crate) async fn run_passes(
         let mut unconfirmed = BTreeSet::new();
         loop {
             let began = Instant::now();
-            let pause = match archiver.pass(Some(began + interval), &count).await {
+            let pause = match archiver.pass(Some(began + interval), &record_event).await {
                 Ok(pass) => {
                     for (log, error) in &pass.failed {
                         tracing::warn!(log, %error, "cannot archive a log, retrying later");
@@ -281,7 +283,8 @@ pub(crate) async fn run_passes(
     }
 }
 
-fn count(event: Copied<'_>) {
+/// Adds an event of a pass to the metrics, and logs skipped positions.
+fn record_event(event: Copied<'_>) {
     match event {
         Copied::Logs { .. } => {}
         Copied::Object { records, bytes } => {
@@ -297,7 +300,7 @@ fn count(event: Copied<'_>) {
     }
 }
 
-fn describe() {
+fn describe_metrics() {
     describe_gauge!(
         "inkfast_archiver_pass_age_seconds",
         "Time since the start of the last pass that has reached the end of all logs except failed ones, or of the process"
@@ -314,7 +317,9 @@ fn describe() {
         "inkfast_archiver_skipped_positions_total",
         "Positions that a log no longer had when the archiver reached them"
     );
-    count(Copied::Object { records: 0, bytes: 0 });
+
+    // Export the counters before their first event.
+    record_event(Copied::Object { records: 0, bytes: 0 });
     counter!("inkfast_archiver_skipped_positions_total").increment(0);
 }
 

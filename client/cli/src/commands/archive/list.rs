@@ -60,11 +60,11 @@ impl ListArgs {
             let contents = find(archive, self.name.as_deref()).await?;
             let mut views = Vec::new();
             let mut failed = contents.unreadable;
-            let names = contents.logs.chunk_by(|one, other| one.name == other.name);
+            let logs_by_name = contents.logs.chunk_by(|one, other| one.name == other.name);
             let list_name = async |logs: &[LogIdentity]| {
                 (logs[0].name.clone(), LogView::read(archive, logs).await)
             };
-            let mut listings = stream::iter(names).map(list_name).buffered(LOGS_MAX);
+            let mut listings = stream::iter(logs_by_name).map(list_name).buffered(LOGS_MAX);
             while let Some((name, listed)) = listings.next().await {
                 match listed {
                     Ok(listed) => views.extend(listed),
@@ -82,7 +82,8 @@ impl ListArgs {
             note(format_args!("warning: {what}: {error}"));
         }
         // A folder whose metadata cannot be decoded gets a warning, but does not fail the command.
-        match failed.iter().filter(|(_, error)| !matches!(error, Error::Metadata(_))).count() {
+        let fatal = failed.iter().filter(|(_, error)| !matches!(error, Error::Metadata(_)));
+        match fatal.count() {
             0 => Ok(()),
             count => Err(CommandError::Failed(format!("cannot list {}", counted(count, "folder")))),
         }
@@ -97,9 +98,9 @@ impl LogView {
             note(format_args!("warning: {warning}"));
         }
 
-        let filled =
+        let with_objects =
             BTreeSet::from_iter(logs.iter().filter(|log| lineage.has_objects(log)).cloned());
-        let newest = lineage.newest(&filled);
+        let newest = lineage.newest(&with_objects);
         let mut views = Vec::new();
         for log in logs {
             let Outline { index, objects, bytes, .. } = lineage.outline(log);

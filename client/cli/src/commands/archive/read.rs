@@ -40,8 +40,8 @@ impl ReadArgs {
         check_range(self.from, self.to)?;
         let archive = self.archive.open()?;
         let branch = self.history.branch();
-        let (lineage, log) =
-            self.history.choose(&archive, &self.name, self.period.is_given()).await?;
+        let needs_full_listing = self.period.is_given();
+        let (lineage, log) = self.history.choose(&archive, &self.name, needs_full_listing).await?;
         let (since, until) = self.period.positions(&archive, &lineage, &log, branch).await?;
         let from =
             self.from.or(since).unwrap_or_else(|| lineage.outline(&log).index.positions().start);

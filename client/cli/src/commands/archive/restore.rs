@@ -113,6 +113,8 @@ impl RestoreArgs {
         }
     }
 
+    /// Restores the archived log `source`. After a signal, or any error but a fence, tries to unlock the incomplete
+    /// log.
     async fn restore_one(&self, source: &str, config: Option<&Path>) -> Result<(), CommandError> {
         let options = self.replication.as_ref().map(ReplicationArgs::log_options).transpose()?;
         let archive = self.archive.open()?;
@@ -126,10 +128,10 @@ impl RestoreArgs {
         let log = client.log(name).with_options(options.unwrap_or_default());
         let mut signals = StopSignals::new()?;
         let Some(mut restore) = Restore::begin(&client, log, plan, None).await? else {
-            return Err(exists(&client, name).await?);
+            return Err(name_taken_error(&client, name).await?);
         };
-        let newest = warn_of_hole(&restore.plan, name, before);
-        match fill(&mut restore, &archive, &mut signals).await {
+        let last_hole_end = warn_of_hole(&restore.plan, name, before);
+        match run_until_signal(&mut restore, &archive, &mut signals).await {
             Ok(true) => {}
             Ok(false) => {
                 let advice = unlock(&mut restore).await;
@@ -160,7 +162,7 @@ impl RestoreArgs {
             gap: !self.no_gap,
             hole_end,
         })?;
-        check_end(next, hole_end.zip(newest), before)
+        check_end(next, hole_end.zip(last_hole_end), before)
     }
 
     /// Returns the plan, and the first position that is not to be restored.
@@ -170,7 +172,8 @@ impl RestoreArgs {
         source: &str,
         name: &str,
     ) -> Result<(RestorePlan, Option<u64>), CommandError> {
-        let (lineage, log) = self.history.choose(archive, source, true).await?;
+        let needs_full_listing = true;
+        let (lineage, log) = self.history.choose(archive, source, needs_full_listing).await?;
         let branch = self.history.branch();
         let (since, until) = self.period.positions(archive, &lineage, &log, branch).await?;
         let from = self.from.or(since);
@@ -191,7 +194,7 @@ impl RestoreArgs {
 }
 
 /// Returns the error for a name that a complete log has.
-async fn exists(client: &Client, name: &str) -> Result<CommandError, Error> {
+async fn name_taken_error(client: &Client, name: &str) -> Result<CommandError, Error> {
     let origin = match client.catalog().log(name).await? {
         Some(known) => client.log(name).origin(known.value.id).await?,
         None => None,
@@ -233,7 +236,7 @@ fn warn_of_hole(plan: &RestorePlan, name: &str, before: Option<u64>) -> Option<u
 
 /// Runs a restore, and returns whether it is complete. After a signal, the restore gets a short time to finish its
 /// current change of the log.
-async fn fill(
+async fn run_until_signal(
     restore: &mut Restore,
     archive: &Archive,
     signals: &mut StopSignals,
@@ -244,6 +247,7 @@ async fn fill(
     let (stop, stopped) = oneshot::channel::<()>();
     let abandon = async {
         signals.received().await;
+        // This resolves `stopped`, which asks the restore to stop.
         drop(stop);
         sleep(ABANDON_TIMEOUT).await;
     };

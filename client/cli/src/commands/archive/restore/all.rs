@@ -131,8 +131,8 @@ impl RestoreArgs {
     }
 
     fn selection(&self) -> Result<Selection, CommandError> {
-        let is_one = matches!(&self.names[..], [name] if !name.ends_with('*'));
-        if !is_one && (self.history.id.is_some() || self.before.is_some()) {
+        let names_one_log = matches!(&self.names[..], [name] if !name.ends_with('*'));
+        if !names_one_log && (self.history.id.is_some() || self.before.is_some()) {
             let why = "--id and --before apply to one log: pass its name, and no other";
             return Err(CommandError::Usage(why.to_owned()));
         }
@@ -285,7 +285,8 @@ impl fmt::Display for RecoveryView {
         if self.dry_run {
             return write!(f, "\nnothing was changed");
         }
-        if self.logs.iter().filter_map(|log| log.records.as_ref()).any(|it| !it.sealed) {
+        let mut restored = self.logs.iter().filter_map(|log| log.records.as_ref());
+        if restored.any(|log| !log.sealed) {
             write!(
                 f,
                 "\nlater records are lost: the next writer of each log leaves a gap, which reads report"
