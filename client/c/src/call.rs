@@ -71,7 +71,7 @@ impl Call {
         call
     }
 
-    /// Only the first result counts.
+    /// Stores the result unless the call has one already, and notifies the waiting threads and the queues.
     fn finish(&self, result: CallResult) {
         let mut state = lock(&self.state);
         state.result.get_or_insert(result);
@@ -102,6 +102,7 @@ impl Call {
         }
     }
 
+    /// Returns a numeric field of the result or of the error. `index` selects an item of a list, and is otherwise 0.
     pub(crate) fn number(&self, name: &str, index: u64) -> Option<u64> {
         match lock(&self.state).result.as_mut()? {
             Ok(fields) => {
@@ -117,6 +118,7 @@ impl Call {
         }
     }
 
+    /// Returns a field of the result that has bytes, or the error's `message`.
     pub(crate) fn bytes(&self, name: &str, index: u64) -> Option<Bytes> {
         match lock(&self.state).result.as_mut()? {
             Ok(fields) => match field(fields, name, index)? {

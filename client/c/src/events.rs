@@ -40,7 +40,7 @@ impl Subscriber for Broadcast {
 
     fn event(&self, event: &Event<'_>) {
         let Some(events) = process().events.get() else { return };
-        let level = (1..).zip(LEVELS).find(|(_, level)| level == event.metadata().level());
+        let numbered_level = (1..).zip(LEVELS).find(|(_, level)| level == event.metadata().level());
         let mut message = format!("{}:", event.metadata().target());
         event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
             // Writing to a string succeeds.
@@ -50,7 +50,7 @@ impl Subscriber for Broadcast {
             };
         });
         // There may be no reader.
-        let _ = events.send((level.map_or(WARN, |(number, _)| number), message));
+        let _ = events.send((numbered_level.map_or(WARN, |(number, _)| number), message));
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -66,9 +66,10 @@ impl Subscriber for Broadcast {
     fn exit(&self, _: &Id) {}
 }
 
+/// Opens a reader of the log messages up to a level. Its stream ends when the `subscription` in the result is freed.
 pub(crate) fn open(level: i32) -> Started {
     let level = u64::try_from(level).ok().filter(|level| (1..=LEVELS.len() as u64).contains(level));
-    let level = level.ok_or_else(|| Failure::invalid("the level must be 1, 2 or 3"))?;
+    let level_max = level.ok_or_else(|| Failure::invalid("the level must be 1, 2 or 3"))?;
     let receiver =
         process().events.get_or_init(|| broadcast::Sender::new(MESSAGES_MAX)).subscribe();
     without_fork(|| {
@@ -81,10 +82,10 @@ pub(crate) fn open(level: i32) -> Started {
     let subscription = Freed::default();
     let items =
         stream::unfold((receiver, subscription.clone()), move |(mut receiver, ended)| async move {
-            let (position, message) = loop {
+            let (level, message) = loop {
                 // A receiver that has used up its task's budget would seem to be empty.
                 match ended.unless(tokio::task::unconstrained(receiver.recv())).await? {
-                    Ok((found, _)) if found > level => {}
+                    Ok((level, _)) if level > level_max => {}
                     Ok(event) => break event,
                     Err(RecvError::Lagged(count)) => {
                         break (WARN, format!("{count} log messages were dropped"));
@@ -93,7 +94,8 @@ pub(crate) fn open(level: i32) -> Started {
                 }
             };
             let item = Item {
-                position: Some(position),
+                // The item of a message carries the level as its position.
+                position: Some(level),
                 epoch: None,
                 time_ms: None,
                 bytes: Some(Bytes::from(message)),

@@ -92,6 +92,7 @@ fn checked_length(pointer: *const u8, length: u64) -> Result<usize, Failure> {
         .ok_or_else(|| Failure::invalid("a pointer is NULL, or its length is out of range"))
 }
 
+/// Runs the body of an exported function, and turns a panic into an error. The first call installs the fork handlers.
 fn guarded<T>(function: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
     static FORK_HANDLER: Once = Once::new();
     FORK_HANDLER.call_once(|| {
@@ -183,10 +184,9 @@ extern "C" fn inkfast_result_bytes(
     size: u64,
 ) -> i64 {
     field(|| {
-        handles::get::<Call>(call)?
-            .bytes(name.text()?, index)
-            .map(|bytes| buffer.copy(size, &bytes))
-            .transpose()
+        let call = handles::get::<Call>(call)?;
+        let Some(bytes) = call.bytes(name.text()?, index) else { return Ok(None) };
+        Ok(Some(buffer.copy(size, &bytes)?))
     })
 }
 

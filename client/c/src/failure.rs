@@ -26,6 +26,7 @@ impl Failure {
         Error::Invalid(why.to_string()).into()
     }
 
+    /// Returns the error code, as `inkfast.h` defines it.
     pub(crate) fn code(&self) -> i32 {
         let code = |error: &Error| i32::try_from(error.code()).unwrap_or(i32::MAX);
         match self {
@@ -85,6 +86,7 @@ impl Failure {
     }
 }
 
+/// Returns the number of a kind in `inkfast.h`. A kind that the header lacks counts as `Invalid`.
 const fn kind(kind: ErrorKind) -> u64 {
     match kind {
         ErrorKind::Unavailable => 1,

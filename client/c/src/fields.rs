@@ -93,7 +93,8 @@ impl OptionSet {
 }
 
 impl Options {
-    /// Passes the options with a handle to `read`. Fails if that leaves any.
+    /// Passes a copy of the options to `read`, which removes those that it knows. Fails if any are left. The handle 0
+    /// stands for no options.
     pub(crate) fn read<T>(
         handle: u64,
         read: impl FnOnce(&mut Self) -> Result<T, Failure>,

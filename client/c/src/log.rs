@@ -55,6 +55,7 @@ fn system_time(unix_time: Duration) -> Result<SystemTime, Failure> {
 }
 
 pub(crate) async fn outcome(log: Log, epoch: u64, position: u64) -> CallResult {
+    // These are the numbers in `inkfast.h`.
     let outcome: u64 = match log.outcome(epoch, position).await? {
         Outcome::InLog => 1,
         Outcome::NotInLog => 2,

@@ -22,6 +22,7 @@ impl Metrics {
         }
     }
 
+    /// Returns the summaries in the text format of Prometheus, followed by the buckets of the histograms.
     pub(crate) fn render(&self) -> String {
         let mut text = self.summaries.handle().render();
         for line in self.histograms.handle().render().split_inclusive('\n') {

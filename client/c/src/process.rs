@@ -38,6 +38,7 @@ static GATE: AtomicBool = AtomicBool::new(false);
 /// Whether a `fork` waits for the gate. It goes first.
 static IS_FORKING: AtomicBool = AtomicBool::new(false);
 
+/// Returns the state of the current process, which is one `child` further for each fork.
 pub(crate) fn process() -> &'static Process {
     let first = FIRST_PROCESS.get_or_init(Process::default);
     (0..FORKS.load(Ordering::Relaxed))
@@ -53,7 +54,7 @@ pub(crate) fn without_fork<T>(function: impl FnOnce() -> T) -> T {
             GATE.store(false, Ordering::SeqCst);
         }
     }
-    wait_until(|| !IS_FORKING.load(Ordering::SeqCst) && !GATE.swap(true, Ordering::SeqCst));
+    wait_until(|| !IS_FORKING.load(Ordering::SeqCst) && try_take_gate());
     let _held = Held;
     function()
 }
@@ -64,6 +65,12 @@ pub(crate) async fn polled_without_fork<T>(work: impl Future<Output = T>) -> T {
     poll_fn(|context| without_fork(|| work.as_mut().poll(context))).await
 }
 
+/// Takes the gate if it is free, and returns whether it was.
+fn try_take_gate() -> bool {
+    !GATE.swap(true, Ordering::SeqCst)
+}
+
+/// Polls a condition until it holds, but gives up after `GATE_TIMEOUT`.
 fn wait_until(condition: impl Fn() -> bool) {
     let deadline = Instant::now() + GATE_TIMEOUT;
     while !condition() && Instant::now() < deadline {
@@ -75,7 +82,7 @@ pub(crate) extern "C" fn before_fork() {
     // This completes the initializations that the child's state is reached through.
     process();
     IS_FORKING.store(true, Ordering::SeqCst);
-    wait_until(|| !GATE.swap(true, Ordering::SeqCst));
+    wait_until(try_take_gate);
 }
 
 pub(crate) extern "C" fn after_fork() {

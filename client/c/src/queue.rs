@@ -43,6 +43,7 @@ impl Queue {
         self.signal.as_raw_fd()
     }
 
+    /// Adds a finished call, and makes the descriptor readable. A freed queue ignores the call.
     pub(crate) fn push(&self, call: u64) {
         if let Some(calls) = &mut *lock(&self.calls) {
             if calls.is_empty() {
@@ -62,7 +63,7 @@ impl Queue {
         let calls = calls.as_mut().ok_or(Failure::BadHandle)?;
         let Some(call) = calls.pop_front() else { return Ok(0) };
         if calls.is_empty() {
-            // It fails only if the caller has read the byte.
+            // Make the descriptor unreadable again. This fails only if the caller has read the byte itself.
             let _ = (&self.signal).read_exact(&mut [0]);
         }
         Ok(call)
@@ -82,6 +83,8 @@ pub(crate) fn wait_while<'a, T>(
             let waited = changed.wait_timeout_while(state, timeout, condition);
             waited.unwrap_or_else(PoisonError::into_inner).0
         }
-        Err(_) => changed.wait_while(state, condition).unwrap_or_else(PoisonError::into_inner),
+        Err(_negative) => {
+            changed.wait_while(state, condition).unwrap_or_else(PoisonError::into_inner)
+        }
     }
 }

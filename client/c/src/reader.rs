@@ -93,6 +93,7 @@ impl Item {
         HEADER_BYTES + self.bytes.as_ref().map_or(0, Bytes::len)
     }
 
+    /// Passes the item's header and bytes to `write`. An absent number or length is encoded as the maximum value.
     fn write(&self, write: &mut impl FnMut(&[u8])) {
         for number in [self.position, self.epoch, self.time_ms] {
             write(&number.unwrap_or(u64::MAX).to_le_bytes());
@@ -123,6 +124,7 @@ impl Reader {
     /// Returns the field of a result that has a new reader.
     pub(crate) fn field(source: Source, threads: Arc<Threads>) -> (&'static str, Value) {
         let source = match source {
+            // `ready` may poll the stream again after its end.
             Source::Stream(items) => Source::Stream(items.fuse().boxed()),
             consumer => consumer,
         };
@@ -138,6 +140,8 @@ impl Reader {
         ("reader", Value::Object(Arc::new(reader)))
     }
 
+    /// Waits for an item, and buffers it with those that follow at once. Returns the size of the buffer, which is 0 at
+    /// the end of the stream.
     async fn ready(&self) -> CallResult {
         let mut queued = self.queued.subscribe();
         let (mut source, mut next) = loop {
@@ -150,6 +154,7 @@ impl Reader {
             tokio::select! {
                 biased;
                 next = source.next() => break (source, next),
+                // Another call waits for the source: release it, and try again afterwards.
                 () = queued.wait_for(|count| *count > 0).map(drop) => {}
             }
         };
@@ -176,7 +181,7 @@ impl Reader {
 }
 
 impl Buffer {
-    /// Returns whether more items may follow now.
+    /// Adds an item or an error, and returns whether the buffer accepts more items.
     fn push(&mut self, item: Result<Item, Error>) -> bool {
         match item {
             Ok(item) => {
@@ -278,7 +283,7 @@ pub(crate) fn commit(consumer: u64, position: u64) -> Started {
         let number = reader.commits_begun.fetch_add(1, Ordering::SeqCst) + 1;
         async move {
             let mut source = reader.interrupt().await;
-            // The tasks of two calls can start in any order.
+            // The tasks of two calls can start in any order, so skip this commit if a later one has succeeded.
             if number > reader.last_commit.load(Ordering::SeqCst) {
                 source.consumer()?.commit_at(position).await?;
                 reader.last_commit.store(number, Ordering::SeqCst);

@@ -77,6 +77,7 @@ impl Drop for Threads {
     fn drop(&mut self) {
         let runtime = self.runtime.take();
         let client = self.client.take();
+        // The runtime moves into a task of its own, which shuts it down once the client is closed.
         self.handle.spawn(async move {
             if let Some(client) = client {
                 client.close().await;
@@ -111,6 +112,7 @@ impl ConnectOptions {
     }
 }
 
+/// Starts a runtime, and on it a call that connects a client.
 pub(crate) fn connect(options: u64) -> Started {
     let ConnectOptions { source, rack, archive, threads, has_metrics, limits } =
         Options::read(options, ConnectOptions::read)?;
@@ -126,6 +128,7 @@ pub(crate) fn connect(options: u64) -> Started {
         let budgets = config.budgets;
 
         let archive = match archive.as_deref() {
+            // An empty option turns the archive off, even if the variable is set.
             Some("") => None,
             Some(url) => Some(Archive::open(url)?),
             None => Archive::from_env()?,

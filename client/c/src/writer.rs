@@ -42,6 +42,7 @@ impl Object for Writer {
 
 impl Object for Reservation {}
 
+/// Starts a takeover or a campaign. The result of the call has the new writer.
 pub(crate) fn take_over(client: u64, log: &str, options: u64, is_campaign: bool) -> Started {
     let begin = Options::read(options, |options| read_takeover(options, is_campaign))?;
     on_client(client, |session| {
@@ -68,18 +69,19 @@ fn read_takeover(
     options: &mut Options,
     is_campaign: bool,
 ) -> Result<impl FnOnce(Log) -> BoxFuture<'static, Result<LogWriter, Error>> + use<>, Failure> {
-    let stored = log::read_options(options)?;
+    let log_options = log::read_options(options)?;
     let announcement = options.bytes("announce")?;
     let lease = options.duration("lease")?.map(|lease| lease.min(LEASE_MAX));
     if is_campaign && announcement.is_none() {
         return Err(Failure::invalid("a campaign needs the option `announce`"));
     }
+    // An option that does not apply is left unread, so that `Options::read` rejects it.
     let is_only_new = !is_campaign && options.flag("only_new")?;
     let after = if is_campaign || is_only_new { None } else { options.number("after")? };
 
     Ok(move |mut log: Log| {
-        if let Some(stored) = stored {
-            log = log.with_options(stored);
+        if let Some(log_options) = log_options {
+            log = log.with_options(log_options);
         }
         if is_campaign {
             let mut campaign = log.campaign(announcement.unwrap_or_default());
@@ -105,6 +107,7 @@ fn read_takeover(
     })
 }
 
+/// Appends a record without waiting, and returns its position. `reservation` is a finished call of `reserve`, or 0.
 pub(crate) fn append(writer: u64, reservation: u64, record: &[u8]) -> Result<u64, Failure> {
     let writer = handles::get::<Writer>(writer)?;
     if record.len() > PAYLOAD_BYTES_MAX {
@@ -113,13 +116,13 @@ pub(crate) fn append(writer: u64, reservation: u64, record: &[u8]) -> Result<u64
     let appended = match reservation {
         0 => writer.writer.try_append(Bytes::copy_from_slice(record)),
         call => writer
-            .reserved(&*handles::get(call)?, record.len())?
+            .take_reservation(&*handles::get(call)?, record.len())?
             .append(Bytes::copy_from_slice(record)),
     };
     match appended {
         Ok(append) => Ok(append.position()),
         Err(Error::BudgetFull) => Err(Error::BudgetFull.into()),
-        // Only the code reaches the caller.
+        // The texts can be empty, because only the error code reaches the caller.
         Err(_) => Err(Error::WriterEnded { writer: String::new(), why: String::new() }.into()),
     }
 }
@@ -220,7 +223,7 @@ impl Writer {
     }
 
     /// Takes the reservation out of a call.
-    fn reserved(
+    fn take_reservation(
         self: &Arc<Self>,
         call: &Call,
         length: usize,
