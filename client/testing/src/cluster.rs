@@ -217,11 +217,12 @@ impl Cluster {
         // The metastores last: a bookie that stops removes its registration.
         let bookies = self.bookies.into_iter().filter_map(|slot| slot.server);
         join_all(bookies.map(|server| server.stop(|server| server.stop().boxed()))).await;
-        // Together: the last ones would have no majority to finish anything with.
+        // Stop the members together. One at a time, the last ones would lack a majority to finish their work.
         let metastores = self.metastores.into_iter().filter_map(|slot| slot.server);
         join_all(metastores.map(|server| server.stop(MetastoreServer::stop))).await;
     }
 
+    /// Creates any missing certificates, starts the metastore members and then the bookies, and stores their addresses.
     async fn start_servers(
         Options { dir, bookies, metastores }: Options,
         racks: &[&'static str],
@@ -235,8 +236,8 @@ impl Cluster {
             }
         };
         let known = Addresses::read(&dir)?.unwrap_or_default();
-        let metastores = metastores_to_listen(&dir, &known.metastores, metastores)?;
-        let bookies = bookies_to_listen(&dir, &known.bookies, bookies)?;
+        let metastore_listen = metastores_to_listen(&dir, &known.metastores, metastores)?;
+        let bookie_listen = bookies_to_listen(&dir, &known.bookies, bookies)?;
         fs::create_dir_all(&dir).map_err(|error| Error::file(&dir, &error))?;
         // `client.toml` names the directory, and is used from other working directories.
         let dir = dir.canonicalize().map_err(|error| Error::file(&dir, &error))?;
@@ -245,11 +246,11 @@ impl Cluster {
             authority.issue(role, None)?;
         }
 
-        let metastores = start_metastores(&dir, metastores, racks).await?;
+        let metastores = start_metastores(&dir, metastore_listen, racks).await?;
         let addresses: Vec<_> = metastores.iter().map(|slot| slot.address.to_string()).collect();
         let config =
             inkfast::Config::new(addresses.clone(), Identity::load(&dir, Role::Client, None)?);
-        let starting = start_bookies(dir.clone(), bookies, addresses, racks);
+        let starting = start_bookies(dir.clone(), bookie_listen, addresses, racks);
         let admin = Identity::load(&dir, Role::Admin, None)?;
         let mut cluster =
             Self { metastores, bookies: Vec::new(), config, admin, dir, _temporary: temporary };
@@ -306,6 +307,7 @@ async fn start_metastores(
         let rack = in_turn(racks, index);
         let server = Hosted::start(start_metastore(config.clone(), rack)).await?;
         let address = server.server.address();
+        // A restart uses the same port.
         config.listen = address.to_string();
         slots.push(MetastoreSlot { config, rack, address, server: Some(server) });
     }
@@ -336,6 +338,7 @@ async fn start_bookies(
         };
         let server = Hosted::start(Bookie::start(config.clone())).await?;
         let address = server.server.address();
+        // A restart uses the same port.
         config.listen = address.to_string();
         Ok(BookieSlot { config, id: server.server.id(), address, server: Some(server) })
     });
@@ -374,6 +377,7 @@ fn bookies_to_listen(
     servers_to_listen(dir, "bookies", known, wanted)
 }
 
+/// Returns the known addresses, and a free port for each new server. Fails if fewer servers are wanted than exist.
 fn servers_to_listen(
     dir: &Path,
     servers: &'static str,

@@ -56,7 +56,7 @@ impl<S: Send + 'static> Hosted<S> {
         let (pause, resumed) = mpsc::channel::<()>();
         let (paused, is_paused) = oneshot::channel();
         self.pause = Some(pause);
-        // Blocks the only thread.
+        // This task blocks the server's only thread until `self.pause` is dropped.
         let block = async move {
             let _ = paused.send(());
             let _ = resumed.recv();
