@@ -112,11 +112,11 @@ impl Grant {
 
     /// Fails if the pattern can match no log or namespace.
     pub fn check_pattern(&self) -> Result<(), String> {
-        match self.pattern.strip_suffix('*').unwrap_or(&self.pattern) {
-            "" if self.pattern == "*" => Ok(()),
-            name if self.is_namespace => LedgerMetadata::check_namespace(name),
-            name => check_name(name),
+        if self.pattern == "*" {
+            return Ok(());
         }
+        let name = self.pattern.strip_suffix('*').unwrap_or(&self.pattern);
+        if self.is_namespace { LedgerMetadata::check_namespace(name) } else { check_name(name) }
     }
 
     const fn has(&self, right: Right) -> bool {
@@ -128,6 +128,7 @@ impl Grant {
         }
     }
 
+    /// Returns whether the grant gives a permission for a subject. A pattern that ends with `*` matches by prefix.
     fn allows(&self, right: Right, subject: &Subject) -> bool {
         let (name, is_namespace) = match subject {
             Subject::Log(name) => (name, false),
@@ -186,7 +187,8 @@ impl AccessRules {
         self.check_any(client, &[right], subject)
     }
 
-    /// Fails if a client is blocked, or has none of these rights.
+    /// Fails if a client is blocked, or needs a grant and has none of these rights. The error advises a grant of the
+    /// first right.
     pub fn check_any(
         &self,
         client: &str,
@@ -290,9 +292,12 @@ impl Catalog {
             let mut access = before.unwrap_or_default();
             change(&mut access);
             let transaction = provided([at(key(), version)]);
-            let transaction = match access.encode_to_vec() {
-                value if value.is_empty() => transaction.delete(key()),
-                value => transaction.put(key(), value),
+            let value = access.encode_to_vec();
+            // The default ACL encodes to no bytes, and is not stored.
+            let transaction = if value.is_empty() {
+                transaction.delete(key())
+            } else {
+                transaction.put(key(), value)
             };
             if unless_conflict(self.commit(transaction).await)?.is_some() {
                 return Ok(access);
@@ -300,6 +305,7 @@ impl Catalog {
         }
     }
 
+    /// Returns the ACLs of all clients, and the revision to watch them from.
     async fn access_rules_at(&self) -> Result<(AccessRules, Version), CatalogError> {
         let (found, revision) = self.all_under(Kind::Access.prefix()).await?;
         let mut rules = AccessRules::default();

@@ -92,6 +92,7 @@ impl Backup {
 }
 
 impl SavedLog {
+    /// Collects the last ledger, the settings and the cursors of a log from a backup.
     fn new(name: &str, metadata: LogMetadata, snapshot: &Snapshot) -> Self {
         let id = metadata.id;
         // A setting counts only if its value names this log.
@@ -142,8 +143,8 @@ impl SavedLog {
         stored.properties.into_iter().map(|it| (it.name, it.value)).collect()
     }
 
-    /// Returns the keys that the transaction writes which creates the restored log. So no consumer finds the log without
-    /// its cursor, unless it has very many.
+    /// Returns the settings to write in the transaction that creates the restored log. So no consumer finds the log
+    /// without its cursor, unless the log has too many cursors for one transaction.
     pub fn first_keys(&self, id: LedgerId) -> Vec<(Key, Bytes)> {
         self.settings(id).take(FIRST_SETTINGS_MAX).flatten().collect()
     }
@@ -225,7 +226,8 @@ impl Catalog {
     ) -> Result<(), CatalogError> {
         let skipped = if has_first { FIRST_SETTINGS_MAX } else { 0 };
         for keys in Vec::from_iter(saved.settings(log.value.id).skip(skipped)) {
-            let setting = keys[0].0.clone();
+            let (first_key, _) = &keys[0];
+            let setting = first_key.clone();
             let mut transaction = provided([unchanged(name, log), at(setting.clone(), None)]);
             for (key, value) in keys {
                 transaction = transaction.put(key, value);

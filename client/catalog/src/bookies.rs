@@ -80,7 +80,9 @@ impl Catalog {
             for (bookie, registration) in oldest_first {
                 by_address.insert(registration.addresses.clone(), (bookie, registration));
             }
-            Ok(vec![by_address.into_values().collect(); count])
+            let latest: Registrations = by_address.into_values().collect();
+            // Each of the `count` waiting callers gets the same result.
+            Ok(vec![latest; count])
         };
         self.registrations.call(read).await
     }

@@ -41,6 +41,8 @@ impl<T: Send + 'static> Coalescer<T> {
             .unwrap_or_else(|_| Err(StoreError::unavailable("the client is shutting down").into()))
     }
 
+    /// Waits for the request in flight, and then serves all waiting calls with one request. Does nothing if an earlier
+    /// request has served them all.
     async fn serve<F>(self: Arc<Self>, request: impl FnOnce(usize) -> F)
     where
         F: Future<Output = Result<Vec<T>, CatalogError>>,

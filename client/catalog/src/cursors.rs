@@ -102,8 +102,8 @@ impl Catalog {
         self.commit(transaction).await
     }
 
-    /// Moves the cursors of a log's archives back to a position. Those before it get a new version too, so that no
-    /// archiver passes the position by what it has read earlier.
+    /// Moves the cursors of a log's archives back to `to`. A cursor that is before `to` keeps its position, but gets a
+    /// new version too, so that its archiver cannot advance it on the basis of an earlier read.
     pub async fn rewind_archives(&self, log: LedgerId, to: u64) -> Result<(), CatalogError> {
         for name in self.cursors(log).await?.into_keys().filter(|name| is_archive_cursor(name)) {
             while let Some((version, position)) = self.cursor(log, &name).await? {
@@ -111,6 +111,7 @@ impl Catalog {
                 let rewind =
                     Transaction::new().replace(key, version, encode_number(position.min(to)));
                 match self.commit(rewind).await {
+                    // Read the cursor again, and retry.
                     Err(CatalogError::Conflict { .. }) => {}
                     Ok(_) => break,
                     Err(error) => return Err(error),
@@ -122,7 +123,10 @@ impl Catalog {
 
     /// Returns the positions of all cursors of a log, by their names.
     pub async fn cursors(&self, log: LedgerId) -> Result<BTreeMap<String, u64>, CatalogError> {
-        self.entries(Kind::Cursor.within(&log)).map(|found| of_cursor(&found?)).try_collect().await
+        self.entries(Kind::Cursor.within(&log))
+            .map(|found| with_cursor_name(&found?))
+            .try_collect()
+            .await
     }
 
     /// Returns the cursors of a log. Their owners are read only if a policy waits for an archiver.
@@ -164,13 +168,14 @@ impl Catalog {
         &self,
         log: LedgerId,
     ) -> Result<BTreeMap<String, String>, CatalogError> {
-        let owners = self.entries(Kind::CursorOwner.within(&log)).map(|found| of_cursor(&found?));
+        let owners =
+            self.entries(Kind::CursorOwner.within(&log)).map(|found| with_cursor_name(&found?));
         owners.map_ok(|(name, owner): (_, CursorOwner)| (name, owner.client)).try_collect().await
     }
 }
 
 /// Decodes an entry whose key names a cursor.
-fn of_cursor<V: Value>(found: &KeyValue) -> Result<(String, V), CatalogError> {
+fn with_cursor_name<V: Value>(found: &KeyValue) -> Result<(String, V), CatalogError> {
     match Key::of(found)? {
         Key::Cursor(_, name) | Key::CursorOwner(_, name) => Ok((name, V::of(found)?)),
         _ => Err(CatalogError::corrupt(&found.key, "expected the key of a cursor")),

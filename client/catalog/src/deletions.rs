@@ -22,17 +22,18 @@ impl Catalog {
     /// Removes the deletion records of all ledgers that every bookie has collected, running or not.
     /// Returns how many.
     pub async fn remove_collected_deletions(&self) -> Result<usize, CatalogError> {
-        let mut upto = None;
+        let mut collected_versions = Vec::new();
         for bookie in self.bookies().await? {
             let Some(collected) = self.get(Key::Collected(bookie)).await? else { return Ok(0) };
-            let collected = Version::new(collected);
-            upto = Some(upto.map_or(collected, |upto: Version| upto.min(collected)));
+            collected_versions.push(Version::new(collected));
         }
+        let collected_by_all = collected_versions.into_iter().min();
 
         let mut pages = self.pages(Kind::Deleted.prefix());
         let mut count = 0;
         while let Some(mut page) = pages.try_next().await? {
-            page.entries.retain(|deleted| Some(deleted.version) <= upto);
+            page.entries
+                .retain(|deleted| collected_by_all.is_some_and(|upto| deleted.version <= upto));
             for records in page.entries.chunks(RECORDS_MAX) {
                 let mut transaction = Transaction::new();
                 for record in records {

@@ -69,8 +69,12 @@ impl Catalog {
     ) -> Result<(), CatalogError> {
         let mut unrecorded: BTreeSet<_> = new.iter().copied().collect();
         for (log, version, mut state) in self.directories_of(bookie).await? {
-            // An earlier attempt may have recorded a new one.
-            if !kept.contains(&log) && !unrecorded.remove(&log) {
+            if kept.contains(&log) {
+                continue;
+            }
+            // If an earlier attempt has recorded a new directory, that record stays as it is.
+            let is_new = unrecorded.remove(&log);
+            if !is_new {
                 state.incarnation += 1;
                 self.replace_directory(bookie, log, Some(version), &state).await?;
             }

@@ -32,16 +32,18 @@ pub struct Erasure {
 }
 
 impl Catalog {
-    /// Reads what decides about a bookie's entries of a ledger.
+    /// Decides whether a bookie may erase its entries of a ledger. An erasure comes with a transaction that is
+    /// conditional on everything that was read: the ledger, its intent and the records of its replicas.
     pub async fn judge_erasure(
         &self,
         bookie: BookieId,
         id: LedgerId,
     ) -> Result<Verdict, CatalogError> {
         let (known, intent) = try_join(self.existing_ledger(id), self.intent(id)).await?;
-        let Some(known) = known.filter(|it| !it.value.bookies().contains(&bookie)) else {
+        let Some(known) = known else { return Ok(Verdict::Keep) };
+        if known.value.bookies().contains(&bookie) {
             return Ok(Verdict::Keep);
-        };
+        }
         if !known.value.lost_entries().is_empty() {
             return Ok(Verdict::Keep);
         }

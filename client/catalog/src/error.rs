@@ -50,10 +50,12 @@ pub enum CatalogError {
 
 impl From<StoreError> for CatalogError {
     fn from(error: StoreError) -> Self {
-        match (error.denial(), error.clone()) {
-            (Some(why), _) => Self::PermissionDenied(why.to_owned()),
-            (_, StoreError::Conflict { key, found }) => Self::Conflict { key, found },
-            (_, error) => Self::Metastore(error),
+        if let Some(why) = error.denial() {
+            return Self::PermissionDenied(why.to_owned());
+        }
+        match error {
+            StoreError::Conflict { key, found } => Self::Conflict { key, found },
+            other => Self::Metastore(other),
         }
     }
 }

@@ -58,6 +58,8 @@ impl GroupCommit {
         self.commit_group(self.take_group()).await;
     }
 
+    /// Commits a group as one transaction, and reports the outcome to each caller. If a single transaction has caused a
+    /// failure, the group is retried in smaller parts, so that the others succeed.
     async fn commit_group(&self, mut group: Vec<Pending>) {
         let merged = match group.as_mut_slice() {
             [] => return,
@@ -68,10 +70,14 @@ impl GroupCommit {
             // One transaction is at fault, and the metastore has written nothing of the others
             // either.
             Err(Error::Conflict { key, found }) if group.len() > 1 => {
-                let fails = |condition: &Condition| match condition {
-                    _ if condition.key() != key => false,
-                    Condition::Absent { .. } => found.is_some(),
-                    Condition::At { version, .. } => found != Some(*version),
+                let fails = |condition: &Condition| {
+                    if condition.key() != key {
+                        return false;
+                    }
+                    match condition {
+                        Condition::Absent { .. } => found.is_some(),
+                        Condition::At { version, .. } => found != Some(*version),
+                    }
                 };
                 // Callers infer from a conflict that the conditions before it hold. So a transaction gets this
                 // conflict only if it concerns its first condition.
@@ -87,6 +93,7 @@ impl GroupCommit {
                 let first_half = undecided;
                 join_all([self.commit_part(second_half), self.commit_part(first_half)]).await;
             }
+            // These errors do not say which transaction is at fault.
             Err(Error::BadRequest { .. } | Error::LeaseNotFound) if group.len() > 1 => {
                 self.commit_singly(group).await;
             }
@@ -122,6 +129,7 @@ impl GroupCommit {
         iter(group).for_each_concurrent(SINGLES_IN_FLIGHT_MAX, commit).await;
     }
 
+    /// Removes the first transactions from the queue, as many as fit into one.
     fn take_group(&self) -> Vec<Pending> {
         let mut queue = self.0.queue.lock();
         // A caller that has dropped its future no longer expects the change.

@@ -123,10 +123,13 @@ impl Guard for CatalogGuard {
             let what = format!("read the unknown key '{}'", found.key);
             return Ok(Verdict::Refused(not_allowed(caller, &what, "admin")));
         };
-        let subject = match key {
-            key if key.kind().rule().readers == Readers::All => None,
-            Key::Log(name) => Some(Subject::Log(name)),
-            _ => LedgerMetadata::of(found).ok().map(|ledger| Subject::of(&ledger)),
+        // Only the metadata of logs and ledgers needs a grant.
+        let subject = if key.kind().rule().readers == Readers::All {
+            None
+        } else if let Key::Log(name) = key {
+            Some(Subject::Log(name))
+        } else {
+            LedgerMetadata::of(found).ok().map(|ledger| Subject::of(&ledger))
         };
         let checked = match subject {
             Some(subject) => rules.check_any(&caller.name, &[Right::Read, Right::Delete], &subject),
@@ -197,7 +200,7 @@ impl<'a> Change<'a> {
         Ok(Self { caller, rules, writes, unknown, conditions, read, logs: RefCell::default() })
     }
 
-    /// Fails unless the caller may make every write. All conditions hold.
+    /// Fails unless the caller may make every write. Assumes that the transaction's conditions hold.
     fn check(&self) -> Result<(), Objection> {
         if let Some(rules) = &self.rules {
             rules.check_unblocked(&self.caller.name).map_err(Objection::Refused)?;
@@ -259,7 +262,9 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// Fails unless a key of a bookie belongs to the caller. Bookies may share the name of a certificate.
+    /// Checks a write of a bookie's key. Fails if that bookie was decommissioned, or has another certificate name than
+    /// the caller. Returns false if the key is not a bookie's, or if the new value names another certificate. Bookies
+    /// may share the name of a certificate.
     fn check_own(&self, key: &Key, write: &Write) -> Result<bool, Objection> {
         let Some(id) = key.bookie() else { return Ok(false) };
         if self.entry(&Key::Decommissioned(id))?.is_some() {
@@ -345,6 +350,7 @@ impl<'a> Change<'a> {
         })
     }
 
+    /// Returns the objection to a write that is not allowed. It names the roles that may make the write.
     fn refusal(&self, key: &Key, write: &Write) -> Objection {
         let what = action(write);
         let may = |role| access(key, role) != Access::No;

@@ -76,6 +76,7 @@ impl History {
 
     /// Returns whether a state is part of this history, or an admin has restored the metastore since.
     pub fn includes(&self, seen: HistoryPoint) -> bool {
+        // Each restore raises the first ledger id.
         if self.first_ledger != seen.first_ledger {
             return self.first_ledger > seen.first_ledger;
         }
@@ -98,14 +99,16 @@ impl History {
         !self.includes(seen) && seen.era.is_some_and(|era| self.has_era(era))
     }
 
-    /// Returns whether a log is still as a backup alone had it. Until its takeover, a recovery of the metastore may
-    /// replace its last segment, and find its lost records.
+    /// Returns whether a log was restored from a backup without the bookies, and has not been taken over since. A
+    /// recovery of the metastore may then still replace its last segment, and find its lost records.
     pub fn is_provisional(&self, log: &LogMetadata) -> bool {
         match log.restored {
+            // The log does not record the cause, so infer it from the last restore.
             Some(RestoreCause::Unknown) => {
                 self.backup_revision.is_some() && log.last().ledger.get() < self.first_ledger
             }
-            cause => cause == Some(RestoreCause::BackupAlone),
+            Some(cause) => cause == RestoreCause::BackupAlone,
+            None => false,
         }
     }
 
@@ -177,7 +180,8 @@ pub(crate) fn begin_era(id: u64, read: &ReadKey<'_>) -> Result<Transaction, Stat
     Ok(unchanged.put(Key::Eras, Eras { eras }.encode_to_vec()))
 }
 
-/// Adds the start of the last era to the record of the eras. Returns other keys as they are.
+/// If `found` is the record of the eras, fills in the start of the last era, which is the record's own version. Returns
+/// other keys as they are.
 pub(crate) fn with_start(mut found: KeyValue) -> KeyValue {
     if is_eras(&found)
         && let Ok(mut record) = Eras::of(&found)

@@ -84,12 +84,16 @@ impl Catalog {
         };
         self.subscribe(vec![Kind::Ledger.prefix().to_owned()], read, |changes| {
             let parse = |Change { key, now, .. }: Change| {
-                Some((ledger_in(&key).ok()?, now.and_then(|now| Value::of(&now).ok())))
+                let ledger = ledger_in(&key).ok()?;
+                let metadata = now.and_then(|found| LedgerMetadata::of(&found).ok());
+                Some((ledger, metadata))
             };
             Some(Update::Changes(changes.into_iter().filter_map(parse).collect()))
         })
     }
 
+    /// Returns the ledgers whose replica on a bookie is not proven complete, and the revision to watch the ledgers
+    /// from.
     pub(crate) async fn unverified_replicas(
         &self,
         bookie: BookieId,
@@ -177,6 +181,7 @@ impl Catalog {
         process: Uuid,
     ) -> Result<Option<Condition>, CatalogError> {
         let catalog = self.clone();
+        // Concurrent calls for one bookie share a read of its registration.
         let reads = Arc::clone(self.own_registrations.lock().entry(bookie).or_default());
         let read = move |count| async move {
             Ok(vec![catalog.versioned_registration(bookie).await?; count])

@@ -329,10 +329,13 @@ pub(crate) trait Part {
 }
 
 fn write_parts(f: &mut Formatter<'_>, parts: &[&dyn Part]) -> fmt::Result {
-    parts.iter().enumerate().try_for_each(|(index, part)| {
-        f.write_str(if index == 0 { "" } else { "/" })?;
-        part.write_part(f)
-    })
+    for (index, part) in parts.iter().enumerate() {
+        if index > 0 {
+            f.write_str("/")?;
+        }
+        part.write_part(f)?;
+    }
+    Ok(())
 }
 
 impl Part for LedgerId {

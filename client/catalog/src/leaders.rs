@@ -59,14 +59,18 @@ impl Catalog {
 
     /// Deletes the announcement of the writer with this epoch. Fails with a conflict if the log changes meanwhile.
     pub async fn withdraw(&self, name: &str, epoch: LedgerId) -> Result<(), CatalogError> {
-        let announced = self.get_versioned::<AnnouncedLeader>(leader_key(name));
-        let (announced, log) = try_join(announced, self.log(name)).await?;
-        let Some((version, _)) = announced.filter(|(_, it)| it.epoch == epoch.get()) else {
+        let read_announcement = self.get_versioned::<AnnouncedLeader>(leader_key(name));
+        let (announced, log) = try_join(read_announcement, self.log(name)).await?;
+        let Some((version, leader)) = announced else { return Ok(()) };
+        if leader.epoch != epoch.get() {
             return Ok(());
-        };
+        }
+
         // The guard requires the condition on the log.
-        let log = at(Key::Log(name.to_owned()), log.map(|log| store_version(log.version)));
-        self.commit(provided([log]).remove(leader_key(name), version)).await.map(drop)
+        let log_unchanged =
+            at(Key::Log(name.to_owned()), log.map(|log| store_version(log.version)));
+        self.commit(provided([log_unchanged]).remove(leader_key(name), version)).await?;
+        Ok(())
     }
 
     /// Grants a lease for announcements.
@@ -161,10 +165,11 @@ impl Catalog {
             let (announced, revision) = read_announcement().await?;
             let epoch = self.epoch(log).await?;
             if epoch == before {
+                let Some(epoch) = epoch else { return Ok((None, revision)) };
                 // The announcement of an earlier writer stays until its lease expires.
-                let announced = announced.filter(|it| Some(it.epoch) == epoch.map(LedgerId::get));
+                let announced = announced.filter(|it| it.epoch == epoch.get());
                 let announcement = announced.map(|announced| announced.announcement);
-                return Ok((epoch.map(|epoch| (epoch, announcement)), revision));
+                return Ok((Some((epoch, announcement)), revision));
             }
             before = epoch;
         }

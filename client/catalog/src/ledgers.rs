@@ -59,6 +59,7 @@ impl Catalog {
             unwritable::require(with_new_ledger(Transaction::new(), metadata)?, unwritable);
         match self.commit(transaction).await.map_err(unwritable::explain) {
             Ok(version) => Ok(Some(metadata_version(version))),
+            // The conflict is on the request id or on the deletion record. Either shows an earlier creation.
             Err(error) if error.conflict().is_some_and(|key| key.kind() != Kind::Ledger) => {
                 Ok(None)
             }
@@ -94,8 +95,9 @@ impl Catalog {
         first: LedgerId,
         last: LedgerId,
     ) -> Result<BTreeMap<LedgerId, LedgerMetadata>, CatalogError> {
-        let before = first.get().checked_sub(1).and_then(LedgerId::new);
-        let after = before.map(|before| Key::Ledger(before).into());
+        // A scan starts after a key, so it needs the id that precedes `first`.
+        let predecessor = first.get().checked_sub(1).and_then(LedgerId::new);
+        let after = predecessor.map(|id| Key::Ledger(id).into());
         let count = usize::try_from(last.get() - first.get() + 1).unwrap_or(usize::MAX);
         let limit = count.min(PAGE_ENTRIES_MAX);
         let page =
@@ -146,7 +148,8 @@ impl Catalog {
         let mut transaction = replacement(known, &metadata, incomplete)?;
         transaction.conditions.extend(premise.cloned());
         let committed = self.group_commit.commit(transaction).await.map_err(Into::into);
-        let outcome = cas_outcome(unless_premise_failed(committed, premise)?, &Key::Ledger(id))?;
+        let committed = unless_premise_failed(committed, premise)?;
+        let outcome = cas_outcome(committed, &Key::Ledger(id))?;
         if let CasOutcome::Won(version) = outcome {
             *known = VersionedLedger { version, value: metadata };
         }
@@ -197,7 +200,9 @@ impl Catalog {
                         catalog.store.get(&found.key).await?;
                         Ok(None)
                     }
-                    found => found?.map(decode).transpose(),
+                    Err(error) => Err(error.into()),
+                    Ok(Some(ledger)) => decode(ledger).map(Some),
+                    Ok(None) => Ok(None),
                 }
             }
         };

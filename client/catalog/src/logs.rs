@@ -140,7 +140,8 @@ impl Catalog {
         }
         let transaction = unwritable::require(transaction, &details.unwritable);
 
-        // Takeovers use the group commit, because a process may create or take over thousands of logs at once.
+        // Takeovers use the group commit, because a process may create or take over thousands of logs at once. Only a
+        // takeover creates the ledger whose id is the log's epoch.
         let is_takeover = change.ledgers.iter().any(|ledger| match (ledger, &change.log) {
             (LedgerChange::Create(created), Some(log)) => created.ledger == log.epoch,
             _ => false,
@@ -157,7 +158,7 @@ impl Catalog {
     /// Deletes the keys that depend on a log whose deletion has begun or is complete: its cursors, retention
     /// policy, origin, settings, close times and roll request. Does nothing while the log with this name and id exists.
     pub async fn delete_dependents(&self, name: &str, id: LedgerId) -> Result<(), CatalogError> {
-        let singles = [
+        let key_constructors = [
             Key::Options,
             Key::Properties,
             Key::Retention,
@@ -166,7 +167,7 @@ impl Catalog {
             Key::Origin,
         ];
         let origin = Key::Origin(id).to_string();
-        let singles = singles.map(|key| key(id).to_string());
+        let singles = key_constructors.map(|key_of| key_of(id).to_string());
         let prefixes = [Kind::Cursor.within(&id), Kind::CursorOwner.within(&id)];
         // Delete the cursors first. If this call is interrupted, the other keys are needed to find the remaining
         // cursors.

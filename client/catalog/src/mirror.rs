@@ -91,7 +91,9 @@ impl MirrorFeed {
         {
             self.scanned_at = revision;
             let rows = entries.into_iter().filter_map(|it| row(it.key.clone(), Some(it))).collect();
-            return Ok(Some(if more { MirrorBatch::new(0, rows) } else { self.batch(rows) }));
+            // Before the last page, revision 0 says that the keys are not consistent yet.
+            let batch = if more { MirrorBatch::new(0, rows) } else { self.batch(rows) };
+            return Ok(Some(batch));
         }
 
         // All later batches are changes.
@@ -109,12 +111,14 @@ impl MirrorFeed {
                 self.followed_to = *revision;
             }
             let rows: Vec<_> = changes.into_iter().filter_map(|(_, row)| row).collect();
+            // Even a batch without rows is needed while it may be the first consistent one.
             if !rows.is_empty() || !self.is_consistent {
                 return Ok(Some(self.batch(rows)));
             }
         }
     }
 
+    /// Notes whether the changes have caught up with the scan, and returns a batch that has a revision if so.
     fn batch(&mut self, rows: Vec<MirrorRow>) -> MirrorBatch {
         self.is_consistent = self.followed_to >= self.scanned_at;
         MirrorBatch::new(if self.is_consistent { self.followed_to.get() } else { 0 }, rows)
@@ -139,7 +143,8 @@ impl MirrorBatch {
 }
 
 impl Snapshot {
-    /// Returns the snapshot of a backup. It keeps the keys that are not the catalog's.
+    /// Returns the snapshot of a backup. Unlike a mirror, it keeps unknown keys. Of the leased keys, it keeps only
+    /// which bookies were registered.
     pub fn of_backup(revision: Version, entries: Vec<KeyValue>) -> Self {
         let is_kept = |entry: &KeyValue| match Key::parse(&entry.key) {
             Some(Key::Registration(_)) => true,

@@ -151,7 +151,8 @@ impl Catalog {
         Ok(self.try_commit(transaction).await?.is_some())
     }
 
-    /// Returns the transaction of a publication, unless the process is not registered.
+    /// Returns the transaction that records a bookie's moves as pulled, and applies all pulled moves that can take
+    /// effect. It is empty if nothing would change. Returns `None` if the process is not registered.
     async fn publication(
         &self,
         (bookie, process): (BookieId, Uuid),
@@ -205,7 +206,8 @@ impl Catalog {
         Ok((incarnations, unchanged.chain([at(Key::Drain(bookie), None)]).collect()))
     }
 
-    /// Returns a transaction that deletes some intents, and has room for more. Deletes at once those that do not fit.
+    /// Returns a transaction that deletes the intents selected by `is_cancelled`, and has room for the caller's own
+    /// writes. If there are too many for that, this call commits the first deletions itself.
     pub(crate) async fn cancellation(
         &self,
         is_cancelled: impl Fn(&Intent) -> bool,

@@ -54,7 +54,8 @@ impl Catalog {
         let conditions = [at(Key::Registration(bookie), registered), at(key.clone(), expected)];
         match self.commit(provided(conditions).put(key, state.encode_to_vec())).await {
             Err(error) if error.conflict() == Some(Key::Registration(bookie)) => Ok(false),
-            committed => committed.map(|_| true),
+            Err(error) => Err(error),
+            Ok(_) => Ok(true),
         }
     }
 
@@ -85,7 +86,8 @@ impl Catalog {
             match self.commit(transaction).await {
                 // This process publishes the state of its directories at the same time.
                 Err(CatalogError::Conflict { .. }) if tries < REGISTER_TRIES_MAX => {}
-                committed => return committed.map(|_| Registered::Yes),
+                Err(error) => return Err(error),
+                Ok(_) => return Ok(Registered::Yes),
             }
         }
     }

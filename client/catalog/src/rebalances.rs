@@ -31,10 +31,15 @@ impl RebalanceReporter {
     /// Publishes the progress, which stays visible for 10 s.
     pub async fn report(&mut self, progress: RebalanceProgress) -> Result<(), CatalogError> {
         let store = &self.catalog.store;
-        let lease = match self.lease {
-            Some(lease) if store.keep_alive(lease).await.is_ok() => lease,
-            _ => *self.lease.insert(store.grant_lease(LEASE_TTL).await?),
+        let lease = if let Some(lease) = self.lease
+            && store.keep_alive(lease).await.is_ok()
+        {
+            lease
+        } else {
+            store.grant_lease(LEASE_TTL).await?
         };
+        self.lease = Some(lease);
+
         let put = Transaction::new().put_leased(
             Key::Rebalance(self.run),
             progress.encode_to_vec(),
@@ -53,15 +58,18 @@ impl RebalanceReporter {
 impl Catalog {
     /// Returns the progress of each running rebalance.
     pub async fn rebalances(&self) -> Result<Vec<RebalanceProgress>, CatalogError> {
-        // A restore from the mirror of an earlier release brings a report back without its lease.
+        // Skip reports without a lease, which a restore from the mirror of an earlier release brings back.
         let running =
             async |found: KeyValue| found.lease.map(|_| RebalanceProgress::of(&found)).transpose();
         let reported = self.entries(Kind::Rebalance.prefix()).try_filter_map(running);
         let mut all: Vec<_> = reported.try_collect().await?;
-        // The moves of a command that has ended count too.
+        // The moves of a command that has ended count too. Their remaining bytes are summed by the size of their plan.
         let mut unattended = BTreeMap::<u64, u64>::new();
         for intent in self.intents().await?.all.into_values().map(|known| known.value) {
-            if let Some(planned) = intent.rebalance_bytes.filter(|it| *it > 0 || all.is_empty()) {
+            let Some(planned) = intent.rebalance_bytes else { continue };
+            // A size of 0 means that the command reports the progress, as long as it runs.
+            let is_reported = planned == 0 && !all.is_empty();
+            if !is_reported {
                 *unattended.entry(planned).or_default() += intent.bytes(|_| true);
             }
         }

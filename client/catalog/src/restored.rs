@@ -54,9 +54,10 @@ pub fn note_backup(rows: &mut impl RowsMut, revision: u64) -> Result<(), StateEr
 /// older than those that were in force.
 pub(crate) fn begin_generation(rows: &mut impl RowsMut) -> Result<(), StateError> {
     cancel_moves(rows)?;
+    // Allocating no ids reads the position of the sequence.
     let next_id = Operation::NextSequence { name: LEDGER_IDS.to_owned(), count: 0 };
-    let first = apply(rows, next_id)?.sequence().map_err(state_error)?.start;
-    let first = LedgerId::new(first)
+    let unused_ids = apply(rows, next_id)?.sequence().map_err(state_error)?;
+    let first = LedgerId::new(unused_ids.start)
         .ok_or_else(|| StateError("the cluster has run out of ledger ids".to_owned()))?;
 
     let mut record = Transaction::new()
@@ -166,8 +167,8 @@ impl Catalog {
         // A log whose metadata cannot be decoded may be waiting too.
         let is_taken_over =
             |found| ready(LogMetadata::of(&found).is_ok_and(|log| log.restored.is_none()));
-        let is_over = self.entries(Kind::Log.prefix()).try_all(is_taken_over).await?;
-        Ok(if is_over { BTreeSet::new() } else { missing })
+        let are_all_taken_over = self.entries(Kind::Log.prefix()).try_all(is_taken_over).await?;
+        Ok(if are_all_taken_over { BTreeSet::new() } else { missing })
     }
 }
 

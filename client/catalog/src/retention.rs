@@ -136,6 +136,7 @@ impl Catalog {
         Ok(())
     }
 
+    /// Returns whether the log with this name has this id. If its metadata cannot be decoded, it is assumed to.
     async fn has_log(&self, name: &str, id: LedgerId) -> Result<bool, CatalogError> {
         match self.log(name).await {
             Err(CatalogError::Metadata(_)) => Ok(true),
@@ -170,7 +171,8 @@ impl Catalog {
         self.get(Key::CloseTimesFrom).await
     }
 
-    /// Records that bookies record close times from now on, unless that has begun before.
+    /// Returns the first ledger id for which bookies record close times. If none is stored yet, stores the next unused
+    /// id, or 0 in a cluster without logs.
     pub async fn begin_close_times(&self) -> Result<LedgerId, CatalogError> {
         loop {
             if let Some(first) = self.close_times_from().await? {
@@ -202,7 +204,7 @@ impl Catalog {
         })
     }
 
-    /// Returns the logs that any change so far would have concerned.
+    /// Returns the names of all logs that may need housekeeping, by a scan of the keys that retention watches.
     pub async fn logs_to_visit(&self) -> Result<BTreeSet<String>, CatalogError> {
         let mut logs = BTreeSet::new();
         for kind in WATCHED {
@@ -237,7 +239,9 @@ pub(crate) fn log_of(key: &Key, value: &[u8]) -> Option<String> {
     match key {
         Key::Log(name) => Some(name.clone()),
         Key::Ledger(_) => {
-            LedgerMetadata::decode_value(value).ok().filter(|it| it.entry_count().is_some())?.log
+            let ledger = LedgerMetadata::decode_value(value).ok()?;
+            let is_closed = ledger.entry_count().is_some();
+            if is_closed { ledger.log } else { None }
         }
         Key::Retention(_) => LogRetention::decode_value(value).ok().map(|it| it.log),
         Key::CloseTimes(_) => CloseTimes::decode_value(value).ok().map(|it| it.log),

@@ -119,6 +119,7 @@ impl RosterFeed {
 }
 
 impl Roster {
+    /// Builds the roster from the keys of all `KINDS`, in any order.
     fn of<'a>(keys: impl Iterator<Item = &'a KeyValue>) -> Result<Self, CatalogError> {
         let mut roster = Self::default();
         let mut registered = Vec::new();
@@ -128,6 +129,7 @@ impl Roster {
         for found in keys {
             let key = Key::of(found)?;
             let Some(bookie) = key.bookie() else {
+                // The repair settings are the only one of these keys that belongs to no bookie.
                 roster.repair = Value::of(found)?;
                 continue;
             };
@@ -160,6 +162,7 @@ impl Roster {
             roster.bookies.entry(bookie).or_default().registration = registration;
         }
 
+        // Only a bookie with a cookie belongs to the cluster.
         roster.bookies.retain(|_, entry| entry.cookie_version > 0);
         for (bookie, entry) in &mut roster.bookies {
             let occupant = occupants.get(&entry.registration.addresses);

@@ -51,7 +51,8 @@ impl Catalog {
         self.pages_except(prefix, &[])
     }
 
-    /// Like [`pages`](Self::pages), but has at most a page of the keys of each of some kinds.
+    /// Like [`pages`](Self::pages), but jumps over most keys of the `skipped` kinds. Up to a page of each such kind is
+    /// still returned, which the caller must ignore.
     pub(crate) fn pages_except(
         &self,
         prefix: impl Into<String>,

@@ -115,6 +115,7 @@ where
     R: Fn(Catalog) -> F,
     F: Future<Output = Result<(T, Version), CatalogError>>,
 {
+    /// Runs the steps until a read or a watch yields an item, or a read fails for a reason other than an outage.
     async fn next(&mut self) -> Result<T, CatalogError> {
         let mut read_backoff = METASTORE_BACKOFF;
         loop {
@@ -161,9 +162,10 @@ where
         }
     }
 
+    /// Logs the failure of a watch, and schedules a new read after a backoff.
     fn restart(&mut self, error: &StoreError) {
         let prefixes = &self.prefixes;
-        // The next read reports a denial.
+        // A denied permission needs no warning, because the next read returns it as an error.
         let is_refused = matches!(error, StoreError::BadRequest { .. }) && error.denial().is_none();
         if is_refused && !self.is_retrying {
             tracing::warn!(?prefixes, %error, "watch refused, polling until it is accepted");

@@ -32,8 +32,9 @@ impl Roster {
         let running = self.bookies.values().filter(|entry| entry.is_running);
         let names: Vec<_> = running.map(|entry| entry.cookie.name.as_str()).collect();
         let distinct: BTreeSet<_> = names.iter().copied().collect();
-        // Bookies may also share one certificate. Then its name says nothing about a single one.
-        let has_successor = |name: &str| distinct.len() == names.len() && distinct.contains(name);
+        // If running bookies share a certificate, its name does not identify a successor.
+        let are_names_unique = distinct.len() == names.len();
+        let has_successor = |name: &str| are_names_unique && distinct.contains(name);
 
         let mut expected = Vec::new();
         for (bookie, entry) in &self.bookies {

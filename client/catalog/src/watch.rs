@@ -43,6 +43,7 @@ impl Catalog {
                 let registration = now.as_ref().map(Registration::of).transpose();
                 Some((bookie_in(&key).ok()?, registration.ok()?))
             };
+            // If any change cannot be decoded, `None` makes the subscription read again.
             changes.into_iter().map(parse).collect::<Option<_>>().map(Update::Changes)
         })
     }
@@ -100,6 +101,7 @@ impl Catalog {
         self.subscribe(vec![Kind::Deleted.prefix().to_owned()], read, |changes| {
             let records = changes.into_iter().filter_map(|change| change.now);
             let deleted = records.map(|record| DeletedLedger::parse(&record).ok());
+            // If any record cannot be decoded, `None` makes the subscription read again.
             deleted.collect::<Option<_>>().map(Update::Changes)
         })
     }
@@ -120,6 +122,7 @@ impl Catalog {
             let conditions = left.iter().flat_map(|DeletedLedger { ledger, version, .. }| {
                 [at(Key::Deleted(*ledger), Some(*version)), at(Key::Ledger(*ledger), None)]
             });
+            // A transaction without writes checks all conditions at one revision, and names the first that fails.
             let key = match self.commit(provided(conditions)).await {
                 Ok(_) => break,
                 Err(CatalogError::Conflict { key, .. }) => key,

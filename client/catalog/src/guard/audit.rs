@@ -49,6 +49,7 @@ impl Change<'_> {
         Ok(Some(notes.join("; ")))
     }
 
+    /// Describes the deletion, the seal or a trim of a log. Its other changes are not audited.
     fn describe_log(&self, name: &str) -> Result<Option<String>, StateError> {
         Ok(match self.log_change(name)? {
             Some(LogChange::Delete) => Some(format!("delete log {name}")),
@@ -62,10 +63,13 @@ impl Change<'_> {
                 }
                 Some(note)
             }
-            _ => None,
+            Some(LogChange::Write | LogChange::EndSegment | LogChange::FinishDeletion) | None => {
+                None
+            }
         })
     }
 
+    /// Describes how a retention policy is set or removed, unless it is removed because its log is deleted.
     fn describe_policy(&self, key: &Key, write: &Write) -> Result<Option<String>, StateError> {
         if self.is_cleanup(key, write)? {
             return Ok(None);

@@ -27,7 +27,8 @@ struct Rewind {
 }
 
 impl Change<'_> {
-    /// Fails unless the client may move, create or delete a cursor.
+    /// Checks that the client may move, create or delete a cursor. Fails if it lacks the permission for the cursor's
+    /// log. If the log's name is unknown, returns whether the change is allowed nevertheless.
     pub(super) fn check_cursor(&self, key: &Key) -> Result<bool, Objection> {
         let Some(rules) = self.rules.as_ref().filter(|rules| rules.needs_grants()) else {
             return Ok(true);
@@ -64,7 +65,8 @@ impl Change<'_> {
         Ok(owner.map(|owner| owner.client))
     }
 
-    /// Returns what the leader adds to the transaction.
+    /// Returns what the leader adds to the transaction: conditions on the keys that the verdict depends on, the owners
+    /// of cursors, and a new version of each retention policy whose trims a rewound cursor may hold back.
     pub(super) fn complete(&self) -> Result<Transaction, StateError> {
         let mut added = Transaction::new();
         let mut rewinds = BTreeMap::<LedgerId, Rewind>::new();
@@ -81,6 +83,7 @@ impl Change<'_> {
 
             let Key::Cursor(..) = key else { continue };
             added = self.with_owner(added, key, write)?;
+            // A new cursor counts as a rewind from the highest possible position.
             let from = self.stored::<u64>(key)?.unwrap_or(u64::MAX);
             if let Some(to) = written::<u64>(write).filter(|to| *to < from) {
                 let widest = rewinds.entry(id).or_insert(Rewind { from, to });
@@ -104,8 +107,9 @@ impl Change<'_> {
         Ok(added)
     }
 
-    /// Returns the conditions under which no trim by a log's policy depends on a rewind; none if one may. A consumer
-    /// that often retries would otherwise fail every trim.
+    /// If a rewind cannot change what a log's policy deletes, returns the conditions under which that stays true, which
+    /// may be empty. Otherwise returns `None`, and the policy needs a new version. A new version after every rewind
+    /// would let a consumer that often retries fail every trim.
     fn leaves_trims_valid(
         &self,
         id: LedgerId,
@@ -136,8 +140,9 @@ impl Change<'_> {
         Ok(at(key.clone(), self.entry(key)?.map(|found| found.version)))
     }
 
-    /// Returns whether the verdict has depended on a key, which clients of earlier releases write without a
-    /// condition. A transaction that is too large for the conditions fails, unless they protect no known log.
+    /// Returns whether the leader must add a condition on a key, because the verdict depends on its current value.
+    /// Clients of earlier releases send no such condition. For a cursor of a live log, it is added even if the
+    /// transaction then fails as too large. For a cursor of an unknown log, it is added only if it fits.
     fn needs_condition(
         &self,
         key: &Key,
@@ -145,14 +150,19 @@ impl Change<'_> {
         added: &Transaction,
     ) -> Result<bool, StateError> {
         let is_absent = self.entry(key)?.is_none();
-        let Key::Cursor(id, _) = key else { return Ok(is_absent && value(write).is_none()) };
+        let Key::Cursor(id, _) = key else {
+            // The deletion of an absent key needs no permission, so the key must stay absent.
+            let is_deletion = value(write).is_none();
+            return Ok(is_absent && is_deletion);
+        };
         Ok(match self.name_of(key)? {
             Some(log) => self.is_live(&log, *id)?,
             None => self.has_room(added),
         })
     }
 
-    /// Returns the condition on the policy that allows a bookie's trim. Bookies of earlier releases send none.
+    /// If a bookie trims this log, returns the condition that the log's policy is unchanged, unless the transaction has
+    /// a condition on the policy already. Bookies of earlier releases send none.
     fn policy_in_force(&self, name: &str) -> Result<Option<Condition>, StateError> {
         let is_automatic = self.caller.role == Role::Bookie
             && matches!(self.log_change(name)?, Some(LogChange::Trim(_)));
@@ -166,8 +176,8 @@ impl Change<'_> {
         if self.conditions.contains(&key) { Ok(None) } else { Ok(Some(condition)) }
     }
 
-    /// Adds the change of a cursor's owner: the first client that writes the cursor. While access is allowed by
-    /// default, it is the last one, so that the owners are current when the cluster is closed.
+    /// Adds the change of a cursor's owner to `added`. The owner is the first client that writes the cursor. While
+    /// access is allowed by default, it is the latest one, so that the owners are current once grants are required.
     fn with_owner(
         &self,
         added: Transaction,
@@ -197,8 +207,8 @@ impl Change<'_> {
             return Ok(added.put(owner_key, CursorOwner { log, client }.encode_to_vec()));
         }
 
-        // The owner's key is deleted with its cursor, unless the transaction is full. If it was left behind like that,
-        // it is deleted when the cursor is created again.
+        // The owner's key is deleted with its cursor, unless the transaction is full. If such a cursor is created
+        // again, the leftover key is overwritten above when a client becomes the owner. Otherwise it is deleted here.
         let is_obsolete = is_deletion || owner.is_none();
         let may_stay = is_deletion && !self.has_room(&added);
         if is_obsolete && !may_stay && self.entry(&owner_key)?.is_some() {

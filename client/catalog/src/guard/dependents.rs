@@ -13,8 +13,9 @@ use crate::proto::CursorOwner;
 use crate::retention::log_of;
 
 impl Change<'_> {
-    /// Returns whether a key is written for the log that its value names. Fails if the caller is a client with none
-    /// of these permissions for that log, or for the log of the value that it replaces.
+    /// Checks a write of a key whose value names its log. Fails if the caller is a client with none of `rights` for the
+    /// log in the new value, or for a live log in the old value. Otherwise returns true for a deletion, and for a new
+    /// value that names the live log with the key's id.
     pub(super) fn check_dependent(
         &self,
         key: &Key,
@@ -56,6 +57,7 @@ impl Change<'_> {
         if let Some(name) = self.named_by(key)? {
             return Ok(!self.is_live(&name, id)?);
         }
+        // Any other value that names no log is corrupt, and may be deleted.
         if !matches!(key, Key::Cursor(..)) {
             return Ok(true);
         }
@@ -75,7 +77,8 @@ impl Change<'_> {
         let Some(id) = key.log_id() else { return Ok(None) };
         // Look for the name in stored values first, and only then in the caller's transaction, which is less trusted.
         for source in [key, &Key::Retention(id), &Key::CloseTimes(id)] {
-            if let Some(name) = self.with_id(self.named_by(source)?.as_slice(), id)? {
+            let candidate = self.named_by(source)?;
+            if let Some(name) = self.find_name_by_id(candidate.as_slice(), id)? {
                 return Ok(Some(name));
             }
         }
@@ -95,11 +98,15 @@ impl Change<'_> {
             let granted = rules.log_patterns(&self.caller.name, &[Right::Read, Right::Delete]);
             names.extend(granted.into_iter().map(str::to_owned));
         }
-        self.with_id(&names, id)
+        self.find_name_by_id(&names, id)
     }
 
     /// Returns the one of `names` whose log has this id.
-    fn with_id(&self, names: &[String], id: LedgerId) -> Result<Option<String>, StateError> {
+    fn find_name_by_id(
+        &self,
+        names: &[String],
+        id: LedgerId,
+    ) -> Result<Option<String>, StateError> {
         for name in names {
             if self.log(name)?.is_some_and(|log| log.id == id) {
                 return Ok(Some(name.clone()));

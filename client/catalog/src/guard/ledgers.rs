@@ -50,8 +50,8 @@ impl LedgerChanges {
         }
     }
 
-    /// Fails if a key was not written that belongs to a changed ledger. Otherwise repairs would not find the
-    /// ledger, or bookies would keep its entries forever.
+    /// Fails if the transaction omits a key that must change with a ledger. Without that key, repairs would not find
+    /// the ledger, or bookies would keep its entries forever.
     pub(super) fn check_complete(&self, change: &Change<'_>) -> Result<(), Objection> {
         let mut required = self.0.iter().filter(|(_, expected)| **expected != KeyChange::MayPut);
         match required.find(|(key, _)| !change.writes.contains_key(key)) {
@@ -62,6 +62,8 @@ impl LedgerChanges {
         }
     }
 
+    /// Notes the keys that the change of one ledger writes. `before` is none for a creation, and `after` for a
+    /// deletion.
     fn add(&mut self, before: Option<&LedgerMetadata>, after: Option<&LedgerMetadata>) {
         let Some(metadata) = after.or(before) else { return };
         let id = metadata.ledger;
@@ -72,14 +74,14 @@ impl LedgerChanges {
         let old_bookies = before.map(LedgerMetadata::bookies).unwrap_or_default();
         let new_bookies = after.map(LedgerMetadata::bookies).unwrap_or_default();
         for bookie in old_bookies.union(&new_bookies) {
-            let change = if !old_bookies.contains(bookie) {
+            let replica_change = if !old_bookies.contains(bookie) {
                 KeyChange::Put
             } else if !new_bookies.contains(bookie) {
                 KeyChange::Delete
             } else {
                 KeyChange::MayPut
             };
-            self.0.insert(Key::Replica(*bookie, id), change);
+            self.0.insert(Key::Replica(*bookie, id), replica_change);
         }
         if before.is_none() || is_deleted {
             self.0.insert(Key::namespace_of(metadata), change);
@@ -139,17 +141,19 @@ fn check(
             (&[Right::Write], after)
         }
         (Some(before), None) => match &before.log {
-            // The change of the log needs the permission.
+            // The permission is checked with the change of the log.
             Some(log) if change.removes_segment(log, before.ledger)? => return Ok(None),
             Some(_) => return Ok(Some(("delete a segment without its log", "admin"))),
             None if !change.is_client() => return Ok(Some(("delete ledgers", "client or admin"))),
             None => (&[Right::Delete], before),
         },
         (Some(before), Some(after)) => {
-            let fixed = |ledger: &LedgerMetadata| {
+            let immutable_fields = |ledger: &LedgerMetadata| {
                 (ledger.namespace.clone(), ledger.request, ledger.log.clone(), ledger.writer)
             };
-            if fixed(before) != fixed(after) || !may_follow(before.state, after.state) {
+            if immutable_fields(before) != immutable_fields(after)
+                || !may_follow(before.state, after.state)
+            {
                 let what = "change a ledger's immutable fields or make an invalid state transition";
                 return Ok(Some((what, "admin")));
             }
@@ -165,14 +169,15 @@ fn check(
     Ok(None)
 }
 
-/// Returns what is wrong with a new ledger.
+/// If only an admin may create this ledger, returns the forbidden action for the error message.
 fn check_new(change: &Change<'_>, new: &LedgerMetadata) -> Result<Option<&'static str>, Objection> {
     // Bookies may still have the entries, which the caller could then read.
     if change.entry(&Key::Deleted(new.ledger))?.is_some() {
         return Ok(Some("create a deleted ledger again"));
     }
     // The same holds for a ledger that a restore has lost.
-    if Some(new.ledger) < change.stored(&Key::FirstLedger)? {
+    let first_since_restore = change.stored::<LedgerId>(&Key::FirstLedger)?;
+    if first_since_restore.is_some_and(|first| new.ledger < first) {
         return Ok(Some("create a ledger with an id from before the metastore's restore"));
     }
     if let Some(request) = new.request

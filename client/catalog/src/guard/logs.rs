@@ -45,8 +45,12 @@ impl Change<'_> {
         };
         self.check_rights(rights, name)?;
         let may_be_automatic = self.log(name)?.is_some_and(|log| log.restored.is_none());
+        if self.is_client() {
+            return Ok(true);
+        }
+
+        // The caller is a bookie, which does only housekeeping.
         Ok(match change {
-            _ if self.is_client() => true,
             LogChange::Write | LogChange::Seal | LogChange::Delete => false,
             LogChange::EndSegment => may_be_automatic,
             LogChange::Trim(_) => may_be_automatic && self.policy(name)?.is_some(),
@@ -112,6 +116,7 @@ impl Change<'_> {
         }
 
         let change = self.extension(name, before, after)?;
+        // The only segment that a sealed log may get is an empty, closed one.
         if before.sealed && change != Some(LogChange::EndSegment) {
             return Ok(None);
         }
@@ -151,7 +156,8 @@ impl Change<'_> {
             && !before.has_uncertain_end(closed.as_ref()))
     }
 
-    /// Recognizes a new segment that hides no record of the others.
+    /// Recognizes a change that appends a segment, or replaces an empty last one. Returns `None` if the new segment
+    /// could hide records of the others, or if the change is of another kind.
     fn extension(
         &self,
         name: &str,
@@ -194,13 +200,15 @@ impl Change<'_> {
         Ok(Some(if is_end { LogChange::EndSegment } else { LogChange::Write }))
     }
 
-    /// Returns whether a segment replaces an empty one. If that is still open, only its writer knows whether it is
-    /// empty.
+    /// Returns whether `next` starts where `last` does, and the transaction deletes the ledger of `last`, which must be
+    /// empty. Only the writer knows whether an open ledger is empty, so one without an ensemble change passes.
     fn replaces_empty(&self, last: &Segment, next: &Segment) -> Result<bool, StateError> {
         let ledger = self.stored::<LedgerMetadata>(&Key::Ledger(last.ledger))?;
         let may_be_empty = |it: LedgerMetadata| match it.state {
             LedgerState::Open => it.fragments.len() == 1,
-            _ => it.entry_count() == Some(0) && it.forced_end.is_none(),
+            LedgerState::InRecovery | LedgerState::Closed { .. } => {
+                it.entry_count() == Some(0) && it.forced_end.is_none()
+            }
         };
         let is_deleted = self.resulting::<LedgerMetadata>(&Key::Ledger(last.ledger))?.is_none();
         Ok((next.first, next.gap) == (last.first, last.gap)

@@ -28,7 +28,9 @@ pub fn write(
     rows: &mut impl RowsMut,
 ) -> Result<(), StateError> {
     let mut batches = Batches { rows, transaction: Transaction::new(), bytes: 0 };
-    snapshot.keys.into_iter().try_for_each(|(key, value)| batches.put(key, value))?;
+    for (key, value) in snapshot.keys {
+        batches.put(key, value)?;
+    }
     for metadata in ledgers {
         // Before the ledger: a newer record would count as evidence that the replica is complete.
         for bookie in metadata.bookies() {

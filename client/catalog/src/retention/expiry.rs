@@ -61,7 +61,9 @@ impl Clocks {
             bookies.iter().filter(|bookie| bookie.time_ms.is_some()).cloned().collect();
         let hosts =
             |all: &[ClockReading]| all.iter().map(|it| &it.host).collect::<BTreeSet<_>>().len();
-        if read.len() < bookies.len().min(2) || hosts(&read) < hosts(bookies).min(2) {
+        let bookies_needed = bookies.len().min(2);
+        let hosts_needed = hosts(bookies).min(2);
+        if read.len() < bookies_needed || hosts(&read) < hosts_needed {
             return None;
         }
         let times = || read.iter().filter_map(|bookie| bookie.time_ms);
@@ -92,7 +94,7 @@ impl ClosedSegments<'_> {
         self.end() > times.last().map_or(0, |last| last.end).max(self.log.first())
     }
 
-    /// Returns the close times with those that are missing, and without those of deleted records. `clocks` must
+    /// Updates the `known` close times: adds the missing ones, and drops those of deleted records. `clocks` must
     /// have been read after the log.
     ///
     /// A segment whose successor has a lower id than `from` was closed before any bookie recorded close times. Its

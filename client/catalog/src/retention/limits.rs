@@ -32,7 +32,8 @@ pub struct SegmentLimits {
 }
 
 impl LogRetention {
-    /// Creates the policy of a log. Earlier releases would not wait for an archiver, so they get no limits then.
+    /// Creates the policy of a log. With an archiver, the limits are stored in a field that earlier releases ignore,
+    /// because those would delete records without waiting for the archiver.
     pub fn new(log: &str, Limits { age_ms, bytes, ignores_cursors, archiver }: Limits<'_>) -> Self {
         let log = log.to_owned();
         match archiver.map(str::to_owned) {
@@ -59,7 +60,8 @@ impl LogRetention {
 
     /// Returns the limits for the segments of a log with this policy.
     pub fn segment_limits(&self) -> SegmentLimits {
-        let (Limits { age_ms, bytes, .. }, parts) = (self.limits(), u64::from(SEGMENTS_PER_LIMIT));
+        let Limits { age_ms, bytes, .. } = self.limits();
+        let parts = u64::from(SEGMENTS_PER_LIMIT);
         SegmentLimits {
             bytes: bytes.map(|bytes| (bytes / parts).max(SEGMENT_BYTES_MIN)),
             age: age_ms.map(|age_ms| Duration::from_millis(age_ms / parts)),
