@@ -59,7 +59,7 @@ impl Admission {
             // The limbo cannot end while the writer counts acknowledgements of the lost disk. The refusal
             // makes it change its ensemble or roll its log.
             Decision::Refuse
-        } else if Some(ledger) < self.first_new && !self.open.contains(&ledger) {
+        } else if self.is_older(ledger) && !self.open.contains(&ledger) {
             Decision::ReadState
         } else {
             Decision::Accept
@@ -74,6 +74,11 @@ impl Admission {
             self.open.insert(ledger);
         }
         is_open
+    }
+
+    /// Returns whether an earlier process of this bookie may have known a ledger. A new bookie has had none.
+    fn is_older(&self, ledger: LedgerId) -> bool {
+        self.first_new.is_some_and(|first_new| ledger < first_new)
     }
 }
 

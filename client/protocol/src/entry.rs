@@ -134,12 +134,16 @@ impl EntryHeader {
         if crc32c::crc32c(&bytes[CRC_BYTES..]) != u32_at(bytes, 0) {
             return Err(EntryError::Corrupt("checksum mismatch"));
         }
-        if !versions.contains(&bytes[4]) || bytes[5] != 0 {
-            return Err(EntryError::TooNew(format!("version {}, flags {}", bytes[4], bytes[5])));
+        let version = bytes[4];
+        let flags = bytes[5];
+        if !versions.contains(&version) || flags != 0 {
+            return Err(EntryError::TooNew(format!("version {version}, flags {flags}")));
         }
         Self::parse(bytes)
     }
 
+    /// Reads the fields at the offsets in this module's table, and checks their ranges, but not the checksum. Returns
+    /// the header and its size.
     fn parse(bytes: &[u8]) -> Result<(Self, usize), EntryError> {
         let header_bytes = usize::from(u16::from_le_bytes([bytes[6], bytes[7]]));
         let payload_bytes = u32_at(bytes, 48) as usize;

@@ -419,6 +419,8 @@ impl Gate {
         remainder
     }
 
+    /// Queues an add for the journal. The writer's record is queued too if there is none yet, or if this add has the
+    /// fragment that the stored record lacks.
     fn admit(&mut self, request: RequestId, source: &AddSource, batch: EntryBatch) {
         if let AddSource::Writer { id, fragment } | AddSource::Replica { id, fragment } = source
             && (self.writer.is_none() || (self.lacks_fragment && !fragment.is_empty()))

@@ -58,9 +58,11 @@ impl LostEntries {
 
     /// Returns the first consecutive lost entries from an entry on.
     pub fn hole_from(&self, from: EntryId) -> Option<Range<EntryId>> {
-        let range = self.0.get(self.0.partition_point(|range| range.last < from))?;
+        let index = self.0.partition_point(|range| range.last < from);
+        let range = self.0.get(index)?;
         let mut entries = (from.max(range.first).get()..=range.last.get()).map(EntryId::new);
         let first = entries.find(|entry| range.contains(*entry))?;
+        // Advance to the next entry that is not lost. The hole may continue into an adjacent range.
         let mut end = first;
         while let Some(range) = self.range_of(end) {
             end = if range.is_contiguous() { range.last.next() } else { end.next() };
@@ -77,6 +79,7 @@ impl LostEntries {
 impl LostRange {
     /// Returns the number of lost entries.
     pub fn count(&self) -> u64 {
+        // Counts the ids below `end` that are in a lost stripe: those of all full periods, and of the partial last one.
         let below = |end: u64| {
             let rest = self.stripes & ((1 << (end % self.period)) - 1);
             end / self.period * u64::from(self.stripes.count_ones()) + u64::from(rest.count_ones())
@@ -214,9 +217,11 @@ impl LedgerMetadata {
             // Find the first entry of the stripe that is not lost.
             let mut entry = first;
             while let Some(range) = lost.range_of(EntryId::new(entry)) {
+                // Jump to the first entry of the stripe after this range.
                 entry += (range.last.get() + 1 - entry).next_multiple_of(period);
             }
-            if Some(EntryId::new(entry)) <= last {
+            let is_needed = last.is_some_and(|last| entry <= last.get());
+            if is_needed {
                 for place in self.replication.write_set(first) {
                     places.insert(place);
                 }

@@ -178,7 +178,7 @@ impl LedgerMetadata {
         let end = match (next, self.state) {
             (Some(next), _) => next.length_before,
             (None, LedgerState::Closed { length, .. }) => length,
-            (None, _) => fragment.length_before,
+            (None, LedgerState::Open | LedgerState::InRecovery) => fragment.length_before,
         };
         end.saturating_sub(fragment.length_before)
     }
@@ -231,10 +231,10 @@ impl LedgerMetadata {
     /// Returns the first violated rule as an error.
     fn check(&self) -> Result<(), String> {
         let custom = self.custom.iter().filter(|(key, _)| !placement::KEYS.contains(&key.as_str()));
-        let custom: usize = custom.map(|(key, value)| key.len() + value.len()).sum();
-        if custom > CUSTOM_METADATA_BYTES_MAX {
+        let custom_bytes: usize = custom.map(|(key, value)| key.len() + value.len()).sum();
+        if custom_bytes > CUSTOM_METADATA_BYTES_MAX {
             return Err(format!(
-                "custom metadata is too large: {custom} bytes, limit {CUSTOM_METADATA_BYTES_MAX}"
+                "custom metadata is too large: {custom_bytes} bytes, limit {CUSTOM_METADATA_BYTES_MAX}"
             ));
         }
         Self::check_namespace(&self.namespace)?;

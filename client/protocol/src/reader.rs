@@ -92,10 +92,12 @@ impl Reader {
             let why = "the bookie sent entries that were not requested".to_owned();
             return self.on_refused(request, Refusal::Unknown(why));
         }
+        // The first request to respond wins, and the others for this span are cancelled.
         let rivals = self.span(at).requests.extract_if(.., |(other, _)| *other != request);
         for (rival, bookie) in rivals.collect::<Vec<_>>() {
             self.actions.push_back(ReaderAction::Cancel(rival));
-            if rival < request {
+            let was_asked_earlier = rival < request;
+            if was_asked_earlier {
                 self.note_unresponsive(bookie);
             }
         }

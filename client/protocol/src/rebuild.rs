@@ -42,8 +42,14 @@ pub fn rebuild(ledger: LedgerId, holdings: &BTreeMap<BookieId, Holding>) -> Opti
         custom: label.placement().to_custom(),
         ..metadata.clone()
     });
-    // Bookies store what writers send, valid or not.
-    labelled.into_iter().chain([metadata]).find(|metadata| metadata.encode().is_ok())
+
+    // Bookies store what writers send, valid or not. If the label makes the metadata invalid, it is left out.
+    if let Some(labelled) = labelled
+        && labelled.encode().is_ok()
+    {
+        return Some(labelled);
+    }
+    if metadata.encode().is_ok() { Some(metadata) } else { None }
 }
 
 /// Returns the label that the writer has given a ledger.
@@ -112,6 +118,7 @@ fn replace_missing(
             continue;
         }
         let is_due = |entry: &u64| replication.write_set(*entry).any(|due| due == place);
+        // A candidate is outside the ensemble, and all its sampled entries of the fragment belong at this place.
         let mut others = holdings.iter().filter(|(bookie, holding)| {
             let mut sample = holding.sample.iter();
             !ensemble.contains(bookie)

@@ -325,10 +325,10 @@ impl Recovery {
 
     /// Makes as much progress as the responses allow.
     fn advance(&mut self) {
-        let outstanding = match &mut self.phase {
+        let needs_retry = match &mut self.phase {
             Phase::Fencing(fencing) => fencing.advance(),
             Phase::ForwardRead(forward_read) => match forward_read.advance(&mut self.actions) {
-                Ok(None) => Ok(forward_read.is_outstanding()),
+                Ok(None) => Ok(forward_read.needs_retry()),
                 Ok(Some(end)) => {
                     self.phase = Phase::Closing(end);
                     return self.close();
@@ -337,8 +337,8 @@ impl Recovery {
             },
             Phase::TakingOver | Phase::Closing(_) | Phase::Failing(_) | Phase::Ended => return,
         };
-        match outstanding {
-            Ok(outstanding) if outstanding && !self.backing_off => {
+        match needs_retry {
+            Ok(true) if !self.backing_off => {
                 self.backing_off = true;
                 self.actions.push_back(RecoveryAction::Backoff);
             }

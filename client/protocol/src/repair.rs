@@ -54,10 +54,12 @@ impl LedgerMetadata {
     /// Returns the fragments that cannot grow any more, each with its last entry unless it is empty.
     pub fn fixed_fragments(&self) -> impl Iterator<Item = (&Fragment, Option<EntryId>)> {
         self.fragments.iter().enumerate().map_while(|(index, fragment)| {
-            let next = self.fragments.get(index + 1).map(|next| next.first.previous());
-            let last = match self.state {
-                LedgerState::Closed { last, .. } => last.min(next.unwrap_or(last)),
-                LedgerState::Open | LedgerState::InRecovery => next?,
+            let last = match (self.fragments.get(index + 1), self.state) {
+                (Some(next), LedgerState::Closed { last, .. }) => last.min(next.first.previous()),
+                (Some(next), LedgerState::Open | LedgerState::InRecovery) => next.first.previous(),
+                (None, LedgerState::Closed { last, .. }) => last,
+                // The last fragment can still grow.
+                (None, LedgerState::Open | LedgerState::InRecovery) => return None,
             };
             Some((fragment, last.filter(|last| *last >= fragment.first)))
         })

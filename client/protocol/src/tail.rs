@@ -136,13 +136,15 @@ impl Tail {
         let Some((stripe, bookie)) = self.source_of(stream) else { return };
         let ids = entries.ids();
         let stripes = self.stripes.len() as u64;
-        if ids.start != self.stripes[stripe].next || (stripes > 1 && entries.count() > 1) {
+        let spans_stripes = stripes > 1 && entries.count() > 1;
+        if ids.start != self.stripes[stripe].next || spans_stripes {
             return self.on_failed(stream, &format!("pushed entry {} out of order", ids.start));
         }
 
         self.unresponsive.remove(&bookie);
         self.note_confirmed(entries.run().last_add_confirmed());
         let Stripe { next, held, tried, refusals, overdue, .. } = &mut self.stripes[stripe];
+        // The stripe's next entry is `stripes` after the last one received.
         *next = EntryId::new(ids.end.get().saturating_add(stripes - 1));
         held.push_back(entries);
         tried.clear();
@@ -182,9 +184,10 @@ impl Tail {
                 self.stripes[self.stripe_of(entry)].source
         {
             self.on_failed(stream, "timed out waiting for the entry");
-            // A near bookie pushes all stripes, which would be late one after the other.
+            // A near bookie may push all stripes. Move them all now, instead of waiting for each to be late.
             for stripe in 0..self.stripes.len() {
-                if matches!(self.stripes[stripe].source, StripeSource::Stream { bookie: it, .. } if it == bookie)
+                if let StripeSource::Stream { bookie: source, .. } = self.stripes[stripe].source
+                    && source == bookie
                     && self.near.contains(&bookie)
                 {
                     self.open_stream(stripe);
@@ -213,6 +216,7 @@ impl Tail {
             }
             match self.stripes[stripe].source {
                 StripeSource::Stream { .. } => self.check_stream(stripe),
+                // A stripe without a stream tries its new bookies, or ends if the ledger has no more entries for it.
                 _ if has_moved || self.is_beyond_end(next) => self.open_stream(stripe),
                 StripeSource::Exhausted { metadata_requested: true } if was_requested => {
                     self.decide_exhausted(stripe)
@@ -291,8 +295,9 @@ impl Tail {
         (is_confirmed && !self.ended).then_some(self.next)
     }
 
-    /// Returns the bookies of which one must report its last add confirmed, because only near bookies push, or a
-    /// single one. These may lag unnoticed while the writer continues without them.
+    /// Returns the bookies of which one should be asked for its last add confirmed, the responsive ones first. If only
+    /// near bookies push, or a single one, they may lag unnoticed while the writer continues without them, so the rest
+    /// of the ensemble are witnesses. Otherwise, and for a closed ledger, the list is empty.
     pub fn witnesses(&self) -> Vec<BookieId> {
         let is_suspect = |bookie: &BookieId| match &self.stripes[..] {
             _ if self.is_pushed_from_near() => self.near.contains(bookie),

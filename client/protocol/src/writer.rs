@@ -371,14 +371,21 @@ impl Writer {
             let refusal = place.failure.clone()?;
             Some((*bookie, refusal))
         });
-        let failed = failed.collect();
-        self.fail(match (&self.change, &self.metadata_error) {
-            (Some(_), _) => WriteError::MetastoreUnavailable(failed),
-            (None, Some(why)) => WriteError::InvalidMetadata(why.clone()),
-            (None, None) => WriteError::NotEnoughBookies(failed),
-        });
+        let refusals = failed.collect();
+
+        let error = if self.change.is_some() {
+            // Replacements were found, but the metastore has not confirmed the ensemble change.
+            WriteError::MetastoreUnavailable(refusals)
+        } else if let Some(why) = &self.metadata_error {
+            WriteError::InvalidMetadata(why.clone())
+        } else {
+            WriteError::NotEnoughBookies(refusals)
+        };
+        self.fail(error);
     }
 
+    /// Stops writing to the ledger. The writer of a log asks for the next ledger, unless it is fenced or closed. In all
+    /// other cases, the unconfirmed appends fail.
     fn fail(&mut self, error: WriteError) {
         let has_next_ledger = self.metadata.log.is_some();
         if has_next_ledger && !matches!(error, WriteError::Fenced | WriteError::Closed) {

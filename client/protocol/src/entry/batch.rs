@@ -69,7 +69,9 @@ impl EntryBatch {
     /// Unpacks the entry with the given id, if the batch contains it.
     pub fn get(&self, id: EntryId) -> Option<Entry> {
         let runs = self.runs();
-        runs.get(runs.partition_point(|run| run.last() < id))?.get(id)
+        let index = runs.partition_point(|run| run.last() < id);
+        let run = runs.get(index)?;
+        run.get(id)
     }
 }
 

@@ -102,6 +102,7 @@ impl Run {
         match usize::from(self.count) {
             1 => self.bytes.len(),
             count => {
+                // The shared header is dropped, and each entry gets a header in place of its size.
                 self.bytes.len() - ENTRY_HEADER_BYTES + count * (ENTRY_HEADER_BYTES - SIZE_BYTES)
             }
         }
@@ -125,11 +126,12 @@ impl Run {
     pub fn parts(&self) -> impl Iterator<Item = RunPart<'_>> {
         let (mut header, header_bytes) = self.header();
         let mut payloads = Payloads(&self.bytes[header_bytes..]);
-        let first = if self.count == 1 { Some(payloads.0) } else { payloads.next() };
-        let first = first.map(|payload| RunPart { run: self, header, payload });
+        // A single entry has no size before its payload.
+        let first_payload = if self.count == 1 { Some(payloads.0) } else { payloads.next() };
+        let first = first_payload.map(|payload| RunPart { run: self, header, payload });
         let later = payloads.take(usize::from(self.count) - 1).map(move |payload| {
-            (header.entry, header.length) =
-                (header.entry.next(), header.length + payload.len() as u64);
+            header.entry = header.entry.next();
+            header.length += payload.len() as u64;
             RunPart { run: self, header, payload }
         });
         first.into_iter().chain(later)

@@ -46,9 +46,13 @@ impl Deletion {
         Self { log: Some(log), ..Self::default() }
     }
 
+    /// Chooses the next step from the log's metadata. A log that is marked as deleting loses its cursors and then its
+    /// segments. Any other log is fenced and marked first.
     fn on_log(&mut self, log: VersionedLog) -> Step {
         let id = log.value.id;
-        if *self.log.get_or_insert(id) != id {
+        let target_id = *self.log.get_or_insert(id);
+        if id != target_id {
+            // The deletion is complete, and a new log has the name.
             return LogStep::Done(Ok(()));
         }
         if log.value.deleting {
@@ -94,6 +98,7 @@ impl LogOperation for Deletion {
         match (mem::replace(&mut self.phase, Phase::ReadingLog), response) {
             (Phase::ReadingLog, LogResponse::Log(Some(log))) => self.on_log(log),
             (Phase::ReadingLog, LogResponse::Log(None)) => {
+                // If the log is known to have existed, its deletion is complete.
                 if self.log.is_some() {
                     LogStep::Done(Ok(()))
                 } else {

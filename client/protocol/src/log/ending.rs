@@ -19,7 +19,11 @@ pub fn end_last_segment(
     if !may_grow || log.last().ledger != last.ledger || last.entry_count()? == 0 {
         return None;
     }
-    let next = last.empty_successor(next, time_ms);
-    let log = Some(log.with_next(Some(last), &next, log.epoch));
-    Some(LogTransaction { version: Some(*version), log, ledgers: vec![LedgerChange::Create(next)] })
+    let successor = last.empty_successor(next, time_ms);
+    let extended = log.with_next(Some(last), &successor, log.epoch);
+    Some(LogTransaction {
+        version: Some(*version),
+        log: Some(extended),
+        ledgers: vec![LedgerChange::Create(successor)],
+    })
 }

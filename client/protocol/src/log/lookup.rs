@@ -56,6 +56,8 @@ impl Lookup {
         Self { epoch, position, phase: Phase::ReadingLog }
     }
 
+    /// Decides from the log's metadata if possible. A segment whose successor follows without a gap has a record at
+    /// each of its positions. For any other segment, the ledger is read to find its end.
     fn on_log(&mut self, found: Option<VersionedLog>) -> Step {
         // An epoch below the log's id is that of an earlier log with the same name.
         let found = found.filter(|log| !log.value.deleting && log.value.id <= self.epoch);
@@ -102,14 +104,18 @@ impl LogOperation for Lookup {
             }
             (Phase::ReadingLedger(version, segment, absent), LogResponse::Ledgers(mut found)) => {
                 let entry = self.position - segment.first;
-                let outcome = match found.pop().map(|ledger| ledger.value.entry_count()) {
-                    Some(None) => {
-                        let found = Found::IfConfirmed(segment.ledger, EntryId::new(entry));
-                        return LogStep::Done(Ok(found));
+                let outcome = if let Some(ledger) = found.pop() {
+                    match ledger.value.entry_count() {
+                        // The ledger is not closed, so only its bookies can tell.
+                        None => {
+                            let undecided = Found::IfConfirmed(segment.ledger, EntryId::new(entry));
+                            return LogStep::Done(Ok(undecided));
+                        }
+                        Some(count) if entry < count => return done(Outcome::InLog),
+                        Some(_) => absent,
                     }
-                    Some(Some(count)) if entry < count => return done(Outcome::InLog),
-                    Some(Some(_)) => absent,
-                    None => Outcome::Trimmed,
+                } else {
+                    Outcome::Trimmed
                 };
                 self.phase = Phase::Verifying(version, outcome);
                 LogStep::Request(LogRequest::ReadLog)

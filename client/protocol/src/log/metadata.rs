@@ -182,6 +182,7 @@ impl LogMetadata {
         }
         log.segments.push(segment);
         log.epoch = epoch;
+        // A new segment clears the marks of a restore, unless a restore from an archive still has the log locked.
         log.restoring = self.restoring.filter(|state| state.is_locked);
         log.restored = log.restoring.map(|_| RestoreCause::Archive);
         log

@@ -53,7 +53,9 @@ impl LogMetadata {
     }
 }
 
-/// Adds links to the log with their name, as it was known at a revision. Only the log with the newest segment counts.
+/// Extends a log, as it was `known` at a revision, by the links that the bookies have for its name. If several logs
+/// have had that name, only the one with the newest segment counts.
+///
 /// Removes the oldest segments as far as they are deleted, but never the last one, which keeps the next position.
 ///
 /// Returns `None` if there is neither a state nor a link.
@@ -112,6 +114,8 @@ pub fn relink(
 }
 
 impl Relinked {
+    /// Appends the segment of a link, and notes what it shows about the end of the segment before it. Links must come
+    /// in the order of their ledger ids.
     fn append(&mut self, link: Link, is_deleted: impl Fn(LedgerId) -> bool) {
         let Link { previous, mut segment, .. } = link;
         let segments = &mut self.log.segments;
@@ -127,6 +131,7 @@ impl Relinked {
             && last.first == segment.first
             && Some(last.ledger) != previous
         {
+            // The segment starts where the last one does, but does not follow it: it has replaced that empty segment.
             self.replaced.push(last.ledger);
             segments.pop();
         }
@@ -137,16 +142,19 @@ impl Relinked {
 
         let is_lacking = previous.is_some_and(|previous| !is_deleted(previous));
         match segments.last() {
+            // The segment directly follows the last one, so their distance gives the exact length of that one.
             Some(last) if Some(last.ledger) == previous => {
                 let distance = segment.first - last.first;
                 let count = if segment.gap { distance % GAP } else { distance };
                 self.ends.insert(last.ledger, End::Exactly(count));
             }
+            // Segments are missing between the two, so their distance is only an upper bound.
             Some(last) if !is_deleted(last.ledger) => {
                 self.ends.insert(last.ledger, End::AtMost(segment.first - last.first));
                 segment.gap = true;
                 self.lacks_segment = true;
             }
+            // The log has no earlier segment, or its last one was deleted.
             _ => self.lacks_segment |= is_lacking,
         }
 

@@ -55,6 +55,7 @@ impl LogMetadata {
     /// Returns the position after the last record of an unfinished log, whose last segment has this many records.
     pub fn copied_end(&self, last_count: u64) -> u64 {
         match self.segments[..] {
+            // The last record is in the segment before the gap, whose length is the distance without whole gaps.
             [.., before, last] if last.gap && last_count == 0 => {
                 before.first + (last.first - before.first) % GAP
             }

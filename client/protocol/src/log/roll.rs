@@ -43,6 +43,8 @@ impl Roll {
         Self { log, closed, next, phase: Phase::Committing }
     }
 
+    /// Returns the transaction that appends the next ledger, and closes the writer's ledger, or deletes it if the next
+    /// one replaces it.
     fn transaction(&self) -> LogTransaction {
         let log = &self.log.value;
         let Versioned { version, value: closed } = self.closed.clone();
@@ -64,6 +66,8 @@ impl Roll {
         LogStep::Request(request)
     }
 
+    /// Handles the log after a conflict. If it ends with the new ledger, an earlier attempt has succeeded. If it still
+    /// ends with the writer's ledger, the roll may be retried. Otherwise the writer is fenced.
     fn on_log(&mut self, found: VersionedLog) -> Step {
         let last = found.value.last().ledger;
         let is_ours = found.value.epoch == self.log.value.epoch && may_continue(&found.value);
@@ -85,6 +89,7 @@ impl LogOperation for Roll {
         if self.log.value.segments.len() >= SEGMENTS_MAX {
             return LogStep::Done(Err(LogError::Full));
         }
+        // A restore from an archive must stop once its lock is lifted, or its log is being deleted.
         if self.log.value.restoring.is_some() && !may_continue(&self.log.value) {
             return LogStep::Done(Err(LogError::Fenced));
         }

@@ -41,11 +41,16 @@ impl Seal {
         Self { after: epoch, ..Self::default() }
     }
 
+    /// Checks that the log may be sealed, and recovers its last ledger, unless that was found deleted.
     fn on_log(&mut self, log: VersionedLog) -> Step {
         if self.after.is_some_and(|after| after != log.value.epoch) {
             return LogStep::Done(Err(LogError::Fenced));
         }
-        if log.value.deleting || *self.log.get_or_insert(log.value.id) != log.value.id {
+        if log.value.deleting {
+            return LogStep::Done(Err(LogError::NotFound));
+        }
+        let target_id = *self.log.get_or_insert(log.value.id);
+        if log.value.id != target_id {
             return LogStep::Done(Err(LogError::NotFound));
         }
         if log.value.is_locked() {
@@ -59,6 +64,8 @@ impl Seal {
         LogStep::Request(LogRequest::Recover(last))
     }
 
+    /// Commits the seal, unless the log has one or its end is uncertain. `closed` is the log's last ledger, or `None`
+    /// if that was deleted directly.
     fn on_closed(
         &mut self,
         VersionedLog { version, value: log }: &VersionedLog,

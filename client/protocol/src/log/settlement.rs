@@ -60,6 +60,8 @@ impl Settlement {
         }
     }
 
+    /// Finds the end of the writer's last segment. If another segment follows without a gap, its start is that end.
+    /// Otherwise the segment's ledger is recovered.
     fn on_log(&mut self, log: &LogMetadata) -> LogStep<Fates> {
         if log.id != self.log || log.deleting {
             return LogStep::Done(Fates::UNKNOWN);

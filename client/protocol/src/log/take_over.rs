@@ -65,6 +65,8 @@ impl TakeOver {
         Self { is_restore: true, ..Self::after(Some(epoch)) }
     }
 
+    /// Chooses the next step from the log's metadata: creates a missing log, finishes a deletion, or recovers the last
+    /// ledger. Only a restore may take over a locked log, and a restore is fenced if the log is not locked.
     fn on_log(&mut self, found: Option<VersionedLog>) -> Step {
         let is_locked = found.as_ref().is_some_and(|it| it.value.is_locked() && !it.value.deleting);
         if is_locked != self.is_restore {
@@ -92,8 +94,10 @@ impl TakeOver {
         LogStep::Request(LogRequest::Recover(last))
     }
 
+    /// Continues once the last ledger is closed or deleted. For a restored log, the bookies are checked first.
     fn on_closed(&mut self, last: ClosedLog) -> Step {
-        if last.0.value.restored.is_some() {
+        let (log, _) = &last;
+        if log.value.restored.is_some() {
             self.phase = Phase::Checking(last);
             return LogStep::Request(LogRequest::CheckBookies);
         }
@@ -182,6 +186,7 @@ impl LogOperation for TakeOver {
                 }
             }
             (Phase::Rereading(tried), LogResponse::Log(found)) => match found {
+                // An earlier attempt has succeeded, but its response was lost.
                 Some(log) if Some(log.value.last().ledger) == tried => {
                     let ledger = log.value.last().ledger;
                     self.phase = Phase::Confirming(log);
@@ -212,8 +217,10 @@ fn transaction(last: Option<ClosedLog>, next: &LedgerMetadata) -> LogTransaction
     };
     let ledger = closed.as_ref().map(|closed| &closed.value);
     let next_log = log.with_next(ledger, next, next.ledger);
-    if log.replaces_last(ledger) {
-        ledgers.extend(closed.map(|closed| LedgerChange::Delete(closed.version, closed.value)));
+    if log.replaces_last(ledger)
+        && let Some(replaced) = closed
+    {
+        ledgers.push(LedgerChange::Delete(replaced.version, replaced.value));
     }
     LogTransaction { version: Some(version), log: Some(next_log), ledgers }
 }

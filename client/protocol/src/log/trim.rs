@@ -40,6 +40,8 @@ impl Trim {
         Self { log: Some(log), before, phase: Phase::ReadingLog }
     }
 
+    /// Reads the ledgers of the next segments to remove, or finishes if there are none. Remembers the id of the first
+    /// log that it sees, and fails if the name later belongs to another.
     fn on_log(&mut self, log: VersionedLog) -> Step {
         if *self.log.get_or_insert(log.value.id) != log.value.id {
             return LogStep::Done(Err(LogError::NotFound));

@@ -42,6 +42,7 @@ impl LedgerLabel {
         check_name(name).ok()?;
         let log = LedgerId::new(*log)?;
         let epoch = LedgerId::new(*epoch)?;
+        // Ids only rise: from the log's first ledger, to the writer's first ledger, to this one.
         if log > epoch || epoch > ledger {
             return None;
         }

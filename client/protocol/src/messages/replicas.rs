@@ -24,8 +24,10 @@ impl ReplicaSpans {
 
     /// Returns the ledger and the replica, or a refusal if it is invalid.
     pub fn parse(&self) -> Result<(LedgerIdentity, Replica), Refusal> {
+        // The message has no ack quorum, because the entries of a replica do not depend on it.
+        let ack_quorum = 1;
         let replication =
-            Replication::new(self.ensemble_size as usize, self.write_quorum as usize, 1)
+            Replication::new(self.ensemble_size as usize, self.write_quorum as usize, ack_quorum)
                 .map_err(Refusal::BadRequest)?;
 
         let mut spans = Vec::new();

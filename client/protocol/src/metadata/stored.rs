@@ -91,6 +91,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LedgerMetadata, MetadataError> {
     })
 }
 
+/// Decodes a fragment, whose stored ensemble consists of indices into `bookies`.
 fn fragment(stored: &proto::Fragment, bookies: &[BookieId]) -> Result<Fragment, MetadataError> {
     let named = |index: &u32| {
         let bookie = usize::try_from(*index).ok().and_then(|index| bookies.get(index));

@@ -30,8 +30,14 @@ pub(super) struct Stripe {
     window_bytes: u64,
     /// The bytes that are delivered, and that the user has not taken.
     untaken_bytes: u64,
-    /// The size of the latest entries, and their number. Both are 0 while the size is unknown.
-    sample: (u64, u64),
+    sample: Sample,
+}
+
+/// The total size of the latest entries, and their number. Both are 0 while the size is unknown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Sample {
+    bytes: u64,
+    entries: u64,
 }
 
 /// Successive entries of a stripe, within one fragment.
@@ -79,9 +85,9 @@ pub(super) fn divide(
     let sample = match metadata.state {
         LedgerState::Closed { last: Some(last), length } => {
             let average_payload = length / last.next().get();
-            (average_payload.saturating_add(ENTRY_HEADER_BYTES as u64), 1)
+            Sample { bytes: average_payload.saturating_add(ENTRY_HEADER_BYTES as u64), entries: 1 }
         }
-        _ => (0, 0),
+        _ => Sample::default(),
     };
     let stripe = |first: &u64| Stripe {
         number: first % step,
@@ -140,13 +146,7 @@ impl Stripe {
     pub(super) fn plan(&mut self) -> Option<usize> {
         let is_idle = |span: &Span| span.requests.is_empty() && span.refusals.is_empty();
         let index = self.spans.iter().position(|span| span.next <= span.last && is_idle(span))?;
-        let has_room = match index {
-            // Later spans may fill the window, and must not keep the user waiting for this one.
-            0 if self.untaken_bytes + self.spans[0].held_bytes < self.window_bytes / 4 => true,
-            _ if self.sample.1 == 0 => false,
-            _ => self.used_bytes().saturating_add(self.reserved_bytes(1)) <= self.window_bytes,
-        };
-        if !has_room {
+        if !self.has_room_for(index) {
             return None;
         }
         let count = (self.request_bytes() / self.entry_bytes()).max(1);
@@ -158,6 +158,17 @@ impl Stripe {
             self.spans.insert(index + 1, rest);
         }
         Some(index)
+    }
+
+    /// Returns whether the window allows a request for a span.
+    fn has_room_for(&self, index: usize) -> bool {
+        // Later spans may fill the window, and must not keep the user waiting for the first one.
+        if index == 0 && self.untaken_bytes + self.spans[0].held_bytes < self.window_bytes / 4 {
+            return true;
+        }
+        let is_entry_size_known = self.sample.entries > 0;
+        is_entry_size_known
+            && self.used_bytes().saturating_add(self.reserved_bytes(1)) <= self.window_bytes
     }
 
     /// Returns a request for the rest of a span.
@@ -186,13 +197,13 @@ impl Stripe {
     }
 
     /// Takes the entries that a span [expects](Self::expects).
-    pub(super) fn receive(&mut self, index: usize, entries: Vec<RunSlice>) {
+    pub(super) fn receive(&mut self, index: usize, slices: Vec<RunSlice>) {
         let span = &mut self.spans[index];
-        for entries in entries {
+        for entries in slices {
             span.next = entries.ids().end.get() - 1 + self.step;
             span.held_bytes += memory_bytes(&entries);
-            self.sample.0 += entries.encoded_bytes() as u64;
-            self.sample.1 += entries.count() as u64;
+            self.sample.bytes += entries.encoded_bytes() as u64;
+            self.sample.entries += entries.count() as u64;
             span.held.push_back(entries);
         }
         span.refusals.clear();
@@ -200,8 +211,9 @@ impl Stripe {
             span.requests.clear();
         }
         // Older entries count less and less.
-        if self.sample.0 > self.window_bytes && self.sample.1 > 1 {
-            self.sample = (self.sample.0 / 2, self.sample.1 / 2);
+        if self.sample.bytes > self.window_bytes && self.sample.entries > 1 {
+            self.sample.bytes /= 2;
+            self.sample.entries /= 2;
         }
     }
 
@@ -241,7 +253,7 @@ impl Stripe {
 
     /// Returns the average size of the latest entries.
     fn entry_bytes(&self) -> u64 {
-        self.sample.0.checked_div(self.sample.1).unwrap_or(ENTRY_BYTES_GUESS).max(1)
+        self.sample.bytes.checked_div(self.sample.entries).unwrap_or(ENTRY_BYTES_GUESS).max(1)
     }
 
     fn request_bytes(&self) -> u64 {

@@ -42,7 +42,8 @@ impl Closing {
         let confirmed = holdings.values().filter_map(|holding| holding.last_add_confirmed).max();
         let confirmed_end =
             EntryId::after(confirmed.map(EntryId::new)).max(metadata.last_fragment().first);
-        // A bookie stores only the first fragment that it was in, so its return leaves no other trace.
+        // A bookie stores only the first fragment that it was in. If it has left the ensemble and returned, the only
+        // trace of that change is that it has entries in or after a fragment that does not name it.
         let has_outsider = |fragment: &&Fragment| {
             let mut others = holdings.iter().filter(|(it, _)| !fragment.ensemble.contains(it));
             others.any(|(_, holding)| holding.last >= Some(fragment.first.get()))
@@ -71,6 +72,7 @@ impl Closing {
             stored.map(|(bookie, _)| *bookie)
         };
         let ack_quorum = metadata.replication.ack_quorum();
+        // Finds the first entry after the confirmed ones that has fewer than `needed` replicas.
         let possible_end = |needed: usize| {
             let mut entries = (confirmed_end.get()..).map(EntryId::new);
             entries.find(|entry| holders(*entry).count() < needed).unwrap_or(confirmed_end)
@@ -86,11 +88,17 @@ impl Closing {
         let listed_end = EntryId::after(stored.values().filter_map(|it| it.last().copied()).max());
         let mut unmeasured = Vec::new();
         for entry in (from.get()..end.min(listed_end).get()).map(EntryId::new) {
-            if lead_to(&mut metadata, entry, &holders(entry).collect::<Vec<_>>()) {
-                unmeasured.extend(entry.previous());
+            let bookies: Vec<_> = holders(entry).collect();
+            let starts_fragment = lead_to(&mut metadata, entry, &bookies);
+            // A new fragment needs the ledger's length up to the entry before it.
+            if starts_fragment && let Some(previous) = entry.previous() {
+                unmeasured.push(previous);
             }
         }
-        unmeasured.extend(end.previous());
+        if let Some(last) = end.previous() {
+            unmeasured.push(last);
+        }
+
         let length = metadata.last_fragment().length_before;
         metadata.state = LedgerState::Closed { last: end.previous(), length };
         (metadata, unmeasured)

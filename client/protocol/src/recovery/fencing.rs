@@ -53,8 +53,8 @@ impl Fencing {
             self.fenced.contains(*place)
                 || self.refused.get(place).is_none_or(Refusal::is_temporary)
         };
-        let may_fence = (0..self.replication.ensemble()).filter(may_fence).collect();
-        if self.replication.is_fenced_by(may_fence) {
+        let fenceable = (0..self.replication.ensemble()).filter(may_fence).collect();
+        if self.replication.is_fenced_by(fenceable) {
             Ok(self.places_to_ask != Places::default())
         } else {
             Err(self.missing())

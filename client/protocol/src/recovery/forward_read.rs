@@ -122,11 +122,12 @@ impl ForwardRead {
             return Ok((self.write_backs.unwritten_count() == 0).then_some(end));
         }
         let window = self.window();
-        // The entries are larger than expected: the last ones are read again later.
+        // If large entries have shrunk the window, drop the reads beyond it. They are repeated later.
         while self.pending.len() > window {
             self.pending.pop_last();
         }
         let free = window.saturating_sub(self.pending.len() + self.write_backs.unwritten_count());
+        // A large window is refilled in batches: see `WINDOW_PARTS`.
         if window > WINDOW_FIRST && free < window / WINDOW_PARTS {
             return Ok(None);
         }
@@ -148,7 +149,7 @@ impl ForwardRead {
     }
 
     /// Returns whether progress depends on a retry.
-    pub(super) fn is_outstanding(&self) -> bool {
+    pub(super) fn needs_retry(&self) -> bool {
         self.write_backs.is_stuck() || (self.was_refused && self.unread().next().is_some())
     }
 
@@ -160,7 +161,8 @@ impl ForwardRead {
         self.write_backs.retry();
     }
 
-    /// Returns an error that lists the bookies whose responses are missing.
+    /// Returns an error that lists the bookies whose responses are missing. It blames the write-backs if they are
+    /// stuck, or if no read is pending. Otherwise it blames the read of the next entry.
     pub(super) fn missing(&self) -> RecoveryError {
         let next = EntryId::after(self.last);
         let is_reading = self.end.is_none() && self.pending.contains_key(&next);
@@ -181,6 +183,7 @@ impl ForwardRead {
         })
     }
 
+    /// Requests an entry from its `places_to_ask`, and clears them.
     fn ask(&mut self, entry: EntryId, actions: &mut VecDeque<RecoveryAction>) {
         let Some(responses) = self.pending.get_mut(&entry) else { return };
         let round = self.round;
@@ -210,7 +213,7 @@ impl ForwardRead {
             }
             return Ok(true);
         }
-        let without = without(&responses.refused);
+        let without = absent_places(&responses.refused);
         // A confirmed entry was written, even if no bookie has it any more.
         if self.replication.is_unwritten(next.get(), without) && Some(next) > self.confirmed {
             self.end = Some(next);
@@ -224,6 +227,8 @@ impl ForwardRead {
         Err(self.undecided(next))
     }
 
+    /// Returns the error for an entry that no bookie has returned: unreadable if it is confirmed, and otherwise
+    /// undecided.
     fn undecided(&self, entry: EntryId) -> RecoveryError {
         let refused = self.pending.get(&entry).map(|responses| &responses.refused);
         let refused = refused.cloned().unwrap_or_default();
@@ -232,13 +237,13 @@ impl ForwardRead {
         if Some(entry) <= self.confirmed {
             return RecoveryError::Unreadable { entry, refusals };
         }
-        let needed = self.replication.absences_needed(entry.get(), without(&refused));
+        let needed = self.replication.absences_needed(entry.get(), absent_places(&refused));
         RecoveryError::Undecided { entry, needed, refusals }
     }
 }
 
 /// Returns the places that never stored the entry.
-fn without(refused: &BTreeMap<usize, Refusal>) -> Places {
+fn absent_places(refused: &BTreeMap<usize, Refusal>) -> Places {
     let absent = refused.iter().filter(|(_, refusal)| **refusal == Refusal::Absent);
     absent.map(|(place, _)| *place).collect()
 }

@@ -82,6 +82,8 @@ impl WriteBacks {
         self.found.push_back(FoundEntry { entry, length_before, written: Places::default() });
     }
 
+    /// Records a place's acknowledgement, and removes the oldest entries as far as an ack quorum has them. A failed
+    /// bookie that lacks a removed entry will not be sent it again, and is noted as incomplete.
     pub(super) fn on_written(
         &mut self,
         place: usize,
@@ -170,8 +172,7 @@ impl WriteBacks {
         }
     }
 
-    /// Requests a choice of bookies, unless no bookie was found for any of the vacant places
-    /// before.
+    /// Requests a choice of bookies if none is in progress, and some vacant place is not yet known to lack a candidate.
     pub(super) fn advance(&mut self, actions: &mut VecDeque<RecoveryAction>) {
         let vacant_places = self.vacant_places();
         if self.choosing_for.is_none()
@@ -289,8 +290,8 @@ impl WriteBacks {
     fn can_be_written(&self, found: &FoundEntry) -> bool {
         let may_have =
             |place: &usize| found.written.contains(*place) || !self.failed.contains(*place);
-        let may_have = (0..self.ensemble.len()).filter(may_have).collect();
-        self.replication.is_written(found.entry.id().get(), may_have)
+        let possible_holders = (0..self.ensemble.len()).filter(may_have).collect();
+        self.replication.is_written(found.entry.id().get(), possible_holders)
     }
 
     fn is_excluded(&self, bookie: BookieId) -> bool {

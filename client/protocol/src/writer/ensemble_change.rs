@@ -77,7 +77,12 @@ impl Writer {
                 replacements.insert(place, *bookie);
             }
         }
-        self.choosing &= returned == Places::default() && replacements.is_empty();
+        let is_any_accepted = returned != Places::default() || !replacements.is_empty();
+        if is_any_accepted {
+            self.choosing = false;
+        }
+
+        // A returning bookie is sent only unconfirmed entries, so note whether it has missed confirmed ones.
         let incomplete_places = returned.iter().filter(|place| self.is_missing_entries(*place));
         let incomplete: Vec<_> = incomplete_places.map(|place| ensemble[place]).collect();
         self.incomplete.extend(incomplete);
@@ -190,7 +195,8 @@ impl Writer {
         for PendingRun { run, .. } in
             self.pending.clone().into_iter().filter(|it| it.run.first() < held_from)
         {
-            self.send(&run, places.complement());
+            let except = places.complement();
+            self.send(&run, except);
         }
     }
 

@@ -19,7 +19,9 @@ impl Writer {
         self.maybe_fenced || self.in_flight == Some(MetastoreRequest::Read)
     }
 
-    /// Handles the metadata that [`WriterAction::ReadMetadata`] requested.
+    /// Handles the metadata that [`WriterAction::ReadMetadata`] requested. The writer adopts it if the ledger is still
+    /// open and its own. Otherwise the writer is fenced, unless it is closing and the ledger is closed at the intended
+    /// end.
     pub fn on_metadata(&mut self, version: MetadataVersion, metadata: LedgerMetadata) {
         if !self.take_response(MetastoreRequest::Read) {
             return;
@@ -61,7 +63,7 @@ impl Writer {
         match self.phase {
             Phase::Writing => self.fail(WriteError::Fenced),
             Phase::Closing => self.fail_close(WriteError::Fenced),
-            _ => {}
+            Phase::Detached | Phase::Failed(_) | Phase::Closed => {}
         }
     }
 
@@ -95,6 +97,7 @@ impl Writer {
                 self.fail_close(WriteError::InvalidMetadata(why));
             }
             _ => {
+                // An ensemble change has failed, or the writer has stopped writing. No further change is tried.
                 self.change = None;
                 self.metadata_error = Some(why);
                 self.choosing = false;
@@ -114,7 +117,7 @@ impl Writer {
             Phase::Writing if self.change.is_some() => MetastoreRequest::Change,
             Phase::Closing if self.must_reread => MetastoreRequest::Read,
             Phase::Closing => MetastoreRequest::Close,
-            _ => return,
+            Phase::Writing | Phase::Detached | Phase::Failed(_) | Phase::Closed => return,
         };
         self.in_flight = Some(request);
         let action = match request {

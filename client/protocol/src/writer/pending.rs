@@ -19,8 +19,13 @@ impl Writer {
     /// Sends no entry after the run with which the ledger reaches this length. The later ones wait for the next ledger,
     /// or for a higher length.
     pub fn hold_after(&mut self, length: u64) {
-        let is_higher = mem::replace(&mut self.hold_after, length) < length;
-        let Some(from) = self.held_from.take_if(|_| is_higher) else { return };
+        let is_higher = length > self.hold_after;
+        self.hold_after = length;
+        if !is_higher {
+            return;
+        }
+
+        let Some(from) = self.held_from.take() else { return };
         for PendingRun { run, .. } in
             self.pending.clone().into_iter().filter(|it| it.run.first() >= from)
         {
@@ -33,6 +38,7 @@ impl Writer {
         self.pending.push_back(PendingRun { run, acknowledged: Places::default() });
     }
 
+    /// Sends a run, unless entries are held back. If the run reaches the length `hold_after`, later ones are held back.
     fn send_unless_held(&mut self, run: &Run) {
         if self.held_from.is_none() {
             self.send(run, Places::default());

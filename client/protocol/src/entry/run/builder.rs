@@ -54,7 +54,8 @@ impl RunBuilder {
         self.count += 1;
     }
 
-    /// Adds an entry that is encoded already.
+    /// Adds an entry that is encoded already. If it is large, or has header fields of a later version, it becomes a run
+    /// of its own.
     pub fn push_entry(&mut self, entry: Entry, mut finished: impl FnMut(Run)) {
         let payload = &entry.bytes[entry.header_bytes..];
         if entry.header_bytes == ENTRY_HEADER_BYTES && payload.len() <= PACKED_PAYLOAD_BYTES_MAX {
@@ -73,7 +74,7 @@ impl RunBuilder {
         let mut bytes = self.buffer.split();
         let version = if self.count > 1 { RUN_VERSION } else { VERSION };
         if version == VERSION {
-            // The header takes the place of the size.
+            // A single entry has no size before its payload. Move the start forward, so that the header overwrites it.
             bytes.advance(SIZE_BYTES);
         }
         let header = first.encode(version, bytes.len() - ENTRY_HEADER_BYTES);
@@ -82,6 +83,7 @@ impl RunBuilder {
         Some(Run::new(&first, self.count, bytes.freeze()))
     }
 
+    /// Opens a run for its first entry, and leaves room for the header, which `finish` writes.
     fn begin(&mut self, header: EntryHeader, payload_bytes: usize) {
         assert!(
             header.last_add_confirmed < Some(header.entry),
@@ -100,10 +102,10 @@ impl RunBuilder {
     #[inline]
     fn continues(&self, next: &EntryHeader, payload_bytes: usize) -> bool {
         let Some((_, last)) = &self.open else { return false };
-        let length = last.length.checked_add(payload_bytes as u64);
-        length.is_some_and(|length| {
-            *next == EntryHeader { entry: last.entry.next(), length, ..*last }
-        }) && self.count < RUN_ENTRIES_MAX
+        let Some(length) = last.length.checked_add(payload_bytes as u64) else { return false };
+        let unpacked = EntryHeader { entry: last.entry.next(), length, ..*last };
+        *next == unpacked
+            && self.count < RUN_ENTRIES_MAX
             && self.buffer.len() + SIZE_BYTES + payload_bytes <= RUN_BYTES_MAX
     }
 }

@@ -65,6 +65,7 @@ impl RunSlice {
     pub fn payloads(&self) -> (u64, impl Iterator<Item = Bytes>) {
         let (header, header_bytes) = self.run.header();
         let body = &self.run.bytes[header_bytes..];
+        // The body of a single entry is its payload. That of a longer run has a size before each payload.
         let (single, packed) =
             if self.run.count == 1 { (Some(body), &[][..]) } else { (None, body) };
         let all = single.into_iter().chain(Payloads(packed));
