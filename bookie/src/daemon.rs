@@ -166,8 +166,8 @@ impl Bookie {
             states,
             last_batches,
         );
-        let (newer, replaced) = mpsc::channel(1);
-        let newer = Newer { endpoint: endpoint.clone(), error: newer };
+        let (report_replaced, replaced) = mpsc::channel(1);
+        let shutdown = ShutdownOnReplacement { endpoint: endpoint.clone(), error: report_replaced };
         let stores = store_tasks.into_iter().map(|task| Task::new("store", task));
         let mut started = Self {
             id: bookie.id,
@@ -177,9 +177,9 @@ impl Bookie {
             stores: stores.chain([Task::new("health monitor", monitor)]).collect(),
             maintenance,
             service: Task::new("service", tokio::spawn(service)),
-            registrar: newer.end_task("registration", registrar.run(registered, stop)),
+            registrar: shutdown.spawn("registration", registrar.run(registered, stop)),
             stop_registrar,
-            batches: newer.end_task("durable batches", batches),
+            batches: shutdown.spawn("durable batches", batches),
             stop_batches,
             replaced,
         };
@@ -209,7 +209,8 @@ impl Bookie {
                 task.name
             })
         });
-        let ended = select_all(ends).await.0;
+        let (ended, ..) = select_all(ends).await;
+        // A task that has detected a newer process leaves its error here before it exits.
         self.replaced.try_recv().unwrap_or(Error::Ended(ended))
     }
 
@@ -298,15 +299,15 @@ impl Drop for Task {
 }
 
 /// Shuts the bookie down when a newer process has started with a copy of its directories.
-struct Newer {
+struct ShutdownOnReplacement {
     endpoint: Endpoint,
     error: mpsc::Sender<Error>,
 }
 
-impl Newer {
+impl ShutdownOnReplacement {
     /// Starts a task that fails when it detects the newer process. From then on the bookie
     /// acknowledges nothing, not even durable entries.
-    fn end_task(
+    fn spawn(
         &self,
         name: &'static str,
         task: impl Future<Output = Result<(), Error>> + Send + 'static,
@@ -360,6 +361,7 @@ fn new_ledger_ids(catalog: Catalog) -> NewLedgerId {
     })
 }
 
+/// Starts the mirror and garbage collection, and the compaction and scrub of each store. A rate of 0 disables scrubs.
 fn start_maintenance(replicas: &OwnReplicas, scrub_rate: Option<u64>) -> Vec<Task> {
     let OwnReplicas { client, history, bookie, directories, .. } = replicas;
     let catalog = client.catalog();

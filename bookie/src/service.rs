@@ -163,6 +163,7 @@ impl BookieService {
         Self { metastore: Some(endpoint), history: Some(history), ..self }
     }
 
+    /// Returns the status of a ledger, after fencing it if the request asks for that.
     async fn fence(&self, request: &Frame) -> Result<FenceStatus, Refusal> {
         let request: Fence = decode(request)?;
         let identity = request.parse()?;

@@ -78,14 +78,17 @@ impl Fetcher {
         reader.note_confirmed(Some(*range.end()));
         let mut entries = pin!(reader.read(range));
         let mut transfer = Transfer::new(self.client.bookies(), self.bookie, session);
-        let mut is_read = false;
+        let mut has_read_all = false;
 
-        while !(is_read && transfer.are_written()) {
+        while !has_read_all || !transfer.are_written() {
             tokio::select! {
                 took = transfer.written() => self.pace.on_written(took?),
-                entry = entries.next(), if !is_read && transfer.has_room() => match entry {
-                    Some(entry) => self.pace.take(transfer.send(entry?)).await,
-                    None => is_read = true,
+                entry = entries.next(), if !has_read_all && transfer.has_room() => match entry {
+                    Some(entry) => {
+                        let bytes = transfer.send(entry?);
+                        self.pace.take(bytes).await;
+                    }
+                    None => has_read_all = true,
                 }
             }
         }
@@ -99,26 +102,28 @@ impl Fetcher {
         // A bookie keeps only the first fragment description that it gets for a ledger. For an open ledger we therefore
         // send the last fragment or none: an older one would keep the bookie from storing the description of a later
         // fragment.
-        let fragment = match ledger.entry_count() {
-            Some(_) => ledger.fragment_of(entry),
-            None if ledger.last_fragment().ensemble.contains(&self.bookie) => {
-                ledger.last_fragment()
-            }
-            None => return Ok(plain),
+        let is_closed = ledger.entry_count().is_some();
+        let fragment = if is_closed {
+            ledger.fragment_of(entry)
+        } else if ledger.last_fragment().ensemble.contains(&self.bookie) {
+            ledger.last_fragment()
+        } else {
+            return Ok(plain);
         };
 
         let link = match &ledger.log {
             Some(log) => self.link(log, ledger.ledger).await?,
             None => None,
         };
-        if link.is_some() != ledger.log.is_some() {
+        let is_deleted_segment = ledger.log.is_some() && link.is_none();
+        if is_deleted_segment {
             return Ok(plain);
         }
 
         let label = Some(LedgerLabel::new(ledger, link));
-        let fragment =
+        let descriptor =
             FragmentDescriptor { label, ..FragmentDescriptor::new(ledger.replication, fragment) };
-        Ok(OpenSession { fragment: Some(fragment), ..plain })
+        Ok(OpenSession { fragment: Some(descriptor), ..plain })
     }
 
     /// Returns the link of a segment, unless it was deleted.
@@ -146,18 +151,20 @@ pub(super) async fn next_missing(
     span: &mut Span,
 ) -> Result<Option<RangeInclusive<EntryId>>, Error> {
     let lost = ledger.lost_entries();
-    let entries_max = RANGE_BYTES / range_bytes(ledger, &(span.first..=span.first)).max(1);
+    let entry_bytes = range_bytes(ledger, &(span.first..=span.first)).max(1);
+    let entries_max = RANGE_BYTES / entry_bytes;
     let due = span.entries(ledger.replication, span.first);
     let mut due = due.filter(|entry| !lost.contains(*entry)).peekable();
 
     let mut range: Option<RangeInclusive<EntryId>> = None;
     while due.peek().is_some() {
-        let missing = store.missing(ledger.ledger, due.by_ref().take(STEP_ENTRIES).collect()).await;
+        let step = due.by_ref().take(STEP_ENTRIES).collect();
+        let missing = store.missing(ledger.ledger, step).await;
         for entry in missing.map_err(|refusal| not_examined(ledger.ledger, &refusal))? {
             let (first, last) = range.clone().map_or((entry, entry), RangeInclusive::into_inner);
-            if entry.get() - last.get() > SKIPPED_ENTRIES_MAX
-                || entry.get() - first.get() > entries_max
-            {
+            let is_far_ahead = entry.get() - last.get() > SKIPPED_ENTRIES_MAX;
+            let is_range_full = entry.get() - first.get() > entries_max;
+            if is_far_ahead || is_range_full {
                 span.first = entry;
                 return Ok(range);
             }

@@ -54,7 +54,7 @@ pub(crate) async fn run(
     let mut backoff = Backoff::from_millis(2000, 5000);
     loop {
         match timeout(ROUND, collector.collect_all(&mut collected)).await {
-            // Begin the next round.
+            // A round follows new deletions until it times out, so this is its regular end.
             Err(_) => backoff.reset(),
             Ok(Err(why)) => {
                 tracing::warn!(why, "garbage collection failed, retrying");
@@ -143,9 +143,11 @@ impl Collector {
         Ok(())
     }
 
+    /// Deletes what this bookie has of some deleted ledgers, once the metastore has confirmed each deletion and has
+    /// passed the check of its history.
     async fn collect(&self, deleted: &[DeletedLedger]) -> Result<(), String> {
-        for deleted in deleted.chunks(LEDGERS_MAX) {
-            let due = self.due(deleted).await;
+        for batch in deleted.chunks(LEDGERS_MAX) {
+            let due = self.due(batch).await;
             if due.is_empty() {
                 continue;
             }
@@ -172,6 +174,7 @@ impl Collector {
     async fn due(&self, deleted: &[DeletedLedger]) -> Vec<DeletedLedger> {
         let ledgers: Vec<LedgerId> = deleted.iter().map(|deleted| deleted.ledger).collect();
         let mut due = BTreeSet::new();
+        // These ids may belong to another ledger in at least one store.
         let mut kept = BTreeSet::new();
         for store in self.directories.stores() {
             let live = BTreeSet::from_iter(self.live_ledgers(store, ledgers.clone()).await);
@@ -187,6 +190,7 @@ impl Collector {
         }
         due.retain(|ledger| !kept.contains(ledger));
 
+        // A bookie of the ledger that has no record of it needs a tombstone, which refuses late adds.
         for DeletedLedger { ledger, bookies, .. } in deleted {
             if bookies.contains(&self.bookie) && self.is_absent(*ledger).await {
                 due.insert(*ledger);
@@ -211,7 +215,9 @@ impl Collector {
         let ledger = LedgerIdentity { id: deleted.ledger, creation: Some(deleted.writer) };
         let verified = timeout(RESPONSE_TIMEOUT, store.verify(ledger)).await;
         let has_responded = matches!(verified, Ok(Ok(()) | Err(Refusal::OtherWriter)));
-        self.has_skipped_store.fetch_or(!has_responded, Ordering::Relaxed);
+        if !has_responded {
+            self.has_skipped_store.store(true, Ordering::Relaxed);
+        }
         (deleted.ledger, verified == Ok(Ok(())))
     }
 
@@ -222,6 +228,7 @@ impl Collector {
         store.presence(ledger).await == Ok(Presence::Absent)
     }
 
+    /// Deletes ledgers from each store that has them, and writes tombstones for those that no store has.
     async fn delete(&self, ledgers: Vec<LedgerId>) -> Result<(), Refusal> {
         for store in self.directories.stores() {
             let live = self.live_ledgers(store, ledgers.clone()).await;

@@ -92,6 +92,7 @@ impl HistoryCheck {
         if has_begun_refusing {
             tracing::error!(?seen, found = ?history.point(), "{ROLLED_BACK}");
         }
+        // If the metastore lacks what this bookie has seen, this bookie has the original history.
         self.remember(seen, is_lacking).await;
         if is_lacking {
             self.0.catalog.report_rollback(seen).await?;
@@ -121,12 +122,13 @@ impl HistoryCheck {
     /// Refuses a session unless its ledger is from the history that the bookie follows. This asks the metastore only
     /// about an era that is new to the bookie. Recoveries, repairs and earlier releases name no era.
     pub(crate) async fn admit(&self, era: u64) -> Result<(), Refusal> {
-        let is_known = era == 0 || self.0.known.lock().verified.has_era(era);
+        let names_no_era = era == 0;
+        let is_known = names_no_era || self.0.known.lock().verified.has_era(era);
         if is_known && !*self.0.is_refusing.borrow() {
             return Ok(());
         }
         let history = self.verify().await.map_err(|error| Refusal::Unknown(error.to_string()))?;
-        let is_ours = era == 0 || history.has_era(era) || history.has_forgotten_eras();
+        let is_ours = names_no_era || history.has_era(era) || history.has_forgotten_eras();
         if is_ours { Ok(()) } else { Err(Refusal::Fenced) }
     }
 
@@ -162,6 +164,7 @@ impl HistoryCheck {
         let disks = self.0.disks.lock().clone();
         for disk in disks {
             let write = move || {
+                // A verdict is stored as a revision, and one above `first_ledger` is from after the last restore.
                 let has_verdict = verdict.read(&*disk) > seen.first_ledger
                     || opposite.read(&*disk) > seen.first_ledger;
                 if has_verdict {

@@ -22,10 +22,12 @@ const BACKLOG_BYTES: usize = 8 << 10;
 pub(crate) async fn run(catalog: Catalog, history: HistoryCheck, directories: LedgerDirectories) {
     let mut backoff = Backoff::from_millis(1000, 30_000);
     loop {
-        match write_one(&catalog, &history, &directories).await {
+        match write_mirror(&catalog, &history, &directories).await {
             Ok(()) => backoff.reset(),
             Err(why) => {
-                if directories.set_mirrored(None).is_some() {
+                let last_mirrored = directories.set_mirrored(None);
+                // We warn only when a working mirror fails, and not at each retry.
+                if last_mirrored.is_some() {
                     tracing::warn!(why, "cannot mirror the catalog, retrying");
                 }
                 backoff.wait().await;
@@ -34,13 +36,14 @@ pub(crate) async fn run(catalog: Catalog, history: HistoryCheck, directories: Le
     }
 }
 
-/// Writes a mirror until another one has to begin.
-async fn write_one(
+/// Writes a new mirror, and appends changes to it until it is bloated, the feed ends, or the metastore is restored.
+async fn write_mirror(
     catalog: &Catalog,
     check: &HistoryCheck,
     directories: &LedgerDirectories,
 ) -> Result<(), String> {
-    let began_in = verify(check, |_| true).await?;
+    let retry_any_error = |_: &Error| true;
+    let began_in = verify(check, retry_any_error).await?;
 
     // We prefer a writable directory, but write the mirror even if all are low on space. That is when operators add
     // bookies, and a restore must know those bookies.
@@ -58,7 +61,8 @@ async fn write_one(
         // We verify the history for every batch, because the watch may have reconnected to a rolled-back or restored
         // metastore.
         let history = verify(check, Error::is_metastore_unavailable).await?;
-        if history.point().first_ledger != began_in.point().first_ledger {
+        let was_restored = history.point().first_ledger != began_in.point().first_ledger;
+        if was_restored {
             break;
         }
 
@@ -71,11 +75,13 @@ async fn write_one(
         };
         writer = directory.on_disk(append).await.map_err(failed)?;
 
-        if revision > 0 {
+        let is_consistent = revision > 0;
+        if is_consistent {
             check.on_mirrored(mirrored.point());
             directories.set_mirrored(Some(revision));
         }
-        if revision > 0 && is_small {
+        if is_consistent && is_small {
+            // There is no backlog, so we let changes accumulate, unless someone waits for the mirror.
             let _ = timeout(WRITE_INTERVAL, directories.mirror_awaited()).await;
         }
     }

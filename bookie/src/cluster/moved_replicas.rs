@@ -138,18 +138,21 @@ impl Drop for Claim {
 }
 
 impl Removal {
+    /// Erases the spare replicas among the departed ledgers in each store. A store that may have missed departures, for
+    /// example because its last round has failed, is scanned in full instead.
     async fn round(&mut self) {
         let departed = Vec::from_iter(mem::take(&mut self.departed));
         for (number, store) in self.replicas.directories.clone().stores().enumerate() {
-            let removed = async {
+            let removing = async {
                 let ledgers =
                     if self.must_scan[number] { self.scan(store).await? } else { departed.clone() };
-                for ledgers in ledgers.chunks(BATCH_LEDGERS) {
-                    self.remove(store, store.live_ledgers(ledgers.to_vec()).await?).await?;
+                for batch in ledgers.chunks(BATCH_LEDGERS) {
+                    let live = store.live_ledgers(batch.to_vec()).await?;
+                    self.remove(store, live).await?;
                 }
                 Ok::<_, Failure>(())
             };
-            let removed = removed.await;
+            let removed = removing.await;
             if let Err(error) = &removed {
                 tracing::warn!(%error, "cannot remove moved replicas, retrying");
             }
@@ -207,7 +210,7 @@ impl Removal {
             return Ok(());
         }
         let first = self.replicas.client.catalog().first_ledger_since_restore().await?;
-        ledgers.retain(|ledger| Some(*ledger) >= first);
+        ledgers.retain(|ledger| first.is_none_or(|first| *ledger >= first));
 
         let removal = &*self;
         let judging = stream::iter(ledgers).map(|ledger| async move {
@@ -218,11 +221,12 @@ impl Removal {
         // The metastore may have been restored or rolled back meanwhile.
         let history = self.replicas.history.verify().await?;
         let first = LedgerId::new(history.point().first_ledger);
-        let mut ledgers = Vec::new();
+        let mut spare = Vec::new();
         let mut held_guards = Vec::new();
         let mut moved_bytes = 0;
         for (ledger, decision) in decisions {
-            if Some(ledger) < first {
+            let is_from_before_restore = first.is_some_and(|first| ledger < first);
+            if is_from_before_restore {
                 continue;
             }
             match decision {
@@ -231,18 +235,18 @@ impl Removal {
                     self.departed.insert(ledger);
                 }
                 Decision::Erase { bytes, guards } => {
-                    ledgers.push(ledger);
+                    spare.push(ledger);
                     held_guards.push(guards);
                     moved_bytes += bytes;
                 }
             }
         }
-        if ledgers.is_empty() {
+        if spare.is_empty() {
             return Ok(());
         }
 
-        let count = ledgers.len();
-        if let Err(refusal) = store.remove_entries(ledgers).await {
+        let count = spare.len();
+        if let Err(refusal) = store.remove_entries(spare).await {
             // The removal may still take effect despite the error. We leak the guards, so that no move relies on these
             // entries before the bookie restarts.
             mem::forget(held_guards);

@@ -59,21 +59,24 @@ impl NewBookie<'_> {
         for bookie in self.catalog.bookies().await? {
             let cookie = self.catalog.cookie(bookie).await?;
             let has_name = !is_name_shared && cookie.is_some_and(|cookie| cookie.name == self.name);
-            match registered.get(&bookie) {
-                Some(found)
-                    if has_name
-                        && is_running_at(self.endpoint, bookie, found.addresses.clone()).await =>
-                {
-                    is_name_shared = true;
-                }
-                Some(found) if !has_name && self.shared_addresses(found).is_empty() => {}
-                _ => down.push((bookie, has_name)),
+            let Some(found) = registered.get(&bookie) else {
+                down.push((bookie, has_name));
+                continue;
+            };
+            // A killed bookie stays registered until its lease expires, so a registered one may be down too. If it has
+            // one of our addresses, `check_running` has already found that it does not respond.
+            if has_name && is_running_at(self.endpoint, bookie, found.addresses.clone()).await {
+                is_name_shared = true;
+            } else if has_name || !self.shared_addresses(found).is_empty() {
+                down.push((bookie, has_name));
             }
         }
 
         for (bookie, has_name) in down {
             let last = self.catalog.last_registration(bookie).await?.unwrap_or_default();
-            let is_here = (has_name && !is_name_shared) || !self.shared_addresses(&last).is_empty();
+            let has_unique_name = has_name && !is_name_shared;
+            let has_address = !self.shared_addresses(&last).is_empty();
+            let is_here = has_unique_name || has_address;
             if is_here && !self.catalog.ledgers_of(bookie, None).await?.is_empty() {
                 return Err(self.refuse(bookie, &last));
             }

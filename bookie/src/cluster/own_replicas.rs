@@ -101,8 +101,9 @@ impl OwnReplicas {
         if !is_closed && let Some(confirmed) = refill_end.and_then(EntryId::previous) {
             store.note_refilled(ledger, confirmed).await;
         }
-        let must_record =
-            record.missing.is_some() || (is_closed && !is_verified(known, record.version));
+        let is_marked = record.missing.is_some();
+        let awaits_verification = is_closed && !is_verified(known, record.version);
+        let must_record = is_marked || awaits_verification;
         if must_record
             && !catalog.record_complete(self.bookie, self.process, known, record.version).await?
         {
@@ -151,9 +152,8 @@ impl OwnReplicas {
         for span in replica.spans {
             let mut span = Span { first: span.first.max(from), ..span };
             while let Some(range) = next_missing(store, &known.value, &mut span).await? {
-                if record.missing.is_none()
-                    && end.get() - range.start().get() > UNMARKED_ENTRIES_MAX
-                {
+                let entries_left = end.get() - range.start().get();
+                if record.missing.is_none() && entries_left > UNMARKED_ENTRIES_MAX {
                     catalog.mark_replica(self.bookie, ledger).await?;
                     // We read the record again to get the version of our mark. If a writer has marked the replica too,
                     // it has also changed the ledger's metadata, so we cannot clear its mark by mistake.
@@ -226,10 +226,10 @@ impl OwnReplicas {
             Some(format!("positions {} to {} of log {name}", offset + first, offset + last))
         };
         let place = in_log.await.unwrap_or_else(|| format!("entries {first} to {last}"));
-        let others = if others.is_empty() { "" } else { " and of others" };
+        let and_others = if others.is_empty() { "" } else { " and of others" };
         Some(format!(
-            "corrupt entries of ledger {ledger} (among {place}){others} could not be repaired from other replicas yet: \
-             start the bookies that are down; if no replica is intact, `{command}` \
+            "corrupt entries of ledger {ledger} (among {place}){and_others} could not be repaired from other replicas \
+             yet: start the bookies that are down; if no replica is intact, `{command}` \
              fences any writer, and offers to give the entries up",
             command = CommandLine::new("ledger recover").arg(ledger).flag("--accept-loss")
         ))
@@ -247,11 +247,11 @@ impl OwnReplicas {
             // In a fragment that may still grow, we replace only confirmed entries: the others may have no second
             // replica.
             let end = if span.end == EntryId::MAX { EntryId::after(confirmed) } else { span.end };
-            let mut entries = entries.to_vec();
-            entries.retain(|entry| (span.first..end).contains(entry) && !lost.contains(*entry));
-            for entries in entries.chunks(READ_ENTRIES_MAX) {
+            let mut in_span = entries.to_vec();
+            in_span.retain(|entry| (span.first..end).contains(entry) && !lost.contains(*entry));
+            for batch in in_span.chunks(READ_ENTRIES_MAX) {
                 // We fetch consecutive entries as one range, because a single corrupt run can have hundreds of them.
-                let corrupt = self.corrupt(ledger, entries).await;
+                let corrupt = self.corrupt(ledger, batch).await;
                 for range in corrupt.chunk_by(|one, next| one.next() == *next) {
                     self.fetch(&known, span.place, range[0]..=range[range.len() - 1]).await?;
                 }

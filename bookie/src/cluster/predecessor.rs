@@ -48,6 +48,7 @@ impl Predecessor {
             if Uuid::parse_str(&found.process).is_ok_and(|process| self.ended.contains(&process)) {
                 return Ok(Some(version));
             }
+            // We keep the connection, and warn only once, while the registered addresses stay the same.
             let remote = match &other {
                 Some((known, remote)) if known.addresses == found.addresses => remote.clone(),
                 _ => {

@@ -80,6 +80,7 @@ pub(crate) async fn run(
             let version = intent.version;
             let (pulling, handle) = abortable(replicas.pull(ledger, intent, &claims));
             pulls.running.insert(ledger, (pull, handle));
+            // The task returns the version of the intent if it has published the replica.
             tasks.push(async move {
                 match pulling.await {
                     Ok(Ok(true)) => return (ledger, Some(version)),
@@ -158,6 +159,7 @@ impl Pulls {
             intents.all.get(ledger).is_some_and(|intent| intent.version == *version)
         });
 
+        // The queue is taken from its end: the most urgent ledger first, and among equals the oldest.
         self.queue.clear();
         for (&ledger, intent) in intents.all.iter().rev() {
             if is_wanted(intent)
@@ -204,6 +206,7 @@ impl OwnReplicas {
     ) -> Result<bool, Error> {
         let claim = timeout(CLAIM_TIMEOUT, claims.wait_for(ledger)).await;
         let catalog = self.client.catalog();
+        // If the ledger was deleted, we only clear its intent.
         let Some(known) = catalog.existing_ledger(ledger).await? else {
             catalog.replace_intent(ledger, intent.version, &Intent::default()).await?;
             return Ok(false);

@@ -68,26 +68,26 @@ impl Registrar {
     /// belongs to that process.
     pub(crate) async fn run(
         mut self,
-        is_registered: oneshot::Sender<()>,
+        on_registered: oneshot::Sender<()>,
         mut stop: oneshot::Receiver<()>,
     ) -> Result<(), Error> {
-        let keep_alive = keep_alive(self.lease);
-        let mut is_registered = Some(is_registered);
+        let interval = renewal_interval(self.lease);
+        let mut on_registered = Some(on_registered);
         let mut registered = None;
         loop {
             let delay = match self.refresh(&mut registered).await {
                 Ok(()) if registered.is_some() => {
-                    if let Some(is_registered) = is_registered.take() {
-                        let _ = is_registered.send(());
+                    if let Some(sender) = on_registered.take() {
+                        let _ = sender.send(());
                     }
-                    keep_alive
+                    interval
                 }
                 // The registration was lost, so we make a new one at once.
                 Ok(()) => Duration::ZERO,
                 Err(error @ Error::Directory { .. }) => return Err(error),
                 Err(error) => {
                     tracing::warn!(%error, "registration failed, retrying");
-                    keep_alive
+                    interval
                 }
             };
             tokio::select! {
@@ -117,7 +117,8 @@ impl Registrar {
         let updated = match renewed {
             // The update may be slow, so we keep renewing the lease while it runs.
             Ok(lease) => {
-                let renewals = renew(Arc::clone(&self.metastore), lease, keep_alive(self.lease));
+                let renewals =
+                    renew(Arc::clone(&self.metastore), lease, renewal_interval(self.lease));
                 tokio::select! {
                     biased;
                     updated = self.update(registered, lease) => updated,
@@ -240,7 +241,7 @@ async fn renew(metastore: Arc<dyn Metastore>, lease: LeaseId, interval: Duration
 
 /// Returns the interval between lease renewals, whether they succeed or fail: three attempts fit
 /// into one lease.
-fn keep_alive(lease: Duration) -> Duration {
+fn renewal_interval(lease: Duration) -> Duration {
     lease * 3 / 10
 }
 
@@ -285,14 +286,19 @@ pub(crate) async fn add_cookie(
 /// Returns whether the difference matters for the placement of ledgers, or for operators.
 fn differs_notably(before: &Registration, now: &Registration) -> bool {
     let is_nearly_full = |r: &Registration| r.free_bytes < r.capacity_bytes / NEARLY_FULL_PART;
-    let room_change = before.room_bytes.unwrap_or(0).abs_diff(now.room_bytes.unwrap_or(0));
+    let room_before = before.room_bytes.unwrap_or(0);
+    let room_change = room_before.abs_diff(now.room_bytes.unwrap_or(0));
+    let has_room_changed = room_change > (room_before / 8).max(now.capacity_bytes / ROOM_PART);
+    let free_change = before.free_bytes.abs_diff(now.free_bytes);
+    let has_free_changed = free_change > now.capacity_bytes / NOTABLE_PART;
+
     before.read_only != now.read_only
         || before.warnings != now.warnings
         || before.certificate_ends_at_ms != now.certificate_ends_at_ms
         || before.certificate_rejected != now.certificate_rejected
         || before.capacity_bytes != now.capacity_bytes
-        || before.free_bytes.abs_diff(now.free_bytes) > now.capacity_bytes / NOTABLE_PART
-        || room_change > (before.room_bytes.unwrap_or(0) / 8).max(now.capacity_bytes / ROOM_PART)
+        || has_free_changed
+        || has_room_changed
         || is_nearly_full(before) != is_nearly_full(now)
 }
 
@@ -407,8 +413,8 @@ mod tests {
 
         let began = Instant::now();
         read_only.send_replace(true);
-        let after = timeout(keep_alive(LEASE), changed(&*metastore, &before)).await.unwrap();
-        assert!(began.elapsed() < keep_alive(LEASE) / 2, "it waited for the next keep-alive");
+        let after = timeout(renewal_interval(LEASE), changed(&*metastore, &before)).await.unwrap();
+        assert!(began.elapsed() < renewal_interval(LEASE) / 2, "it waited for the next keep-alive");
         assert_eq!(after.lease, before.lease);
         let registrations = Catalog::new(Arc::clone(&metastore)).registrations().await.unwrap();
         assert!(registrations[0].1.read_only.is_some());
@@ -418,7 +424,7 @@ mod tests {
         sleep(3 * LEASE).await;
         assert_eq!(metastore.get(&key).await.unwrap().unwrap().lease, before.lease);
         metastore.end_lease(before.lease.unwrap()).await.unwrap();
-        sleep(2 * keep_alive(LEASE)).await;
+        sleep(2 * renewal_interval(LEASE)).await;
         let again = metastore.get(&key).await.unwrap().expect("the bookie registers again");
         assert_ne!(again.lease, before.lease);
 

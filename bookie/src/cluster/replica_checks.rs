@@ -86,11 +86,16 @@ pub(crate) async fn run(replicas: OwnReplicas, awaiting_end: watch::Sender<BTree
 }
 
 impl Checks {
+    /// Alternates between a round of checks and a pause, in which it takes in the changes of the bookie's ledgers.
     async fn follow_ledgers(&mut self) {
         let mut updates =
             self.replicas.client.catalog().subscribe_to_replicas(self.replicas.bookie);
         // No round may end a limbo before the replicas are known.
-        while !self.on_update(updates.next().await) {}
+        let mut are_known = false;
+        while !are_known {
+            are_known = self.on_update(updates.next().await);
+        }
+
         loop {
             let begun_at = Instant::now();
             self.round().await;
@@ -100,6 +105,7 @@ impl Checks {
             // fall further and further behind a busy metastore.
             while Instant::now() < resume_at {
                 sleep(ROUND_INTERVAL_MIN).await;
+                // We wait for one update, and then take all others that are ready.
                 let mut wait = ROUND_INTERVAL_MAX;
                 while let Ok(update) = timeout(wait, updates.next()).await {
                     self.on_update(update);
@@ -109,7 +115,7 @@ impl Checks {
         }
     }
 
-    /// Returns false after an error.
+    /// Schedules the checks that an update calls for. Returns false if the update is an error.
     fn on_update(&mut self, update: Result<ReplicaUpdate, CatalogError>) -> bool {
         match update {
             Ok(Update::Snapshot(unverified)) => {
@@ -117,8 +123,8 @@ impl Checks {
                 self.awake.extend(&unverified);
                 // Unmarked replicas are refilled too, because a restored metastore has forgotten the marks.
                 let limbo_end = self.replicas.directories.limbo_end();
-                self.to_refill =
-                    unverified.into_iter().filter(|it| Some(*it) < limbo_end).collect();
+                let is_in_limbo = |ledger: &LedgerId| limbo_end.is_some_and(|end| *ledger < end);
+                self.to_refill = unverified.into_iter().filter(is_in_limbo).collect();
             }
             Ok(Update::Changes(changes)) => {
                 for (ledger, metadata) in &changes {
@@ -146,7 +152,8 @@ impl Checks {
             // A writer that connects before its first confirmation sends every entry.
             pending.outcome = Some(Completion::Below(EntryId::FIRST));
         }
-        if metadata.entry_count().is_none() {
+        let is_closed = metadata.entry_count().is_some();
+        if !is_closed {
             pending.poll_at += WRITER_GRACE;
         }
         self.pending.insert(ledger, pending);
@@ -171,9 +178,10 @@ impl Checks {
         }
 
         // Checks that have failed take turns behind the others, and end the round when a whole batch fails again.
-        let (mut retries, due): (Vec<_>, _) = due.into_iter().partition(|it| self.is_retry(*it));
+        let (mut retries, first_attempts): (Vec<_>, _) =
+            due.into_iter().partition(|it| self.is_retry(*it));
         retries.sort_by_key(|ledger| self.pending[ledger].retry_at);
-        for batch in due.chunks(BATCH_LEDGERS) {
+        for batch in first_attempts.chunks(BATCH_LEDGERS) {
             self.check(batch).await;
         }
         for batch in retries.chunks(LEDGERS_IN_FLIGHT) {
@@ -242,6 +250,7 @@ impl Checks {
         due
     }
 
+    /// Schedules the next check of a ledger, or forgets the ledger if its replica is final.
     fn on_checked(&mut self, ledger: LedgerId, outcome: Result<Completion, Error>) {
         let Some(pending) = self.pending.get_mut(&ledger) else { return };
         match outcome {
@@ -256,7 +265,9 @@ impl Checks {
                 *pending = Pending { outcome: Some(completion), poll_at, ..Pending::new() };
                 self.to_refill.remove(&ledger);
             }
-            Ok(completion) => pending.back_off(Some(completion)),
+            Ok(completion @ (Completion::AwaitsEnd | Completion::NotRecorded)) => {
+                pending.back_off(Some(completion));
+            }
             Err(error) => {
                 tracing::warn!(%ledger, %error, "replica not completed, retrying");
                 pending.back_off(None);

@@ -58,7 +58,7 @@ pub(crate) async fn check(
 ) -> Result<Option<Vec<DirectoryState>>, crate::Error> {
     let mut states = Vec::new();
     for directory in directories.open_directories() {
-        let Some(state) = check_one(catalog, start, directories, directory).await? else {
+        let Some(state) = check_directory(catalog, start, directories, directory).await? else {
             return Ok(None);
         };
         states.push(state);
@@ -66,7 +66,8 @@ pub(crate) async fn check(
     Ok(Some(states))
 }
 
-async fn check_one(
+/// Does the work of `check` for one directory. Returns its new state, or none if another process got in first.
+async fn check_directory(
     catalog: &Catalog,
     start: Start,
     all: &LedgerDirectories,
@@ -123,7 +124,8 @@ async fn check_one(
         warn_of_old_batch(directory, &known);
         // We write the incarnation to the directory first. If the metastore got it first, a crash in between would make
         // the directory look stale.
-        if !directory.set_incarnation(state.incarnation, process).await {
+        let is_written = directory.set_incarnation(state.incarnation, process).await;
+        if !is_written {
             state.incarnation = known.incarnation;
         }
         if !record(&state).await? {
@@ -197,6 +199,8 @@ enum Published {
     Replaced,
 }
 
+/// Writes a directory's durable batch to the metastore and to `state`, if the batch has changed or is the final one
+/// before the bookie stops.
 async fn publish_batch(
     catalog: &Catalog,
     bookie: BookieId,
@@ -223,10 +227,8 @@ async fn publish_batch(
     match catalog.replace_directory(bookie, directory.journal(), version, &next).await {
         // The state has changed since we read it. The next round reads it again.
         Err(CatalogError::Conflict { .. }) => {}
-        replaced => {
-            replaced?;
-            *state = next;
-        }
+        Err(error) => return Err(error.into()),
+        Ok(()) => *state = next,
     }
     Ok(Published::Yes)
 }

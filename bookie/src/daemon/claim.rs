@@ -59,8 +59,8 @@ pub(super) async fn claim_directories(
     };
     let (generation, mut checked) = executor.run(check).await?;
 
-    let disks = checked.usable().into_iter().map(|(directory, _)| directory.disk).collect();
-    let history = HistoryCheck::load(Arc::clone(metastore) as _, disks, executor).await;
+    let usable_disks = checked.usable().into_iter().map(|(directory, _)| directory.disk).collect();
+    let history = HistoryCheck::load(Arc::clone(metastore) as _, usable_disks, executor).await;
     let search = Search { config, options, endpoint, metastore, history: &history, generation };
     let cluster = loop {
         search.stand_by(&checked).await?;
@@ -180,6 +180,7 @@ async fn admit(
         return Err(Error::Decommissioned { dir: config.dirs[0].clone(), bookie });
     }
     place.check_running(Some(bookie)).await?;
+    // A certificate with another name than the directories have is accepted only if the cookie has that name too.
     if checked.renamed(name).is_some()
         && catalog.cookie(bookie).await?.is_none_or(|cookie| cookie.name != *name)
     {
@@ -231,6 +232,7 @@ pub(super) async fn check_directories(
         let start = Start { bookie, process, registration, is_copy };
         match check_start(&catalog, start, directories).await {
             Ok(Some(checked)) => return Ok(checked),
+            // Another process got in first, so we wait for it to end.
             Ok(None) => {}
             Err(Error::Catalog(error)) => wait_if_unavailable(metastore, error).await?,
             Err(error) => return Err(error),

@@ -15,14 +15,15 @@ const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the bookie that last registered one of these addresses, or `None` if no bookie has.
 ///
-/// Of several, only those that store ledgers count. Fails if that does not leave one.
+/// Of several, only those that store ledgers count. Fails if that leaves more than one.
 pub(super) async fn last_at(
     catalog: &Catalog,
     addresses: &[String],
 ) -> Result<Option<BookieId>, Error> {
     let roster = catalog.roster().await?;
-    let was_here =
-        roster.select(|it| it.registration.addresses.iter().any(|it| addresses.contains(it)));
+    let was_here = roster.select(|entry| {
+        entry.registration.addresses.iter().any(|address| addresses.contains(address))
+    });
     let was_here: Vec<_> = was_here.collect();
     let mut found = Vec::new();
     for bookie in &was_here {
@@ -35,7 +36,8 @@ pub(super) async fn last_at(
             let why = format!("bookie {other} had the same address; pass the id of the lost one");
             Err(Error::NotRejoined { bookie, why })
         }
-        _ => Ok(found.pop()),
+        [bookie] => Ok(Some(bookie)),
+        [] => Ok(None),
     }
 }
 

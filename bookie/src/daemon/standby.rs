@@ -21,7 +21,8 @@ const DELAY: Duration = Duration::from_secs(5);
 /// How often the bookie checks whether its stores have released their directories.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Waits for the metastore. Afterwards the directories and the listen address are free again.
+/// Waits for the future `metastore`. If that takes long, serves the requests of a restore in the meantime. Afterwards
+/// the directories and the listen address are free again.
 pub(super) async fn serve_until<T>(
     config: &Config,
     options: Options,
@@ -73,7 +74,7 @@ fn disk_handles(checked: &CheckedDirectories) -> usize {
     checked.usable().iter().map(|(directory, _)| Arc::strong_count(&directory.disk)).sum()
 }
 
-/// Returns `None` if no directory is formatted.
+/// Opens the stores and the listening endpoint of the standby. Returns `None` if no directory is formatted.
 async fn open(
     config: &Config,
     checked: &CheckedDirectories,

@@ -97,15 +97,17 @@ impl LedgerAccess {
         if let Some((rules, client)) = self.restricted() {
             return rules.check(client, rights, ledger).await;
         }
-        if let (Some(rules), Some(_)) = (&self.rules, &self.client)
-            && !is_known.await
-            && let Ok(Err(refusal)) = timeout(OPTIONAL_LOOKUP_TIMEOUT, rules.subjects.of(ledger)).await
-            // New ledgers can be written while the metastore is unavailable.
-            && !refusal.is_temporary()
-        {
-            return Err(refusal);
+
+        // No ACL applies. We only keep clients from storing a ledger that does not exist.
+        let Some(rules) = &self.rules else { return Ok(()) };
+        if self.client.is_none() || is_known.await {
+            return Ok(());
         }
-        Ok(())
+        match timeout(OPTIONAL_LOOKUP_TIMEOUT, rules.subjects.of(ledger)).await {
+            Ok(Err(refusal)) if !refusal.is_temporary() => Err(refusal),
+            // The ledger exists, or the metastore is unavailable, which must not stop the writers of new ledgers.
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     /// Returns the catalog that the rules come from.

@@ -133,6 +133,8 @@ impl AddStream {
         }
     }
 
+    /// Handles frames, beginning with `open`, until the client ends the stream. Submits what has arrived before each
+    /// wait for the next frame or event.
     async fn receive(&mut self, open: Frame, receiver: &mut FrameReceiver) -> Result<(), Refusal> {
         let lost = |error: inkfast_wire::Error| bad_request(error.to_string());
         let mut next = Some(open);
@@ -149,7 +151,7 @@ impl AddStream {
                     self.on_store_found(session, store).await?;
                     None
                 }
-                () = sleep_until(self.notice_at), if Arc::strong_count(&self.lookups) > 1 => {
+                () = sleep_until(self.notice_at), if self.has_lookups() => {
                     self.on_slow_lookup()?;
                     None
                 }
@@ -177,6 +179,7 @@ impl AddStream {
         }
     }
 
+    /// Handles one frame. First submits the earlier ones if they have reached the limits of a submission.
     pub(super) async fn on_frame(&mut self, frame: Frame) -> Result<(), Refusal> {
         let bytes = frame.body.len();
         let is_full = self.frames > 0 && self.frame_bytes + bytes > SUBMITTED_BYTES_MAX;
@@ -214,6 +217,7 @@ impl AddStream {
                 self.gather();
                 let number = session_number(&frame)?;
                 match self.sessions.get_mut(&number) {
+                    // Its entries still wait for the store, so `on_store_found` removes the session later.
                     Some(session) if session.store.is_none() => session.closed = true,
                     _ => {
                         if let Some(session) = self.sessions.swap_remove(&number) {
@@ -240,6 +244,7 @@ impl AddStream {
         Ok(self.sessions.get_mut(&self.current))
     }
 
+    /// Opens a session, and begins to admit it and to find its store. Its entries wait until that is done.
     pub(super) async fn open(&mut self, open: &OpenSession) -> Result<(), Refusal> {
         let number = open.session;
         if number < self.next_session || number == LOOKUP_NOTICE {
@@ -269,7 +274,7 @@ impl AddStream {
 
         // Finding the store may take a look at every disk, and admitting a writer a read of the metastore. The
         // other sessions must not wait for that.
-        if Arc::strong_count(&self.lookups) == 1 {
+        if !self.has_lookups() {
             self.notice_at = Instant::now() + NOTICE_INTERVAL;
         }
         let lookup = Arc::clone(&self.lookups);
@@ -306,9 +311,15 @@ impl AddStream {
         self.dismiss_writers(vec![number])
     }
 
+    /// Returns whether any new session may be waiting for the metastore.
+    fn has_lookups(&self) -> bool {
+        Arc::strong_count(&self.lookups) > 1
+    }
+
     /// Tells the client that new sessions wait for the metastore. Refuses them if their entries hold up the others.
     fn on_slow_lookup(&mut self) -> Result<(), Refusal> {
         self.notice_at = Instant::now() + NOTICE_INTERVAL;
+        // The notice has the form of a refusal, with a reserved session number.
         let mut numbers = vec![LOOKUP_NOTICE];
         if self.waiting_bytes >= WAITING_BYTES_MAX
             && self.sessions.values().any(|it| it.store.is_some())
@@ -343,7 +354,8 @@ impl AddStream {
             let access = self.access.clone();
             let ledger = session.ledger;
             let check = async move {
-                (number, access.check_change(ledger, &[Right::Write], ready(true)).await)
+                let is_known = ready(true);
+                (number, access.check_change(ledger, &[Right::Write], is_known).await)
             };
             self.checking.push(check.boxed());
         }
@@ -353,15 +365,15 @@ impl AddStream {
     async fn on_store_found(
         &mut self,
         number: u32,
-        store: Result<Destination, Refusal>,
+        found: Result<Destination, Refusal>,
     ) -> Result<(), Refusal> {
         // Entries that are in no request yet must stay behind the waiting ones.
         self.gather();
         let Some(session) = self.sessions.get_mut(&number) else { return Ok(()) };
         let waiting = mem::take(&mut session.waiting);
         self.waiting_bytes -= waiting.iter().map(AddRequest::entry_bytes).sum::<usize>();
-        let store = match store {
-            Ok(store) => session.accept(store, &self.writers),
+        let store = match found {
+            Ok(destination) => session.accept(destination, &self.writers),
             Err(refusal) => return self.refuse(number, refusal),
         };
         let closed = session.closed;
@@ -412,16 +424,16 @@ impl AddStream {
     /// Removes and refuses the requests whose entries a directory does not take. All streams share the directory's
     /// lock, so it is asked once for the writers and once for the recoveries.
     fn admit(&mut self, store: usize, requests: &mut Vec<AddRequest>) -> Result<(), Refusal> {
-        for is_recovery in [false, true] {
+        for is_writer in [true, false] {
             let is_of_kind = |request: &AddRequest| {
-                request.entries.is_some() && request.source.is_writer() != is_recovery
+                request.entries.is_some() && request.source.is_writer() == is_writer
             };
             let of_kind = requests.iter().filter(|request| is_of_kind(request));
             let Some(first) = of_kind.clone().next() else { continue };
 
             let mut bytes = 0;
             for request in of_kind {
-                if is_recovery && let Some(session) = self.sessions.get(&request.session) {
+                if !is_writer && let Some(session) = self.sessions.get(&request.session) {
                     bytes += session.new_bytes(request);
                 } else {
                     bytes += request.entry_bytes();

@@ -14,6 +14,8 @@ use super::{BookieService, bad_request, decode};
 const LOOKUPS_MAX: usize = 64;
 
 impl BookieService {
+    /// Returns the ends of the requested ledgers, with one query per store. Leaves out each ledger that the client may
+    /// not read, or whose end the bookie cannot tell.
     pub(super) async fn ends(&self, request: &Frame) -> Result<Ends, Refusal> {
         let GetEnds { ledgers, creations } = decode(request)?;
         if ledgers.len() > ENDS_MAX {

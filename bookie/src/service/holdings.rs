@@ -15,7 +15,7 @@ impl BookieService {
         for store in self.directories.stores() {
             ledgers.extend(store.holdings(after).await?);
         }
-        // Each store has listed its first ones.
+        // Each store has listed its own first page, so the lowest ids of them all are the first page of the bookie.
         ledgers.sort_by_key(|holding| holding.ledger);
         ledgers.truncate(HOLDINGS_MAX);
         Ok(Holdings { ledgers })

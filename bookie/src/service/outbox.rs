@@ -120,7 +120,7 @@ impl Outbox<'_> {
         mut frames: FrameBatch,
         mut encode: impl FnMut(ReadPart, &mut FrameBatch),
     ) {
-        // One batch is sent while the next one is read, and no further one begins.
+        // We wait for room in the queue without taking it, so that we read only one batch ahead of the one being sent.
         drop(self.queue.reserve().await);
         let (runs, _budget) = self.budget.reserve(runs).await;
         {
@@ -173,6 +173,7 @@ pub(super) fn push_entries(
     options: ReadOptions,
 ) -> usize {
     let size = bytes.len() - options.headroom();
+    // `bytes` begins with room for the frame header and, in a run, for the number of its entries.
     if options.keeps_runs {
         bytes[FRAME_HEADER_BYTES..][..RUN_COUNT_BYTES].copy_from_slice(&count.to_le_bytes());
     }

@@ -8,6 +8,7 @@ use super::{BookieService, decode};
 use crate::cluster::history::HistoryCheck;
 
 impl BookieService {
+    /// Checks the directories and, if the request asks for it, the metastore's history, and returns their faults.
     pub(super) async fn probe(&self, request: &Frame) -> Result<ProbeResult, Refusal> {
         let Probe { verifies_history } = decode(request)?;
         let history = self.history.as_ref();

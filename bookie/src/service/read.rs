@@ -44,7 +44,7 @@ impl BookieService {
                 Ok(parsed) => parsed,
                 Err(refusal) => return Ok(Err(refusal)),
             };
-            request = extend(&mut read, &mut receiver)?;
+            request = merge_buffered(&mut read, &mut receiver)?;
             let LocatedRead { store, runs, options } = match self.locate(ledger, read).await {
                 Ok(located) => located,
                 Err(refusal) => return Ok(Err(refusal)),
@@ -64,6 +64,7 @@ impl BookieService {
         Ok(Ok(()))
     }
 
+    /// Checks the permission for a read, fences the ledger if the read asks for that, and looks up its entries.
     async fn locate(&self, ledger: LedgerIdentity, request: Read) -> Result<LocatedRead, Refusal> {
         let store = if request.fence {
             self.fenced_store(ledger, &[Right::Write]).await?
@@ -88,7 +89,7 @@ fn parse(request: &Frame) -> Result<(LedgerIdentity, Read), Refusal> {
 
 /// Merges the requests that have already arrived for the same ledger and options into `read`, so that a run which spans
 /// two requests is sent only once. Returns the first frame that was received but not merged.
-fn extend(
+fn merge_buffered(
     read: &mut Read,
     receiver: &mut FrameReceiver,
 ) -> Result<Option<Frame>, inkfast_wire::Error> {

@@ -13,6 +13,8 @@ use super::{BookieService, decode};
 const COMPARISON_TIME: Duration = Duration::from_millis(500);
 
 impl BookieService {
+    /// Compares the requested replicas with the index, and returns their progress. Leaves out those that cannot be
+    /// compared.
     pub(super) async fn check_replicas(
         &self,
         request: &Frame,

@@ -24,6 +24,8 @@ const METASTORE_TIMEOUT: Duration = Duration::from_secs(2);
 const LISTED_MAX: usize = 1 << 16;
 
 impl BookieService {
+    /// Reports what a restore can get from this bookie. With `fence_below`, first fences the writers of all lower
+    /// ledgers. Without it, checks whether the bookie still reaches a metastore.
     pub(super) async fn survey(&self, request: &Frame) -> Result<SurveyResult, Refusal> {
         let Survey { fence_below } = decode(request)?;
         let mut has_metastore = false;
@@ -70,6 +72,8 @@ impl BookieService {
         Ok(result)
     }
 
+    /// Lists a ledger's entries beginning at `from`, and returns its length through the entry `measure`, each only if
+    /// requested.
     pub(super) async fn inspect(&self, request: &Frame) -> Result<Inspection, Refusal> {
         let Inspect { ledger, from, measure } = decode(request)?;
         let ledger =
@@ -87,10 +91,12 @@ impl BookieService {
         Ok(inspection)
     }
 
+    /// Sends the newest mirror batch by batch, or nothing if there is none.
     pub(super) async fn send_mirror(&self, request: &Frame, mut stream: Stream) -> Served {
         let ReadMirror { set_aside } = request.decode()?;
         let mut mirror = self.newest_mirror(set_aside).await;
         while let Some((_, mut reader, directory)) = mirror {
+            // The reader moves to the disk's executor for each batch, and comes back with it.
             let (batch, reader) = directory.on_disk(move |_| (reader.next(), reader)).await;
             let Some((revision, batch)) = batch else { break };
             let mut frames = FrameBatch::default();
@@ -102,6 +108,8 @@ impl BookieService {
         Ok(())
     }
 
+    /// Opens the mirror with the highest revision among the directories, and returns that revision too. `set_aside`
+    /// selects a mirror that was set aside instead of the current one.
     async fn newest_mirror(
         &self,
         set_aside: Option<u64>,

@@ -52,6 +52,8 @@ impl BookieService {
         }
     }
 
+    /// Pushes what is due, and again after each change of the ledger's progress, the credit or the ACLs, until the tail
+    /// ends or is refused.
     async fn push_all(
         &self,
         mut tail: Tail,
@@ -64,7 +66,7 @@ impl BookieService {
             Err(refusal) => return Ok(Err(refusal)),
         };
         loop {
-            let now = match &mut progress {
+            let latest = match &mut progress {
                 Some(progress) => *progress.borrow_and_update(),
                 None => Progress::default(),
             };
@@ -73,7 +75,7 @@ impl BookieService {
             let reported_before = tail.reported;
             let pushed = tokio::select! {
                 biased;
-                pushed = tail.push(&store, now, &outbox) => pushed,
+                pushed = tail.push(&store, latest, &outbox) => pushed,
                 never = outbox.report_busy(&store, interval), if !interval.is_zero() => match never {},
             };
             if pushed.is_err() || tail.has_ended() {
@@ -128,8 +130,9 @@ impl Tail {
         let ledger = request.parse()?;
         let OpenTail { from, to, stripes, stripe, credit, accepts_runs, .. } = request;
         let stripes = u64::from(stripes);
-        // The first entry of the stripe that is not below `from`.
-        let next = from.saturating_add((u64::from(stripe) + stripes - from % stripes) % stripes);
+        // We begin at the stripe's first entry that is not below `from`: for stripe 0 of 3 and `from` 7, at 9.
+        let skipped = (u64::from(stripe) + stripes - from % stripes) % stripes;
+        let next = from.saturating_add(skipped);
         Ok(Self {
             ledger,
             stripes,
@@ -159,7 +162,7 @@ impl Tail {
     /// Reports the last add confirmed if it is higher than the client knows.
     fn report_confirmed(&mut self, progress: Progress, frames: &mut FrameBatch) {
         if let Some(confirmed) = progress.confirmed
-            && self.reported < progress.confirmed
+            && self.reported.is_none_or(|reported| reported < confirmed)
         {
             self.reported = progress.confirmed;
             let body = encode_number(confirmed.get());

@@ -68,7 +68,8 @@ impl Writers {
         Self { catalog: Some(catalog), admission: Arc::new(admission.into()), ..Self::default() }
     }
 
-    /// Refuses a writer whose fence the disks may have lost.
+    /// Admits a writer, or refuses it as fenced. If the disks may have lost a fence, the ledger's state in the
+    /// metastore decides.
     pub(super) async fn admit(&self, applicant: Applicant) -> Result<(), Refusal> {
         let decision = self.admission.lock().decide(applicant);
         let (catalog, ledger) = match (decision, &self.catalog) {

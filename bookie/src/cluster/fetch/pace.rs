@@ -52,7 +52,8 @@ impl Pace {
         self.0.lock().bytes_per_second = bytes_per_second.max(1);
     }
 
-    /// Notes how long a bookie has taken to write a copy.
+    /// Notes how long a bookie has taken to write a copy. Once per interval, halves the rate if even the fastest write
+    /// of the interval was slow, and otherwise raises it by one step.
     pub(super) fn on_written(&self, took: Duration) {
         let mut state = self.0.lock();
         state.fastest = state.fastest.min(took);
@@ -72,8 +73,9 @@ impl Pace {
         let now = Instant::now();
         let free_at = {
             let mut state = self.0.lock();
-            let nanoseconds = (bytes as u64).saturating_mul(1_000_000_000) / state.bytes_per_second;
-            let nanoseconds = nanoseconds.saturating_mul(PARTS) / state.parts;
+            let at_full_rate =
+                (bytes as u64).saturating_mul(1_000_000_000) / state.bytes_per_second;
+            let nanoseconds = at_full_rate.saturating_mul(PARTS) / state.parts;
             state.free_at = state.free_at.max(now) + Duration::from_nanos(nanoseconds);
             state.free_at
         };

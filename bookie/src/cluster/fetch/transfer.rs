@@ -59,6 +59,7 @@ impl Transfer {
 }
 
 impl Unwritten {
+    /// Waits until some of the entries are written, forgets them, and returns how long the first of them has taken.
     async fn next(&mut self) -> Result<Duration, Error> {
         loop {
             match self.events.recv().await {
@@ -78,7 +79,7 @@ impl Unwritten {
                         "cannot store the fetched entries: {refusal}"
                     )));
                 }
-                // There is an event for the end of the session.
+                // The end of the session is reported by `AddEvent::Ended`, so a closed channel needs no error.
                 None => pending().await,
             }
         }

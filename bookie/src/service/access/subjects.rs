@@ -42,19 +42,20 @@ impl Subjects {
         }
     }
 
-    /// Returns what a ledger belongs to. This waits for as long as the metastore or the caller does.
+    /// Returns what a ledger belongs to. Concurrent calls for a ledger share one lookup. This has no timeout of its
+    /// own.
     pub(super) async fn of(self: &Arc<Self>, ledger: LedgerId) -> Result<Arc<Subject>, Refusal> {
         if let Some(subject) = self.known.lock().get(&ledger) {
             return Ok(Arc::clone(subject));
         }
-        let (mut receiver, new) = match self.waiting.lock().entry(ledger) {
+        let (mut receiver, new_lookup) = match self.waiting.lock().entry(ledger) {
             Entry::Occupied(reply) => (reply.get().subscribe(), None),
             Entry::Vacant(vacant) => {
                 let reply = vacant.insert(Reply::default());
                 (reply.subscribe(), Some(reply.clone()))
             }
         };
-        if let Some(reply) = new {
+        if let Some(reply) = new_lookup {
             // The lookup runs in a task of its own, so that a late response still serves the client's next attempt.
             tokio::spawn(Arc::clone(self).look_up(ledger, reply));
         }

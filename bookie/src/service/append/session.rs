@@ -29,15 +29,18 @@ impl Destination {
         Self { store, unconfirmed: EntryId::FIRST..EntryId::FIRST }
     }
 
+    /// Returns the destination of a recovery. On a nearly full disk it notes the ledger's unconfirmed entries, whose
+    /// write-back does not count against the free space.
     pub(super) async fn of_recovery(store: LedgerStore, ledger: LedgerId) -> Self {
         if !store.is_low_on_space() {
             return Self::new(store);
         }
         match store.status(ledger).await {
-            Ok(it) => Self {
-                store,
-                unconfirmed: EntryId::after(it.last_add_confirmed)..EntryId::after(it.last),
-            },
+            Ok(status) => {
+                let first = EntryId::after(status.last_add_confirmed);
+                let end = EntryId::after(status.last);
+                Self { store, unconfirmed: first..end }
+            }
             Err(_) => Self::new(store),
         }
     }
@@ -68,6 +71,8 @@ pub(super) struct AddSession {
 }
 
 impl AddSession {
+    /// Validates the request for a session. It is from a recovery if it does not name the ledger's creation. Otherwise
+    /// it is from the writer if it names one, or else it copies a replica.
     pub(super) fn new(open: &OpenSession) -> Result<Self, Refusal> {
         let ledger = open.parse()?;
         let source = match ledger.creation {
@@ -79,11 +84,8 @@ impl AddSession {
                 {
                     return Err(bad_request("the fragment's ensemble is not a list of bookies"));
                 }
-                if fragment
-                    .label
-                    .as_ref()
-                    .is_some_and(|label| label.encoded_len() > LABEL_BYTES_MAX)
-                {
+                let label_bytes = fragment.label.as_ref().map_or(0, Message::encoded_len);
+                if label_bytes > LABEL_BYTES_MAX {
                     return Err(bad_request("the ledger's label is too large"));
                 }
                 let fragment = FragmentDescriptor::encode_to_vec(&fragment).into();
@@ -126,8 +128,9 @@ impl AddSession {
     /// Returns the disk space that a request needs. A recovery writes back a whole window of unconfirmed entries,
     /// which the store has already. If these counted, the ledger that has filled a disk could not be recovered.
     pub(super) fn new_bytes(&self, request: &AddRequest) -> usize {
-        let is_new =
-            |run: &&Run| ![run.first(), run.last()].iter().all(|id| self.unconfirmed.contains(id));
+        let is_new = |run: &&Run| {
+            !self.unconfirmed.contains(&run.first()) || !self.unconfirmed.contains(&run.last())
+        };
         request.runs().iter().filter(is_new).map(Run::unpacked_bytes).sum()
     }
 
@@ -142,7 +145,7 @@ impl AddSession {
         }
         // One acknowledgement covers all of the session's entries between two ids, which works only if they arrive in
         // order.
-        if Some(run.first()) <= self.last {
+        if self.last.is_some_and(|last| run.first() <= last) {
             return Err(bad_request("entries must be sent in ascending order"));
         }
         self.last = Some(run.last());
