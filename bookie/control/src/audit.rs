@@ -92,7 +92,8 @@ pub(crate) async fn run(
         observe(&known.value);
         // All bookies of an open ledger are asked, because together they tell how far it has got.
         let mut asked = known.value.bookies();
-        if known.value.entry_count().is_some() {
+        let is_closed = known.value.entry_count().is_some();
+        if is_closed {
             asked.retain(|id| !bookies.get(*id).is_some_and(|it| it.has_verdict_on(&known)));
         }
         if !asked.is_empty() {
@@ -124,7 +125,8 @@ pub(crate) async fn run(
     Ok(Findings { open_ends, undecodable })
 }
 
-/// Probes a registered bookie. A bookie that is just restarting gets a moment.
+/// Probes a bookie if it is registered, and records the result in `bookie`. Retries for a moment, because the bookie
+/// may be restarting.
 async fn probe(connections: &Connections, bookie: &mut Bookie) {
     let began = Instant::now();
     let mut backoff = RECHECK_BACKOFF;
@@ -181,11 +183,11 @@ impl<'a> Audit<'a> {
 
     /// Asks bookies for the progress of their pending replicas.
     async fn ask(&mut self, bookies: &BTreeSet<BookieId>) {
-        let responses = join_all(bookies.iter().map(|bookie| self.ask_one(*bookie))).await;
+        let responses = join_all(bookies.iter().map(|bookie| self.ask_bookie(*bookie))).await;
         // The ledgers on which some bookie reports for the first time.
         let mut joined = BTreeSet::new();
-        for (bookie, (response, progress)) in bookies.iter().zip(responses) {
-            for reported in progress {
+        for (bookie, (response, reports)) in bookies.iter().zip(responses) {
+            for reported in reports {
                 let Some((ledger, progress)) = reported.parse() else { continue };
                 let Some(audited) = self.ledgers.get_mut(&ledger) else { continue };
                 if reported.is_in_limbo {
@@ -212,7 +214,9 @@ impl<'a> Audit<'a> {
         }
     }
 
-    async fn ask_one(&self, bookie: BookieId) -> (Response, Vec<ReplicaProgress>) {
+    /// Asks a bookie about its pending replicas, in as many requests as they need, and at least one. After a failure,
+    /// returns the progress that was reported before it.
+    async fn ask_bookie(&self, bookie: BookieId) -> (Response, Vec<ReplicaProgress>) {
         let pending = self.ledgers.values().filter(|audited| audited.pending.contains(&bookie));
         let replicas: Vec<_> = pending
             .map(|it| ReplicaSpans::new(&it.metadata.replica(bookie), it.metadata.writer))

@@ -63,17 +63,21 @@ impl OpenLedger {
         })
     }
 
+    /// Merges what the bookies have reported about this ledger. Returns none unless one has reported a length.
     fn end(&self, responses: &Responses) -> Option<End> {
         let of_place =
             |place: usize| responses.get(&(self.id.get(), self.fragment.ensemble[place]));
-        let places = places(&self.fragment, |it| responses.contains_key(&(self.id.get(), it)));
-        let ends = || places.iter().filter_map(of_place);
+        let responded = places(&self.fragment, |it| responses.contains_key(&(self.id.get(), it)));
+        let ends = || responded.iter().filter_map(of_place);
+        // The size is that of the longest replica whose length is known.
         let (entries, bytes) = ends().filter_map(|end| Some((end.stored, end.length?))).max()?;
         let confirmed = ends().map(|end| end.confirmed.min(entries)).max()?;
-        let is_exact = confirmed == entries
-            && entries >= self.fragment.first.get()
-            && ends().all(|end| end.stored <= entries && end.confirmed <= entries)
-            && self.rule.replication.is_fenced_by(places);
+
+        let is_all_confirmed = confirmed == entries;
+        let reaches_fragment = entries >= self.fragment.first.get();
+        let is_highest = ends().all(|end| end.stored <= entries && end.confirmed <= entries);
+        let covers_ack_quorums = self.rule.replication.is_fenced_by(responded);
+        let is_exact = is_all_confirmed && reaches_fragment && is_highest && covers_ack_quorums;
         Some(End { size: Size { entries, bytes, confirmed }, is_exact })
     }
 }
@@ -113,13 +117,13 @@ impl<'a> EndQuery<'a> {
     async fn ask(&self, bookie: BookieId, ledgers: &[&OpenLedger]) -> Vec<LedgerEnd> {
         let connections = self.client.bookies().connections();
         let mut ends = Vec::new();
-        for ledgers in ledgers.chunks(ENDS_MAX) {
+        for batch in ledgers.chunks(ENDS_MAX) {
             if self.skipped.lock().contains(&bookie) {
                 break;
             }
-            let (ledgers, creations) =
-                ledgers.iter().map(|it| (it.id.get(), it.writer.0.as_bytes().to_vec())).unzip();
-            let request = Frame::message(kind::GET_ENDS, &GetEnds { ledgers, creations });
+            let (ids, creations) =
+                batch.iter().map(|it| (it.id.get(), it.writer.0.as_bytes().to_vec())).unzip();
+            let request = Frame::message(kind::GET_ENDS, &GetEnds { ledgers: ids, creations });
             match connections.call::<Ends>(bookie, request, kind::ENDS).await {
                 Ok(found) => ends.extend(found.ends),
                 Err(_) => {

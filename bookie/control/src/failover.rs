@@ -125,8 +125,8 @@ impl Failover {
         spares.retain(|spare| !ensemble.contains(&spare.bookie));
         let site = |id: &BookieId| Some(Site::of(&self.roster.bookies.get(id)?.registration));
         let sites: Vec<_> = ensemble.iter().map(site).collect();
-        let places = (0..ensemble.len()).filter(|place| !kept.contains(*place)).collect();
-        let vacancies = Vacancies { ensemble, sites: &sites, places };
+        let vacant = (0..ensemble.len()).filter(|place| !kept.contains(*place)).collect();
+        let vacancies = Vacancies { ensemble, sites: &sites, places: vacant };
         let filled = placement::replacements(&spares, open.rule, &vacancies, purpose);
         replication.is_writable_on(kept.iter().chain(filled.into_keys()).collect())
     }

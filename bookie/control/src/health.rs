@@ -133,6 +133,7 @@ impl Health {
         self.findings.iter().all(|finding| finding.severity != Severity::Unhealthy)
     }
 
+    /// Reads the metadata, asks all daemons, and collects the findings of each check.
     async fn evaluate(
         client: &Client,
         store: &RemoteMetastore,
@@ -147,7 +148,7 @@ impl Health {
         let mut misplaced = misplaced::Search::new(Topology::expected(&roster));
         let candidates = losses::candidates(&bookies);
         let mut suspects = Vec::new();
-        let mut observe = |ledger: &LedgerMetadata| {
+        let mut observe_all = |ledger: &LedgerMetadata| {
             if candidates.contains(&ledger.ledger) {
                 suspects.push(ledger.clone());
             }
@@ -155,14 +156,14 @@ impl Health {
             logs.observe(ledger);
             observe(ledger);
         };
-        let (members, audited, loads, mut reasons) = tokio::join!(
+        let (members, audited, loads, mut why_unregistered) = tokio::join!(
             Members::read(store),
-            audit::run(client, &mut bookies, &mut observe),
+            audit::run(client, &mut bookies, &mut observe_all),
             clocks::loads(client, &roster),
             ask_unregistered(client, &roster),
         );
         for bookie in bookies.iter_mut() {
-            bookie.why_unregistered = reasons.remove(&bookie.id);
+            bookie.why_unregistered = why_unregistered.remove(&bookie.id);
         }
         let audit::Findings { open_ends, undecodable } = audited?;
         let members = members?;
@@ -230,7 +231,7 @@ async fn of_incomplete(catalog: &Catalog, bookies: &Bookies, losses: &Losses) ->
     let mut has_open = false;
     for ledger in incomplete.keys() {
         let mut metadata = None;
-        // Unlike the read of a single ledger, a scan needs no grant.
+        // We read only the ledgers that the message names. We scan for each, because a direct read needs a grant.
         if ledgers.count < NAMED_MAX
             && let Ok(mut found) = catalog.ledgers_between(*ledger, *ledger).await
         {

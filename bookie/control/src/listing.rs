@@ -31,7 +31,7 @@ pub async fn scan_logs(
     let may_read = |name: &String| permissions.may_read(&Subject::Log(name.clone()));
     let announcements =
         if with_announcements { catalog.scan_announcements() } else { stream::empty().boxed() };
-    let (logs, announcements, with_policy, ledgers) = try_join4(
+    let (logs, announcements, with_policy, all_ledgers) = try_join4(
         catalog.scan_logs().try_collect::<Vec<_>>(),
         announcements.try_collect::<HashMap<_, _>>(),
         catalog.logs_with(Kind::Retention),
@@ -47,7 +47,7 @@ pub async fn scan_logs(
         if !may_read(name) || has_policy(name, log) {
             return None;
         }
-        let ledgers = segments(log, &ledgers)?;
+        let ledgers = segments(log, &all_ledgers)?;
         let last_ledger = ledgers.last().copied().flatten()?;
         let end = log.last().first + last_ledger.count;
         Some(LogInfo::new(log, &ledgers, announcements.get(name), end))
@@ -55,8 +55,8 @@ pub async fn scan_logs(
     let summaries =
         logs.iter().map(|(name, log)| (name.clone(), info_of(name, log.as_ref()))).collect();
 
-    // Freeing the scans takes as long as the summaries did.
-    tokio::spawn(async move { drop((logs, announcements, with_policy, ledgers)) });
+    // Freeing the scans takes as long as the summaries did, so another task does it.
+    tokio::spawn(async move { drop((logs, announcements, with_policy, all_ledgers)) });
     Ok(summaries)
 }
 
@@ -66,7 +66,7 @@ async fn summarize(
     may_read: &impl Fn(&String) -> bool,
 ) -> Result<Summaries, CatalogError> {
     let query = &EndQuery::new(client, BTreeSet::new());
-    let summarize = |(mut page, _): (Vec<VersionedLedger>, _)| async move {
+    let summarize_page = |(mut page, _): (Vec<VersionedLedger>, _)| async move {
         page.retain(|known| known.value.log.as_ref().is_some_and(may_read));
         let open: Vec<_> = page.iter().filter_map(|known| OpenLedger::of(&known.value)).collect();
         let ends = query.ends(&open).await;
@@ -77,7 +77,7 @@ async fn summarize(
         };
         Ok(page.iter().filter_map(summary).collect::<Summaries>())
     };
-    let pages = client.catalog().scan_ledgers().map_ok(summarize);
+    let pages = client.catalog().scan_ledgers().map_ok(summarize_page);
     pages.try_buffered(PAGES_MAX).try_concat().await
 }
 

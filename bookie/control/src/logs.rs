@@ -70,12 +70,14 @@ impl Logs {
     pub(crate) async fn read(catalog: &Catalog) -> Result<Self, Error> {
         let logs = catalog.scan_logs().try_collect::<Vec<_>>();
         let options = catalog.scan_options().try_collect::<HashMap<LedgerId, StoredOptions>>();
-        let (logs, options, mut cursors) = try_join3(logs, options, catalog.all_cursors()).await?;
+        let (logs, options, mut all_cursors) =
+            try_join3(logs, options, catalog.all_cursors()).await?;
         let mut all = Self::default();
         for (name, log) in logs {
             let Some(log) = log else { continue };
-            let stored = options.get(&log.id).filter(|it| it.log == name).and_then(Rule::of_stored);
-            let cursors = cursors.remove(&log.id).unwrap_or_default();
+            let own_options = options.get(&log.id).filter(|it| it.log == name);
+            let stored = own_options.and_then(Rule::of_stored);
+            let cursors = all_cursors.remove(&log.id).unwrap_or_default();
             all.insert(name, log, stored, cursors);
         }
         Ok(all)

@@ -64,7 +64,8 @@ pub async fn run(planner: Planner, bookie: BookieId) {
         let topology = Topology::running(&roster);
         let before = std::mem::replace(&mut sites, topology.useful_sites());
         let has_new_site = sites.iter().any(|site| !before.contains(site));
-        if has_new_site || (!sites.is_empty() && Instant::now() >= next_at) {
+        let is_scan_due = || !sites.is_empty() && Instant::now() >= next_at;
+        if has_new_site || is_scan_due() {
             let running = roster.select(|entry| entry.is_running).collect();
             let delay = corrections.round(&topology, &running).await.unwrap_or_else(|error| {
                 tracing::debug!(%error, "cannot determine the misplaced ledgers, retrying");
@@ -89,6 +90,7 @@ impl Due {
         if can_move && is_own(ledger.ledger) {
             self.moves.push(ledger.ledger);
         }
+        // The fragment that is being written cannot move, so its log should roll, if a new segment is possible.
         if let Some(log) = &ledger.log
             && ledger.entry_count().is_none()
             && topology.can_improve(ledger, ledger.last_fragment())
@@ -101,6 +103,7 @@ impl Due {
 }
 
 impl Corrections {
+    /// Scans all ledgers, rolls the misplaced logs that this bookie owns, and plans the moves of its misplaced ledgers.
     /// Returns the time until the next round.
     async fn round(
         &mut self,
@@ -126,6 +129,7 @@ impl Corrections {
         if planned + rolled > 0 {
             tracing::info!(planned, rolled, "correcting the placement of ledgers");
         }
+        // The segments that have just ended can move now, so we scan again at once.
         if rolled > 0 {
             return Ok(Duration::ZERO);
         }
@@ -148,7 +152,8 @@ impl Corrections {
         if intent.moves.is_empty() || possible != intent {
             return Ok(false);
         }
-        let written = catalog.plan_moves(&known, None, &intent, &targets.roster).await?;
+        let replaced_intent = None;
+        let written = catalog.plan_moves(&known, replaced_intent, &intent, &targets.roster).await?;
         Ok(written.is_some())
     }
 

@@ -23,6 +23,7 @@ pub(crate) async fn run(
     ask(connections, connection, Probe { verifies_history: true }).await
 }
 
+/// Sends a probe on a connection, and closes the connection afterwards.
 async fn ask(
     connections: &Connections,
     connection: Connection,
@@ -54,7 +55,7 @@ pub(crate) async fn unregistered(
     last: &Registration,
 ) -> Option<String> {
     let connecting = timeout(CONNECT_TIMEOUT, connections.connect_anew(bookie, last));
-    let connection = connecting.await.ok()?.ok()?;
+    let Ok(Ok(connection)) = connecting.await else { return None };
     Some(match ask(connections, connection, Probe::default()).await {
         Ok(result) => result.metastore,
         Err(refusal) => refusal.to_string(),

@@ -30,6 +30,7 @@ pub async fn prepare(client: &Client) -> Result<(Plan, Bookies), Error> {
     let mut bookies = Bookies::read(client.catalog()).await?;
     let intents = client.catalog().intents().await?;
     let mut ledgers = Vec::new();
+    // We record each ledger as it will be after all its planned moves.
     let mut observe = |ledger: &LedgerMetadata| {
         let mut intent =
             intents.all.get(&ledger.ledger).map(|it| it.value.clone()).unwrap_or_default();
@@ -84,7 +85,8 @@ impl Planner {
             let roster = self.roster.current().await?;
             let down = intent.value.moves.iter().find(|it| !roster.is_running(it.target));
             let down = down.map(|it| format!("bookie {} is down", it.target));
-            if let Some(obstacle) = intent.value.failure().map(str::to_owned).or(down) {
+            let failure = intent.value.failure().map(str::to_owned);
+            if let Some(obstacle) = failure.or(down) {
                 why = obstacle;
                 catalog.replace_intent(ledger, intent.version, &Intent::default()).await?;
             }
@@ -110,7 +112,7 @@ impl Planner {
         let catalog = self.client.catalog();
         for _ in 0..TRIES_MAX {
             let Some(known) = catalog.existing_ledger(ledger).await? else { return Ok(None) };
-            // The plan has reserved the room.
+            // We pass no intents, because the plan has already allowed for the room that they take.
             let bookies = Targets::new(self.roster.current().await?, &Intents::default());
             let moves = plans::transfer(&bookies, &known.value, targets);
             let moves = moves.map_err(|why| not_moved(ledger, &why))?;

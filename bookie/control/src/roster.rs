@@ -25,7 +25,9 @@ impl RosterWatch {
             loop {
                 tokio::select! {
                     next = feed.next() => match next {
-                        Ok(roster) => drop(sender.send_replace(Some(Arc::new(roster)))),
+                        Ok(roster) => {
+                            sender.send_replace(Some(Arc::new(roster)));
+                        }
                         Err(error) => tracing::warn!(%error, "cannot read the roster of bookies, retrying"),
                     },
                     () = sender.closed() => return,

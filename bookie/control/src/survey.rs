@@ -92,9 +92,9 @@ impl Census {
                 ledgers::set_rates(&mut ledgers, &previous.ledgers, elapsed, &health)
             });
             let cursors = logs::cursors(&logs, &ledgers);
-            let logs = logs::summarize(&logs, &ledgers, &health);
-            let totals = Totals::new(&health, &ledgers, &logs, rate);
-            Survey { health, taken_at, time_ms, ledgers, logs, cursors, totals }
+            let stats = logs::summarize(&logs, &ledgers, &health);
+            let totals = Totals::new(&health, &ledgers, &stats, rate);
+            Survey { health, taken_at, time_ms, ledgers, logs: stats, cursors, totals }
         };
         let ended = |error| Error::Invalid(format!("the survey was interrupted: {error}"));
         spawn_blocking(summarize).await.map_err(ended)

@@ -143,6 +143,7 @@ impl Topology {
         metadata.fragments.iter().filter_map(harm).min()
     }
 
+    /// Returns what is wrong with a fragment. Breaking the default rule, which nobody requested, is only improvable.
     fn judge(&self, rule: Rule, fragment: &Fragment) -> Option<Misplacement> {
         match rule.cost(&self.sites_of(fragment)).violations {
             0 => self.has_move(rule, fragment).then_some(Misplacement::Improvable),
@@ -151,6 +152,7 @@ impl Topology {
         }
     }
 
+    /// Returns whether moving one replica to a spare bookie would improve a fragment's placement.
     fn has_move(&self, rule: Rule, fragment: &Fragment) -> bool {
         let sites = self.sites_of(fragment);
         let improves =

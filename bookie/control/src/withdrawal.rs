@@ -77,6 +77,7 @@ impl<'a> Assessment<'a> {
         }
     }
 
+    /// Notes whether a drain could move the replicas of a ledger, and whether that would harm its placement.
     pub(crate) fn observe(&mut self, ledger: &LedgerMetadata) {
         self.logs.observe(ledger);
         let regrouped = self.logs.regrouped(ledger, &self.topology);
@@ -92,6 +93,7 @@ impl<'a> Assessment<'a> {
         self.misplaced.entry(harm).or_default().add_ledger(ledger.ledger, ledger.log.as_deref());
     }
 
+    /// Describes the worst harm to the ledgers, and judges the takeovers unless the bookie is already withdrawn.
     pub(crate) fn finish(mut self) -> Withdrawal {
         let bookie = self.bookie;
         self.found.misplaced = self.misplaced.pop_first().and_then(|(harm, ledgers)| {
@@ -108,9 +110,14 @@ impl<'a> Assessment<'a> {
         self.found
     }
 
+    /// Finds the logs that could not get a new segment without the bookie, which is at `site`.
     fn judge_takeovers(&mut self, site: &Site) {
         let bookie = self.bookie;
-        let withdraw = |id, entry: &mut RosterEntry| entry.is_read_only |= id == bookie;
+        let withdraw = |id, entry: &mut RosterEntry| {
+            if id == bookie {
+                entry.is_read_only = true;
+            }
+        };
         let all_up = self.roster.with(restart);
         let mut after = Failover::new(self.roster.with(withdraw));
         let mut ideal = Failover::new(self.roster.with(reinstate));

@@ -25,8 +25,9 @@ pub(crate) async fn find(
     let ensemble = ledger.last_fragment().ensemble.iter().copied();
     let observers =
         ensemble.filter(|bookie| ledger.state == LedgerState::Open && is_observer(*bookie));
+    let fences = false;
     let asking: Vec<_> = observers
-        .map(|bookie| connections.status(bookie, ledger.into(), false, deadline))
+        .map(|bookie| connections.status(bookie, ledger.into(), fences, deadline))
         .collect();
     judge(ledger, &join_all(asking).await)
 }

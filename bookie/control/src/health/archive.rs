@@ -27,7 +27,8 @@ pub struct ArchiveLag {
 }
 
 impl ArchiveLag {
-    /// Returns `None` if all records are archived, or if the caller cannot read the others.
+    /// Finds the oldest unarchived record among the few logs that are likely to have it. Returns `None` if all records
+    /// are archived, or if the caller cannot read the others.
     pub(super) async fn read(
         client: &Client,
         logs: &Logs,
@@ -57,17 +58,19 @@ impl ArchiveLag {
         lags.max_by_key(|lag| lag.age)
     }
 
+    /// Returns the age of the record at a position, or of the next one after a loss. Returns `None` if the read fails.
     async fn of_log(client: &Client, name: &str, position: u64) -> Option<Self> {
         let read = async |position: u64| client.log(name).read(position..=position).next().await;
         let record = match read(position).await? {
             Err(Error::Lost { to, .. }) => read(to).await?,
             record => record,
         };
-        let time_ms = record.ok()?.time.duration_since(std::time::UNIX_EPOCH).ok()?;
+        let written_at = record.ok()?.time.duration_since(std::time::UNIX_EPOCH).ok()?;
         let now = Duration::from_millis(inkfast::internal::unix_time_ms());
-        Some(Self { log: name.to_owned(), age: now.saturating_sub(time_ms) })
+        Some(Self { log: name.to_owned(), age: now.saturating_sub(written_at) })
     }
 
+    /// Returns a warning if the lag has reached `WARNING_LAG`.
     pub(super) fn warning(&self) -> Option<Finding> {
         let Self { log, .. } = self;
         let text = format!(

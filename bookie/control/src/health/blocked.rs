@@ -36,6 +36,8 @@ pub(super) struct Affected {
 }
 
 impl Blocked {
+    /// Judges each takeover with the roster as it is. If it fails, tries it with all bookies up, and then also with
+    /// none withdrawn, to find the cause.
     pub(super) fn find(bookies: &Bookies, roster: &Roster, logs: &Logs) -> Self {
         let mut now = Failover::new(roster.clone());
         let mut all_up = Failover::new(roster.with(restart));
@@ -45,7 +47,8 @@ impl Blocked {
         let ungrouped = bookies.in_use().filter(|it| it.entry.registration.group.is_none());
         let new_log = Takeover::of_new_log(ungrouped.count()).map(|takeover| (None, takeover));
         let mut blocked = Self::default();
-        for (name, takeover) in logs.takeovers().map(|(name, it)| (Some(name), it)).chain(new_log) {
+        let existing = logs.takeovers().map(|(name, takeover)| (Some(name), takeover));
+        for (name, takeover) in existing.chain(new_log) {
             let Some(obstacle) = now.obstacle(takeover) else { continue };
             if let Some(name) = name {
                 blocked.logs.insert(name.to_owned(), obstacle.clone());
@@ -85,6 +88,7 @@ impl Blocked {
         self.of_withdrawal(bookies).into_iter().chain(others)
     }
 
+    /// Names the drained and read-only bookies that keep logs from being taken over or created, and how to undo that.
     fn of_withdrawal(&self, bookies: &Bookies) -> Option<Finding> {
         let affected = &self.by_withdrawal;
         let effects = affected.describe()?;

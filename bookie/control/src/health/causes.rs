@@ -33,7 +33,8 @@ pub(crate) fn find(
         findings.extend(of_replacement(bookie));
         if let Some(why) = &bookie.why_unregistered {
             let text = format!("bookie {} is running, but is not registered: {why}", bookie.name());
-            if bookie.ledgers.is_empty() && blocked.by_outage.describe().is_none() {
+            let outage_blocks_logs = blocked.by_outage.describe().is_some();
+            if bookie.ledgers.is_empty() && !outage_blocks_logs {
                 findings.push(Finding::warning(text));
             } else {
                 findings.push(Finding::unhealthy(text));
@@ -61,6 +62,7 @@ fn problems(bookie: &Bookie) -> Vec<String> {
     let name = bookie.name();
     let reported: BTreeSet<_> = registration.warnings.iter().chain(&bookie.faults).collect();
     let mut problems: Vec<_> = reported.iter().map(|it| format!("bookie {name}: {it}")).collect();
+    // We report the read-only state only if neither another problem nor an operator explains it.
     if let Some(reason) = &registration.read_only
         && problems.is_empty()
         && !bookie.entry.is_withdrawn()
@@ -110,11 +112,12 @@ fn of_replacement(bookie: &Bookie) -> Option<Finding> {
 /// Warns of the running bookies without a rack, if others of their group have one. They may have lost their `--rack`.
 fn of_missing_racks(bookies: &Bookies) -> Option<Finding> {
     let labelled = bookies.in_use().map(|it| &it.entry.registration).filter(|it| it.rack.is_some());
-    let groups = BTreeSet::from_iter(labelled.map(|it| &it.group));
-    let is_missing = |it: &&Bookie| {
-        it.registration().is_some_and(|it| it.rack.is_none() && groups.contains(&it.group))
+    let groups_with_racks = BTreeSet::from_iter(labelled.map(|it| &it.group));
+    let lacks_rack = |bookie: &&Bookie| {
+        let Some(registration) = bookie.registration() else { return false };
+        registration.rack.is_none() && groups_with_racks.contains(&registration.group)
     };
-    let names = Vec::from_iter(bookies.iter().filter(is_missing).map(Bookie::name));
+    let names = Vec::from_iter(bookies.iter().filter(lacks_rack).map(Bookie::name));
     (!names.is_empty()).then(|| {
         Finding::warning(format!(
             "{} without a rack, unlike the others, so replicas may share one: restart each with --rack",

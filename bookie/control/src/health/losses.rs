@@ -67,8 +67,9 @@ pub(crate) fn findings(losses: &Losses, logs: &Logs) -> Vec<Finding> {
             }
             None => format!("entries {first} to {last} of ledger {ledger}"),
         };
-        let is_archived =
-            place.is_some_and(|(log, offset)| logs.archived_before(log) > Some(offset + last));
+        let is_archived = place.is_some_and(|(log, offset)| {
+            logs.archived_before(log).is_some_and(|before| offset + last < before)
+        });
         let archive = if is_archived {
             "; if `inkfast archive read` returns them, readers with the archive then get them from there"
         } else {
@@ -91,6 +92,7 @@ pub(crate) fn findings(losses: &Losses, logs: &Logs) -> Vec<Finding> {
     findings
 }
 
+/// Returns whether a bookie's replica is incomplete, or the bookie is down and not expected back.
 fn is_suspect(bookie: &Bookie, ledger: LedgerId) -> bool {
     if bookie.entry.is_running {
         bookie.incomplete.contains_key(&ledger)

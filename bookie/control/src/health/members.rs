@@ -58,7 +58,7 @@ impl Members {
         Some(Duration::from_millis(unix_time_ms().saturating_sub(newest_ms)))
     }
 
-    /// Asks all members. Fails if none responds.
+    /// Asks all members, and asks again for a moment while one responds that it is not ready. Fails if none responds.
     pub async fn read(store: &RemoteMetastore) -> Result<Self, Error> {
         let began = Instant::now();
         let mut backoff = Backoff::from_millis(50, 400);
@@ -91,6 +91,7 @@ impl Members {
         // After an election, the old leader may still claim to lead, in an older term.
         let term = statuses().map(|status| status.term).max().unwrap_or_default();
         let leader = statuses().find(|it| it.term == term && it.leader == Some(it.id));
+        // Without a leader, the list of members comes from the most up-to-date member.
         let latest = statuses().max_by_key(|it| (it.term, it.leader.is_some(), it.applied));
         let listed = leader.or(latest).into_iter().flat_map(|status| &status.members);
 
@@ -118,7 +119,10 @@ impl Members {
         if self.leader.is_none() {
             findings.push(Finding::unhealthy(Self::NO_LEADER.to_owned()));
         }
-        for member in self.all.iter().filter(|it| omitted.iter().all(|other| other.id != it.id)) {
+        for member in &self.all {
+            if omitted.iter().any(|other| other.id == member.id) {
+                continue;
+            }
             let name = format!("metastore member {}", member.address);
             let fault = match &member.report {
                 // Without a leader we do not suggest `remove-member`, because that command needs a majority.
@@ -166,12 +170,14 @@ impl Member {
             let advertised = &report.status.address;
             let is_taken = reports()
                 .any(|other| other.status.id != info.id && other.status.address == *advertised);
-            if *advertised != info.address && is_taken {
+            let has_moved = *advertised != info.address;
+            if has_moved && is_taken {
                 Err(format!("it advertises {advertised}, the address of another member"))
             } else {
                 Ok(report.clone())
             }
         } else {
+            // The member has not responded anywhere, so we report what happened at its listed address.
             match responses.iter().find(|(asked, _)| *asked == info.address) {
                 Some((_, Ok(other))) => Err(format!("member {} has its address", other.status.id)),
                 Some((_, Err(error))) => Err(error.clone()),

@@ -26,6 +26,8 @@ pub(super) struct Outage<'a> {
 }
 
 impl<'a> Outage<'a> {
+    /// Sorts the bookies that do not respond into those whose absence has an effect and idle ones, and finds the racks
+    /// and members that are down with them.
     pub(super) fn find(members: &'a Members, all: &'a Bookies, blocked: &'a Affected) -> Self {
         let is_silent = |it: &&Bookie| it.is_down() && it.why_unregistered.is_none();
         let up = || all.iter().filter(move |bookie| !is_silent(bookie));
@@ -52,13 +54,13 @@ impl<'a> Outage<'a> {
             down().partition(|it| it.is_in_use() || is_in_lost_rack(it) || blocks_logs);
 
         let is_in_outage = |member: &&Member| {
-            let is_neighbour =
-                |bookie: &Bookie| host_of(&bookie.name()) == host_of(&member.address);
-            // Without a leader, the member needs other advice.
+            let shares_host = |bookie: &Bookie| host_of(&bookie.name()) == host_of(&member.address);
+            // An unreachable member is part of the outage if its host is in a lost rack, and has no bookie that is up.
+            // Without a leader, the member gets a finding of its own, with other advice.
             members.leader.is_some()
                 && member.report.is_err()
-                && down().any(|bookie| is_in_lost_rack(bookie) && is_neighbour(bookie))
-                && !up().any(is_neighbour)
+                && down().any(|bookie| is_in_lost_rack(bookie) && shares_host(bookie))
+                && !up().any(shares_host)
         };
         let members = members.all.iter().filter(is_in_outage).collect();
         Self { bookies, idle, racks, members, blocked }
@@ -68,6 +70,7 @@ impl<'a> Outage<'a> {
         self.of_bookies(repair_delay).into_iter().chain(self.of_idle_bookies())
     }
 
+    /// Describes the outage with its symptoms and remedies, unless only idle bookies are down.
     fn of_bookies(&self, repair_delay: Duration) -> Option<Finding> {
         let cause = self.describe(&self.bookies, &self.members)?;
         let ledgers: BTreeSet<_> = self.bookies.iter().flat_map(|bookie| &bookie.ledgers).collect();
@@ -101,6 +104,7 @@ impl<'a> Outage<'a> {
         Some(Finding::unhealthy(text).about(&self.blocked.logs))
     }
 
+    /// Warns of the bookies that are down without any effect.
     fn of_idle_bookies(&self) -> Option<Finding> {
         let cause = self.describe(&self.idle, &[])?;
         let is_rack_down = self.idle.iter().any(|bookie| self.is_in_a_rack_that_is_down(bookie));
@@ -127,10 +131,10 @@ impl<'a> Outage<'a> {
             in_racks.iter().filter_map(|it| rack(it)).map(str::to_owned).collect();
         let mut causes = Vec::new();
         if !racks.is_empty() {
-            let members =
+            let member_names =
                 members.iter().map(|member| format!("metastore member {}", member.address));
-            let bookies = in_racks.iter().map(|bookie| format!("bookie {}", bookie.name()));
-            let daemons = Vec::from_iter(bookies.chain(members)).join(", ");
+            let bookie_names = in_racks.iter().map(|bookie| format!("bookie {}", bookie.name()));
+            let daemons = Vec::from_iter(bookie_names.chain(member_names)).join(", ");
             causes.push(format!("{} down ({daemons})", subject("rack", &Vec::from_iter(racks))));
         }
         if !others.is_empty() {

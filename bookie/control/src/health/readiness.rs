@@ -59,22 +59,26 @@ impl Readiness {
     }
 }
 
+/// Fails with the reason unless a bookie has caught up: an audit finds all its replicas complete.
 async fn check_replicas(client: &Client, bookie: BookieId) -> Result<(), String> {
     let bookies = audited_bookies(client).await.map_err(|error| error.to_string())?;
     let under_replicated = bookies.under_replicated().len();
     let Some(own) = bookies.get(bookie).filter(|own| own.is_available()) else {
         return Err("the bookie's replicas could not be checked".to_owned());
     };
-    match own.incomplete.len() {
-        0 if own.is_refilling => Err("refilling a data directory".to_owned()),
-        // It may stand in for a bookie that was lost, whose replicas it has yet to get.
-        0 if under_replicated > 0 && is_new(client, bookie).await? => Err(format!(
-            "the bookie is new, and the cluster has {}",
-            counted(under_replicated, "under-replicated ledger")
-        )),
-        0 => Ok(()),
-        count => Err(format!("fetching the missing entries of {}", counted(count, "ledger"))),
+    if !own.incomplete.is_empty() {
+        let ledgers = counted(own.incomplete.len(), "ledger");
+        return Err(format!("fetching the missing entries of {ledgers}"));
     }
+    if own.is_refilling {
+        return Err("refilling a data directory".to_owned());
+    }
+    // A new bookie may stand in for one that was lost, whose replicas it has yet to get.
+    if under_replicated > 0 && is_new(client, bookie).await? {
+        let ledgers = counted(under_replicated, "under-replicated ledger");
+        return Err(format!("the bookie is new, and the cluster has {ledgers}"));
+    }
+    Ok(())
 }
 
 /// Returns whether this is the bookie's first start.

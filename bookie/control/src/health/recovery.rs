@@ -53,14 +53,15 @@ pub(super) fn of_backup(bookies: &Bookies, logs: &Logs) -> Option<Finding> {
         }
     }
     let has_logs = logs.iter().next().is_some();
-    let known = match waiting.describe("log") {
-        Some(logs) => format!(", and the later records of {logs} until each is taken over"),
+    let later_records = match waiting.describe("log") {
+        Some(names) => format!(", and the later records of {names} until each is taken over"),
+        // All logs have been taken over since the restore.
         None if has_logs => return None,
         None => String::new(),
     };
     let text = format!(
         "the metastore was restored from a backup alone, and the bookies can still recover the logs that were \
-         created after it{known}: before you follow other advice, {RECOVER}"
+         created after it{later_records}: before you follow other advice, {RECOVER}"
     );
     Some(Finding::warning(text).about(&waiting))
 }

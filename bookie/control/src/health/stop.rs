@@ -110,7 +110,7 @@ impl StopCheck {
     }
 }
 
-/// Judges the stop of some bookies.
+/// Judges the stop of some bookies: first for the ledgers, and only if none is at risk, for the takeovers.
 pub(crate) fn of_bookies(
     bookies: &Bookies,
     logs: &Logs,
@@ -118,7 +118,11 @@ pub(crate) fn of_bookies(
     stopped: &BTreeSet<BookieId>,
 ) -> Objections {
     let roster = bookies.roster();
-    let stop = |id, entry: &mut RosterEntry| entry.is_running &= !stopped.contains(&id);
+    let stop = |id, entry: &mut RosterEntry| {
+        if stopped.contains(&id) {
+            entry.is_running = false;
+        }
+    };
     let after = Failover::new(roster.with(stop));
     let at_best = Failover::new(roster.with(restart).with(stop));
     let mut remaining =
@@ -144,7 +148,8 @@ fn of_members(members: &Members, stopped: &BTreeSet<Uuid>) -> Option<String> {
         return None;
     }
     let waiting: Vec<_> = others().filter(|it| !it.is_ready()).map(|it| &*it.address).collect();
-    let advice = if others().count() * 2 > total {
+    let would_waiting_help = others().count() * 2 > total;
+    let advice = if would_waiting_help {
         format!("wait for {}, see `inkfast status`", waiting.join(", "))
     } else {
         "stop fewer members at once, or add members first".to_owned()
@@ -159,6 +164,8 @@ fn replicas_needed(replication: Replication) -> usize {
 }
 
 impl Remaining<'_> {
+    /// Adds a ledger to those with its risk, if it has one, and notes the remaining bookies that lack a complete
+    /// replica.
     fn note_risk(&self, ledger: &LedgerMetadata, risks: &mut BTreeMap<Risk, AtRisk>) {
         let Some(risk) = self.risk(ledger) else { return };
         let at_risk = risks.entry(risk).or_default();
@@ -172,8 +179,10 @@ impl Remaining<'_> {
         }
     }
 
+    /// Returns the worst that the stop would do to a ledger, or `None` if the ledger stays safe.
     fn risk(&self, ledger: &LedgerMetadata) -> Option<Risk> {
-        // A ledger that is newer than the evaluation has no entry that was confirmed before it.
+        // We skip a ledger that none of the stopped bookies had at the evaluation. If it is newer than the evaluation,
+        // it has no entry that was confirmed before that.
         if self.stopped.iter().all(|id| self.holder(*id, ledger.ledger).is_none()) {
             return None;
         }
@@ -244,12 +253,13 @@ impl Remaining<'_> {
         self.bookies.get(bookie).filter(|it| it.ledgers.binary_search(&ledger).is_ok())
     }
 
+    /// Returns whether a bookie keeps running after the stop, and is known to have all its entries of a ledger.
     fn has_complete_replica(&self, bookie: BookieId, ledger: LedgerId) -> bool {
         if self.stopped.contains(&bookie) {
             return false;
         }
         let Some(holder) = self.holder(bookie, ledger) else { return false };
-        // A bookie of an earlier release does not report which ledgers it still refills.
+        // A bookie of an earlier release, which registers no room, does not report which ledgers it still refills.
         let is_unsure = holder.is_refilling && holder.entry.registration.room_bytes.is_none();
         holder.is_available() && !is_unsure && !holder.incomplete.contains_key(&ledger)
     }

@@ -31,9 +31,10 @@ pub(crate) struct Targets {
 }
 
 impl Targets {
+    /// Determines the room of each writable bookie, less the moves that are already planned for it.
     pub(crate) fn new(roster: Arc<Roster>, intents: &Intents) -> Self {
         let writable = roster.bookies.iter().filter(|(_, entry)| entry.is_writable());
-        // A bookie registers a change of its room only when that exceeds an eighth.
+        // A bookie registers a change of its room only when that exceeds an eighth, so we count on seven eighths.
         let room = writable.filter_map(|(id, it)| Some((*id, it.registration.room_bytes? / 8 * 7)));
         let mut targets =
             Self { room: Mutex::new(room.collect()), roster, failures: BTreeMap::new() };
@@ -199,7 +200,8 @@ pub(crate) fn improve(bookies: &Targets, ledger: &LedgerMetadata) -> Vec<Move> {
     moves
 }
 
-/// Moves the replicas that are still on the keys of `targets`. The plan was made earlier, so it is checked again.
+/// Returns the moves of a rebalance that are still to be made. `targets` maps each source bookie to its target. The
+/// plan was made earlier, so this fails if it is no longer possible or harmless.
 pub(crate) fn transfer(
     bookies: &Targets,
     ledger: &LedgerMetadata,
@@ -222,7 +224,8 @@ pub(crate) fn transfer(
         if let Some(bookie) = new.values().find(|bookie| bookies.room(**bookie).is_none()) {
             return Err(format!("bookie {bookie} is read-only"));
         }
-        if !is_harmless(Rule::of(ledger), fragment, targets, |it| sites.get(it)?.as_ref()) {
+        let site_of = |bookie: &BookieId| sites.get(bookie)?.as_ref();
+        if !is_harmless(Rule::of(ledger), fragment, targets, site_of) {
             return Err("its bookies have changed since the rebalance was planned".to_owned());
         }
         moves.extend(bookies.moves(ledger, fixed, new));
@@ -230,7 +233,7 @@ pub(crate) fn transfer(
     Ok(moves)
 }
 
-/// Returns whether moving the replicas on the keys of `targets` keeps a fragment at least as well placed.
+/// Returns whether some moves keep a fragment at least as well placed. `targets` maps each source bookie to its target.
 pub(crate) fn is_harmless<'a>(
     rule: Rule,
     Fragment { ensemble, .. }: &Fragment,
@@ -241,9 +244,11 @@ pub(crate) fn is_harmless<'a>(
         |target| !ensemble.contains(target) && site_of(target).is_some_and(|it| rule.admits(it));
     let before: Vec<_> = ensemble.iter().map(&site_of).collect();
     let after: Vec<_> = ensemble.iter().map(|it| site_of(targets.get(it).unwrap_or(it))).collect();
-    ensemble.iter().filter_map(|it| targets.get(it)).all(is_suitable)
-        && before.iter().all(Option::is_some)
-        && rule.cost(&after) <= rule.cost(&before)
+
+    let are_targets_suitable =
+        ensemble.iter().filter_map(|source| targets.get(source)).all(is_suitable);
+    let are_sites_known = before.iter().all(Option::is_some);
+    are_targets_suitable && are_sites_known && rule.cost(&after) <= rule.cost(&before)
 }
 
 /// Returns about how many bytes each bookie of a fragment stores.
@@ -251,6 +256,7 @@ pub(crate) fn replica_bytes(ledger: &LedgerMetadata, (fragment, last): Fixed<'_>
     let entries = last.map_or(0, |last| last.get() - fragment.first.get() + 1);
     let all =
         ledger.payload_bytes(fragment).saturating_add(entries.saturating_mul(RUN_ENTRY_BYTES));
+    // The limit keeps the product from overflowing.
     all.min(1 << 50) * ledger.replication.write_quorum() as u64
         / ledger.replication.ensemble() as u64
 }

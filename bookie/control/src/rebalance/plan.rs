@@ -138,7 +138,7 @@ impl Plan {
         let source_decrease = bytes as f64 / disks[&source].capacity_bytes as f64;
 
         let mut best = None;
-        // Both maps have the same keys.
+        // `disks` and `after` have the same keys, so the zip pairs each disk with its own bytes.
         for ((bookie, disk), used_bytes) in disks.iter().zip(self.after.values()) {
             let received_bytes = self.received.get(bookie).copied().unwrap_or(0);
             if received_bytes + bytes > disk.room_bytes || taken.contains(bookie) {

@@ -18,7 +18,8 @@ use crate::writers::{self, Writer};
 const GRACE: Duration = Duration::from_secs(10);
 
 impl Repairs {
-    /// Runs beside the planning, because a recovery may wait for bookies that never return.
+    /// Recovers the ledgers that a repair or a refill waits for, once they have been abandoned for `GRACE`. This runs
+    /// beside the planning, because a recovery may wait for bookies that never return.
     pub(super) async fn recover_abandoned(
         &self,
         awaiting_end: watch::Receiver<BTreeSet<LedgerId>>,
@@ -51,8 +52,10 @@ impl Repairs {
             let recoveries = stream::iter(due).map(|ledger| async move {
                 tracing::info!(%ledger, "recovering an under-replicated ledger that has no writer");
                 let recovered = self.planner.client.recover_ledger(ledger).await;
-                self.has_recovered.fetch_or(recovered.is_ok(), Ordering::Relaxed);
-                let error = recovered.err()?;
+                let Err(error) = recovered else {
+                    self.has_recovered.store(true, Ordering::Relaxed);
+                    return None;
+                };
                 tracing::warn!(%ledger, %error, "recovery failed, retrying");
                 Some((ledger, Instant::now()))
             });
@@ -68,7 +71,11 @@ impl Repairs {
         let metadata = client.catalog().ledger(ledger).await?.value;
         let roster = self.planner.roster.current().await?;
         let is_running = |bookie| roster.is_running(bookie);
-        Ok(metadata.replication.is_fenced_by(places(metadata.last_fragment(), is_running))
-            && matches!(writers::find(client, &metadata, is_running).await, Writer::Gone { .. }))
+        let running = places(metadata.last_fragment(), is_running);
+        if !metadata.replication.is_fenced_by(running) {
+            return Ok(false);
+        }
+        let writer = writers::find(client, &metadata, is_running).await;
+        Ok(matches!(writer, Writer::Gone { .. }))
     }
 }

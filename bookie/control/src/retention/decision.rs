@@ -59,7 +59,7 @@ pub(crate) fn decide(state: LogState<'_>) -> Vec<Action> {
     let trims = delete_before > log.first() && !is_paused;
     // We ignore a roll request for a ledger beyond the last segment: it was made after we read the log.
     let roll = roll.filter(|ledger| *ledger <= log.last().ledger.get());
-    let must_end = roll.is_some() && roll == last.map(|last| last.ledger.get());
+    let must_end = last.is_some_and(|last| roll == Some(last.ledger.get()));
 
     let mut actions = Vec::new();
     let trims_last_segment = trims && delete_before > log.last().first;
@@ -73,6 +73,7 @@ pub(crate) fn decide(state: LogState<'_>) -> Vec<Action> {
         assert!(delete_before <= closed_end, "a trim would delete records of an open segment");
         actions.push(Action::Trim { before: delete_before });
     }
+    // A request is obsolete if it is not for the last segment, or if that was closed without records.
     if roll.is_some() && (!must_end || last_count == Some(0)) {
         actions.push(Action::RemoveRollRequest);
     }

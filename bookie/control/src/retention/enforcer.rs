@@ -120,6 +120,7 @@ impl Enforcer {
         for names in due.chunks(BATCH_LOGS_MAX) {
             self.visit(names, &roster).await;
         }
+        // Remove the cleanups that have finished, and start others in their place.
         while self.tasks.try_join_next().is_some() {}
         for (log, cleanup) in take_turns(&mut self.abandoned, TASKS_MAX - self.tasks.len()) {
             self.tasks.spawn(cleanup.run(self.client.clone(), log));
@@ -131,6 +132,7 @@ impl Enforcer {
         Ok(())
     }
 
+    /// Waits for the interval of a round, and marks the logs that change meanwhile as due.
     async fn collect_changes(&mut self) {
         let until = Instant::now() + ROUND_INTERVAL;
         while let Ok(update) = timeout_at(until, self.changes.next()).await {
@@ -149,6 +151,8 @@ impl Enforcer {
         }
     }
 
+    /// Marks as due the logs that have a policy, unfinished work or a holding cursor. Once per `FULL_INTERVAL`, adds
+    /// all others that need a visit, and removes the keys of deleted logs.
     async fn plan_sweep(&mut self) -> Result<(), Error> {
         let catalog = self.client.catalog();
         let policies = catalog.logs_with(Kind::Retention).await?;
@@ -163,6 +167,7 @@ impl Enforcer {
         Ok(())
     }
 
+    /// Reads some logs, reads the clocks once for all of them, acts on each log, and remembers the outcomes.
     async fn visit(&mut self, names: &[String], roster: &Roster) {
         let client = &self.client;
         let reads = names.iter().map(|name| Visit::read(client, name));
@@ -183,7 +188,7 @@ impl Enforcer {
         let outcomes: Vec<_> = stream::iter(acts).buffered(VISITS_MAX).collect().await;
         for (log, outcome) in names.iter().zip(outcomes) {
             match outcome {
-                Ok(findings) => self.note(log, findings),
+                Ok(findings) => self.note_findings(log, findings),
                 Err(error) => self.note_error(log, &error),
             }
         }
@@ -201,6 +206,8 @@ impl Enforcer {
         self.note_obstacle(log, Some(why));
     }
 
+    /// Records why a log's policy cannot be enforced, and keeps the time of the first failure. `None` clears the
+    /// record.
     fn note_obstacle(&mut self, log: &str, obstacle: Option<String>) {
         let before = self.failing.remove(log);
         if let Some(why) = obstacle {
@@ -210,7 +217,8 @@ impl Enforcer {
         }
     }
 
-    fn note(
+    /// Remembers what the visit of a log has found. A cleanup becomes due once it has been needed for its grace period.
+    fn note_findings(
         &mut self,
         log: &str,
         Findings { held_by, abandoned, is_unfinished, obstacle }: Findings,

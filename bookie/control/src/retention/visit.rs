@@ -68,7 +68,8 @@ impl Visit {
         self.policy.as_ref().is_some_and(|it| it.policy.limits().age_ms.is_some())
     }
 
-    /// `clocks` must have been read after the log, so that its segments were closed before these times.
+    /// Records the close times of the log's segments, and takes the actions that are decided for it, again after a
+    /// conflict. `clocks` must have been read after the log, so that its segments were closed before these times.
     pub(super) async fn act(
         mut self,
         roster: &Roster,
@@ -118,6 +119,7 @@ impl Visit {
         Ok(catalog.set_close_times(segments.log.value.id, segments.times_version, &times).await?)
     }
 
+    /// Determines which records have expired, and makes one attempt at the actions that follow from that.
     async fn decide_and_act(
         &mut self,
         roster: &Roster,
@@ -145,6 +147,7 @@ impl Visit {
         let last = self.segments.last.as_ref().map(|last| &last.value);
         let roll = self.roll.as_ref().map(|(_, request)| request.ledger);
         for action in decide(LogState { log, last, policy, roll, delete_before, is_paused }) {
+            // Only the last action can be a cleanup, so none is overwritten.
             findings.abandoned = self.take(action, roster).await?;
         }
         Ok(findings)
@@ -159,6 +162,7 @@ impl Visit {
         let Segments { log: known, last, .. } = &self.segments;
         let id = known.value.id;
         match action {
+            // An earlier attempt of this visit has ended the segment.
             Action::EndSegment if self.has_ended => {}
             Action::EndSegment => {
                 let last = last.as_ref().expect("only a closed segment is ended");

@@ -134,14 +134,18 @@ pub(super) fn set_rates(
     health: &Health,
 ) -> Option<Rate> {
     for (id, ledger) in ledgers.iter_mut() {
-        let before = previous.get(id).map_or_else(|| Some(Size::default()), |it| it.size);
+        let before = match previous.get(id) {
+            Some(earlier) => earlier.size,
+            // The ledger is new, so it has grown from nothing.
+            None => Some(Size::default()),
+        };
         ledger.rate =
             before.zip(ledger.size).map(|(before, now)| Rate::between(before, now, elapsed));
     }
-    // Nobody writes to a ledger whose bookies are all down.
+    // One unknown rate makes the sum unknown, unless the bookies of that ledger are all down: then nobody writes to it.
     let is_up = |bookie| health.bookies.get(bookie).is_some_and(|it| !it.is_down());
-    let counts = |it: &&Ledger| it.rate.is_some() || it.current_bookies().any(is_up);
-    Rate::sum(ledgers.values().filter(counts).map(|ledger| ledger.rate))
+    let is_summed = |it: &&Ledger| it.rate.is_some() || it.current_bookies().any(is_up);
+    Rate::sum(ledgers.values().filter(is_summed).map(|ledger| ledger.rate))
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ const ASKING_MAX: Duration = Duration::from_secs(8);
 /// How many ledgers are asked about together.
 const BATCH_LEDGERS: usize = 16_384;
 
+/// Sets the sizes of the `open` ledgers in `ledgers`, as far as they can be found within `ASKING_MAX`.
 pub(super) async fn read(
     client: &Client,
     health: &Health,
@@ -24,13 +25,13 @@ pub(super) async fn read(
 ) {
     let is_up = |bookie: &_| health.bookies.get(*bookie).is_some_and(|it| !it.is_down());
     // Set the sizes that are known without a request, and keep the other ledgers in `open`.
-    open.retain(|open| {
-        let Some(ledger) = ledgers.get_mut(&open.id) else { return false };
-        let Some(end) = health.open_ends.get(&open.id) else { return false };
-        let before = previous.and_then(|it| it.get(&open.id));
+    open.retain(|candidate| {
+        let Some(ledger) = ledgers.get_mut(&candidate.id) else { return false };
+        let Some(end) = health.open_ends.get(&candidate.id) else { return false };
+        let before = previous.and_then(|it| it.get(&candidate.id));
         ledger.earlier_bytes = before.map_or(0, Ledger::bytes_min);
         let is_current = |size: &Size| size.entries == end.get() && size.confirmed == end.get();
-        let is_empty = *end == EntryId::FIRST && open.fragment.ensemble.iter().any(is_up);
+        let is_empty = *end == EntryId::FIRST && candidate.fragment.ensemble.iter().any(is_up);
         ledger.size = match before.and_then(|before| before.size) {
             Some(size) if is_current(&size) => Some(size),
             _ if is_empty => Some(Size::default()),

@@ -39,19 +39,20 @@ impl Totals {
     ) -> Self {
         let mut stored_bytes = HashMap::new();
         let mut missing_bytes = 0;
-        let mut is_partial = false;
+        let mut has_unknown_size = false;
         for (id, ledger) in ledgers {
             for bookie in ledger.bookies() {
                 *stored_bytes.entry(bookie).or_default() += ledger.bytes_on(bookie);
             }
             for bookie in health.under_replicated.get(id).into_iter().flatten() {
                 missing_bytes += ledger.bytes_on(*bookie);
-                is_partial |= ledger.size.is_none();
+                has_unknown_size |= ledger.size.is_none();
             }
         }
         let under_replicated_bytes =
-            if is_partial && missing_bytes == 0 { None } else { Some(missing_bytes) };
+            if has_unknown_size && missing_bytes == 0 { None } else { Some(missing_bytes) };
 
+        // Logs with an unknown rate sort last, after the idle ones.
         let speed = |log: &LogStats| log.records_per_second.unwrap_or(-1.0);
         let mut busiest = Vec::from_iter(logs);
         busiest.sort_by(|one, other| speed(other).total_cmp(&speed(one)));
