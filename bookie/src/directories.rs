@@ -138,10 +138,11 @@ impl LedgerDirectories {
 
         let open: Arc<[OpenDirectory]> = open.into();
         let by_operator = watch::Sender::new(false);
-        let wanted = by_operator.subscribe();
-        let is_open = |dir: &Path| open.iter().any(|open| open.path() == dir);
+        let is_open = |dir: &Path| open.iter().any(|directory| directory.path() == dir);
         let unwritable = UnavailableDirectories::new(&unavailable, is_open);
-        let monitor = HealthMonitor::new(open.clone(), !unavailable.is_empty(), wanted, executor);
+        let has_unavailable = !unavailable.is_empty();
+        let monitor =
+            HealthMonitor::new(open.clone(), has_unavailable, by_operator.subscribe(), executor);
         monitor.measure_space().await;
         let read_only = monitor.read_only();
         let space = monitor.space();
@@ -199,6 +200,8 @@ impl LedgerDirectories {
         Ok(store)
     }
 
+    /// Returns the store that has records of a ledger, or may have. If there is none, returns the store that a new
+    /// ledger would get, without assigning it.
     async fn find_by_id(&self, ledger: LedgerId) -> Result<LedgerStore, Refusal> {
         if self.is_single() {
             return Ok(self.ledger_store(0, None));
@@ -264,8 +267,9 @@ impl LedgerDirectories {
 
     /// Fences the writers of all ledgers below this id. Fails if their earlier adds do not get a response in time.
     pub(crate) async fn fence_writers_below(&self, first: LedgerId) -> Result<(), Refusal> {
-        let fencing = self.stores().map(|store| store.fence_writers_below(first));
-        let fenced = join_all(fencing.map(|fencing| timeout(RESPONSE_TIMEOUT, fencing))).await;
+        let fences =
+            self.stores().map(|store| timeout(RESPONSE_TIMEOUT, store.fence_writers_below(first)));
+        let fenced = join_all(fences).await;
         for outcome in fenced {
             let Ok(result) = outcome else {
                 let why = "a disk has not finished the adds before the fence";
@@ -327,6 +331,7 @@ impl LedgerDirectories {
         let is_done = |mirrored: &Option<u64>| {
             let is_behind = mirrored.is_some_and(|mirrored| mirrored < revision);
             if is_behind {
+                // We end the mirror's pause, so that it catches up at once.
                 self.0.mirror_awaited.notify_one();
             }
             !is_behind

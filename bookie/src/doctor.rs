@@ -102,6 +102,7 @@ fn count_indexed(disk: &dyn Disk, journal: Uuid) -> Result<(u64, u64), IndexErro
     let mut entries = 0;
     let mut after = None;
     loop {
+        // Each call visits one ledger.
         after = index.for_each_location(after, 1, &mut |_, _, _| entries += 1)?;
         if after.is_none() {
             return Ok((ledgers, entries));

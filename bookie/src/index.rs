@@ -89,7 +89,9 @@ impl Index {
         let file = disk.create(NEW_FILE)?;
         let pages = Pages::create(Arc::clone(&file), journal);
         let database = IndexDatabase::new(file, journal, cache_bytes, pages)?;
-        database.write(false, |tables| {
+        let has_runs = false;
+        database.write(has_runs, |tables| {
+            // Opening a table creates it.
             tables.open_table(META)?;
             tables.open_table(SEGMENTS)?;
             tables.open_table(LEDGERS)?;
@@ -120,15 +122,15 @@ impl Index {
         let has_runs = locations.any(|(_, location)| location.is_packed());
         self.0.write(has_runs, |tables| {
             let mut meta = tables.open_table(META)?;
-            match rows::position(&meta)? {
-                Some(position) if checkpoint.position < position => {
-                    let new = checkpoint.position;
-                    let why =
-                        format!("the position would move backwards, from {position:?} to {new:?}");
-                    return Err(IndexError::Refused(why));
-                }
-                _ => rows::set_position(&mut meta, checkpoint.position)?,
+            if let Some(position) = rows::position(&meta)?
+                && checkpoint.position < position
+            {
+                let new = checkpoint.position;
+                let why =
+                    format!("the position would move backwards, from {position:?} to {new:?}");
+                return Err(IndexError::Refused(why));
             }
+            rows::set_position(&mut meta, checkpoint.position)?;
             omission::set_omission(&mut meta, checkpoint.omission)?;
 
             // We write the rows of ledgers and entries before those of segments, because they determine how the live

@@ -125,7 +125,7 @@ impl DirectoryMetrics {
         self.load.read_bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// Adds what was done in this directory.
+    /// Adds the counters and the state of this directory to a bookie's load report.
     pub(crate) fn add_load(&self, load: &mut Load) {
         load.added_entries += self.load.added_entries.load(Relaxed);
         load.added_bytes += self.load.added_bytes.load(Relaxed);
@@ -183,18 +183,21 @@ impl UnavailableDirectories {
     }
 }
 
-/// Returns how many entries there are, and how many bytes they have.
+/// Adds pairs of an entry count and a size to the two counters. Returns the totals of entries and of bytes.
 fn count(
     entries: &Counter,
     bytes: &Counter,
     sizes: impl Iterator<Item = (u16, usize)>,
 ) -> (u64, u64) {
-    let (count, sum) = sizes.fold((0, 0), |(count, sum), (entries, bytes)| {
-        (count + u64::from(entries), sum + bytes as u64)
-    });
-    entries.increment(count);
-    bytes.increment(sum);
-    (count, sum)
+    let mut total_entries = 0;
+    let mut total_bytes = 0;
+    for (part_entries, part_bytes) in sizes {
+        total_entries += u64::from(part_entries);
+        total_bytes += part_bytes as u64;
+    }
+    entries.increment(total_entries);
+    bytes.increment(total_bytes);
+    (total_entries, total_bytes)
 }
 
 /// Records the time of an add.

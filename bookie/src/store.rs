@@ -213,17 +213,19 @@ impl Store {
         outcomes: &Outcomes,
     ) -> Result<(), Refusal> {
         let bytes = adds.iter().map(AddRequest::budget_bytes).sum::<usize>();
-        let shared = u32::try_from(bytes.min(SHARE_BYTES)).unwrap_or(u32::MAX);
-        let shared =
-            Arc::clone(&share.0).acquire_many_owned(shared).await.map_err(|_| stopped())?;
+        let share_bytes = u32::try_from(bytes.min(SHARE_BYTES)).unwrap_or(u32::MAX);
+        let share_permit =
+            Arc::clone(&share.0).acquire_many_owned(share_bytes).await.map_err(|_| stopped())?;
 
         // Requests that exceed the whole budget wait until all of it is free.
-        let bytes = u32::try_from(bytes.min(self.budget_bytes)).unwrap_or(u32::MAX);
+        let budget_bytes = u32::try_from(bytes.min(self.budget_bytes)).unwrap_or(u32::MAX);
         // We time only adds with entries: a last add confirmed alone does not wait for the disk.
         let has_entries = adds.iter().any(|add| add.entries.is_some());
         let timer = has_entries.then(|| self.metrics.start_add());
-        let budget = Arc::clone(&self.budget).acquire_many_owned(bytes).await;
-        let budget = Arc::new((budget.map_err(|_| stopped())?, shared, timer));
+        let acquired = Arc::clone(&self.budget).acquire_many_owned(budget_bytes).await;
+        let budget_permit = acquired.map_err(|_| stopped())?;
+        // The permits are released, and the timer stops, when the last outcome is dropped.
+        let budget = Arc::new((budget_permit, share_permit, timer));
 
         let slot = self.commands.reserve().await.map_err(|_| stopped())?;
         self.metrics.count_added(adds.iter().flat_map(AddRequest::runs));
@@ -266,6 +268,7 @@ impl Store {
     pub(crate) async fn status(&self, ledger: LedgerId) -> Result<LedgerStatus, Refusal> {
         let status = match self.ask(|reply| Command::Status { ledger, reply }).await? {
             Ok(status) => status,
+            // The ledger is not in memory.
             Err(index) => LedgerStatus::of(self.indexed(index, ledger).await?),
         };
         if status.deleted { Err(Refusal::Deleted) } else { Ok(status) }
@@ -292,6 +295,7 @@ impl Store {
         Ok(if is_indexed { Presence::Present } else { unindexed })
     }
 
+    /// Returns the state of a ledger in the index. A ledger that is newer than all indexed ones needs no query.
     async fn indexed(
         &self,
         index: Index,

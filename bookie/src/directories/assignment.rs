@@ -101,6 +101,7 @@ pub(super) async fn find_ledger(
     }
 
     match unsure.as_slice() {
+        // The ledger may be in the unavailable directory, so we must not pick one that may have lost it.
         [] if has_unavailable => Ok(None),
         // If several directories may have lost the ledger, we take the lowest, so that every lookup gets the same one.
         [] => Ok(lost.into_iter().min()),
@@ -117,12 +118,14 @@ pub(super) async fn find_ledger(
 pub(super) fn choose(directories: &[OpenDirectory]) -> usize {
     let spaces: Vec<_> = directories.iter().map(|directory| directory.gauge.space()).collect();
     let largest = spaces.iter().map(|space| space.capacity_bytes).max().unwrap_or_default();
-    let order = |number: &usize| {
+    let part_bytes = (largest / SPACE_PARTS).max(1);
+    // The lowest rank wins. Each criterion only breaks the ties of those before it.
+    let rank = |number: &usize| {
         let directory = &directories[*number];
-        let free_parts = spaces[*number].free_bytes / (largest / SPACE_PARTS).max(1);
+        let free_parts = spaces[*number].free_bytes / part_bytes;
         let has_failed = *directory.store.read_only().borrow();
         let new_ledgers = directory.new_ledgers();
         (has_failed, directory.gauge.level(), Reverse(free_parts), new_ledgers)
     };
-    (0..directories.len()).min_by_key(order).unwrap_or_default()
+    (0..directories.len()).min_by_key(rank).unwrap_or_default()
 }

@@ -38,7 +38,7 @@ impl DiskProbe {
         Self { disk, executor, identity_file, last: Mutex::default() }
     }
 
-    /// Writes and syncs a byte. The error is a predicate about the directory. A full disk is no error.
+    /// Writes and syncs a byte. The error completes the sentence "the data directory ...". A full disk is no error.
     pub(super) async fn run(&self) -> Result<(), String> {
         let TestWrite { began, outcome } = self.current();
         timeout_at(began + DISK_PROBE_TIMEOUT, outcome).await.unwrap_or_else(|_| {
@@ -69,7 +69,8 @@ impl DiskProbe {
         let mut last = self.last.lock();
         if let Some(write) = last.as_ref() {
             let is_recent = write.began.elapsed() < REUSE_TIME;
-            if is_recent || write.outcome.clone().now_or_never().is_none() {
+            let is_running = || write.outcome.clone().now_or_never().is_none();
+            if is_recent || is_running() {
                 return write.clone();
             }
         }

@@ -90,29 +90,30 @@ impl SpaceGauge {
         let mut last = self.last.lock();
         let watermarks = watermarks(self.min_free, last.space.capacity_bytes);
         let mut free = last.space.free_bytes.saturating_sub(last.admitted_bytes);
-        if last.level.next(free, watermarks) != SpaceLevel::Plenty
-            && last.at.is_none_or(|at| at.elapsed() > MEASUREMENT_AGE_MAX)
-        {
-            // In so long a time, space may have been freed as well.
+        let seems_short = last.level.next(free, watermarks) != SpaceLevel::Plenty;
+        if seems_short && last.at.is_none_or(|at| at.elapsed() > MEASUREMENT_AGE_MAX) {
+            // The measurement is old, and space may have been freed since. So we stop subtracting the admitted bytes.
             last.admitted_bytes = 0;
             free = last.space.free_bytes;
         }
-        match (last.level.next(free, watermarks), source.is_writer()) {
-            (SpaceLevel::Plenty, _) | (SpaceLevel::Low, false) => {
-                last.admitted_bytes += bytes as u64;
-                Ok(())
-            }
-            (SpaceLevel::Full, false) if bytes == 0 => Ok(()),
-            (SpaceLevel::Low, true) | (SpaceLevel::Full, _) => {
-                let dir = self.directory.path.display();
-                let why = format!(
-                    "the disk of {dir} is nearly full ({free} bytes free): trim or delete logs"
-                );
-                Err(Refusal::ReadOnly(why))
-            }
+
+        let is_admitted = match last.level.next(free, watermarks) {
+            SpaceLevel::Plenty => true,
+            SpaceLevel::Low => !source.is_writer(),
+            SpaceLevel::Full => !source.is_writer() && bytes == 0,
+        };
+        if !is_admitted {
+            let dir = self.directory.path.display();
+            let why = format!(
+                "the disk of {dir} is nearly full ({free} bytes free): trim or delete logs"
+            );
+            return Err(Refusal::ReadOnly(why));
         }
+        last.admitted_bytes += bytes as u64;
+        Ok(())
     }
 
+    /// Records and publishes a new measurement, and logs a change of the level.
     fn set(&self, space: Space) {
         let mut last = self.last.lock();
         let watermarks = watermarks(self.min_free, space.capacity_bytes);
@@ -146,9 +147,11 @@ pub(super) async fn measure(gauges: &[&SpaceGauge], executor: Executor) {
     let mut by_device = BTreeMap::new();
     for (gauge, space) in gauges.iter().zip(executor.run(measure).await) {
         match space {
-            // Directories of one file system get the same numbers, though these have changed from
-            // one measurement to the next.
-            Ok(space) => gauge.set(*by_device.entry(space.device).or_insert(space)),
+            Ok(space) => {
+                // All directories of a file system get its first measurement, so that they compare as equal.
+                let first_of_device = *by_device.entry(space.device).or_insert(space);
+                gauge.set(first_of_device);
+            }
             Err(error) => {
                 let dir = gauge.directory.path.display();
                 tracing::warn!(%dir, %error, "cannot measure free disk space");

@@ -63,6 +63,7 @@ impl HealthMonitor {
         }
     }
 
+    /// Checks the directories periodically, and publishes a change of the read-only state at once.
     async fn monitor(&self) {
         let stores = self.directories.iter().map(|directory| directory.store.read_only());
         let mut read_only: Vec<_> = stores.chain([self.by_operator.clone()]).collect();
@@ -106,13 +107,14 @@ pub(super) fn why_read_only(
     has_unavailable: bool,
     by_operator: bool,
 ) -> Option<&'static str> {
+    let has_writable = || directories.iter().any(|directory| !directory.is_read_only());
     if has_unavailable {
         Some("a data directory is missing or unusable")
     } else if by_operator {
         Some(BY_OPERATOR)
     } else if directories.iter().any(OpenDirectory::may_have_any_ledger) {
         Some("an index lacks records, or a disk does not answer")
-    } else if !directories.iter().all(OpenDirectory::is_read_only) {
+    } else if has_writable() {
         None
     } else if directories.iter().any(OpenDirectory::is_low_on_space) {
         Some("its disk is nearly full: trim or delete logs")

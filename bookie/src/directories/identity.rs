@@ -122,16 +122,18 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<IdentityFiles>,
                 Err(why @ (Unusable::Corrupt(_) | Unusable::Unreadable(_))) => {
                     Some(format!("the file '{COPY}' {why}"))
                 }
-                _ => None,
+                Ok(_) | Err(Unusable::Missing | Unusable::Refused(_)) => None,
             };
             Ok(Some(IdentityFiles { identity, corruption, outdated }))
         }
+        // A newer release has written the main file, so we must not fall back to the copy.
         (Err(Unusable::Refused(why)), _) => refused(FILE, why),
         (Err(Unusable::Missing), Err(Unusable::Missing)) => Ok(None),
         (Err(why), Ok(identity)) => {
             let corruption = Some(format!("the file '{FILE}' {why}"));
             Ok(Some(IdentityFiles { identity, corruption, outdated: Some(FILE) }))
         }
+        // In the remaining cases, neither file is usable. We report an I/O error in preference to corruption.
         (Err(Unusable::Unreadable(error)), Err(_)) | (Err(_), Err(Unusable::Unreadable(error))) => {
             Err(unusable(dir, &error))
         }
@@ -143,10 +145,13 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<IdentityFiles>,
     }
 }
 
+/// Reads and decodes one of the two identity files.
 fn read_file(disk: &dyn Disk, name: &str) -> Result<DirectoryIdentity, Unusable> {
+    const READ_BYTES_MAX: u64 = 1 << 16;
     let read = || {
         let file = disk.open(name)?;
-        let mut contents = vec![0; usize::try_from(file.len_bytes()?.min(1 << 16)).unwrap_or(0)];
+        let bytes = file.len_bytes()?.min(READ_BYTES_MAX);
+        let mut contents = vec![0; usize::try_from(bytes).unwrap_or(0)];
         file.read_at(0, &mut contents)?;
         Ok::<_, io::Error>(contents)
     };
@@ -234,6 +239,7 @@ pub(super) fn replace_file(
     disk.sync_names()
 }
 
+/// Encodes an identity file. A bookie with a single directory gets the older format, which lists no journals.
 fn encode(identity: &DirectoryIdentity) -> Vec<u8> {
     let DirectoryIdentity { bookie, journal, journals } = identity;
     let is_single = journals.iter().all(|other| other == journal);

@@ -38,6 +38,7 @@ pub(super) fn read(disk: &dyn Disk) -> io::Result<u64> {
         let mut contents = [0; BYTES];
         match disk.open(FILE).and_then(|file| file.read_at(offset, &mut contents)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+            // A truncated copy is not an error. Like a corrupt one, it decodes as 0.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
             read => read?,
         }
@@ -50,14 +51,18 @@ pub(super) fn read(disk: &dyn Disk) -> io::Result<u64> {
 /// the directory. Blocks.
 pub(super) fn ended_process(disk: &dyn Disk) -> Option<Uuid> {
     let file = disk.open(FILE).ok()?;
-    let place = place(disk, FILE)?;
+    let current_place = place(disk, FILE)?;
     COPIES_AT.iter().find_map(|offset| {
         let mut contents = [0; BYTES_WITH_PROCESS];
         file.read_at(*offset, &mut contents).ok()?;
-        let (contents, checksum) = contents.split_last_chunk()?;
-        let contents = (crc32c::crc32c(contents).to_le_bytes() == *checksum).then_some(contents)?;
-        let (process, found) = contents[BYTES..].split_first_chunk()?;
-        (found == place).then(|| Uuid::from_bytes(*process))
+        let (checked, checksum) = contents.split_last_chunk()?;
+        if crc32c::crc32c(checked).to_le_bytes() != *checksum {
+            return None;
+        }
+
+        // If the process wrote this very file since the last boot, it held the lock that we hold now.
+        let (process, recorded_place) = checked[BYTES..].split_first_chunk()?;
+        if recorded_place == current_place { Some(Uuid::from_bytes(*process)) } else { None }
     })
 }
 

@@ -69,6 +69,7 @@ impl MirrorWriter {
             return Ok(());
         }
         self.file.sync_data()?;
+        // The first batch with a revision makes the new mirror consistent, so it replaces the old one.
         if self.first_bytes.is_none() {
             self.disk.rename(NEW_FILE, FILE)?;
             self.disk.sync_names()?;
@@ -112,6 +113,7 @@ impl MirrorReader {
         let mut preamble = [0; PREAMBLE_BYTES];
         file.read_at(0, &mut preamble).ok()?;
         let offset = match preamble.strip_prefix(MAGIC) {
+            // Release 0.1.3 wrote no preamble.
             None => 0,
             Some(version) if version == VERSION.to_le_bytes() => PREAMBLE_BYTES as u64,
             Some(_) => {
@@ -170,8 +172,8 @@ pub(crate) fn follow_restore(disk: &dyn Disk, history: &History) -> io::Result<(
         return Ok(());
     };
     let Some(HistoryPoint { revision, first_ledger, .. }) = point(disk) else { return Ok(()) };
-    let has_lost_changes =
-        first_ledger < history.point().first_ledger && revision > backup_revision;
+    let is_from_before_restore = first_ledger < history.point().first_ledger;
+    let has_lost_changes = is_from_before_restore && revision > backup_revision;
     if !has_lost_changes {
         return Ok(());
     }

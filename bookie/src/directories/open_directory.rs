@@ -204,8 +204,9 @@ impl OpenDirectory {
     /// Returns why replicas in the directory may be unavailable, or `None` if no fault is known.
     pub(super) fn fault(&self) -> Option<String> {
         let omission = *self.store.omission().borrow();
-        let has_failed = *self.store.read_only().borrow()
-            && !omission.is_some_and(|omission| omission.concerns_all());
+        // A store is read-only either because it has failed, or because an omission concerns all ledgers.
+        let omission_concerns_all = omission.is_some_and(|omission| omission.concerns_all());
+        let has_failed = *self.store.read_only().borrow() && !omission_concerns_all;
         let dir = self.path().display();
         if has_failed {
             Some(format!(
@@ -295,6 +296,7 @@ async fn settle(store: &Store, report: &ReplayReport, directory: &Directory) {
         omission.wait_for(|omission| omission.is_none_or(|omission| !omission.concerns_all()));
     let _ = timeout(RESPONSE_TIMEOUT, bounded).await;
     if !report.corruptions.is_empty() {
+        // We seal the active segment, so that the next start does not replay the same corruption.
         let _ = timeout(RESPONSE_TIMEOUT, store.leave_segment()).await;
     }
     if let Some(omission) = *store.omission().borrow() {

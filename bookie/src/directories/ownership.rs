@@ -146,11 +146,13 @@ pub(crate) fn open(disks: &Disks, paths: &[PathBuf]) -> Result<GivenDirectories,
     Ok(given)
 }
 
-/// Locks a file of the directory too: on a network file system the lock of the directory itself holds only
-/// on this machine. Fails only if the file is locked: it cannot be created on every disk. A directory with
-/// files and no identity gets none, since it may belong to another program.
+/// Locks the lock file of a directory, because on a network file system the lock of the directory itself holds only
+/// on this machine. The file cannot be created on every disk, so we ignore a failure to lock it unless it is in use.
 fn lock(disk: Arc<dyn Disk>) -> io::Result<Arc<dyn Disk>> {
-    if !disk.exists(identity::FILE)? && disk.list()?.iter().any(|name| name != LOCK_FILE) {
+    // A directory with files and no identity may belong to another program, so we create no file there.
+    let may_be_foreign =
+        !disk.exists(identity::FILE)? && disk.list()?.iter().any(|name| name != LOCK_FILE);
+    if may_be_foreign {
         return Ok(disk);
     }
     match disk.lock_file(LOCK_FILE) {
@@ -171,9 +173,14 @@ pub(crate) fn partly_lost(given: &GivenDirectories) -> Option<BookieId> {
             formatted.push((dir.clone(), identity));
         }
     }
-    let has_empty = given.unavailable.is_empty() && formatted.len() < given.opened.len();
     let (_, identity) = formatted.first()?;
-    (has_empty && !missing_journals(&formatted).is_empty()).then_some(identity.bookie.id)
+    let has_empty = formatted.len() < given.opened.len();
+    let has_lost = !missing_journals(&formatted).is_empty();
+    if given.unavailable.is_empty() && has_empty && has_lost {
+        Some(identity.bookie.id)
+    } else {
+        None
+    }
 }
 
 /// Checks that the directories belong together. Blocks.
@@ -292,6 +299,7 @@ pub(crate) fn claim(
     Ok(ClaimedDirectories { bookie, usable, unavailable, ended })
 }
 
+/// Fails if two directories belong to different bookies, or have the same journal.
 fn check_same_bookie(formatted: &[(Directory, DirectoryIdentity)]) -> Result<(), Error> {
     for (number, (dir, DirectoryIdentity { bookie, journal, .. })) in formatted.iter().enumerate() {
         let refused = |why: String| Err(Error::directory(&dir.path, why));

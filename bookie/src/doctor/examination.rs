@@ -142,6 +142,7 @@ impl Examination {
         Some(replayed)
     }
 
+    /// Counts a record of the journal. If it precedes the index's position, also checks that the index has it.
     fn on_record(&mut self, location: RecordLocation, kind: u8, payload: &[u8]) {
         let is_new =
             (location.segment, location.offset) >= (self.indexed.segment, self.indexed.offset);
@@ -166,7 +167,8 @@ impl Examination {
         }
     }
 
-    /// Looks up the entries that have been collected.
+    /// Looks up the collected entries in the index. Sums the bytes of those that it locates correctly, and notes those
+    /// that it lacks.
     fn look_up(&mut self) {
         let mut lookups = mem::take(&mut self.lookups);
         lookups.sort_unstable();
@@ -174,18 +176,19 @@ impl Examination {
             let Some(index) = self.index.clone() else { return };
             let ledger = of_ledger[0].0;
             let ids: Vec<EntryId> = of_ledger.iter().map(|(_, entry, _)| *entry).collect();
-            let found = index.find(ledger, &ids).and_then(|found| {
-                let is_removed = found.contains(&None)
-                    && index.ledger(ledger)?.is_some_and(|it| it.deleted || it.moved);
-                Ok((found, is_removed))
+            let lookup = index.find(ledger, &ids).and_then(|locations| {
+                // The index rightly lacks the entries of a ledger that was deleted, or moved to other bookies.
+                let is_removed = locations.contains(&None)
+                    && index.ledger(ledger)?.is_some_and(|stored| stored.deleted || stored.moved);
+                Ok((locations, is_removed))
             });
-            let (found, is_removed) = match found {
+            let (indexed_locations, is_removed) = match lookup {
                 Ok(found) => found,
                 Err(error) => return self.on_index_failed(&error),
             };
 
-            for ((_, entry, location), found) in of_ledger.iter().zip(found) {
-                match found {
+            for ((_, entry, location), indexed) in of_ledger.iter().zip(indexed_locations) {
+                match indexed {
                     Some(found) if found.record == *location => {
                         *self.located_bytes.entry(location.segment).or_default() +=
                             u64::from(found.live_bytes(*entry));
@@ -206,13 +209,15 @@ impl Examination {
             Ok(stored) => stored.unwrap_or_default(),
             Err(error) => return self.on_index_failed(&error),
         };
-        let (state, is_known) = match state {
+        let (fact, is_known) = match state {
             Record::Fence => ("is fenced", stored.fenced),
             Record::Tombstone => ("was deleted", stored.deleted),
-            _ => ("has a writer", stored.writer.is_some()),
+            // The caller never passes entries.
+            Record::Writer { .. } | Record::Entries(_) => ("has a writer", stored.writer.is_some()),
         };
+        // A tombstone replaces the rest of a ledger's state.
         if !is_known && !stored.deleted {
-            let description = format!("the index does not record that ledger {ledger} {state}");
+            let description = format!("the index does not record that ledger {ledger} {fact}");
             self.add_problem(Problem::new(description));
         }
     }
@@ -220,7 +225,8 @@ impl Examination {
     /// Reports the end of the journal as lost if the index knows records after it.
     fn check_end(&mut self, end: JournalPosition) {
         let last = self.report.segments.last_key_value().map(|(number, _)| *number);
-        let missing = self.indexed_segments.iter().filter(|(number, _)| Some(**number) > last);
+        let is_after_last = |number: SegmentNumber| last.is_none_or(|last| number > last);
+        let missing = self.indexed_segments.iter().filter(|(number, _)| is_after_last(**number));
         let missing: Vec<_> = missing.map(|(number, info)| (*number, *info)).collect();
         for (number, info) in missing {
             let report = SegmentReport {
@@ -263,6 +269,7 @@ impl Examination {
             return self.on_index_failed(&error);
         }
 
+        // If the two sums of a segment differ, the index locates entries there that the journal does not have.
         indexed_bytes.retain(|number, bytes| self.located_bytes.get(number) != Some(bytes));
         let incomplete: Vec<_> = indexed_bytes.into_keys().collect();
         for segments in incomplete.chunks(SEGMENTS_AT_ONCE) {
@@ -277,6 +284,7 @@ impl Examination {
         }
     }
 
+    /// Reports an error of the index, and continues without the index. Corruption is listed as a problem only once.
     fn on_index_failed(&mut self, error: &IndexError) {
         let why = error.to_string();
         if matches!(error, IndexError::Refused(_)) {
@@ -349,7 +357,8 @@ fn find_lost_entries(
     for_each_location(index, &mut |ledger, entry, location| {
         let segment = location.record.segment;
         let ids = stored.get(&(location.record, ledger));
-        if segments.contains(&segment) && !ids.is_some_and(|ids| ids.contains(&entry)) {
+        let is_stored = ids.is_some_and(|ids| ids.contains(&entry));
+        if segments.contains(&segment) && !is_stored {
             let problem = || Problem::of_journal(format!("entries in {segment} are lost"));
             problems.entry(segment).or_insert_with(problem).add(ledger, entry);
         }

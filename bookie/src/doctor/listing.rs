@@ -112,7 +112,7 @@ pub fn dump(dir: &Path, ledger: LedgerId, entry: EntryId) -> Result<Option<Bytes
     let payload_of = |item: &ScanItem<'_>| {
         let ScanItem::Record(_, kind, payload) = *item else { return None };
         match record::decode(kind, payload).ok()? {
-            (of, Record::Entries(batch)) if of == ledger => Some(batch.get(entry)?.payload()),
+            (owner, Record::Entries(batch)) if owner == ledger => Some(batch.get(entry)?.payload()),
             _ => None,
         }
     };
@@ -136,15 +136,17 @@ pub fn dump(dir: &Path, ledger: LedgerId, entry: EntryId) -> Result<Option<Bytes
 }
 
 impl ListedRecord {
+    /// Lists an item of a scan: once for each entry if it has entries, and otherwise once.
     fn all(segment: SegmentNumber, item: &ScanItem<'_>) -> Vec<Self> {
-        let (RecordLocation { offset, payload_bytes: bytes, .. }, kind, payload) = match *item {
+        let (location, kind, payload) = match *item {
             ScanItem::Record(location, kind, payload) => (location, kind, payload),
             ScanItem::Corruption { offset, bytes } => {
                 return vec![Self { segment, offset, bytes, content: RecordContent::Corruption }];
             }
         };
+        let RecordLocation { offset, payload_bytes: bytes, .. } = location;
         let listed = |content| Self { segment, offset, bytes, content };
-        vec![listed(match record::decode(kind, payload) {
+        let content = match record::decode(kind, payload) {
             Ok((ledger, Record::Entries(batch))) => {
                 return batch.ids().map(|id| listed(RecordContent::Entry(ledger, id))).collect();
             }
@@ -153,7 +155,8 @@ impl ListedRecord {
             Ok((ledger, Record::Tombstone)) => RecordContent::Tombstone(ledger),
             Err(_) if kind == journal::KIND_DROPPED => RecordContent::Dropped,
             Err(_) => RecordContent::Unknown(kind),
-        })]
+        };
+        vec![listed(content)]
     }
 }
 
@@ -180,8 +183,8 @@ fn scan(
         let mut from = Some(0);
         while let Some(offset) = from {
             let mut visit_unbroken = |item: ScanItem<'_>| {
-                // In the newest segment, the rest of the file is a torn tail or its former
-                // contents.
+                // If the end of the records is unknown, as in the newest segment, invalid bytes at the end of the file
+                // are a torn tail or its former contents. We do not list them as corruption.
                 let is_rest = matches!(item, ScanItem::Corruption { offset, bytes }
                     if !is_known && offset + bytes >= end);
                 if flow.is_continue() && !is_rest {

@@ -59,8 +59,8 @@ impl IndexDatabase {
         self.run(|open| work(&open.redb.begin_read()?))
     }
 
-    /// Runs a write transaction, and commits it durably if `work` succeeds. Once a transaction has
-    /// located runs, releases that do not know them refuse the file.
+    /// Runs a write transaction, and commits it durably if `work` succeeds. `has_runs` says that the transaction stores
+    /// locations of runs. That raises the format version, so that releases without runs refuse the file.
     pub(super) fn write<T>(
         &self,
         has_runs: bool,
@@ -84,6 +84,7 @@ impl IndexDatabase {
         self.corruption.notified().await;
     }
 
+    /// Runs `work` on the database. An I/O error closes the database, and the next call reopens it.
     fn run<T>(
         &self,
         work: impl FnOnce(&OpenDatabase) -> Result<T, IndexError>,

@@ -76,8 +76,8 @@ pub(super) fn insert(
     }
 
     while let Some(&(first, _)) = new.first() {
-        // Join the new entries up to the end of the row that `first` falls into. After the last
-        // row, they join it or form new rows.
+        // If `first` falls into a row, we merge all new entries up to the end of that row into it. If `first` is after
+        // all rows, we extend the last row if it is short, and otherwise begin a new one.
         let (row, count) = match first_ending_from(rows, ledger, first)? {
             Some(row) => {
                 let count = new.partition_point(|(entry, _)| *entry <= row.last());
@@ -96,10 +96,11 @@ pub(super) fn insert(
         }
         merge(&mut entries, joining, |entry, replaced| delta.subtract(entry, replaced));
 
+        // We write the merged entries as few rows of about equal length.
         let row_count = entries.len().div_ceil(ROW_ENTRIES_MAX);
         let entries_per_row = entries.len().div_ceil(row_count);
-        for entries in entries.chunks(entries_per_row) {
-            let (key, row) = encode_row(ledger, entries);
+        for row_entries in entries.chunks(entries_per_row) {
+            let (key, row) = encode_row(ledger, row_entries);
             rows.insert(key, row.as_slice())?;
         }
         new = rest;
@@ -114,6 +115,7 @@ pub(super) fn remove(
     delta: &mut LiveBytesDelta,
 ) -> Result<(), IndexError> {
     let mut unreadable = None;
+    // We retain no row. The callback only subtracts the entries of each from the live bytes.
     rows.retain_in((ledger.get(), 0)..=(ledger.get(), u64::MAX), |key, row| {
         match LocationRow::decode(key, row) {
             Ok(row) => {
@@ -148,9 +150,10 @@ fn merge(
     new: &[(EntryId, EntryLocation)],
     mut replaced: impl FnMut(EntryId, EntryLocation),
 ) {
-    let last_old = entries.last().map(|(entry, _)| *entry);
-    let first_new = new.first().map(|(entry, _)| *entry);
-    let is_appended = last_old < first_new;
+    let is_appended = match (entries.last(), new.first()) {
+        (Some((last_old, _)), Some((first_new, _))) => last_old < first_new,
+        (None, _) | (_, None) => true,
+    };
     entries.extend_from_slice(new);
     if is_appended {
         return;
@@ -186,7 +189,9 @@ impl LocationRow {
 
     /// Returns the location of an entry.
     pub(super) fn find(&self, entry: EntryId) -> Option<EntryLocation> {
-        Some(self.entries[index_of(&self.entries, entry)?].1)
+        let index = index_of(&self.entries, entry)?;
+        let (_, location) = self.entries[index];
+        Some(location)
     }
 
     fn is_short(&self) -> bool {
@@ -256,6 +261,7 @@ fn encode(entries: &[(EntryId, EntryLocation)]) -> Vec<u8> {
     bytes
 }
 
+/// Reverses `encode`. Returns `None` if the bytes are invalid.
 fn decode(mut bytes: &[u8]) -> Option<Vec<(EntryId, EntryLocation)>> {
     let mut entries = Vec::with_capacity(ROW_ENTRIES_MAX.min(bytes.len()));
     let mut previous = PreviousEntry::default();
@@ -267,14 +273,19 @@ fn decode(mut bytes: &[u8]) -> Option<Vec<(EntryId, EntryLocation)>> {
             continue;
         }
 
-        let mut value =
+        // A field is stored only if its flag is set, and is 0 otherwise.
+        let mut read_field =
             |flag| if flags & flag == 0 { Some(0) } else { decode_varint(&mut bytes).ok() };
-        let skipped = value(SKIPS)?;
-        let segment = previous.segment.checked_add(unzigzag(value(OTHER_SEGMENT)?))?;
-        let length = previous.payload_bytes.checked_add(unzigzag(value(OTHER_LENGTH)?))?;
-        let packed = u16::try_from(value(PACKED)?).ok()?.checked_add(1)?;
-        let offset = previous.end().checked_add(unzigzag(decode_varint(&mut bytes).ok()?))?;
+        let skipped = read_field(SKIPS)?;
+        let segment_difference = unzigzag(read_field(OTHER_SEGMENT)?);
+        let length_difference = unzigzag(read_field(OTHER_LENGTH)?);
+        let further_entries = u16::try_from(read_field(PACKED)?).ok()?;
+        let distance = unzigzag(decode_varint(&mut bytes).ok()?);
 
+        let segment = previous.segment.checked_add(segment_difference)?;
+        let length = previous.payload_bytes.checked_add(length_difference)?;
+        let packed = further_entries.checked_add(1)?;
+        let offset = previous.end().checked_add(distance)?;
         let entry = EntryId::new(previous.next_entry.checked_add(skipped)?);
         let record = RecordLocation {
             segment: SegmentNumber(segment.try_into().ok()?),

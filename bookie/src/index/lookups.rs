@@ -34,14 +34,16 @@ impl Lookups {
     ) -> Result<Vec<Option<EntryLocation>>, IndexError> {
         assert!(entries.is_sorted(), "entries are requested out of order");
         let mut locations = Vec::with_capacity(entries.len());
-        // One lookup for all entries in the same row.
-        while let Some(&next) = entries.get(locations.len())
+        let mut rest = entries;
+        // One lookup serves all entries in the same row.
+        while let Some(&next) = rest.first()
             && let Some(row) = location_rows::first_ending_from(&self.locations, ledger, next)?
         {
-            let rest = &entries[locations.len()..];
             let in_row = rest.partition_point(|entry| *entry <= row.last());
             locations.extend(rest[..in_row].iter().map(|entry| row.find(*entry)));
+            rest = &rest[in_row..];
         }
+        // The remaining entries are after the ledger's last row.
         locations.resize(entries.len(), None);
         Ok(locations)
     }

@@ -126,8 +126,8 @@ impl Pages {
         for group in 0..count_pages(header.len).div_ceil(GROUP_PAGES) {
             let mut block = [0; BLOCK_BYTES];
             file.read_at(block_offset(checksums_block(group)), &mut block)?;
-            let (group, _) = block.as_chunks();
-            checksums.by_page.extend(group.iter().map(|checksum| u32::from_le_bytes(*checksum)));
+            let (encoded, _) = block.as_chunks();
+            checksums.by_page.extend(encoded.iter().map(|checksum| u32::from_le_bytes(*checksum)));
         }
         checksums.by_page.truncate(count_pages(header.len));
         Ok(Self::new(file, header, checksums))
@@ -172,6 +172,7 @@ impl Pages {
         Ok(())
     }
 
+    /// Reads whole pages, and verifies their checksums. The first mismatch is remembered for `corrupt_or`.
     fn read_pages(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         for (page, bytes) in split_by_group(offset, out.len())? {
             let out = &mut out[bytes];
@@ -231,6 +232,7 @@ impl FileHeader {
         let mut block = [0; BLOCK_BYTES];
         let mut rest = &mut block[..];
         rest.put_slice(MAGIC);
+        // The checksum is filled in below.
         rest.put_u32_le(0);
         rest.put_u32_le(self.format);
         rest.put_slice(self.journal.as_bytes());

@@ -81,6 +81,7 @@ pub(super) fn set_segments(
     Ok(new)
 }
 
+/// Writes the row of a ledger, and moves its pins to the segments that have its state now.
 pub(super) fn set_ledger(
     ledgers: &mut Table<'_, u64, &'static [u8]>,
     id: LedgerId,
@@ -89,8 +90,11 @@ pub(super) fn set_ledger(
 ) -> Result<(), IndexError> {
     let row = encode_row(&id.get().to_le_bytes(), &LedgerRow::from(new));
     let old = ledgers.insert(id.get(), row.as_slice())?;
-    let old = old.map(|row| ledger(id.get(), row.value())).transpose()?;
-    let old_segments = old.map(|(_, ledger)| ledger.state_segments).unwrap_or_default();
+    let (_, old_state) = match old {
+        Some(old_row) => ledger(id.get(), old_row.value())?,
+        None => (id, StoredLedger::default()),
+    };
+    let old_segments = old_state.state_segments;
     delta.move_state(&old_segments, &new.state_segments);
     Ok(())
 }

@@ -45,9 +45,10 @@ impl BatchMemory {
     pub(super) fn lend(&mut self, buffer: BatchBuffer) -> Bytes {
         let buffer = Arc::new(buffer);
         if self.0.len() < KEPT_MAX && buffer.len <= KEPT_BYTES_MAX {
-            let is_last = self.0.len() == KEPT_MAX - 1 && !self.0.iter().any(is_free);
+            let is_last_free = self.0.len() == KEPT_MAX - 1 && !self.0.iter().any(is_free);
             self.0.push(Arc::clone(&buffer));
-            if is_last && buffer.len <= COPIED_BYTES_MAX {
+            // If we lent the last free buffer, the next batch might need a new one. Copying a small batch is cheaper.
+            if is_last_free && buffer.len <= COPIED_BYTES_MAX {
                 return Bytes::copy_from_slice(buffer.bytes());
             }
         }

@@ -131,8 +131,8 @@ impl<T> Queue<T> {
     /// and the queue is empty.
     pub(super) async fn next_batch(&self) -> Option<Vec<Append<T>>> {
         loop {
-            // Read before the queue is: nothing is pushed after the appender was dropped, so a
-            // closed queue that is empty stays empty.
+            // We read the flag before the queue. Nothing is pushed after the appender was dropped, so a queue that was
+            // closed first and is then found empty stays empty.
             let is_closed = self.is_closed();
             if let Some(batch) = self.take_batch() {
                 return Some(batch);
@@ -181,6 +181,7 @@ impl<T> Queue<T> {
 }
 
 impl<T> State<T> {
+    /// Takes appends from the front of the queue, until they reach `BATCH_BYTES_MAX` or none is left.
     fn take_batch(&mut self) -> Vec<Append<T>> {
         let mut appends = 0;
         let mut bytes = 0;

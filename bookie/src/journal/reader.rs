@@ -118,9 +118,11 @@ impl Reader {
 
     /// Returns how many locations, from the first on, one call of [`read_many`](Self::read_many) should get.
     pub(crate) fn job_len(&self, locations: &[RecordLocation]) -> usize {
-        let job = |count| accesses(locations, SKIPPED_BYTES_MAX).take(count);
-        let has_long = job(self.throttle.accesses_per_read(false)).any(is_long);
-        job(self.throttle.accesses_per_read(has_long)).map(<[_]>::len).sum()
+        let first_accesses = |count| accesses(locations, SKIPPED_BYTES_MAX).take(count);
+        let count_if_short = self.throttle.accesses_per_read(false);
+        let has_long = first_accesses(count_if_short).any(is_long);
+        let count = self.throttle.accesses_per_read(has_long);
+        first_accesses(count).map(<[_]>::len).sum()
     }
 
     /// Returns the throttle that admits the reads of [`read_many`](Self::read_many) to the disk.
@@ -161,16 +163,16 @@ impl Reader {
         let on_disk = locations.iter().zip(&results).filter(|(_, cached)| cached.is_none());
         let on_disk: Vec<_> = on_disk.map(|(location, _)| *location).collect();
         if !on_disk.is_empty() {
-            let read = read(on_disk).await;
+            let payloads = read(on_disk).await;
             let missing = results.iter_mut().filter(|result| result.is_none());
-            for (result, payload) in missing.zip(read) {
+            for (result, payload) in missing.zip(payloads) {
                 *result = Some(payload);
             }
         }
         results.into_iter().flatten().collect()
     }
 
-    /// Copies the payloads that are in memory.
+    /// Copies the payloads that are in memory. Returns one element per location, which is `None` if it is not cached.
     fn read_cached(
         &self,
         locations: &[RecordLocation],
@@ -180,7 +182,11 @@ impl Reader {
         let cached: Vec<_> = locations.iter().map(|location| cache.find(*location)).collect();
         let lengths = cached.iter().flatten().map(|payload| payload.len());
         let mut buffer = PayloadBuffer::new(lengths, headroom);
-        cached.into_iter().map(|payload| Some(Ok(buffer.copy(payload?)))).collect()
+        let mut results = Vec::with_capacity(cached.len());
+        for payload in cached {
+            results.push(payload.map(|bytes| Ok(buffer.copy(bytes))));
+        }
+        results
     }
 }
 
@@ -302,6 +308,7 @@ impl OpenSegments {
                 Err(ReadError::Missing { file })
             }
             Err(error) => Err(error.into()),
+            // The segment's header, at offset 0, is corrupt.
             Ok(None) => Err(corrupt(number, 0)),
             Ok(Some(segment)) => {
                 let segment = Arc::new(segment);
@@ -396,12 +403,12 @@ fn count_adjacent(locations: &[RecordLocation], skipped_bytes_max: u32) -> usize
     let start = locations[0].offset;
     let is_near = |pair: &&[RecordLocation]| {
         let [one, next] = pair else { return false };
-        next.segment == one.segment
-            && next
-                .offset
-                .checked_sub(one.end())
-                .is_some_and(|skipped| skipped <= skipped_bytes_max)
-            && next.end() - start <= ACCESS_BYTES_MAX
+        if next.segment != one.segment || next.offset < one.end() {
+            return false;
+        }
+        let skipped_bytes = next.offset - one.end();
+        let access_bytes = next.end() - start;
+        skipped_bytes <= skipped_bytes_max && access_bytes <= ACCESS_BYTES_MAX
     };
     1 + locations.windows(2).take_while(is_near).count()
 }

@@ -63,6 +63,7 @@ impl RecordHeader {
         if bytes.len() < HEADER_BYTES {
             return None;
         }
+        // We skip the checksum here, and two unused bytes after the flags.
         bytes.advance(4);
         let payload_bytes = bytes.get_u32_le();
         let kind = bytes.get_u8();
@@ -123,6 +124,7 @@ pub(super) fn encode(
     let offset = header.batch.start + length(&batch[..start]);
     let end = start + stored_bytes(payload.len());
     let stored = &mut batch[start..end];
+    // The first four bytes are for the checksum.
     let mut fields = &mut stored[4..];
     fields.put_u32_le(header.payload_bytes);
     fields.put_u8(header.kind);

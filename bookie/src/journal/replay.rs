@@ -43,6 +43,7 @@ pub fn newest_readable_segment(
         if segment.start < scan.len
             && let Some(first) = scan.record_at(segment.start)?
         {
+            // A position has the sequence number of the batch before it.
             let sequence = first.header.batch.sequence.saturating_sub(1);
             let position = JournalPosition { segment: number, offset: segment.start, sequence };
             return Ok(Some(ReplayStart { position, segments: segment.earlier.clone() }));
@@ -93,9 +94,8 @@ pub fn open(
             // The segment was dropped, but its file has not been removed yet.
             continue;
         }
-        let is_earlier = |newest: &&Segment| number < newest.number;
-        let newest = newest.as_ref().filter(is_earlier);
-        let known_end = newest.and_then(|newest| newest.earlier.get(&number).copied());
+        let later_segment = newest.as_ref().filter(|newest| number < newest.number);
+        let known_end = later_segment.and_then(|later| later.earlier.get(&number).copied());
         let Some(segment) = Segment::open(&*disk, settings.journal, number)? else {
             replay.skip_headless(&*disk, number, known_end)?;
             continue;
@@ -241,7 +241,10 @@ impl Replay<'_, '_> {
         known_end: Option<u32>,
     ) -> Result<(), JournalError> {
         let file = disk.open(&number.to_string()).map_err(JournalError::io("open", number))?;
-        let end = known_end.map_or_else(|| segment::file_bytes(&*file, number), Ok)?;
+        let end = match known_end {
+            Some(end) => end,
+            None => segment::file_bytes(&*file, number)?,
+        };
         // We report the segment even if it is empty, which `note_corruption` would skip.
         self.report.corruptions.push(JournalCorruption::Range {
             segment: number,
@@ -254,6 +257,7 @@ impl Replay<'_, '_> {
         Ok(())
     }
 
+    /// Passes a valid record to the visitor, or applies it here if it drops a segment. Refuses unknown flags.
     fn show(
         &mut self,
         segment: SegmentNumber,
@@ -262,25 +266,28 @@ impl Replay<'_, '_> {
     ) -> Result<(), JournalError> {
         let RecordHeader { payload_bytes, kind, flags, batch } = record.header;
         let location = RecordLocation { segment, offset, payload_bytes };
-        let shown = match SegmentNumber::decode(record.payload) {
-            _ if flags & !FLAG_LAST != 0 => {
-                Err(format!("unknown flags {flags:#04x} of a newer format; start a newer release"))
-            }
-            Some(dropped) if kind == KIND_DROPPED => {
-                self.segments.remove(&dropped);
-                Ok(())
-            }
-            _ => (self.visit)(location, kind, record.payload),
+        let has_unknown_flags = flags & !FLAG_LAST != 0;
+        let shown = if has_unknown_flags {
+            Err(format!("unknown flags {flags:#04x} of a newer format; start a newer release"))
+        } else if kind == KIND_DROPPED
+            && let Some(dropped) = SegmentNumber::decode(record.payload)
+        {
+            self.segments.remove(&dropped);
+            Ok(())
+        } else {
+            (self.visit)(location, kind, record.payload)
         };
         shown.map_err(|why| {
             JournalError::refused(segment, format!("the record at offset {offset}: {why}"))
         })?;
         // A batch counts as present only once we have seen its last record, because the rest of it may be corrupt.
-        let complete = batch.sequence - u64::from(flags & FLAG_LAST == 0);
+        let ends_batch = flags & FLAG_LAST != 0;
+        let complete = if ends_batch { batch.sequence } else { batch.sequence - 1 };
         self.position.sequence = self.position.sequence.max(complete);
         Ok(())
     }
 
+    /// Reports the bytes from `offset` to `end` as corrupt, unless that range is empty.
     fn note_corruption(&mut self, segment: SegmentNumber, offset: u32, end: u32) {
         if offset < end {
             let corruption = JournalCorruption::Range { segment, offset, bytes: end - offset };

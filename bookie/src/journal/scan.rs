@@ -44,7 +44,7 @@ impl Reader {
     ) -> Result<Option<u32>, ReadError> {
         let Range { start: from, end } = range;
         if from == 0 {
-            // The header of an open segment would not be read again.
+            // We reopen the segment, so that its header is verified too.
             self.close_segment(number);
         }
         let segment = match self.segment(number) {
@@ -185,18 +185,24 @@ impl<'a> SegmentScan<'a> {
 
     /// Moves the window, so that it holds at least the bytes from `start` to `end`.
     fn read_window(&mut self, start: usize, end: usize) -> io::Result<()> {
-        let is_ahead = start < self.read_ahead_until as usize;
-        let until = if is_ahead { self.read_ahead_until.min(self.len) } else { self.len };
-        let end = end.max((start + WINDOW_BYTES).min(until as usize));
-        let start = start / BLOCK_BYTES * BLOCK_BYTES;
-        let bytes = (end - start).next_multiple_of(BLOCK_BYTES);
+        let is_before_limit = start < self.read_ahead_until as usize;
+        let limit = if is_before_limit { self.read_ahead_until.min(self.len) } else { self.len };
+        let read_ahead_end = (start + WINDOW_BYTES).min(limit as usize);
+        let window_end = end.max(read_ahead_end);
+        let window_start = start / BLOCK_BYTES * BLOCK_BYTES;
+        let bytes = (window_end - window_start).next_multiple_of(BLOCK_BYTES);
         if self.window.bytes().len() < bytes {
             self.window = AlignedBuffer::zeros(bytes);
         }
+
+        // If the read fails, the window must count as empty.
         self.window_range = 0..0;
         let window = &mut self.window.bytes_mut()[..bytes];
-        let read = self.segment.file.read_blocks(start as u64, window)?;
-        self.window_range = start..start + read;
-        if self.window_range.end < end { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
+        let read = self.segment.file.read_blocks(window_start as u64, window)?;
+        self.window_range = window_start..window_start + read;
+        if self.window_range.end < window_end {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok(())
     }
 }

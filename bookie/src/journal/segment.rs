@@ -40,6 +40,7 @@ pub(super) enum PrepareError {
 pub fn create(disk: &dyn Disk, journal: Uuid) -> Result<(), JournalError> {
     for number in list(disk)? {
         let file = disk.open(&number.to_string()).map_err(JournalError::io("open", number))?;
+        // An interrupted attempt has written at most the header, which is one block.
         if file_bytes(&*file, number)? as usize > BLOCK_BYTES {
             let why =
                 "the segment holds records, so no new journal can be created in its directory";
@@ -99,12 +100,14 @@ impl Segment {
         number: SegmentNumber,
     ) -> Result<Option<Self>, JournalError> {
         let file = disk.open(&number.to_string()).map_err(JournalError::io("open", number))?;
+        // This call only refuses a file that is too long.
         file_bytes(&*file, number)?;
         let read = |bytes: usize| {
             let mut buffer = AlignedBuffer::zeros(bytes);
-            let read = file.read_blocks(0, buffer.bytes_mut());
-            let read = read.map_err(JournalError::io("read", number))?;
-            Ok::<_, JournalError>(buffer.into_bytes().slice(..read))
+            let read_bytes = file
+                .read_blocks(0, buffer.bytes_mut())
+                .map_err(JournalError::io("read", number))?;
+            Ok::<_, JournalError>(buffer.into_bytes().slice(..read_bytes))
         };
         let mut bytes = read(BLOCK_BYTES)?;
         if let Some(header_bytes) = SegmentHeader::padded_bytes(&bytes)

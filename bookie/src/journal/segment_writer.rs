@@ -117,7 +117,8 @@ impl SegmentWriter {
         }
         let bytes = bytes.next_multiple_of(BLOCK_BYTES);
         if ends_segment {
-            // An empty segment stays: a first try that failed may have created it for this append.
+            // We let go of the segment, so that `prepare_segment` starts a new one. But we keep an empty segment,
+            // because a failed attempt may have created it for this very append.
             let end = self.position.offset;
             self.segment.take_if(|segment| end > segment.start);
         }
@@ -132,13 +133,15 @@ impl SegmentWriter {
             }
         };
         match self.prepare_segment(bytes) {
+            // The appends only end a segment, so there is nothing to write.
             Ok(segment) if bytes == 0 => {
                 self.segment = Some(segment);
                 CommitOutcome::Durable(self.empty_batch(appends))
             }
-            Ok(segment) => self
-                .write(segment, buffer, appends)
-                .map_or_else(CommitOutcome::Failed, CommitOutcome::Durable),
+            Ok(segment) => match self.write(segment, buffer, appends) {
+                Ok(batch) => CommitOutcome::Durable(batch),
+                Err(error) => CommitOutcome::Failed(error),
+            },
             Err(PrepareError::Retry(error)) => CommitOutcome::Unwritten(error, appends),
             Err(PrepareError::Final(error)) => CommitOutcome::Failed(error),
         }
@@ -227,12 +230,18 @@ impl SegmentWriter {
     fn reserve_or_discard_spares(&self, file: &dyn DiskFile, bytes: u64) -> io::Result<()> {
         loop {
             match file.reserve(self.reserved_end, bytes) {
-                Err(error) if is_full(&error) && spares::discard(&*self.disk)? => {}
+                Err(error) if is_full(&error) => {
+                    let had_spare = spares::discard(&*self.disk)?;
+                    if !had_spare {
+                        return Err(error);
+                    }
+                }
                 reserved => return reserved,
             }
         }
     }
 
+    /// Encodes appends as one batch, writes it durably, and then removes the segments that it drops.
     fn write<T>(
         &mut self,
         segment: Segment,

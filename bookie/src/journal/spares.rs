@@ -34,8 +34,12 @@ pub(super) fn take(disk: &dyn Disk) -> io::Result<Arc<dyn DiskFile>> {
         fresh => return fresh,
     }
     // The rename fails for a spare that was removed meanwhile.
-    let is_taken = list(disk)?.iter().any(|name| disk.rename(name, FRESH).is_ok());
-    if is_taken { disk.open(FRESH) } else { disk.create(FRESH) }
+    for name in list(disk)? {
+        if disk.rename(&name, FRESH).is_ok() {
+            return disk.open(FRESH);
+        }
+    }
+    disk.create(FRESH)
 }
 
 /// Removes one spare to free its disk space. Returns whether there was one.
@@ -67,11 +71,12 @@ pub(super) fn may_have_surplus(disk: &dyn Disk) -> bool {
 pub(super) fn free_surplus(disk: &dyn Disk) -> io::Result<bool> {
     let names = list(disk)?;
     let Some(name) = names.get(SPARES_MAX) else { return Ok(false) };
+    // Truncates the spare by one step. Returns false if nothing would remain, so that we remove it instead.
     let shorten = || {
         let file = disk.open(name)?;
         let rest = file.len_bytes()?.saturating_sub(STEP_BYTES);
         if rest > 0 {
-            // Otherwise a power loss could give the file its former name back, as a damaged segment.
+            // We sync the rename first. Otherwise a power loss could turn the file back into a truncated segment.
             disk.sync_names()?;
             file.set_len(rest)?;
         }
@@ -93,8 +98,11 @@ pub(super) fn free_surplus(disk: &dyn Disk) -> io::Result<bool> {
 pub(super) fn put(disk: &dyn Disk, name: &str) -> io::Result<()> {
     let is_wanted = || {
         let bytes = disk.open(name)?.len_bytes()?;
-        let is_short = bytes <= segment_bytes(disk.space()?).into();
-        Ok::<_, io::Error>(is_short && (bytes > STEP_BYTES || list(disk)?.len() < SPARES_MAX))
+        if bytes > u64::from(segment_bytes(disk.space()?)) {
+            return Ok(false);
+        }
+        let needs_several_steps = bytes > STEP_BYTES;
+        Ok::<_, io::Error>(needs_several_steps || list(disk)?.len() < SPARES_MAX)
     };
     // A process without free file descriptors cannot open the file, but can still remove it.
     if is_wanted().unwrap_or(false) {

@@ -34,6 +34,7 @@ impl TailCache {
         }
         let mut start = self.batches.back().map_or(0, |newest| newest.in_ring.end);
         if start + bytes.len() > self.ring.len() {
+            // The batch does not fit before the end of the ring, so we wrap around.
             self.evict(&(start..self.ring.len()));
             start = 0;
         }
@@ -47,9 +48,11 @@ impl TailCache {
     /// Returns the payload of a record if it is cached.
     pub(super) fn find(&self, location: RecordLocation) -> Option<&[u8]> {
         let RecordLocation { segment, offset, payload_bytes } = location;
-        let begins_before = |it: &CachedBatch| (it.segment, it.offset) <= (segment, offset);
-        let count = self.batches.partition_point(begins_before);
-        let batch = &self.batches[count.checked_sub(1)?];
+        // Only the last batch that begins at or before the record can contain it.
+        let begins_before =
+            |batch: &CachedBatch| (batch.segment, batch.offset) <= (segment, offset);
+        let index = self.batches.partition_point(begins_before).checked_sub(1)?;
+        let batch = &self.batches[index];
         if batch.segment != segment {
             return None;
         }

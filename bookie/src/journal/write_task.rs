@@ -45,7 +45,7 @@ async fn write<T: Send + 'static>(
 ) {
     let _guard = FailUnlessFinished(Arc::clone(&queue));
     loop {
-        // One step between two batches, and more as long as no append waits.
+        // We free surplus spare files in steps: one between two batches, and more as long as no append waits.
         if writer.may_have_surplus() && !queue.is_closed() {
             let step = move || {
                 writer.free_surplus();
@@ -80,9 +80,9 @@ async fn write<T: Send + 'static>(
                 Some(CommitOutcome::Failed(error)) => return queue.fail(error),
                 Some(CommitOutcome::Unwritten(error, unwritten)) => {
                     let since = failing_since.get_or_insert_with(Instant::now);
-                    let is_last = since.elapsed() >= RETRY_TIMEOUT && !error.is_shortage();
+                    let has_timed_out = since.elapsed() >= RETRY_TIMEOUT && !error.is_shortage();
                     // A bookie that stops does not wait for disk space.
-                    if is_last || queue.is_closed() {
+                    if has_timed_out || queue.is_closed() {
                         return queue.fail(error);
                     }
                     tracing::warn!(%error, "journal write delayed, retrying");
@@ -110,7 +110,9 @@ fn write_queued<T>(
         drop(timer);
         let batch = match committed_batch {
             CommitOutcome::Durable(batch) => batch,
-            unwritten => return Some(unwritten),
+            unwritten @ (CommitOutcome::Unwritten(..) | CommitOutcome::Failed(_)) => {
+                return Some(unwritten);
+            }
         };
         // The other error is a dropped receiver. The records are written all the same.
         if let Err(TrySendError::Full(batch)) = completions.try_send(batch) {

@@ -41,6 +41,7 @@ impl Store {
             .collect();
         let mut lengths = self.lengths(&last_entries).await.into_iter();
 
+        // `lengths` has an element only for the ledgers whose last entry was located, in the order of `found`.
         let mut ends = Vec::with_capacity(found.len());
         for (ledger, End(status, location)) in found {
             let length = if status.last.is_none() {
@@ -60,7 +61,7 @@ impl Store {
         Ok(ends)
     }
 
-    /// Returns the length of a ledger up to each of some entries.
+    /// Reads some entries, and returns the length of the ledger up to each, or `None` if the entry is unreadable.
     async fn lengths(&self, mut entries: &[StoredEntry]) -> Vec<Option<u64>> {
         let mut lengths = Vec::with_capacity(entries.len());
         while !entries.is_empty() {
@@ -70,8 +71,8 @@ impl Store {
                 bytes <= READ_BYTES_MAX
             });
             let (now, later) = entries.split_at(fitting.count().max(1));
-            let records = now.iter().map(|(_, location)| location.record).collect();
-            let records = self.reader.read_many(records, 0).await.into_iter();
+            let locations = now.iter().map(|(_, location)| location.record).collect();
+            let records = self.reader.read_many(locations, 0).await.into_iter();
             lengths.extend(records.zip(now).map(|(record, (entry, _))| {
                 let run = Run::decode(record.ok()?.freeze()).ok()?;
                 Some(run.get(*entry)?.header().length)

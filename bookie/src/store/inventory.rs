@@ -46,14 +46,16 @@ impl Store {
             let from = self.prefixes.lock().get(&key).copied().unwrap_or(span.first);
             let mut due = span.entries(replication, from).peekable();
             while let Some(&next) = due.peek() {
-                let is_missing = Some(next) > last;
+                let is_missing = last.is_none_or(|last| next > last);
+                // We take at least one step even after the deadline, so that every call makes progress.
                 if is_missing || (has_stepped && Instant::now() >= deadline) {
                     return Ok(Progress { complete_below: next, is_missing, last });
                 }
 
                 has_stepped = true;
-                let stored = std::iter::from_fn(|| due.next_if(|entry| Some(*entry) <= last));
-                let step: Vec<_> = stored.take(STEP_ENTRIES).collect();
+                let is_up_to_last = |entry: &EntryId| last.is_some_and(|last| *entry <= last);
+                let up_to_last = std::iter::from_fn(|| due.next_if(is_up_to_last));
+                let step: Vec<_> = up_to_last.take(STEP_ENTRIES).collect();
                 let end = EntryId::after(step.last().copied());
                 let missing = self.missing(ledger, step).await?.first().copied();
                 self.remember_prefix(key, missing.unwrap_or(end));
@@ -85,7 +87,7 @@ impl Store {
         // The index has every entry that was not in memory when the task looked.
         let find = move |index: &Index| {
             let mut indexed = index.find(ledger, &entries)?.into_iter();
-            entries.retain(|_| indexed.next() == Some(None));
+            entries.retain(|_| indexed.next().is_some_and(|location| location.is_none()));
             // We check for a deletion after the lookup of the entries. In the other order, a deletion in between would
             // make the entries look missing.
             if !entries.is_empty() && index.ledger(ledger)?.is_some_and(|it| it.deleted) {

@@ -106,6 +106,7 @@ impl DurableLedger {
                 *recent = Locations::default();
                 *emptied = true;
             }
+            // This is a further copy of the tombstone.
             Record::Tombstone => stored.state_segments.extend(segments),
             _ if stored.deleted => return,
             Record::Writer { id, fragment } => {
@@ -160,8 +161,9 @@ impl Ledger {
         let gate = if durable.stored.deleted {
             Gate::deleted()
         } else {
-            Gate::new(*fenced, writer.as_ref().map(|(id, _)| *id), *last_add_confirmed)
-                .lacking_fragment(writer.as_ref().is_some_and(|(_, fragment)| fragment.is_empty()))
+            let writer_id = writer.as_ref().map(|(id, _)| *id);
+            let lacks_fragment = writer.as_ref().is_some_and(|(_, fragment)| fragment.is_empty());
+            Gate::new(*fenced, writer_id, *last_add_confirmed).lacking_fragment(lacks_fragment)
         };
         Self {
             gate,
@@ -268,7 +270,7 @@ impl Ledgers {
         self.all.insert(id, Ledger::new(durable));
     }
 
-    /// Changes what is durable of a ledger.
+    /// Changes the durable state of a ledger in memory, marks it as used, and updates the count of recent entries.
     fn change(
         &mut self,
         id: LedgerId,
@@ -331,7 +333,8 @@ impl Ledgers {
     ) {
         let changed = self.change(id, |DurableLedger { stored, recent, changed, .. }| {
             if !stored.deleted {
-                // The entries may have been removed while they were copied.
+                // If the ledger has moved to other bookies, its entries may have been removed during the copy. We then
+                // keep only those between the first and the last entry that it has now.
                 let is_kept =
                     |entry| !stored.moved || (stored.first..=stored.last).contains(&Some(entry));
                 for (run, record) in runs.iter().zip(locations) {

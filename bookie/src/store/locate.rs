@@ -34,20 +34,25 @@ impl Store {
                 let missing = stored.and_then(|stored| stored.missing_entry());
                 Ok((indexed.into_iter().zip(found).collect(), missing))
             };
-            let by_state;
-            (found, by_state) = self.query(index, find).await?;
-            missing = by_state.unwrap_or(missing);
+            let (in_index, refusal_by_state) = self.query(index, find).await?;
+            found = in_index;
+            missing = refusal_by_state.unwrap_or(missing);
         }
+
+        let location_in_index = |entry: EntryId| {
+            let position = found.binary_search_by_key(&entry, |(id, _)| *id).ok()?;
+            let (_, location) = found[position];
+            location
+        };
         let location = |(entry, in_memory): (EntryId, Option<EntryLocation>)| {
-            let indexed = || found.binary_search_by_key(&entry, |(entry, _)| *entry).ok();
-            let location = in_memory.or_else(|| found[indexed()?].1);
+            let location = in_memory.or_else(|| location_in_index(entry));
             (entry, location.ok_or_else(|| missing.clone()))
         };
         Ok(wanted.into_iter().zip(locations).map(location).collect())
     }
 
-    /// Returns the first entries of a search, at least one and all consecutive. Their refusals mean the same as those of
-    /// [`locate`](Self::locate).
+    /// Returns the first entries of a search, at least one and all consecutive. Their refusals mean the same as those
+    /// of [`locate`](Self::locate).
     pub(crate) async fn locate_range(
         &self,
         ledger: LedgerId,
@@ -57,6 +62,7 @@ impl Store {
         let (mut search, missing, index) =
             self.ask(|reply| Command::LocateRange { ledger, search, reply }).await?;
         if missing == Refusal::Deleted {
+            // A deleted ledger has no entries, so we skip the index and mark all as missing.
             search.after_index();
         }
         if search.has_found() {
@@ -67,7 +73,8 @@ impl Store {
             search.after_index();
             // We read the ledger's state last, so that a deletion in between cannot make entries look absent.
             let stored = if search.has_missing() { index.ledger(ledger)? } else { None };
-            Ok(search.finish(&stored.and_then(|it| it.missing_entry()).unwrap_or(missing)))
+            let refusal_by_state = stored.and_then(|stored| stored.missing_entry());
+            Ok(search.finish(&refusal_by_state.unwrap_or(missing)))
         };
         self.query(index, find).await
     }

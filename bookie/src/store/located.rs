@@ -43,10 +43,11 @@ impl LocatedRun {
     /// Adds an entry if it is the next one in the same record, and returns whether it is.
     fn extend(&mut self, entry: EntryId, location: EntryLocation) -> bool {
         let distance = entry.get().saturating_sub(self.first.get());
+        // The second entry sets the spacing: after entries 10 and 13, only entry 16 can follow.
         let step = if self.count == 1 { distance } else { self.step };
-        let is_next = self.location.as_ref().is_ok_and(|own| *own == location)
-            && step > 0
-            && step.checked_mul(self.count.into()) == Some(distance);
+        let is_same_record = self.location.as_ref().is_ok_and(|own| *own == location);
+        let next_distance = step.checked_mul(self.count.into());
+        let is_next = is_same_record && step > 0 && next_distance == Some(distance);
         if is_next {
             self.count += 1;
             self.step = step;
@@ -59,13 +60,13 @@ impl LocatedRun {
 pub(crate) fn into_runs(entries: Vec<LocatedEntry>) -> Vec<LocatedRun> {
     let mut runs = Vec::<LocatedRun>::new();
     for (entry, location) in entries {
-        if let Some(run) = runs.last_mut()
-            && let Ok(location) = &location
-            && run.extend(entry, *location)
-        {
-            continue;
+        let has_joined_run = match (runs.last_mut(), &location) {
+            (Some(run), Ok(location)) => run.extend(entry, *location),
+            (None, _) | (_, Err(_)) => false,
+        };
+        if !has_joined_run {
+            runs.push(LocatedRun::one((entry, location)));
         }
-        runs.push(LocatedRun::one((entry, location)));
     }
     runs
 }
@@ -96,7 +97,8 @@ impl RangeSearch {
     /// the index may have no location for that one, or an older one.
     pub(super) fn in_memory(&mut self, ledger: &Ledger) {
         while let Some(location) = ledger.find(self.next()) {
-            if !self.push(Some(location)) {
+            let may_continue = self.push(Some(location));
+            if !may_continue {
                 break;
             }
         }
@@ -111,7 +113,8 @@ impl RangeSearch {
     pub(super) fn in_index(&mut self, entry: EntryId, location: EntryLocation) -> bool {
         while self.next <= entry.get() {
             let next_location = if self.next == entry.get() { Some(location) } else { None };
-            if !self.push(next_location) {
+            let may_continue = self.push(next_location);
+            if !may_continue {
                 return false;
             }
         }
@@ -141,7 +144,8 @@ impl RangeSearch {
         self.runs
     }
 
-    /// Adds the next entry, unless the search has ended. Returns whether it may continue.
+    /// Adds the next entry, as missing if it has no location, unless the search has ended. Returns whether the search
+    /// may continue.
     fn push(&mut self, location: Option<EntryLocation>) -> bool {
         let entry = self.next();
         if self.has_ended {

@@ -31,7 +31,7 @@ impl PendingWrite {
         match self {
             Self::Record(_, Record::Entries(batch)) => batch.count(),
             Self::EntryCopies(_, runs) => runs.iter().map(|run| u64::from(run.count())).sum(),
-            _ => 0,
+            Self::Record(..) | Self::StateCopy { .. } | Self::Drop(_) | Self::Barrier(_) => 0,
         }
     }
 }

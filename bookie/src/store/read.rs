@@ -83,8 +83,8 @@ impl Store {
             let count = if options.is_urgent { unread.len() } else { self.reader.job_len(unread) };
             next_record += count;
 
-            // A run without a location has no record. The job takes all runs before that of the next job's first
-            // record.
+            // The job has `count` records, but may have more runs, because a run without a location has no record. So
+            // it takes all runs until the next run with a location would exceed `count`.
             let mut stored = runs.iter().enumerate().filter(|(_, run)| run.location.is_ok());
             let end = stored.nth(count).map_or(runs.len(), |(index, _)| index);
             let job_runs = runs.split_off(..end)?;
@@ -108,13 +108,13 @@ impl Store {
     ) -> Vec<ReadPart> {
         let _timer = Timer::start(&self.metrics.read_seconds);
         let headroom = options.headroom();
-        let records = if options.is_urgent {
+        let reads = if options.is_urgent {
             self.reader.read_urgently(&records, headroom, |_, read| read).await
         } else {
             self.reader.read_many(records, headroom).await
         };
 
-        let mut records = records.into_iter();
+        let mut reads = reads.into_iter();
         let mut parts = Vec::with_capacity(runs.len());
         for run in runs {
             let (count, location) = match &run.location {
@@ -124,17 +124,18 @@ impl Store {
                     continue;
                 }
             };
-            let record = match records.next().expect("each location has a result") {
-                // A reader that wants few entries of a run gets only these.
-                Ok(bytes) if options.keeps_runs && count > location.entries / 4 => {
-                    parts.push(ReadPart { count, bytes: Ok(bytes) });
-                    continue;
-                }
-                record => record,
-            };
+            let record = reads.next().expect("each location has a result");
+
+            // We return a record as it is stored only if the reader wants more than a quarter of its entries.
+            let returns_whole_record = options.keeps_runs && count > location.entries / 4;
+            if returns_whole_record && let Ok(bytes) = record {
+                parts.push(ReadPart { count, bytes: Ok(bytes) });
+                continue;
+            }
+
             let wanted: Vec<_> = run.ids().map(|entry| (entry, location)).collect();
             let emit = |entry| parts.push(ReadPart::one(Ok(entry)));
-            if let Err(error) = record.and_then(|it| unpack(it, &wanted, headroom, emit)) {
+            if let Err(error) = record.and_then(|bytes| unpack(bytes, &wanted, headroom, emit)) {
                 parts.extend(Box::pin(self.read_again(ledger, &wanted, &error, headroom)).await);
             }
         }
@@ -175,6 +176,8 @@ impl Store {
         if !location.is_packed() {
             return self.corruption.add(location.record.segment, (ledger, entry));
         }
+        // We do not know where in its run the entry is. So we look a run's length to either side, for entries with the
+        // same location.
         let reach = u64::from(location.entries) - 1;
         let around = (entry.get().saturating_sub(reach)..=entry.get() + reach).map(EntryId::new);
         for (other, found) in self.locate(ledger, around.collect()).await.unwrap_or_default() {
@@ -193,26 +196,30 @@ impl Store {
         error: &ReadError,
         headroom: usize,
     ) -> Result<BytesMut, Refusal> {
+        // A move can explain a corrupt record or a missing file, but not an I/O error.
         if matches!(error, ReadError::Log(_)) {
             return Err(unreadable(error));
         }
         let mut moved = None;
         match self.locate(ledger, vec![entry]).await?.pop() {
-            Some((_, Ok(now))) if now != location => {
-                for record in self.reader.read_many(vec![now.record], headroom).await {
-                    let emit = |entry| moved = Some(entry);
-                    let read = record.and_then(|it| unpack(it, &[(entry, now)], headroom, emit));
+            Some((_, Ok(current))) if current != location => {
+                // One location has exactly one result.
+                for record in self.reader.read_many(vec![current.record], headroom).await {
+                    let emit = |bytes| moved = Some(bytes);
+                    let read =
+                        record.and_then(|bytes| unpack(bytes, &[(entry, current)], headroom, emit));
                     read.map_err(|error| unreadable(&error))?;
                 }
             }
             Some((_, Err(refusal))) => return Err(refusal),
+            // The entry has not moved, so the first error stands.
             Some((_, Ok(_))) | None => {}
         }
         moved.ok_or_else(|| unreadable(error))
     }
 }
 
-/// Returns how many runs, at least one, are read at once with about `bytes_max` of memory, and that memory.
+/// Plans the next read: takes runs until they need `bytes_max` of memory. Returns their number and their memory.
 pub(crate) fn next_read(runs: &[LocatedRun], bytes_max: usize) -> (usize, usize) {
     let mut count = 0;
     let mut bytes = 0;
@@ -244,10 +251,11 @@ pub(super) async fn compare(reader: &Reader, copies: &[(&Entry, EntryLocation)])
     }
 
     let compare = |index: usize, record: Result<BytesMut, ReadError>| {
-        let (wanted, copies) = by_record[index];
+        let (wanted, record_copies) = by_record[index];
         let mut results = Vec::new();
         let emit = |bytes| {
-            let (entry, _) = copies[results.len()];
+            // Entries are emitted in order, so this is the first one without a result.
+            let (entry, _) = record_copies[results.len()];
             let is_same = bytes == *entry.bytes();
             results.push(if is_same { Stored::Same } else { Stored::Other });
         };

@@ -50,6 +50,7 @@ pub(super) fn open(
     }
 }
 
+/// Makes one attempt to open the store, with the existing index or, if there is none, an empty one.
 fn open_with_index(
     disk: Arc<dyn Disk>,
     journal: Uuid,
@@ -125,6 +126,7 @@ struct Replay {
 }
 
 impl Replay {
+    /// Applies a replayed record to its ledger, which is loaded from the index at its first record.
     fn on_record(
         &mut self,
         location: RecordLocation,

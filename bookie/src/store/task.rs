@@ -256,6 +256,7 @@ impl StoreTask {
         Located { locations, missing: self.missing_entry(ledger), index: self.index.handle() }
     }
 
+    /// Passes a fence to the gate of its ledger. A failed store refuses it, unless the ledger is fenced already.
     async fn on_fence(&mut self, ledger: LedgerId, reply: Reply) {
         if let Err(refusal) = self.load(ledger).await {
             return reply.send(Response::Refused(refusal));
@@ -287,6 +288,7 @@ impl StoreTask {
         }
     }
 
+    /// Applies a batch that the journal has made durable, and responds to the requests that waited for it.
     fn on_durable(&mut self, batch: Option<DurableBatch<PendingWrite>>) {
         let Some(DurableBatch { appends, position, bytes }) = batch else { return };
         // We cache the batch before we notify the followers, so that they find the new entries in memory. A batch that
@@ -335,7 +337,8 @@ impl StoreTask {
         for id in advanced {
             self.followers.notify(id, &self.ledgers);
         }
-        if self.index.on_durable(position, entries) {
+        let has_reached_entry_limit = self.index.on_durable(position, entries);
+        if has_reached_entry_limit {
             // Nobody waits for the end of the segment.
             let (done, _) = oneshot::channel();
             self.journal.push(Append::end_segment(PendingWrite::Barrier(done)));
@@ -373,6 +376,7 @@ impl StoreTask {
         }
     }
 
+    /// Frees the memory and the segments that a checkpoint has made unnecessary. Fails the store after an error.
     fn on_checkpoint_ended(&mut self, ended: Result<Checkpointed, IndexError>) {
         let checkpointed = match ended {
             Ok(checkpointed) => checkpointed,

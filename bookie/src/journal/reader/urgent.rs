@@ -40,9 +40,9 @@ impl Reader {
             accesses.push(first..first + count);
             first += count;
         }
-        let reads = stream::iter(accesses).map(|access| async move {
-            let read = self.access_urgently(&locations[access.clone()], headroom).await;
-            access.zip(read).map(|(index, read)| map(index, read)).collect::<Vec<_>>()
+        let reads = stream::iter(accesses).map(|indexes| async move {
+            let results = self.access_urgently(&locations[indexes.clone()], headroom).await;
+            indexes.zip(results).map(|(index, result)| map(index, result)).collect::<Vec<_>>()
         });
         reads.buffered(URGENT_READS_MAX).concat().await
     }

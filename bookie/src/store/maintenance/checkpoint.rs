@@ -101,14 +101,15 @@ impl StoreIndex {
         self.index.clone()
     }
 
-    /// Gets ledgers into memory that are not there. After an error none of them is.
+    /// Loads those of some ledgers that are not in memory. After an error, none that needed a lookup is loaded.
     pub(crate) async fn load(
         &self,
         ledgers: &mut Ledgers,
         ids: impl IntoIterator<Item = LedgerId>,
     ) -> Result<(), IndexError> {
-        let missing = ids.into_iter().filter(|id| ledgers.get(*id).is_none());
-        let (missing, new): (Vec<_>, Vec<_>) = missing.partition(|id| self.index.may_have(*id));
+        let unloaded = ids.into_iter().filter(|id| ledgers.get(*id).is_none());
+        // A ledger that is newer than all in the index needs no lookup.
+        let (missing, new): (Vec<_>, Vec<_>) = unloaded.partition(|id| self.index.may_have(*id));
         for id in new {
             ledgers.insert(id, DurableLedger::new(None));
         }
@@ -232,6 +233,7 @@ impl StoreIndex {
         ended.unwrap_or_else(|error| Err(IndexError::Io(io::Error::other(error))))
     }
 
+    /// Builds the next checkpoint. It also takes the verified and corrupt segments that were noted since the last one.
     fn checkpoint(&mut self, updates: BTreeMap<LedgerId, LedgerUpdate>) -> Checkpoint {
         let mut checkpoint = Checkpoint {
             position: self.journal.position,

@@ -140,7 +140,8 @@ impl Maintenance {
         let Checkpointed { segments, growing } = checkpointed;
         self.dropping.retain(|number| segments.contains_key(number));
         for (&number, info) in segments.range(..growing) {
-            if info.is_dead() && self.dropping.insert(number) {
+            if info.is_dead() && !self.dropping.contains(&number) {
+                self.dropping.insert(number);
                 journal.push(Append::drop_segment(number, PendingWrite::Drop(number)));
             }
         }
@@ -176,7 +177,9 @@ fn copy_state(
     let mut records = writer.into_iter().chain(fence).chain(tombstone).peekable();
     while let Some(record) = records.next() {
         let (kind, payloads) = record::encode(id, &record);
-        let replaces = records.peek().is_none().then_some(segment);
+        // The old segment is needed until the last of the copies is durable.
+        let is_last = records.peek().is_none();
+        let replaces = if is_last { Some(segment) } else { None };
         ledgers.on_copying(id);
         let token = PendingWrite::StateCopy { ledger: id, replaces };
         journal.push(Append { kind, payloads, token });

@@ -87,7 +87,12 @@ async fn compact(
     end_growing_segment(store, free).await?;
     loop {
         let free = *free_space.borrow();
-        if !free_segment(store, free, stuck).await? && !reclaim.next(store, free, stuck).await? {
+        let had_sparse_segment = free_segment(store, free, stuck).await?;
+        if had_sparse_segment {
+            continue;
+        }
+        let had_listed_segment = reclaim.next(store, free, stuck).await?;
+        if !had_listed_segment {
             return Ok(());
         }
     }
@@ -120,6 +125,8 @@ pub(crate) async fn free_segment(
     Ok(true)
 }
 
+/// Copies the live records of a segment, and makes a checkpoint, after which the segment is dropped. If the copy fails
+/// or leaves live records, adds the segment to `stuck`.
 async fn copy_live_records(
     store: &Store,
     segment: SegmentNumber,
@@ -154,6 +161,7 @@ impl Reclaim {
         let is_quiet = self.moved_bytes == moved_bytes;
         self.moved_bytes = moved_bytes;
         self.quiet_intervals = if is_quiet { self.quiet_intervals.saturating_add(1) } else { 0 };
+        // We decide only once per quiet period, at the moment that it has lasted long enough.
         if moved_bytes == 0 || self.quiet_intervals != MOVED_QUIET_INTERVALS {
             return Ok(());
         }
@@ -200,5 +208,7 @@ fn is_worth(info: &SegmentInfo, free: FreeSpace) -> bool {
 /// space, with some of that left for the index.
 fn is_live_below(info: &SegmentInfo, percent: u64, free: FreeSpace) -> bool {
     let live = u64::from(info.live_bytes) + u64::from(info.pins) * STATE_BYTES;
-    live * 100 < u64::from(info.bytes) * percent && !info.is_dead() && live <= free.bytes / 5 * 4
+    let is_sparse = live * 100 < u64::from(info.bytes) * percent;
+    let fits = live <= free.bytes / 5 * 4;
+    is_sparse && fits && !info.is_dead()
 }

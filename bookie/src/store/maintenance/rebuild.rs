@@ -73,9 +73,11 @@ impl Rebuild {
             return self.begin(PartRange { segment, from: 0, segment_end }, Duration::ZERO);
         }
         tracing::info!(journal_is_corrupt = omission.corrupt, "index rebuilt");
-        index.set_omission(
-            omission.corrupt.then_some(IndexOmission { unread_before: None, ..omission }),
-        );
+        if omission.corrupt {
+            index.set_omission(Some(IndexOmission { unread_before: None, ..omission }));
+        } else {
+            index.set_omission(None);
+        }
         index.request_checkpoint();
     }
 
@@ -102,7 +104,9 @@ impl Rebuild {
         let SegmentPart { range, records, corrupt, next } = part;
         let Some(omission) = index.omission() else { return BTreeSet::new() };
         let changed: BTreeSet<LedgerId> = records.iter().map(|(ledger, ..)| *ledger).collect();
-        if index.load(ledgers, changed.iter().copied()).await.is_err() {
+        let is_loaded = index.load(ledgers, changed.iter().copied()).await.is_ok();
+        if !is_loaded {
+            // We read the same part again after a backoff.
             let delay = self.index_backoff.next_delay();
             self.begin(range, delay);
             return BTreeSet::new();
@@ -128,7 +132,8 @@ impl Rebuild {
         changed
     }
 
-    /// Begins to read a part, after a delay.
+    /// Begins to read a part, after a delay. If its segment cannot be opened despite retries, the rest of the segment
+    /// counts as corrupt.
     fn begin(&mut self, range: PartRange, delay: Duration) {
         let reader = self.reader.clone();
         let executor = self.executor;
@@ -156,6 +161,7 @@ impl Rebuild {
 }
 
 impl SegmentPart {
+    /// Reads and decodes the records of a part. An invalid record is logged, and marks the part as corrupt. Blocks.
     fn read(reader: &Reader, range: PartRange) -> Result<Self, JournalError> {
         let PartRange { segment, from, segment_end } = range;
         let mut part = Self { range, records: Vec::new(), corrupt: false, next: None };

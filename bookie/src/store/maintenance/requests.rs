@@ -53,8 +53,8 @@ impl Store {
         self.query(index, find).await
     }
 
-    /// Returns the ledgers that the index has entries of, among some that follow `after`, and the last of
-    /// these; none if no ledger is left.
+    /// Reads the page of the index's ledgers that follows `after`. Returns those that have entries, and the `after` for
+    /// the next page, which is `None` if no ledger is left.
     pub(crate) async fn ledgers_with_entries(
         &self,
         after: Option<LedgerId>,

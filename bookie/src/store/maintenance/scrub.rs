@@ -170,6 +170,7 @@ impl Scrub {
         self.read_at_ms.retain(|number, _| segments.contains_key(number));
         self.store.corruption.lock().retain(|number, _| is_live(&segments, *number));
         let now = self.now_ms();
+        // A segment that this process has created counts as read when we first see it.
         let last_inherited = *self.last_inherited.get_or_insert(growing);
         for number in segments.keys().filter(|number| **number > last_inherited) {
             self.read_at_ms.entry(*number).or_insert(now);
@@ -217,6 +218,7 @@ impl Scrub {
                 due.push((last_read, segment));
             }
         }
+        // A segment that was never read has no time, and so sorts first.
         due.into_iter().min().map(|(_, segment)| segment)
     }
 

@@ -25,8 +25,9 @@ impl StoreTask {
         // We also load the ledgers of requests without entries, because their gates need the last add confirmed.
         let admitted = adds.iter().filter(|add| self.admit(add.ledger, &add.source).is_ok());
         let ledgers: Vec<_> = admitted.map(|add| add.ledger).collect();
-        let is_all = ledgers.len() == adds.len();
-        let are_loaded = self.index.load(&mut self.ledgers, ledgers).await.is_ok() && is_all;
+        let are_all_admitted = ledgers.len() == adds.len();
+        let are_admitted_loaded = self.index.load(&mut self.ledgers, ledgers).await.is_ok();
+        let are_loaded = are_all_admitted && are_admitted_loaded;
 
         let mut adds = adds.into_iter();
         while let Some(add) = adds.next() {
@@ -44,14 +45,17 @@ impl StoreTask {
             match (&add.entries, admitted) {
                 (Some(entries), Ok(())) => match self.comparisons.queue(ledger) {
                     Some(queue) => queue.push_back(pending(add)),
-                    // The usual case: a writer appends, so the index need not be read.
-                    None if self.ledgers.get(ledger).and_then(Ledger::last)
-                        < Some(entries.first()) =>
-                    {
-                        self.on_add(add, Ok(Vec::new()), outcomes, budget);
+                    None => {
+                        let last = self.ledgers.get(ledger).and_then(Ledger::last);
+                        if last.is_none_or(|last| last < entries.first()) {
+                            // The usual case: a writer appends, so the index need not be read.
+                            self.on_add(add, Ok(Vec::new()), outcomes, budget);
+                        } else {
+                            self.on_queue(ledger, Queue::from([pending(add)])).await;
+                        }
                     }
-                    None => self.on_queue(ledger, Queue::from([pending(add)])).await,
                 },
+                // A request that is refused, or has no entries, needs no comparison.
                 (_, admitted) => self.on_add(add, admitted.map(|()| Vec::new()), outcomes, budget),
             }
         }
@@ -74,9 +78,10 @@ impl StoreTask {
             // We check the admission again, because the store may have failed, or fenced the writer, during a
             // comparison.
             let admitted = self.admit(ledger, &add.request.source);
-            let stored = match admitted.and_then(|()| found.as_ref().map_err(Refusal::clone)) {
-                Err(refusal) => Err(refusal),
-                Ok(found) => match add.stored(found) {
+            let stored = match (admitted, &found) {
+                (Err(refusal), _) => Err(refusal),
+                (Ok(()), Err(refusal)) => Err(refusal.clone()),
+                (Ok(()), Ok(found)) => match add.stored(found) {
                     Some(stored) => Ok(stored),
                     None => {
                         queue.push_front(Queued::Add(add));
@@ -109,6 +114,7 @@ impl StoreTask {
         let AddRequest { session, ledger, source, entries, mut sequence, confirmed } = add;
         if let Some(entries) = entries {
             let is_followed = self.followers.contains(ledger);
+            // Builds the reply for the session's next entries, and advances `sequence` past them.
             let mut reply = |batch: &EntryBatch| {
                 let sequences = sequence..sequence + batch.count();
                 sequence = sequences.end;
@@ -172,7 +178,8 @@ impl StoreTask {
         let Some(known) = self.ledgers.get(ledger) else { return Ok(found) };
         let ids = queue.iter().flat_map(Queued::entries).map(Entry::id);
         let mut indexed: Vec<EntryId> = Vec::new();
-        for id in ids.filter(|id| Some(*id) <= known.last()) {
+        let may_be_stored = |id: &EntryId| known.last().is_some_and(|last| *id <= last);
+        for id in ids.filter(may_be_stored) {
             match known.find(id) {
                 Some(location) => {
                     found.insert(id, location);

@@ -116,6 +116,7 @@ async fn compare_all(reader: &Reader, mut queue: Queue, found: &Found) -> Queue 
     let entries = queue.iter().flat_map(Queued::entries);
     let copies: Vec<_> = entries.filter_map(|entry| Some((entry, location(entry)?))).collect();
     let mut results = compare(reader, &copies).await.into_iter();
+    // `results` has an element only for the entries with a copy, in the order of the queue.
     for queued in &mut queue {
         if let Queued::Add(add) = queued {
             let result = |entry| Some((location(entry)?, results.next()?));

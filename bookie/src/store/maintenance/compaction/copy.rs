@@ -43,7 +43,8 @@ pub(super) async fn run(
             let began = Instant::now();
             (live, from) = scan_part(store, segment, offset..info.bytes, live).await?;
             if !is_urgent {
-                store.reader.throttle().pace_scan(began, from.unwrap_or(info.bytes) - offset).await;
+                let scanned_bytes = from.unwrap_or(info.bytes) - offset;
+                store.reader.throttle().pace_scan(began, scanned_bytes).await;
             }
         }
 
@@ -108,7 +109,7 @@ async fn scan_part(
     }
 }
 
-/// Copies the first of some records by one command, and returns the rest.
+/// Copies as many records as fit into one command, at least one, at a limited rate. Returns the remaining records.
 async fn copy_some<'a>(
     store: &Store,
     records: &'a [LiveEntries],
@@ -126,15 +127,16 @@ async fn copy_some<'a>(
     }
     let (first, rest) = records.split_at(count);
 
-    let read = store.reader.read_many(first.iter().map(|live| live.record).collect(), 0).await;
+    let reads = store.reader.read_many(first.iter().map(|live| live.record).collect(), 0).await;
     let mut copies = BTreeMap::<LedgerId, Vec<Run>>::new();
-    for (live, read) in first.iter().zip(read) {
+    for (live, read) in first.iter().zip(reads) {
         let Some(run) = readable(read) else { continue };
-        let copies = copies.entry(live.ledger).or_default();
-        if live.ids.len() == usize::from(run.count()) {
-            copies.push(run);
+        let ledger_copies = copies.entry(live.ledger).or_default();
+        let is_all_live = live.ids.len() == usize::from(run.count());
+        if is_all_live {
+            ledger_copies.push(run);
         } else {
-            copies.extend(live.ids.iter().filter_map(|id| run.get(*id)).map(Run::from));
+            ledger_copies.extend(live.ids.iter().filter_map(|id| run.get(*id)).map(Run::from));
         }
     }
 
@@ -152,14 +154,15 @@ fn readable(read: Result<BytesMut, ReadError>) -> Option<Run> {
 }
 
 impl LiveRecords {
-    /// Adds a record of a ledger's state. Returns a record of entries, which may be dead.
+    /// If a scanned record is a writer, a fence or a tombstone, notes its ledger. If the record has entries, returns
+    /// them instead, because the caller must first check which of them are live.
     fn add(&mut self, item: ScanItem<'_>) -> Option<LiveEntries> {
         let ScanItem::Record(record, kind, payload) = item else { return None };
         match record::decode(kind, payload) {
             Ok((ledger, Record::Entries(batch))) => {
                 return Some(LiveEntries { ledger, ids: batch.ids().collect(), record });
             }
-            Ok((ledger, _)) => {
+            Ok((ledger, Record::Writer { .. } | Record::Fence | Record::Tombstone)) => {
                 self.states.insert(ledger);
             }
             Err(_) if kind == journal::KIND_DROPPED => {}
@@ -168,7 +171,7 @@ impl LiveRecords {
         None
     }
 
-    /// Adds those entries of some records that the index finds there.
+    /// Adds the live entries of some scanned records. An entry is live if the index locates it in that very record.
     fn add_live_entries(
         &mut self,
         mut found: Vec<LiveEntries>,
@@ -179,9 +182,12 @@ impl LiveRecords {
             let mut ids: Vec<_> = of_ledger.iter().flat_map(|live| &live.ids).copied().collect();
             ids.sort_unstable();
             let locations = index.find(of_ledger[0].ledger, &ids)?;
+            let indexed_record = |id: &EntryId| {
+                let position = ids.binary_search(id).ok()?;
+                locations[position].map(|location| location.record)
+            };
             for LiveEntries { ids: in_record, record, .. } in of_ledger {
-                let location = |id: &EntryId| locations[ids.binary_search(id).ok()?];
-                in_record.retain(|id| location(id).is_some_and(|it| it.record == *record));
+                in_record.retain(|id| indexed_record(id) == Some(*record));
                 self.count += in_record.len();
             }
         }
