@@ -54,7 +54,9 @@ impl Executor {
             (work(), began.elapsed())
         };
         let (result, took) = self.run(timed).await;
-        (result, if matches!(self, Self::Delayed(_)) { called_at.elapsed() } else { took })
+        // A simulated delay stands for the latency of the disk, so it counts as part of the work.
+        let took = if matches!(self, Self::Delayed(_)) { called_at.elapsed() } else { took };
+        (result, took)
     }
 
     async fn run_any(self, work: AnyWork) -> Box<dyn Any + Send> {

@@ -40,23 +40,22 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
     let unit = unit.trim_start().to_ascii_lowercase();
-    let (prefix, rest) = match unit.chars().next() {
-        Some(prefix) if prefix != 'b' => (Some(prefix), &unit[prefix.len_utf8()..]),
-        _ => (None, unit.as_str()),
+    let invalid =
+        || format!("`{text}` is not a valid size: use a number of bytes, or a unit as in 64MiB");
+    let unit_bytes: u64 = match unit.as_str() {
+        "" | "b" => 1,
+        "k" | "kib" => 1 << 10,
+        "m" | "mib" => 1 << 20,
+        "g" | "gib" => 1 << 30,
+        "t" | "tib" => 1 << 40,
+        "kb" => 1_000,
+        "mb" => 1_000_000,
+        "gb" => 1_000_000_000,
+        "tb" => 1_000_000_000_000,
+        _ => return Err(invalid()),
     };
-    let power = prefix.map_or(Some(0), |prefix| "kmgt".find(prefix).map(|power| power + 1));
-    let base: Option<u64> = match (prefix, rest) {
-        (None, "" | "b") | (Some(_), "" | "ib") => Some(1024),
-        (Some(_), "b") => Some(1000),
-        _ => None,
-    };
-    let bytes = || {
-        let unit = base?.checked_pow(u32::try_from(power?).ok()?)?;
-        number.parse::<u64>().ok()?.checked_mul(unit)
-    };
-    bytes().ok_or_else(|| {
-        format!("`{text}` is not a valid size: use a number of bytes, or a unit as in 64MiB")
-    })
+    let count: u64 = number.parse().map_err(|_| invalid())?;
+    count.checked_mul(unit_bytes).ok_or_else(invalid)
 }
 
 impl MinFree {

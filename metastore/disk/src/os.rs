@@ -197,10 +197,13 @@ fn create_directory(path: &Path, mode: u32) -> io::Result<()> {
         _ => Path::new("."),
     };
     create_directory(parent, 0o777)?;
-    match DirBuilder::new().mode(mode).create(path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !path.is_dir() => Err(error),
-        _ => File::open(parent)?.sync_all(),
+    if let Err(error) = DirBuilder::new().mode(mode).create(path) {
+        let was_created_meanwhile = error.kind() == io::ErrorKind::AlreadyExists && path.is_dir();
+        if !was_created_meanwhile {
+            return Err(error);
+        }
     }
+    File::open(parent)?.sync_all()
 }
 
 #[cfg(test)]

@@ -52,6 +52,7 @@ impl Overlay {
         self.read_errors.lock().clone()
     }
 
+    /// Returns the changes of a file, which are empty at its first use. Fails with `NotFound` if it was removed.
     fn layer(&self, name: &str) -> io::Result<Arc<Layer>> {
         if let Some(known) = self.files.lock().get(name) {
             return known.clone().ok_or_else(|| io::ErrorKind::NotFound.into());
@@ -161,6 +162,7 @@ impl DiskFile for OverlayFile {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         self.read_below(offset, buffer, changes.len_below);
+        // Each written block replaces the part of the buffer that it overlaps. `from` and `to` are file offsets.
         for (number, block) in changes.blocks.range(offset / BLOCK..end.div_ceil(BLOCK)) {
             let start = number * BLOCK;
             let from = start.max(offset);
@@ -177,6 +179,7 @@ impl DiskFile for OverlayFile {
         for number in offset / BLOCK..end.div_ceil(BLOCK) {
             let start = number * BLOCK;
             let len_below = changes.len_below;
+            // The first write to a block copies it from the file below.
             let block = changes.blocks.entry(number).or_insert_with(|| {
                 let mut block = vec![0; BLOCK_BYTES];
                 self.read_below(start, &mut block, len_below);
@@ -213,6 +216,7 @@ impl DiskFile for OverlayFile {
         let mut changes = self.layer.changes.lock();
         changes.len = len_bytes;
         changes.len_below = changes.len_below.min(len_bytes);
+        // We discard the written bytes after the new end, so that they read as zeros if the file grows again.
         changes.blocks.split_off(&len_bytes.div_ceil(BLOCK));
         if let Some(last) = changes.blocks.get_mut(&(len_bytes / BLOCK)) {
             last[index(len_bytes % BLOCK)..].fill(0);

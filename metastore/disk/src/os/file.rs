@@ -37,7 +37,8 @@ impl DirectIo {
         }
         match operation() {
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-                if self.disable() {
+                let was_enabled = self.disable();
+                if was_enabled {
                     let dir = self.dir.display();
                     tracing::warn!(%dir, %error, "direct I/O refused, using buffered I/O with fsync");
                 }
@@ -127,6 +128,7 @@ impl DiskFile for OsFile {
     }
 }
 
+/// Reads until the buffer is full or the file ends, and returns the number of bytes read.
 fn read_direct(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
     let mut read = 0;
     // A partial block means the end of the file.
