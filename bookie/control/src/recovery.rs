@@ -8,6 +8,15 @@
 //! revisions and the *generation* continue above the highest that any responding bookie has seen, whatever the clock
 //! says. The generation rises with each recovery or restore, so that no process returns to the members from before it.
 //!
+//! # Terms
+//! - A *snapshot* is the catalog at one revision. It is either a backup or a bookie's *mirror*.
+//! - A *holding* is what one bookie stores of one ledger: entries, or a *tombstone* if it has deleted the ledger.
+//! - A *label* is the description of a ledger that its writer sends to the bookies. The label of a segment contains a
+//!   *link*, which names its log, its first position and the previous segment.
+//! - An *unsure* bookie may have acknowledged entries that it has not reported, for example because it is down.
+//! - A *foreign* bookie has followed another history than the recovered one. See `sources`.
+//! - An *undo* brings back what an earlier restore from a backup alone has left out. See `undo`.
+//!
 //! # What a recovery loses
 //! Every confirmed record is on an ack quorum, so the result is exact while fewer bookies than that are missing.
 //! `standing` and `doubt` say which bookies count. Otherwise the affected logs get a gap: their next writer skips 2^32
@@ -37,6 +46,7 @@ use inkfast_catalog::mirror::Snapshot;
 use inkfast_wire::Endpoint;
 
 use decide::{Step, decide};
+use facts::Need;
 use gather::Gatherer;
 
 pub use facts::Outline;
@@ -100,13 +110,21 @@ pub fn prepare(endpoint: &Endpoint, request: Request) -> BoxFuture<'_, Result<Pr
 }
 
 async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
-    let (mut gatherer, mut listing) = (Gatherer::default(), None);
+    let mut gatherer = Gatherer::default();
+    let mut listing = None;
     let mut prepared = loop {
         match decide(&request, &gatherer.facts, listing.take())? {
-            Step::Gather(need) => listing = gatherer.get(endpoint, need).await?,
+            Step::Gather(Need::Responses(targets)) => gatherer.connect(endpoint, targets).await,
+            Step::Gather(Need::Mirror { bookie, which }) => {
+                gatherer.read_mirror(bookie, which).await?
+            }
+            Step::Gather(Need::Listing { bookies, fence_below }) => {
+                listing = Some(gatherer.list(&bookies, fence_below).await);
+            }
             Step::Apply(prepared) => break *prepared,
         }
     };
+
     apply::complete(&mut prepared.plan, &gatherer.connections).await?;
     prepared.plan.check_segments()?;
     prepared.plan.permit_writing(&request, prepared.first_number);

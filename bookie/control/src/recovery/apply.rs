@@ -1,5 +1,5 @@
-//! The last step of a recovery: locates the replicas that have moved, and closes each open ledger at the last entry that
-//! may have been confirmed.
+//! The last step of a recovery: locates the replicas that have moved, and closes each open ledger at the last entry
+//! that may have been confirmed.
 
 use std::collections::BTreeMap;
 
@@ -25,48 +25,104 @@ type Work<'a> = BoxFuture<'a, Result<LedgerMetadata, Error>>;
 
 /// Asks the bookies for the entries that a plan needs.
 #[derive(Clone, Copy)]
-struct Inspector<'a>(&'a Plan, &'a Connections);
+struct Inspector<'a> {
+    plan: &'a Plan,
+    connections: &'a Connections,
+}
 
-pub(super) async fn complete(plan: &mut Plan, bookies: &Connections) -> Result<(), Error> {
-    let (inspector, memory) = (Inspector(plan, bookies), Semaphore::new(LISTED_MAX as usize));
-    let relocations = plan.relocations().iter().map(|it| inspector.relocate(it, &memory).boxed());
-    run_all(relocations.collect()).await?.into_iter().for_each(|it| plan.set_relocated(it));
-    let closings = plan.closings().map(|(id, it)| Inspector(plan, bookies).close(id, it).boxed());
-    run_all(closings.collect()).await?.into_iter().for_each(|it| plan.set_closed(it));
+/// Carries out the plan's relocations, and then its closings, which start from the relocated ensembles.
+pub(super) async fn complete(plan: &mut Plan, connections: &Connections) -> Result<(), Error> {
+    let relocated = Inspector { plan, connections }.relocate_all().await?;
+    for metadata in relocated {
+        plan.set_relocated(metadata);
+    }
+
+    let closed = Inspector { plan, connections }.close_all().await?;
+    for metadata in closed {
+        plan.set_closed(metadata);
+    }
     Ok(())
 }
 
+/// Works on up to [`LEDGERS_MAX`] ledgers at once, and stops at the first error.
 fn run_all(work: Vec<Work<'_>>) -> BoxFuture<'_, Result<Vec<LedgerMetadata>, Error>> {
     stream::iter(work).buffer_unordered(LEDGERS_MAX).try_collect().boxed()
 }
 
 impl Inspector<'_> {
-    async fn relocate(self, it: &Relocation, memory: &Semaphore) -> Result<LedgerMetadata, Error> {
-        let lasts = self.0.holdings(it.ledger()).values().filter_map(|it| it.last);
-        let listed = u32::try_from(lasts.fold(0, u64::saturating_add)).unwrap_or(LISTED_MAX);
-        let _reserved = memory.acquire_many(listed.min(LISTED_MAX)).await;
-        Ok(it.relocate(&self.stored(it.ledger(), EntryId::FIRST).await?))
+    /// Returns the new metadata of all ledgers that the plan relocates.
+    async fn relocate_all(self) -> Result<Vec<LedgerMetadata>, Error> {
+        let memory = Semaphore::new(LISTED_MAX as usize);
+        let mut work = Vec::new();
+        for relocation in self.plan.relocations() {
+            work.push(self.relocate(relocation, &memory).boxed());
+        }
+        run_all(work).await
     }
 
+    /// Returns the new metadata of all ledgers that the plan closes.
+    async fn close_all(self) -> Result<Vec<LedgerMetadata>, Error> {
+        let mut work = Vec::new();
+        for (ledger, closing) in self.plan.closings() {
+            work.push(self.close(ledger, closing).boxed());
+        }
+        run_all(work).await
+    }
+
+    /// Lists all entries of a ledger, and returns metadata that names the bookies which store them. `memory` has one
+    /// permit for each entry that may be listed.
+    async fn relocate(
+        self,
+        relocation: &Relocation,
+        memory: &Semaphore,
+    ) -> Result<LedgerMetadata, Error> {
+        let ledger = relocation.ledger();
+        let _reserved = memory.acquire_many(self.estimate_listed(ledger)).await;
+
+        let stored = self.stored(ledger, EntryId::FIRST).await?;
+        Ok(relocation.relocate(&stored))
+    }
+
+    /// Estimates how many entries all bookies together list for a ledger, from the last entry of each. The result is
+    /// at most [`LISTED_MAX`].
+    fn estimate_listed(self, ledger: LedgerId) -> u32 {
+        let mut total: u64 = 0;
+        for holding in self.plan.holdings(ledger).values() {
+            total = total.saturating_add(holding.last.unwrap_or(0));
+        }
+        u32::try_from(total).unwrap_or(u32::MAX).min(LISTED_MAX)
+    }
+
+    /// Lists the last entries of a ledger, and returns its metadata as closed.
     async fn close(self, ledger: LedgerId, closing: Closing) -> Result<LedgerMetadata, Error> {
         let stored = self.stored(ledger, closing.from()).await?;
-        let (mut closed, unmeasured) = closing.close(&stored);
-        for entry in unmeasured {
-            for bookie in self.0.holders(ledger, entry) {
-                if let Some(length) = self.1[&bookie].length(ledger, entry).await? {
-                    set_length(&mut closed, entry, length);
-                    break;
-                }
+        let (mut closed, unmeasured_entries) = closing.close(&stored);
+
+        // The metadata also records lengths in bytes, which a list of entries does not tell.
+        for entry in unmeasured_entries {
+            if let Some(length) = self.length(ledger, entry).await? {
+                set_length(&mut closed, entry, length);
             }
         }
         Ok(closed)
     }
 
+    /// Returns the length of a ledger up to an entry, from the first bookie that can read the entry.
+    async fn length(self, ledger: LedgerId, entry: EntryId) -> Result<Option<u64>, Error> {
+        for bookie in self.plan.holders(ledger, entry) {
+            if let Some(length) = self.connections[&bookie].length(ledger, entry).await? {
+                return Ok(Some(length));
+            }
+        }
+        Ok(None)
+    }
+
     /// Lists the entries of a ledger that each bookie stores, starting at `from`.
     async fn stored(self, ledger: LedgerId, from: EntryId) -> Result<Stored, Error> {
         let mut stored = Stored::new();
-        for bookie in self.0.holders(ledger, from) {
-            stored.insert(bookie, self.1[&bookie].entries(ledger, from).await?);
+        for bookie in self.plan.holders(ledger, from) {
+            let entries = self.connections[&bookie].entries(ledger, from).await?;
+            stored.insert(bookie, entries);
         }
         Ok(stored)
     }

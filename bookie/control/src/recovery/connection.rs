@@ -6,15 +6,14 @@ use inkfast::Error;
 use inkfast::internal::refusal;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_protocol::messages::{
-    FragmentDescriptor, Holding, Holdings, Inspect, Inspection, ListHoldings, ReadMirror, Survey,
-    SurveyResult, kind,
+    Holding, Holdings, Inspect, Inspection, ListHoldings, ReadMirror, Survey, SurveyResult, kind,
 };
 use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
 use inkfast_wire::{Endpoint, Frame, Remote, Role, Target};
 use prost::Message;
 use tokio::time::{Instant, timeout};
 
-use super::facts::{self, Peer};
+use super::facts::{self, Peer, WhichMirror};
 
 /// How long a bookie may take to respond: it reads its mirror, or up to 256 ledgers from its index.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -28,18 +27,28 @@ pub(super) struct Connection {
 }
 
 impl Connection {
+    /// Connects to a bookie. An attempt that times out is repeated until [`CONNECT_TIMEOUT`] has passed.
     pub(super) async fn open(endpoint: &Endpoint, target: facts::Target) -> Result<Self, Error> {
-        let (instance, addresses) = (target.0.map(|it| it.0), target.1);
-        let (address, began) = (addresses.join(", "), Instant::now());
+        let began = Instant::now();
+        let facts::Target { id, addresses } = target;
+        let address = addresses.join(", ");
+        let instance = id.map(|BookieId(uuid)| uuid);
         let remote = Remote::new(endpoint, Target { role: Role::Bookie, instance, addresses });
+
         let connection = loop {
             match remote.connection().await {
-                Err(inkfast_wire::Error::TimedOut { .. }) if began.elapsed() < CONNECT_TIMEOUT => {}
-                connected => break connected?,
+                Ok(connection) => break connection,
+                Err(inkfast_wire::Error::TimedOut { .. }) if began.elapsed() < CONNECT_TIMEOUT => {
+                    continue;
+                }
+                Err(error) => return Err(error.into()),
             }
         };
-        let (id, name) = (connection.peer().instance, connection.peer().name.name.clone());
-        Ok(Self { peer: Peer { id: BookieId(id), name, address }, remote })
+
+        let identity = connection.peer();
+        let peer =
+            Peer { id: BookieId(identity.instance), name: identity.name.name.clone(), address };
+        Ok(Self { peer, remote })
     }
 
     /// Asks the bookie for its state. If `below` is set, the bookie also fences the writers of all ledgers with a lower
@@ -49,27 +58,41 @@ impl Connection {
         let response = self.remote.request(request, RESPONSE_TIMEOUT).await?;
         let is_denied =
             response.kind == kind::REFUSED && matches!(refusal(&response), Refusal::BadRequest(_));
-        (!is_denied).then(|| self.decode(&response, kind::SURVEY_RESULT)).transpose()
+        if is_denied {
+            return Ok(None);
+        }
+
+        let survey = self.decode(&response, kind::SURVEY_RESULT)?;
+        Ok(Some(survey))
     }
 
-    /// Reads the bookie's current mirror, or the one that it has set aside with the revision `set_aside`. Fails if the
-    /// mirror ends before `revision`.
+    /// Reads one of the bookie's mirrors. Fails if the mirror ends before the revision that the bookie has announced.
     pub(super) async fn read_mirror(
         &self,
-        set_aside: Option<u64>,
-        revision: u64,
+        which: WhichMirror,
+        announced_revision: u64,
     ) -> Result<Snapshot, Error> {
+        let set_aside = match which {
+            WhichMirror::Current => None,
+            WhichMirror::SetAside { revision } => Some(revision),
+        };
         let mut stream = self.remote.connection().await?.open_stream().await?;
         stream.sender.send(&Frame::message(kind::READ_MIRROR, &ReadMirror { set_aside })).await?;
-        let mut snapshot = Snapshot::default();
-        let late = |_| self.error("its mirror did not arrive in time");
-        while let Some(frame) =
-            timeout(RESPONSE_TIMEOUT, stream.receiver.next()).await.map_err(late)??
-        {
-            snapshot.apply(self.decode(&frame, kind::MIRROR_BATCH)?);
+
+        let mut mirror = Snapshot::default();
+        loop {
+            let Ok(received) = timeout(RESPONSE_TIMEOUT, stream.receiver.next()).await else {
+                return Err(self.error("its mirror did not arrive in time"));
+            };
+            let Some(frame) = received? else { break };
+            let batch = self.decode(&frame, kind::MIRROR_BATCH)?;
+            mirror.apply(batch);
         }
-        let is_whole = snapshot.revision >= revision;
-        is_whole.then_some(snapshot).ok_or_else(|| self.error("its mirror is incomplete"))
+
+        if mirror.revision < announced_revision {
+            return Err(self.error("its mirror is incomplete"));
+        }
+        Ok(mirror)
     }
 
     /// Lists the bookie's ledgers. The samples of their entries take much memory, so a full sample is kept only if
@@ -78,22 +101,31 @@ impl Connection {
         &self,
         needs_samples: bool,
     ) -> Result<Vec<(LedgerId, Holding)>, Error> {
-        let (mut holdings, mut after) = (Vec::new(), None);
+        let mut holdings = Vec::new();
+        let mut after = None;
         loop {
             let request = Frame::message(kind::LIST_HOLDINGS, &ListHoldings { after });
             let Holdings { ledgers } = self.request(request, kind::HOLDINGS).await?;
             let Some(last) = ledgers.last() else { return Ok(holdings) };
             after = Some(last.ledger);
+
             for mut holding in ledgers {
-                let described = holding.fragment.as_ref().and_then(FragmentDescriptor::parse);
-                if !needs_samples
-                    && described.is_some_and(|(_, it)| it.ensemble.contains(&self.peer.id))
-                {
-                    holding.sample = holding.sample.first().copied().into_iter().collect();
+                let Some(ledger) = LedgerId::new(holding.ledger) else { continue };
+                if !needs_samples && self.is_original_replica(&holding) {
+                    // A new vector releases the memory of the sample, which `truncate` would keep.
+                    holding.sample = holding.sample.iter().take(1).copied().collect();
                 }
-                holdings.extend(LedgerId::new(holding.ledger).map(|id| (id, holding)));
+                holdings.push((ledger, holding));
             }
         }
+    }
+
+    /// Returns whether the ensemble that is stored with a replica names this bookie. If not, the replica may have been
+    /// moved here.
+    fn is_original_replica(&self, holding: &Holding) -> bool {
+        let Some(descriptor) = &holding.fragment else { return false };
+        let Some((_, fragment)) = descriptor.parse() else { return false };
+        fragment.ensemble.contains(&self.peer.id)
     }
 
     /// Returns the entries of a ledger that the bookie stores, starting at `from`.
@@ -123,14 +155,16 @@ impl Connection {
     }
 
     async fn request<M: Message + Default>(&self, frame: Frame, expected: u8) -> Result<M, Error> {
-        self.decode(&self.remote.request(frame, RESPONSE_TIMEOUT).await?, expected)
+        let response = self.remote.request(frame, RESPONSE_TIMEOUT).await?;
+        self.decode(&response, expected)
     }
 
+    /// Decodes a response of the `expected` kind. A response of any other kind counts as a refusal.
     fn decode<M: Message + Default>(&self, response: &Frame, expected: u8) -> Result<M, Error> {
-        match response.kind == expected {
-            true => Ok(response.decode()?),
-            false => Err(self.error(&refusal(response).to_string())),
+        if response.kind != expected {
+            return Err(self.error(&refusal(response).to_string()));
         }
+        Ok(response.decode()?)
     }
 
     fn error(&self, why: &str) -> Error {

@@ -1,103 +1,216 @@
 //! The second step of a recovery: decides from the facts alone.
 
+use std::collections::BTreeSet;
+
 use inkfast::Error;
 use inkfast_catalog::Key;
 use inkfast_metastore::state::LEAP;
-use inkfast_protocol::LedgerId;
+use inkfast_protocol::{BookieId, LedgerId};
 
-use super::facts::{Facts, Listing, Need, Response};
+use super::facts::{Facts, Listing, Need};
 use super::plan::Plan;
 use super::sources::Sources;
 use super::standing::Bookies;
-use super::undo::{Undo, may_have_run};
+use super::undo::Undo;
 use super::{Prepared, Request};
 
+/// What a recovery does next.
 pub(super) enum Step {
+    /// Fetch another fact, and decide again.
     Gather(Need),
+    /// The decision is final.
     Apply(Box<Prepared>),
 }
 
-/// Returns the next step, or a refusal. A plan that [risks a loss](super::Report::risks_loss) is returned for its
-/// report, and cannot be written unless the operator accepts that.
+/// Returns the next step, or a refusal. The caller repeats the call with each fact that a step has asked for.
+///
+/// A plan that [risks a loss](super::Report::risks_loss) is returned for its report, and cannot be written unless the
+/// operator accepts that.
 pub(super) fn decide(
     request: &Request,
     facts: &Facts,
     listing: Option<Listing>,
 ) -> Result<Step, Error> {
+    // 1. Reach the bookies, and choose the catalog to start from.
     let sources = match Sources::choose(request, facts) {
         Ok(sources) => sources,
         Err(need) => return Ok(Step::Gather(need)),
     };
-    check(request, facts, listing.as_ref())?;
-    let (catalog, responses) = (sources.catalog, facts.responses.values());
-    let seen = responses.clone().map(|it| it.survey.generation.max(it.survey.mirror_revision));
-    let first_number = above(request.first_number, seen.fold(catalog.revision, u64::max))?;
-    let takes_part = |id| !catalog.is_decommissioned(id) || may_have_run(id, &sources.set_aside);
-    let mut taking_part = responses.filter(|it| takes_part(it.peer.id));
-    let ids = taking_part.clone().map(|it| it.peer.id).collect();
-    let Some(mut listing) = listing else {
-        // A recovery that ends in a refusal should not have fenced any writer. So the first listing fences only if no
-        // refusal is expected: every bookie has responded with all its entries, or the operator accepts a loss.
-        let is_certain = facts.failures.is_empty()
-            && sources.set_aside.is_empty()
-            && taking_part.all(|it| it.survey.is_complete && !it.is_behind(catalog));
-        let fences = !request.is_dry_run && (is_certain || request.accepts_loss);
-        return Ok(Step::Gather(Need::Listing(ids, fences.then_some(first_number))));
+    check_a_bookie_responds(facts, listing.as_ref())?;
+    if !request.is_dry_run {
+        check_no_metastore_runs(facts)?;
+    }
+
+    // 2. Ask the bookies what they store.
+    let bookies = participants(&sources, facts);
+    let proposed_number = raise_above(request.first_number, highest_number_seen(&sources, facts))?;
+    let Some(listing) = listing else {
+        let should_fence = should_fence_at_once(request, &sources, facts, &bookies);
+        let fence_below = if should_fence { Some(proposed_number) } else { None };
+        return Ok(Step::Gather(Need::Listing { bookies, fence_below }));
     };
+    let fenced_below = listing.fenced_below;
+    assert!(!request.is_dry_run || fenced_below.is_none(), "a dry run has fenced the writers");
+
+    // 3. Plan the new catalog. Its first number must also be above all ledger ids that the listing has revealed.
+    let plan = make_plan(request, &sources, facts, listing)?;
+    let number_so_far = fenced_below.unwrap_or(proposed_number);
+    let first_number = raise_above(number_so_far, plan.highest_ledger())?;
+
+    // 4. A writer that was not fenced may have confirmed entries since the listing. So fence all, and plan again.
+    let are_all_writers_fenced = fenced_below == Some(first_number);
+    if plan.may_proceed(request) && !are_all_writers_fenced {
+        return Ok(Step::Gather(Need::Listing { bookies, fence_below: Some(first_number) }));
+    }
+
+    Ok(Step::Apply(Box::new(Prepared {
+        plan,
+        first_number,
+        mirror: sources.mirror_bookie.map(|bookie| bookie.address.clone()),
+        has_foreign_source: has_foreign_source(request, &sources),
+        failures: facts.failures.clone(),
+        is_exact: facts.can_close(),
+    })))
+}
+
+/// Refuses a recovery if no bookie has responded, or if all have failed during the listing.
+fn check_a_bookie_responds(facts: &Facts, listing: Option<&Listing>) -> Result<(), Error> {
+    let responding = match listing {
+        Some(listing) => listing.bookies().count(),
+        None => facts.responses.len(),
+    };
+    if responding > 0 {
+        return Ok(());
+    }
+
+    if facts.failures.is_empty() {
+        let message = "no source has the address of a bookie: pass --bookies";
+        return Err(Error::NotEnoughBookies(message.to_owned()));
+    }
+    let failures: Vec<_> =
+        facts.failures.iter().map(|(address, error)| format!("{address}: {error}")).collect();
+    Err(Error::NotEnoughBookies(format!(
+        "no bookie responds ({}); if all bookies are lost, only `inkfast archive restore --all` can bring logs back, \
+         into a new cluster; otherwise start them",
+        failures.join("; ")
+    )))
+}
+
+/// Refuses a recovery while any bookie still reaches a metastore.
+fn check_no_metastore_runs(facts: &Facts) -> Result<(), Error> {
+    for response in facts.responses.values() {
+        if response.survey.has_metastore {
+            return Err(Error::Invalid(format!(
+                "bookie {} still reaches a metastore: stop all its members first, or pass --dry-run",
+                response.peer.address
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the responding bookies that are to list their ledgers. A decommissioned bookie takes part only if it may
+/// have records from before a restore that is undone.
+fn participants(sources: &Sources<'_>, facts: &Facts) -> BTreeSet<BookieId> {
+    let mut participants = BTreeSet::new();
+    for &bookie in facts.responses.keys() {
+        let is_in_service = !sources.catalog.is_decommissioned(bookie);
+        if is_in_service || sources.may_have_run_before_restore(bookie) {
+            participants.insert(bookie);
+        }
+    }
+    participants
+}
+
+/// Returns whether the first listing should already fence the writers, which saves a second listing. A recovery that
+/// ends in a refusal should not have fenced any writer, so this is true only if no refusal is expected.
+fn should_fence_at_once(
+    request: &Request,
+    sources: &Sources<'_>,
+    facts: &Facts,
+    participants: &BTreeSet<BookieId>,
+) -> bool {
+    if request.is_dry_run {
+        return false;
+    }
+    if request.accepts_loss {
+        return true;
+    }
+
+    // An undo can be refused even without a failure, because it also misses decommissioned bookies.
+    let is_undo = !sources.set_aside.is_empty();
+    if is_undo || !facts.failures.is_empty() {
+        return false;
+    }
+
+    participants.iter().all(|bookie| {
+        let response = &facts.responses[bookie];
+        response.survey.is_complete && !response.has_truncated_journal(sources.catalog)
+    })
+}
+
+/// Plans the new catalog from the chosen sources and from what the bookies store.
+fn make_plan(
+    request: &Request,
+    sources: &Sources<'_>,
+    facts: &Facts,
+    mut listing: Listing,
+) -> Result<Plan, Error> {
+    // Only the backup has the keys that programs have written to the metastore directly. `update` keeps these, and
+    // replaces all keys of the catalog.
     let mut snapshot = request.backup.clone();
-    snapshot.update(catalog.clone());
-    // A bookie that has followed another history may have deleted a ledger that still exists in ours. We ignore its
-    // tombstone, and count the bookie as incomplete, because its replica is gone.
-    for (id, holdings) in &mut listing.ledgers {
-        let is_listed = || catalog.keys.contains_key(&Key::Ledger(*id).to_string());
-        let foreign =
-            holdings.extract_if(.., |bookie, it| it.deleted && sources.foreign.contains(bookie));
-        listing.is_complete.extend(foreign.filter(|_| is_listed()).map(|it| (it.0, false)));
-    }
-    let undo = Undo::apply(&mut snapshot, &sources, facts, &listing);
-    let bookies = Bookies::classify(&snapshot, &sources, &undo, facts, &listing);
-    let (is_exact, history, failures) =
-        (bookies.can_close, catalog.history(), facts.failures.clone());
-    let plan = Plan::new(snapshot, &undo, bookies, listing.ledgers)?;
-    let first_number = above(listing.fenced_below.unwrap_or(first_number), plan.highest_ledger())?;
-    if plan.may_proceed(request) && listing.fenced_below != Some(first_number) {
-        return Ok(Step::Gather(Need::Listing(ids, Some(first_number))));
-    }
-    let has_foreign_source = !history.includes(request.backup.history().point())
-        || request.outlines.iter().any(|it| !history.includes(it.point));
-    let mirror = sources.mirror.map(|it| it.peer.address.clone());
-    let prepared = Prepared { plan, first_number, mirror, has_foreign_source, failures, is_exact };
-    Ok(Step::Apply(Box::new(prepared)))
+    snapshot.update(sources.catalog.clone());
+
+    ignore_foreign_tombstones(&mut listing, sources);
+    let undo = Undo::apply(&mut snapshot, sources, facts, &listing);
+    let bookies = Bookies::classify(&snapshot, sources, &undo, facts, &listing);
+    Ok(Plan::new(snapshot, &undo, bookies, listing.ledgers)?)
 }
 
-/// Refuses a recovery without a bookie, or beside a running metastore.
-fn check(request: &Request, facts: &Facts, listing: Option<&Listing>) -> Result<(), Error> {
-    if listing.map_or(facts.responses.is_empty(), |it| it.is_complete.is_empty()) {
-        let failures: Vec<_> =
-            facts.failures.iter().map(|(at, it)| format!("{at}: {it}")).collect();
-        return Err(Error::NotEnoughBookies(match failures.is_empty() {
-            true => "no source has the address of a bookie: pass --bookies".to_owned(),
-            false => format!(
-                "no bookie responds ({}); if all bookies are lost, only `inkfast archive restore --all` can bring logs back, \
-                 into a new cluster; otherwise start them",
-                failures.join("; ")
-            ),
-        }));
-    }
-    match facts.responses.values().find(|it| it.survey.has_metastore && !request.is_dry_run) {
-        Some(Response { peer, .. }) => Err(Error::Invalid(format!(
-            "bookie {} still reaches a metastore: stop all its members first, or pass --dry-run",
-            peer.address
-        ))),
-        None => Ok(()),
+/// Removes the tombstones of the bookies that have followed another history, because its deletions do not count. If
+/// such a bookie has deleted a ledger that still exists in our history, it has lost a replica, and becomes incomplete.
+fn ignore_foreign_tombstones(listing: &mut Listing, sources: &Sources<'_>) {
+    for &bookie in &sources.foreign {
+        for (&ledger, holdings) in &mut listing.ledgers {
+            let has_tombstone = holdings.get(&bookie).is_some_and(|holding| holding.deleted);
+            if !has_tombstone {
+                continue;
+            }
+
+            holdings.remove(&bookie);
+            let still_exists = sources.catalog.get(&Key::Ledger(ledger)).is_some();
+            if still_exists {
+                listing.is_complete.insert(bookie, false);
+            }
+        }
     }
 }
 
-/// Returns `first_number` if it is above `issued`, a number that the old metastore has used. If not, returns a number
-/// well above `issued`.
-fn above(first_number: u64, issued: u64) -> Result<u64, Error> {
-    let first = if issued < first_number { first_number } else { issued.saturating_add(LEAP) };
-    let exhausted =
-        || Error::Invalid(format!("a bookie has seen the id {issued}, and no higher one is left"));
-    LedgerId::new(first).map(LedgerId::get).ok_or_else(exhausted)
+/// Returns whether the operator has passed a source with changes that are not part of the recovered history.
+fn has_foreign_source(request: &Request, sources: &Sources<'_>) -> bool {
+    let history = sources.catalog.history();
+    let is_backup_foreign = !history.includes(request.backup.history().point());
+    is_backup_foreign || request.outlines.iter().any(|outline| !history.includes(outline.point))
+}
+
+/// Returns the highest revision or generation that the chosen catalog or any responding bookie has seen.
+fn highest_number_seen(sources: &Sources<'_>, facts: &Facts) -> u64 {
+    let mut highest = sources.catalog.revision;
+    for response in facts.responses.values() {
+        highest = highest.max(response.survey.generation);
+        highest = highest.max(response.survey.mirror_revision);
+    }
+    highest
+}
+
+/// Returns `proposed` if it is above `issued`, a number that the old metastore has used. Otherwise returns a number
+/// well above `issued`. Fails if the result is too large for a ledger id.
+fn raise_above(proposed: u64, issued: u64) -> Result<u64, Error> {
+    let raised = if proposed > issued { proposed } else { issued.saturating_add(LEAP) };
+    if LedgerId::new(raised).is_none() {
+        return Err(Error::Invalid(format!(
+            "a bookie has seen the id {issued}, and no higher one is left"
+        )));
+    }
+    Ok(raised)
 }

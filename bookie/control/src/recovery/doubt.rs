@@ -39,26 +39,44 @@ impl Unsure {
     /// Returns whether the bookie may have run since the catalog was mirrored. An unregistered bookie that has ledgers
     /// counts too, because it may have been restarting at that moment.
     pub(crate) const fn may_have_run(&self) -> bool {
-        self.was_registered || self.has_ledgers && !self.is_replaced
+        self.was_registered || (self.has_ledgers && !self.is_replaced)
     }
 
+    /// Returns whether a writer with this rule may have chosen the bookie for an ensemble that we do not know.
     fn may_be_chosen(&self, rule: Rule) -> bool {
-        self.may_have_run() && self.site.as_ref().is_none_or(|site| rule.admits(site))
+        let is_admitted = self.site.as_ref().is_none_or(|site| rule.admits(site));
+        self.may_have_run() && is_admitted
     }
 }
 
 impl Doubt {
-    /// Returns whether these bookies alone may have confirmed an entry under a rule. `ensemble` is the last one of the
-    /// open ledger, if there is one.
+    /// Returns whether a writer with this rule may have confirmed an entry that only the bookies in doubt have.
+    /// `ensemble` is the last ensemble of the writer's open ledger, or empty if no such ledger is known.
     pub(crate) fn may_hide(&self, rule: Rule, ensemble: &[BookieId]) -> bool {
-        let is_involved =
-            |(id, it): &(&BookieId, &Unsure)| ensemble.contains(id) || it.may_be_chosen(rule);
-        let sites: Vec<_> = self.bookies.iter().filter(is_involved).map(|it| &it.1.site).collect();
-        let racks: Option<BTreeSet<_>> = sites.iter().map(|it| Some(&it.as_ref()?.rack)).collect();
-        let is_one_rack = self.unknown == 0 && racks.is_some_and(|racks| racks.len() == 1);
-        sites.len() + self.unknown >= rule.replication.ack_quorum()
-            && !(rule.placement.survive_rack_loss && is_one_rack)
+        let mut possible_holders = Vec::new();
+        for (id, bookie) in &self.bookies {
+            if ensemble.contains(id) || bookie.may_be_chosen(rule) {
+                possible_holders.push(bookie);
+            }
+        }
+
+        // With `survive_rack_loss`, the bookies of a single rack cannot confirm an entry, however many they are.
+        let is_one_rack = self.unknown == 0 && are_in_one_rack(&possible_holders);
+        if rule.placement.survive_rack_loss && is_one_rack {
+            return false;
+        }
+        possible_holders.len() + self.unknown >= rule.replication.ack_quorum()
     }
+}
+
+/// Returns whether all these bookies are known to be in the same rack.
+fn are_in_one_rack(bookies: &[&Unsure]) -> bool {
+    let mut racks = BTreeSet::new();
+    for bookie in bookies {
+        let Some(site) = &bookie.site else { return false };
+        racks.insert(&site.rack);
+    }
+    racks.len() == 1
 }
 
 #[cfg(test)]

@@ -10,8 +10,14 @@ use inkfast_protocol::messages::{Holding, SurveyResult};
 use inkfast_protocol::{BookieId, LedgerId};
 use prost::Message;
 
-/// The addresses of a bookie, and its id unless the operator has given the address.
-pub(super) type Target = (Option<BookieId>, Vec<String>);
+/// A bookie to connect to.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Target {
+    /// The bookie's id, or `None` if the operator has given the address.
+    pub(super) id: Option<BookieId>,
+    pub(super) addresses: Vec<String>,
+}
+
 /// What each bookie stores of a ledger.
 pub(super) type Holdings = BTreeMap<BookieId, Holding>;
 
@@ -43,22 +49,45 @@ pub(super) struct Response {
     /// empty, open ledgers are left for clients to recover, and every log gets a gap.
     pub(super) can_close: bool,
     pub(super) survey: SurveyResult,
-    /// The mirrors that were read. The key is `None` for the current mirror, or the revision of one that was set aside.
-    pub(super) mirrors: BTreeMap<Option<u64>, Snapshot>,
+    /// The mirrors that were read so far.
+    pub(super) mirrors: BTreeMap<WhichMirror, Snapshot>,
+}
+
+/// Names one of a bookie's mirrors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum WhichMirror {
+    Current,
+    /// A mirror that the bookie has kept when an older backup was restored.
+    SetAside {
+        revision: u64,
+    },
+}
+
+/// How a bookie's journal compares with the batch that a catalog records as durable in it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Journal {
+    /// The journal reaches that batch.
+    Intact,
+    /// The journal ends before that batch, so it has lost writes.
+    Truncated,
+    /// The catalog does not know the journal, for example because its disk is newer.
+    Unknown,
 }
 
 /// A fact that the decision asks for.
 pub(super) enum Need {
+    /// These bookies must be asked for their state.
     Responses(Vec<Target>),
-    /// The decision needs a bookie's mirror, or the one with this revision that it has set aside.
-    Mirror(BookieId, Option<u64>),
-    /// These bookies must list their ledgers. If an id is given, they first fence all ledgers below that id.
-    Listing(BTreeSet<BookieId>, Option<u64>),
+    /// A mirror must be read from a bookie that has responded.
+    Mirror { bookie: BookieId, which: WhichMirror },
+    /// These bookies must list their ledgers. If `fence_below` is set, they first fence all ledgers with a lower id.
+    Listing { bookies: BTreeSet<BookieId>, fence_below: Option<u64> },
 }
 
 /// What the bookies store.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
+    /// The id below which the bookies fenced all ledgers before they listed them, or `None` if they fenced nothing.
     pub(super) fenced_below: Option<u64>,
     /// The bookies that have responded, each with whether it has every entry that it has acknowledged.
     pub(super) is_complete: BTreeMap<BookieId, bool>,
@@ -69,6 +98,7 @@ pub(super) struct Listing {
 #[derive(Clone, Debug)]
 pub struct Outline {
     pub(super) point: HistoryPoint,
+    /// The bookies that are not decommissioned, each with its addresses.
     pub(super) bookies: Vec<(BookieId, Vec<String>)>,
 }
 
@@ -81,32 +111,98 @@ impl Outline {
 }
 
 impl Facts {
+    /// Returns the addresses that the operator has given, and at which no bookie has responded.
+    pub(super) fn silent_given_addresses(&self) -> BTreeSet<String> {
+        let given = self.silent.iter().filter(|target| target.id.is_none());
+        given.flat_map(|target| target.addresses.clone()).collect()
+    }
+
+    /// Returns whether all responding bookies fence writers and list entries for us, so that we can close ledgers.
+    pub(super) fn can_close(&self) -> bool {
+        self.responses.values().all(|response| response.can_close)
+    }
+
     /// Returns whether a bookie has a mirror, which knows where the replicas are.
     pub(super) fn has_mirror(&self) -> bool {
-        self.responses.values().any(|it| it.survey.mirror_revision > 0)
+        self.responses.values().any(Response::has_mirror)
+    }
+}
+
+impl Listing {
+    /// Returns the bookies that have listed their ledgers.
+    pub(super) fn bookies(&self) -> impl Iterator<Item = BookieId> {
+        self.is_complete.keys().copied()
+    }
+
+    /// Returns whether a bookie has listed its ledgers.
+    pub(super) fn has_bookie(&self, bookie: BookieId) -> bool {
+        self.is_complete.contains_key(&bookie)
+    }
+
+    /// Returns whether any bookie has deleted a ledger.
+    pub(super) fn has_tombstone(&self, ledger: LedgerId) -> bool {
+        let Some(holdings) = self.ledgers.get(&ledger) else { return false };
+        holdings.values().any(|holding| holding.deleted)
     }
 }
 
 impl Response {
-    /// Returns the state of the bookie's mirror, if that has an era.
+    /// Returns whether the bookie has a current mirror.
+    pub(super) const fn has_mirror(&self) -> bool {
+        self.survey.mirror_revision > 0
+    }
+
+    /// Returns one of the bookie's mirrors, or the need for it if it has not been read yet.
+    pub(super) fn mirror(&self, which: WhichMirror) -> Result<&Snapshot, Need> {
+        self.mirrors.get(&which).ok_or(Need::Mirror { bookie: self.peer.id, which })
+    }
+
+    /// Returns the state of the bookie's current mirror. Returns `None` if the bookie reports no era, because a
+    /// revision alone does not tell which history a mirror belongs to.
     pub(super) fn point(&self) -> Option<HistoryPoint> {
-        let (revision, era) = (self.survey.mirror_revision, self.survey.mirror_era);
-        era.map(|_| HistoryPoint { first_ledger: self.survey.mirror_first_ledger, revision, era })
+        let era = self.survey.mirror_era?;
+        Some(HistoryPoint {
+            first_ledger: self.survey.mirror_first_ledger,
+            revision: self.survey.mirror_revision,
+            era: Some(era),
+        })
     }
 
-    /// Returns whether a journal ends before the durable batch that the catalog records for it. This is false for a
-    /// bookie that still reaches a metastore: it has checked that itself, and the catalog may be newer than its survey.
-    pub(super) fn is_behind(&self, catalog: &Snapshot) -> bool {
-        !self.survey.has_metastore && self.journals(catalog).contains(&Some(false))
+    /// Returns whether one of the bookie's journals ends before the batch that the catalog records as durable.
+    pub(super) fn has_truncated_journal(&self, catalog: &Snapshot) -> bool {
+        // A bookie that still reaches a metastore has checked its journals itself. It also keeps writing, so the
+        // catalog may be newer than its survey.
+        if self.survey.has_metastore {
+            return false;
+        }
+        self.compare_journals(catalog).contains(&Journal::Truncated)
     }
 
-    /// Returns for each journal of the bookie whether it reaches the durable batch that the catalog records for it, or
-    /// `None` if the catalog does not know the journal.
-    pub(super) fn journals(&self, catalog: &Snapshot) -> BTreeSet<Option<bool>> {
-        let reaches_batch = |(journal, last): (&String, &u64)| {
-            let key = Key::Directory(self.peer.id, journal.parse().ok()?).to_string();
-            Some(DirectoryState::decode(&catalog.keys.get(&key)?[..]).ok()?.durable_batch <= *last)
-        };
-        self.survey.durable_batches.iter().map(reaches_batch).collect()
+    /// Returns whether the bookie still runs on disks that the catalog knows, and none of them has lost writes.
+    pub(super) fn has_same_disks(&self, catalog: &Snapshot) -> bool {
+        let journals = self.compare_journals(catalog);
+        !journals.is_empty() && journals.iter().all(|journal| *journal == Journal::Intact)
+    }
+
+    /// Compares each of the bookie's journals with what the catalog records for it.
+    fn compare_journals(&self, catalog: &Snapshot) -> Vec<Journal> {
+        let mut journals = Vec::new();
+        for (journal_id, &last_batch) in &self.survey.durable_batches {
+            let journal = match self.recorded_batch(catalog, journal_id) {
+                Some(recorded_batch) if last_batch < recorded_batch => Journal::Truncated,
+                Some(_) => Journal::Intact,
+                None => Journal::Unknown,
+            };
+            journals.push(journal);
+        }
+        journals
+    }
+
+    /// Returns the batch that the catalog records as durable in one of the bookie's journals.
+    fn recorded_batch(&self, catalog: &Snapshot, journal_id: &str) -> Option<u64> {
+        let journal_id = journal_id.parse().ok()?;
+        let value = catalog.get(&Key::Directory(self.peer.id, journal_id))?;
+        let directory = DirectoryState::decode(&value[..]).ok()?;
+        Some(directory.durable_batch)
     }
 }

@@ -25,16 +25,24 @@ pub(crate) enum Fate {
     Forget,
 }
 
+/// Returns the fate of a ledger that the snapshot lists.
 pub(crate) const fn decide(evidence: Evidence) -> Fate {
-    match evidence {
-        // A bookie mirrors a deletion before it writes the tombstone, so a mirror normally lists no ledger that has
-        // one. If it does, an earlier restore has brought the ledger back, and we keep the replicas that may be left.
-        Evidence { is_mirror: true, precedes_restore: true, may_have_replica: true, .. } => {
-            Fate::Keep
-        }
-        Evidence { has_tombstone: true, .. } => Fate::Delete,
-        // The ledger was probably deleted after the backup, and its tombstones were lost when disks were replaced.
-        Evidence { is_mirror: false, has_vanished: true, .. } => Fate::Forget,
-        Evidence { .. } => Fate::Keep,
+    // A bookie mirrors a deletion before it writes the tombstone, so a mirror normally lists no ledger that has a
+    // tombstone. The exception is a deleted ledger that an earlier restore has brought back. Its tombstones are
+    // outdated, so we keep the replicas that may be left.
+    let may_have_been_brought_back = evidence.is_mirror && evidence.precedes_restore;
+    if may_have_been_brought_back && evidence.may_have_replica {
+        return Fate::Keep;
     }
+
+    if evidence.has_tombstone {
+        return Fate::Delete;
+    }
+
+    // The ledger was probably deleted after the backup, and its tombstones were lost when disks were replaced.
+    let is_backup = !evidence.is_mirror;
+    if is_backup && evidence.has_vanished {
+        return Fate::Forget;
+    }
+    Fate::Keep
 }

@@ -1,15 +1,17 @@
 //! The first step of a recovery: collects the facts that the decision asks for, and judges none of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use inkfast::Error;
 use inkfast_protocol::BookieId;
+use inkfast_protocol::messages::SurveyResult;
 use inkfast_wire::Endpoint;
 
 use super::connection::Connection;
-use super::facts::{Facts, Listing, Need, Peer, Response, Target};
+use super::facts::{Facts, Listing, Response, Target, WhichMirror};
 
+/// The connections of a recovery, and the facts that have arrived on them.
 #[derive(Default)]
 pub(super) struct Gatherer {
     /// The bookies that have responded, and have not failed since.
@@ -18,72 +20,107 @@ pub(super) struct Gatherer {
 }
 
 impl Gatherer {
-    /// Fetches what the decision needs, and adds it to the facts. A listing is returned instead, because `decide`
-    /// consumes it.
-    pub(super) async fn get(
-        &mut self,
-        at: &Endpoint,
-        need: Need,
-    ) -> Result<Option<Listing>, Error> {
-        match need {
-            Need::Responses(targets) => self.connect(at, targets).await,
-            Need::Mirror(id, set_aside) => {
-                let response = self.facts.responses.get_mut(&id).expect("the bookie has responded");
-                let revision = set_aside.unwrap_or(response.survey.mirror_revision);
-                let mirror = self.connections[&id].read_mirror(set_aside, revision).await?;
-                response.mirrors.insert(set_aside, mirror);
-            }
-            Need::Listing(bookies, fence_below) => {
-                self.connections.retain(|id, _| bookies.contains(id));
-                return Ok(Some(self.list(fence_below).await));
-            }
-        }
-        Ok(None)
-    }
+    /// Connects to bookies concurrently, and adds the response or the failure of each to the facts.
+    pub(super) async fn connect(&mut self, endpoint: &Endpoint, targets: Vec<Target>) {
+        let attempts = targets.iter().map(|target| connect_and_survey(endpoint, target.clone()));
+        let outcomes = join_all(attempts).await;
 
-    async fn connect(&mut self, endpoint: &Endpoint, targets: Vec<Target>) {
-        let connect = |target: Target| async move {
-            let connection = Connection::open(endpoint, target).await?;
-            Ok::<_, Error>((connection.survey(None).await?, connection))
-        };
-        let outcomes = join_all(targets.clone().into_iter().map(connect)).await;
         for (target, outcome) in targets.into_iter().zip(outcomes) {
             self.facts.asked.insert(target.clone());
             match outcome {
-                Ok((survey, connection)) => {
-                    let (peer, mirrors) = (connection.peer.clone(), BTreeMap::new());
-                    let (can_close, survey) = (survey.is_some(), survey.unwrap_or_default());
-                    let response = Response { peer, can_close, survey, mirrors };
-                    self.facts.responses.insert(connection.peer.id, response);
-                    self.connections.insert(connection.peer.id, connection);
+                Ok((connection, response)) => {
+                    let bookie = connection.peer.id;
+                    self.facts.responses.insert(bookie, response);
+                    self.connections.insert(bookie, connection);
                 }
                 Err(error) => {
-                    self.facts.failures.insert(target.1.join(", "), error.to_string());
+                    self.facts.failures.insert(target.addresses.join(", "), error.to_string());
                     self.facts.silent.insert(target);
                 }
             }
         }
     }
 
-    /// Fences the writers, and lists all ledgers. A bookie that cannot do both no longer takes part.
-    async fn list(&mut self, fenced_below: Option<u64>) -> Listing {
+    /// Reads a mirror from a bookie that has responded, and adds it to the facts.
+    pub(super) async fn read_mirror(
+        &mut self,
+        bookie: BookieId,
+        which: WhichMirror,
+    ) -> Result<(), Error> {
+        let response = self.facts.responses.get_mut(&bookie).expect("the bookie has responded");
+        let announced_revision = match which {
+            WhichMirror::Current => response.survey.mirror_revision,
+            WhichMirror::SetAside { revision } => revision,
+        };
+
+        let mirror = self.connections[&bookie].read_mirror(which, announced_revision).await?;
+        response.mirrors.insert(which, mirror);
+        Ok(())
+    }
+
+    /// Asks `bookies` to fence the ledgers below `fence_below`, if that is set, and then to list all their ledgers.
+    /// Only the bookies that succeed stay connected.
+    pub(super) async fn list(
+        &mut self,
+        bookies: &BTreeSet<BookieId>,
+        fence_below: Option<u64>,
+    ) -> Listing {
+        self.connections.retain(|id, _| bookies.contains(id));
+
         // We fence on all bookies before any of them lists its ledgers. A writer could otherwise still confirm an entry
         // on bookies that have already sent their lists, and we would miss that entry.
-        let surveys = join_all(self.connections.values().map(|it| it.survey(fenced_below))).await;
-        let (mut listing, needs_samples) = (Listing::default(), !self.facts.has_mirror());
-        for (bookie, survey) in self.connections.values().zip(surveys) {
-            let Peer { id, address, .. } = &bookie.peer;
-            match async { Ok::<_, Error>((survey?, bookie.holdings(needs_samples).await?)) }.await {
-                Ok((survey, holdings)) => {
-                    listing.is_complete.insert(*id, survey.is_none_or(|it| it.is_complete));
-                    for (ledger, holding) in holdings {
-                        listing.ledgers.entry(ledger).or_default().insert(*id, holding);
-                    }
-                }
-                Err(error) => drop(self.facts.failures.insert(address.clone(), error.to_string())),
+        let fences = self.connections.values().map(|connection| connection.survey(fence_below));
+        let surveys = join_all(fences).await;
+
+        // Without a mirror, only the samples of the stored entries tell where replicas have moved.
+        let needs_samples = !self.facts.has_mirror();
+        let mut listing = Listing { fenced_below: fence_below, ..Listing::default() };
+        for (connection, survey) in self.connections.values().zip(surveys) {
+            let listed = match survey {
+                Ok(survey) => add_to_listing(&mut listing, connection, survey, needs_samples).await,
+                Err(error) => Err(error),
+            };
+            if let Err(error) = listed {
+                self.facts.failures.insert(connection.peer.address.clone(), error.to_string());
             }
         }
-        self.connections.retain(|id, _| listing.is_complete.contains_key(id));
-        Listing { fenced_below, ..listing }
+
+        self.connections.retain(|id, _| listing.has_bookie(*id));
+        listing
     }
+}
+
+/// Connects to a bookie, and asks for its state without fencing any writer.
+async fn connect_and_survey(
+    endpoint: &Endpoint,
+    target: Target,
+) -> Result<(Connection, Response), Error> {
+    let connection = Connection::open(endpoint, target).await?;
+    let survey = connection.survey(None).await?;
+    let response = Response {
+        peer: connection.peer.clone(),
+        can_close: survey.is_some(),
+        survey: survey.unwrap_or_default(),
+        mirrors: BTreeMap::new(),
+    };
+    Ok((connection, response))
+}
+
+/// Asks one bookie for its ledgers, and adds them to the listing. `survey` is `None` if this process is not an admin.
+/// The bookie then counts as complete.
+async fn add_to_listing(
+    listing: &mut Listing,
+    connection: &Connection,
+    survey: Option<SurveyResult>,
+    needs_samples: bool,
+) -> Result<(), Error> {
+    let bookie = connection.peer.id;
+    let holdings = connection.holdings(needs_samples).await?;
+
+    let is_complete = survey.is_none_or(|survey| survey.is_complete);
+    listing.is_complete.insert(bookie, is_complete);
+    for (ledger, holding) in holdings {
+        listing.ledgers.entry(ledger).or_default().insert(bookie, holding);
+    }
+    Ok(())
 }

@@ -1,12 +1,18 @@
 //! Finds the replicas that were moved without the recovered mirror knowing it, by the entries that each bookie stores.
+//!
+//! A *place* is an index in an ensemble. An entry is *due* at the places of its write set, and readers look for it only
+//! there. For example, with the ensemble `[b1, b2]` and a write quorum of 1, the even entries are due at place 0. If b1
+//! stores nothing and b3 stores the even entries, the ensemble becomes `[b3, b2]`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use inkfast_protocol::messages::Holding;
 use inkfast_protocol::rebuild::has_any;
 use inkfast_protocol::{BookieId, EntryId, Fragment, LedgerId, LedgerMetadata, Replication};
 use pathfinding::prelude::{Matrix, kuhn_munkres};
+
+use super::facts::Holdings;
+use super::standing::Bookies;
 
 #[cfg(test)]
 mod tests;
@@ -28,44 +34,49 @@ pub(super) struct Relocation {
     pub(super) has_moved: bool,
 }
 
+/// The choice of an ensemble for one range of entries, which lies within one fragment.
+struct Choice<'a> {
+    relocation: &'a Relocation,
+    /// The ensemble that the metadata has for the range.
+    known: &'a [BookieId],
+    range: Range<EntryId>,
+    stored: &'a Stored,
+}
+
+/// The score of a bookie for each entry that it stores of a place. It leaves room for two ranks between a bookie with
+/// all entries and a bookie that lacks one.
+const ENTRY_SCORE: i64 = 3;
+/// The factor from a score to a weight. Each bookie in its known place adds 1 to the weight, which only breaks ties.
+const SCORE_WEIGHT: i64 = 256;
+
 impl Relocation {
-    /// Returns a relocation if another version of the metadata has different fragments, or if a replica seems to have
-    /// moved: a bookie of a fragment certainly has none of its entries, while a bookie outside the ensemble may have
-    /// some.
+    /// Returns a relocation if a replica seems to have moved, or if one of the `versions`, the ledger's metadata in
+    /// other catalogs, has different fragments. `end` is the id after the ledger's last entry.
     pub(super) fn if_needed(
         metadata: &LedgerMetadata,
         mut versions: Vec<LedgerMetadata>,
         end: EntryId,
-        holdings: &BTreeMap<BookieId, Holding>,
-        is_sure: impl Fn(BookieId) -> bool,
+        holdings: &Holdings,
+        bookies: &Bookies,
     ) -> Option<Self> {
-        versions.retain(|it| {
-            (it.writer, it.replication) == (metadata.writer, metadata.replication)
-                && it.fragments != metadata.fragments
+        versions.retain(|version| {
+            let is_same_ledger =
+                version.writer == metadata.writer && version.replication == metadata.replication;
+            is_same_ledger && version.fragments != metadata.fragments
         });
-        let has_moved = |fragment: &Fragment| {
-            let next = metadata.next_fragment_after(fragment.first).map_or(end, |it| it.min(end));
-            let has_any = |bookie: &BookieId| {
-                let last = next.previous().filter(|last| fragment.first <= *last);
-                last.is_some_and(|last| has_any(holdings, *bookie, &(fragment.first..=last)))
-            };
-            fragment.ensemble.iter().any(|it| is_sure(*it) && !has_any(it))
-                && holdings.keys().any(|it| !fragment.ensemble.contains(it) && has_any(it))
-        };
-        // The target of a move stores the fragment's description from before the move, which still names the source. So
-        // a bookie that its own description does not name got the replica by a move.
-        let is_target = |id: &BookieId| {
-            let described = holdings.get(id).and_then(|it| it.fragment.as_ref()?.parse());
-            described.is_some_and(|it| !it.1.ensemble.contains(id))
-                && !metadata.bookies().contains(id)
-        };
-        let has_moved = metadata.fragments.iter().any(has_moved)
-            || versions.iter().any(|it| it.bookies().iter().any(is_target));
+
+        let has_moved = do_entries_show_move(metadata, end, holdings, bookies)
+            || versions.iter().any(|version| does_version_show_move(metadata, version, holdings));
         if versions.is_empty() && !has_moved {
             return None;
         }
-        let named = versions.iter().chain([metadata]).flat_map(LedgerMetadata::bookies);
-        let unsure = named.filter(|it| !is_sure(*it)).collect();
+
+        let mut named = metadata.bookies();
+        for version in &versions {
+            named.extend(version.bookies());
+        }
+        let unsure =
+            named.into_iter().filter(|bookie| !bookies.standing(*bookie).is_sure()).collect();
         Some(Self { metadata: metadata.clone(), versions, end, unsure, has_moved })
     }
 
@@ -75,103 +86,268 @@ impl Relocation {
 
     /// Returns the metadata with the ensembles that lead to the most replicas.
     pub(super) fn relocate(&self, stored: &Stored) -> LedgerMetadata {
-        let Self { metadata, versions, end, .. } = self;
-        // Another version may have more fragments, each of which may have moved to different bookies. So we also split
-        // our fragments at its boundaries. The last fragment of an open ledger is not split, because all entries before
-        // the start of a fragment count as confirmed.
-        let fixed_end =
-            metadata.entry_count().map_or_else(|| metadata.last_fragment().first, EntryId::new);
-        let others = versions.iter().flat_map(|it| &it.fragments).filter(|it| it.first < fixed_end);
-        let parts: BTreeMap<_, _> =
-            others.chain(&metadata.fragments).map(|it| (it.first, it.length_before)).collect();
-        let ends = parts.keys().skip(1).chain([end]).map(|it| *it.min(end));
-        let mut fragments = Vec::<Fragment>::new();
-        for ((&first, &length_before), end) in parts.iter().zip(ends) {
-            let known = metadata.fragment_of(first);
-            let ensemble = self.ensemble(&known.ensemble, first..end.max(first), stored);
-            if known.first == first || fragments.last().is_none_or(|it| it.ensemble != ensemble) {
-                fragments.push(Fragment { first, length_before, ensemble });
+        let boundaries = self.boundaries();
+        let mut fragments: Vec<Fragment> = Vec::new();
+        for (index, boundary) in boundaries.iter().enumerate() {
+            let first = boundary.first;
+            let end = match boundaries.get(index + 1) {
+                Some(next) => next.first.min(self.end),
+                None => self.end,
+            };
+            let known = self.metadata.fragment_of(first);
+            let choice =
+                Choice { relocation: self, known: &known.ensemble, range: first..end, stored };
+            let ensemble = choice.best_ensemble();
+
+            // Our own fragments all stay. The boundary of another version is needed only if the ensemble changes there.
+            let is_own_boundary = known.first == first;
+            let changes_ensemble =
+                fragments.last().is_none_or(|previous| previous.ensemble != ensemble);
+            if is_own_boundary || changes_ensemble {
+                fragments.push(Fragment { first, length_before: boundary.length_before, ensemble });
             }
         }
-        let relocated = LedgerMetadata { fragments, ..metadata.clone() };
+
+        let relocated = LedgerMetadata { fragments, ..self.metadata.clone() };
         // With the added fragments, the metadata may be too large to encode. We keep the old metadata then.
-        if relocated.encode().is_ok() { relocated } else { metadata.clone() }
+        if relocated.encode().is_ok() { relocated } else { self.metadata.clone() }
     }
 
-    /// Chooses the ensemble for a range of entries. At least as many entries are readable from it as from `known`.
-    fn ensemble(
-        &self,
-        known: &[BookieId],
-        range: Range<EntryId>,
-        stored: &Stored,
-    ) -> Vec<BookieId> {
-        if range.is_empty() {
-            return known.to_vec();
+    /// Returns the fragments at whose first entries the ensemble may change, in ascending order. Besides our own, these
+    /// are the fragments of the other versions, because each of them may have moved to different bookies.
+    fn boundaries(&self) -> Vec<&Fragment> {
+        // The last fragment of an open ledger must not be split, because all entries before the start of a fragment
+        // count as confirmed.
+        let confirmed_end = match self.metadata.entry_count() {
+            Some(count) => EntryId::new(count),
+            None => self.metadata.last_fragment().first,
+        };
+
+        let mut by_first_entry = BTreeMap::new();
+        for version in &self.versions {
+            for fragment in &version.fragments {
+                if fragment.first < confirmed_end {
+                    by_first_entry.insert(fragment.first, fragment);
+                }
+            }
         }
-        let replication = self.metadata.replication;
-        let within = |bookie: &BookieId| {
-            let entries = stored.get(bookie).map_or(&[][..], Vec::as_slice);
-            let position = |entry: EntryId| entries.partition_point(|it| *it < entry);
-            &entries[position(range.start)..position(range.end)]
-        };
-        let bookies = BTreeSet::from_iter(known.iter().chain(stored.keys()).chain(&self.unsure));
-        let bookies = Vec::from_iter(bookies);
-        let replicas = |it| count_by_place(replication, within(it).iter().map(|it| it.get()));
-        let replicas: Vec<_> = bookies.iter().copied().map(replicas).collect();
-        let due = due_by_place(replication, &range);
-        let claims = Vec::from_iter(self.versions.iter().map(|it| it.fragment_of(range.start)));
-        // Write sets overlap, so a bookie also has some entries of the neighboring places. The known bookie therefore
-        // holds its place only if it has no more entries for any other place.
-        let is_held = |place: usize| {
-            let counts = &replicas[bookies.partition_point(|it| **it < known[place])];
-            counts[place] > 0 && counts.iter().max() == Some(&counts[place])
-        };
-        let weights = Matrix::from_fn(known.len(), bookies.len(), |(place, index)| {
-            let bookie = bookies[index];
-            let is_known = known[place] == *bookie;
-            let is_claimed = claims.iter().any(|it| it.ensemble[place] == *bookie);
-            // Each stored entry weighs 3. An unsure bookie is presumed to have almost all entries of its known place (3
-            // * due - 1), so only a bookie with every entry displaces it. An unsure bookie that another version names
-            // for the place ranks just below (3 * due - 2), unless the known bookie still holds the place.
-            let presumed = match self.unsure.contains(bookie) {
-                true if is_known => 3 * due[place] - 1,
-                true if is_claimed && !is_held(place) => 3 * due[place] - 2,
-                _ => 0,
-            };
-            (presumed.max(3 * replicas[index][place]) << TIE_BITS) + i64::from(is_known)
-        });
-        let found = Vec::from_iter(kuhn_munkres(&weights).1.into_iter().map(|it| *bookies[it]));
-        let readable = |ensemble: &[BookieId]| {
-            let serves = |place: usize, entry: &EntryId| {
-                let has_it = |at: &usize| within(&ensemble[*at]).binary_search(entry).is_ok();
-                replication.write_set(entry.get()).find(has_it) == Some(place)
-            };
-            let served = |place: usize| {
-                within(&ensemble[place]).iter().filter(|it| serves(place, it)).count()
-            };
-            (0..ensemble.len()).map(served).sum::<usize>()
-        };
-        if found == known || readable(&found) >= readable(known) { found } else { known.to_vec() }
+        for fragment in &self.metadata.fragments {
+            by_first_entry.insert(fragment.first, fragment);
+        }
+        by_first_entry.into_values().collect()
     }
 }
 
-/// The number of low bits of a weight that break ties: among equally good assignments, the known places win.
-const TIE_BITS: u32 = 8;
+/// Returns whether the stored entries suggest a move: a bookie of some fragment certainly has none of the fragment's
+/// entries, while a bookie outside its ensemble may have some.
+fn do_entries_show_move(
+    metadata: &LedgerMetadata,
+    ledger_end: EntryId,
+    holdings: &Holdings,
+    bookies: &Bookies,
+) -> bool {
+    for fragment in &metadata.fragments {
+        let end = match metadata.next_fragment_after(fragment.first) {
+            Some(next_first) => next_first.min(ledger_end),
+            None => ledger_end,
+        };
+        let Some(last) = end.previous() else { continue };
+        let entries = fragment.first..=last;
+        if entries.is_empty() {
+            continue;
+        }
+
+        let has_empty_member = fragment.ensemble.iter().any(|&member| {
+            bookies.standing(member).is_sure() && !has_any(holdings, member, &entries)
+        });
+        let has_outside_holder = holdings.keys().any(|&holder| {
+            !fragment.ensemble.contains(&holder) && has_any(holdings, holder, &entries)
+        });
+        if has_empty_member && has_outside_holder {
+            return true;
+        }
+    }
+    false
+}
+
+/// Returns whether another version of the metadata names an additional bookie that has got its replica by a move.
+fn does_version_show_move(
+    metadata: &LedgerMetadata,
+    version: &LedgerMetadata,
+    holdings: &Holdings,
+) -> bool {
+    for bookie in version.bookies().difference(&metadata.bookies()) {
+        // The target of a move stores the fragment's description from before the move, which still names the source. So
+        // a bookie that its own description does not name got the replica by a move.
+        if let Some(holding) = holdings.get(bookie)
+            && let Some(descriptor) = &holding.fragment
+            && let Some((_, described)) = descriptor.parse()
+            && !described.ensemble.contains(bookie)
+        {
+            return true;
+        }
+    }
+    false
+}
+
+impl Choice<'_> {
+    /// Chooses the ensemble for the range. At least as many entries are readable from it as from the known ensemble.
+    fn best_ensemble(&self) -> Vec<BookieId> {
+        if self.range.is_empty() {
+            return self.known.to_vec();
+        }
+
+        let found = self.highest_scoring_ensemble();
+        assert_eq!(found.len(), self.known.len(), "each place must get one bookie");
+        if found == self.known {
+            return found;
+        }
+
+        // An ensemble with more replicas in total may still lack the only replica of some entry.
+        if self.count_readable(&found) < self.count_readable(self.known) {
+            return self.known.to_vec();
+        }
+        found
+    }
+
+    /// Gives each place a different bookie, so that the sum of their [scores](Self::score) is highest. Among equally
+    /// good ensembles, the one that leaves the most bookies in their known places wins.
+    fn highest_scoring_ensemble(&self) -> Vec<BookieId> {
+        let counts = self.count_entries();
+        let candidates: Vec<BookieId> = counts.stored.keys().copied().collect();
+
+        // The matrix has a row for each place, and a column for each candidate.
+        let weights = Matrix::from_fn(self.known.len(), candidates.len(), |(place, column)| {
+            let bookie = candidates[column];
+            let tie_breaker = i64::from(bookie == self.known[place]);
+            self.score(bookie, place, &counts) * SCORE_WEIGHT + tie_breaker
+        });
+        let (_total_weight, column_by_place) = kuhn_munkres(&weights);
+        column_by_place.into_iter().map(|column| candidates[column]).collect()
+    }
+
+    /// Counts the entries of the range for each place: those that are due, and those that each candidate stores.
+    fn count_entries(&self) -> Counts {
+        let replication = self.relocation.metadata.replication;
+        let mut candidates = self.relocation.unsure.clone();
+        candidates.extend(self.known);
+        candidates.extend(self.stored.keys());
+
+        let mut stored = BTreeMap::new();
+        for bookie in candidates {
+            let entries = self.entries_of(bookie).iter().map(|entry| entry.get());
+            stored.insert(bookie, count_by_place(replication, entries));
+        }
+        Counts { due: due_by_place(replication, &self.range), stored }
+    }
+
+    /// Returns how well a bookie fits a place. If 10 entries are due at the place, the scores are:
+    /// - 30 for a bookie that has listed all 10;
+    /// - 29 for an unsure bookie that our metadata names for the place, so that only a full replica displaces it;
+    /// - 28 for an unsure bookie that another version names for the place, unless the known bookie still holds it;
+    /// - 27 for a bookie that has listed 9 entries, and so on.
+    fn score(&self, bookie: BookieId, place: usize, counts: &Counts) -> i64 {
+        let listed_score = ENTRY_SCORE * counts.stored[&bookie][place];
+        if !self.relocation.unsure.contains(&bookie) {
+            return listed_score;
+        }
+
+        let full_score = ENTRY_SCORE * counts.due[place];
+        let known_bookie = self.known[place];
+        if bookie == known_bookie {
+            return listed_score.max(full_score - 1);
+        }
+        if self.is_named_by_other_version(bookie, place) && !counts.holds_place(known_bookie, place)
+        {
+            return listed_score.max(full_score - 2);
+        }
+        listed_score
+    }
+
+    /// Returns whether another version of the metadata has this bookie at this place.
+    fn is_named_by_other_version(&self, bookie: BookieId, place: usize) -> bool {
+        self.relocation.versions.iter().any(|version| {
+            let fragment = version.fragment_of(self.range.start);
+            fragment.ensemble[place] == bookie
+        })
+    }
+
+    /// Counts the entries of the range that a reader would find with this ensemble.
+    fn count_readable(&self, ensemble: &[BookieId]) -> usize {
+        let mut readable = 0;
+        for (place, &bookie) in ensemble.iter().enumerate() {
+            for &entry in self.entries_of(bookie) {
+                // An entry with several replicas counts only once, at the first place that has it.
+                if self.first_place_with(entry, ensemble) == Some(place) {
+                    readable += 1;
+                }
+            }
+        }
+        readable
+    }
+
+    /// Returns the first place in an entry's write set whose bookie stores the entry.
+    fn first_place_with(&self, entry: EntryId, ensemble: &[BookieId]) -> Option<usize> {
+        let mut write_set = self.relocation.metadata.replication.write_set(entry.get());
+        write_set.find(|&place| self.entries_of(ensemble[place]).binary_search(&entry).is_ok())
+    }
+
+    /// Returns the entries of the range that a bookie has listed, in ascending order.
+    fn entries_of(&self, bookie: BookieId) -> &[EntryId] {
+        let Some(entries) = self.stored.get(&bookie) else { return &[] };
+        let start = entries.partition_point(|entry| *entry < self.range.start);
+        let end = entries.partition_point(|entry| *entry < self.range.end);
+        &entries[start..end]
+    }
+}
+
+/// The numbers of entries in a range. Each vector is indexed by place.
+struct Counts {
+    /// How many entries are due at each place.
+    due: Vec<i64>,
+    /// For each bookie that could get a place, how many of the entries that are due there it stores.
+    stored: BTreeMap<BookieId, Vec<i64>>,
+}
+
+impl Counts {
+    /// Returns whether a bookie's entries are those of this place. Write sets overlap, so a bookie also has some
+    /// entries of the neighboring places. It therefore holds a place only if no other place fits its entries better.
+    fn holds_place(&self, bookie: BookieId, place: usize) -> bool {
+        let by_place = &self.stored[&bookie];
+        let here = by_place[place];
+        here > 0 && by_place.iter().all(|&elsewhere| elsewhere <= here)
+    }
+}
 
 /// Returns how many of these entries are due at each place.
 fn count_by_place(replication: Replication, entries: impl Iterator<Item = u64>) -> Vec<i64> {
     let mut counts = vec![0; replication.ensemble()];
-    entries.flat_map(|entry| replication.write_set(entry)).for_each(|place| counts[place] += 1);
+    for entry in entries {
+        for place in replication.write_set(entry) {
+            counts[place] += 1;
+        }
+    }
     counts
 }
 
-/// Returns how many entries of a range are due at each place. It does not iterate over the range, because a writer can
-/// declare any number of entries.
+/// Returns how many entries of a range are due at each place.
+///
+/// A writer can declare any number of entries, so we must not iterate over the range. The write sets repeat after a
+/// *round* of as many entries as there are places. With 3 places, 11 entries are 3 full rounds and 2 remaining entries.
 fn due_by_place(replication: Replication, range: &Range<EntryId>) -> Vec<i64> {
-    let (first, size) = (range.start.get(), replication.ensemble() as u64);
-    let count = range.end.get() - first;
-    let rounds = i64::from(u32::try_from(count / size).unwrap_or(u32::MAX));
-    let in_round = count_by_place(replication, 0..size);
-    let rest = count_by_place(replication, first..first + count % size);
-    in_round.iter().zip(rest).map(|(in_round, rest)| in_round * rounds + rest).collect()
+    assert!(!range.is_empty(), "an empty range keeps its ensemble");
+    let first = range.start.get();
+    let entry_count = range.end.get() - first;
+    let round_length = replication.ensemble() as u64;
+
+    // The limit keeps the weights from overflowing.
+    let full_rounds = u32::try_from(entry_count / round_length).unwrap_or(u32::MAX);
+    let remaining_entries = entry_count % round_length;
+
+    let due_per_round = count_by_place(replication, 0..round_length);
+    let mut due = count_by_place(replication, first..first + remaining_entries);
+    for (place, per_round) in due_per_round.into_iter().enumerate() {
+        due[place] += per_round * i64::from(full_rounds);
+    }
+    due
 }

@@ -1,5 +1,25 @@
 //! Chooses the catalog that a recovery starts from: the newest mirror, unless the backup continues its history.
 //!
+//! # Example
+//! Each leader of the metastore begins an *era*, and an era and a revision together name one state of the catalog.
+//!
+//! ```text
+//! original history:     era A: ... 100 ... 150             mirrored by b1 and b2
+//!                                    \
+//! rolled-back history:                era B: 101 ... 180   mirrored by b3
+//! ```
+//!
+//! 1. The members' disks are copied at revision 100, and bookie b3 stops. The metastore continues to revision 150.
+//! 2. The members start from the copies, and begin era B. Only b3 reaches them. It has seen nothing that they lack, so
+//!    it follows them to revision 180.
+//! 3. Then b1 reaches them, finds that they lack revision 150 of era A, and refuses them.
+//! 4. The recovery first takes the mirror of b3, which has the highest revision.
+//! 5. It then reads the mirror of b1, because b1 has refused a metastore. The history of b3 lacks revision 150 of era
+//!    A, so the mirror of b1 wins. The mirror of b2 has nothing new, and is not read. Bookie b3 is now *foreign*.
+//!
+//! Without step 3, the mirror of b1 still wins, because it has got further in era A than the history of b3, and a
+//! rolled-back metastore continues no era. But no bookie has seen the rollback, so the recovery needs `--accept-loss`.
+//!
 //! # After a rollback
 //! A rollback of the metastore leaves two histories. The recovery takes the mirror of a bookie that has refused the
 //! metastore. If no bookie has refused either history, it needs `--accept-loss`.
@@ -26,97 +46,242 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use inkfast_catalog::history::History;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_protocol::BookieId;
 
 use super::Request;
-use super::facts::{Facts, Need, Outline, Response};
+use super::facts::{Facts, Need, Outline, Peer, Response, Target, WhichMirror};
 
 /// The catalogs that a recovery uses.
 pub(super) struct Sources<'a> {
+    /// The catalog to start from. Its history is the recovered one, or *our* history.
     pub(super) catalog: &'a Snapshot,
     /// The bookie whose mirror is `catalog`, or `None` if `catalog` is the backup.
-    pub(super) mirror: Option<&'a Response>,
+    pub(super) mirror_bookie: Option<&'a Peer>,
     /// For each earlier restore from a backup alone, the newest mirror from before it. The latest restore comes first.
     pub(super) set_aside: Vec<&'a Snapshot>,
     /// The responding bookies that have followed another history.
     pub(super) foreign: BTreeSet<BookieId>,
     /// The bookies that another history knows. They may have confirmed records in it, even if they were idle.
-    pub(super) strangers: BTreeSet<BookieId>,
+    pub(super) named_by_other_history: BTreeSet<BookieId>,
+}
+
+/// A catalog that a recovery could start from.
+struct Candidate<'a> {
+    catalog: &'a Snapshot,
+    history: History,
+    /// The bookie whose mirror is `catalog`, or `None` if `catalog` is the backup.
+    bookie: Option<&'a Peer>,
+}
+
+/// A mirror that a bookie has announced. It may not have been read yet.
+struct Offer<'a> {
+    bookie: &'a Response,
+    which: WhichMirror,
 }
 
 impl<'a> Sources<'a> {
+    /// Chooses the sources. An error is not a failure: it names the fact that the choice needs next.
     pub(super) fn choose(request: &'a Request, facts: &'a Facts) -> Result<Self, Need> {
-        let mirrors = facts.responses.values().flat_map(|it| it.mirrors.values());
-        let mut outlines = request.outlines.clone();
-        outlines.extend(mirrors.chain([&request.backup]).map(Outline::of));
-        // We also ask every bookie that a mirror or a backup names, because it may have a newer mirror.
-        let named = outlines.iter().flat_map(|it| it.bookies.clone());
-        let named = named.filter(|(id, _)| !facts.responses.contains_key(id));
-        let named = BTreeSet::from_iter(named.map(|(id, at)| (Some(id), at)));
-        let given = BTreeSet::from_iter(request.bookies.iter().map(|at| (None, vec![at.clone()])));
-        if let Some(targets) = [given, named].iter().find(|it| !it.is_subset(&facts.asked)) {
-            return Err(Need::Responses(Vec::from_iter(targets - &facts.asked)));
+        let outlines = all_outlines(request, facts);
+        let unasked = next_bookies_to_ask(request, facts, &outlines);
+        if !unasked.is_empty() {
+            return Err(Need::Responses(unasked));
         }
-        let (backup, best) = (request.backup.history(), best_mirror(&request.backup, facts)?);
-        let is_later =
-            |it: &Snapshot| backup.is_rolled_back || !backup.includes(it.history().point());
-        let (mirror, catalog) = best.filter(|it| is_later(it.1)).unzip();
-        let catalog = catalog.unwrap_or(&request.backup);
-        let (history, set_aside) = (catalog.history(), set_aside(catalog, facts)?);
-        outlines.retain(|it| !history.includes(it.point));
-        let strangers = outlines.iter().flat_map(|it| &it.bookies).map(|it| it.0).collect();
-        let is_foreign = |it: &&Response| it.point().is_some_and(|point| !history.includes(point));
-        let foreign = facts.responses.values().filter(is_foreign).map(|it| it.peer.id).collect();
-        Ok(Self { catalog, mirror, set_aside, foreign, strangers })
+
+        let chosen = choose_catalog(&request.backup, facts)?;
+        Ok(Self {
+            catalog: chosen.catalog,
+            mirror_bookie: chosen.bookie,
+            set_aside: mirrors_before_restores(chosen.catalog, facts)?,
+            foreign: foreign_bookies(&chosen.history, facts),
+            named_by_other_history: named_by_other_history(&chosen.history, &outlines),
+        })
+    }
+
+    /// Returns whether a bookie may have run before one of the restores that are undone. Only a bookie that is
+    /// decommissioned in every mirror from before them cannot have. One mirror is not enough, because a restore brings
+    /// back the bookies that were decommissioned after its backup.
+    pub(super) fn may_have_run_before_restore(&self, bookie: BookieId) -> bool {
+        self.set_aside.iter().any(|mirror| !mirror.is_decommissioned(bookie))
     }
 }
 
-fn best_mirror<'a>(
-    backup: &Snapshot,
-    facts: &'a Facts,
-) -> Result<Option<(&'a Response, &'a Snapshot)>, Need> {
-    let mut offers =
-        Vec::from_iter(facts.responses.iter().filter(|it| it.1.survey.mirror_revision > 0));
-    offers.sort_by_key(|it| Reverse(it.1.survey.mirror_revision));
-    // The highest revision is not always the best: it may come from a rolled-back metastore. So we also read the newest
-    // mirror among the bookies that have refused a rollback.
-    let refuser = offers.iter().find(|it| it.1.survey.has_refused_rollback);
-    let preferred = offers.first().into_iter().chain(refuser).map(|it| (it, true));
-    let (mut best, mut known) = (None, backup.history());
-    for (&(id, response), is_preferred) in preferred.chain(offers.iter().map(|it| (it, false))) {
-        if !is_preferred && response.point().is_none_or(|it| known.includes(it)) {
-            continue;
+impl<'a> Candidate<'a> {
+    fn of_backup(backup: &'a Snapshot) -> Self {
+        Self { catalog: backup, history: backup.history(), bookie: None }
+    }
+
+    /// Returns a bookie's current mirror, or the need for it if it has not been read yet.
+    fn of_mirror(bookie: &'a Response) -> Result<Self, Need> {
+        let mirror = bookie.mirror(WhichMirror::Current)?;
+        Ok(Self { catalog: mirror, history: mirror.history(), bookie: Some(&bookie.peer) })
+    }
+
+    /// Returns whether this catalog makes `other` unnecessary: it has all changes of `other`, and no bookie has
+    /// reported that its metastore was rolled back.
+    fn supersedes(&self, other: &Self) -> bool {
+        self.history.includes(other.history.point()) && !self.history.is_rolled_back
+    }
+}
+
+/// Returns the outlines of all catalogs that we have so far: the operator's sources, and the mirrors that were read.
+fn all_outlines(request: &Request, facts: &Facts) -> Vec<Outline> {
+    let mut outlines = request.outlines.clone();
+    for response in facts.responses.values() {
+        for mirror in response.mirrors.values() {
+            outlines.push(Outline::of(mirror));
         }
-        let mirror = response.mirrors.get(&None).ok_or(Need::Mirror(*id, None))?;
-        let other = mirror.history();
-        let is_better = match is_preferred {
-            true => known.is_rolled_back || !known.includes(other.point()),
-            false => known.was_rolled_back_from(other.point()) || other.includes(known.point()),
-        };
-        if is_better {
-            (best, known) = (Some((response, mirror)), other);
+    }
+    outlines.push(Outline::of(&request.backup));
+    outlines
+}
+
+/// Returns the bookies to ask next, or none if all were asked. The addresses that the operator has given come first.
+/// Afterwards we ask every other bookie that a catalog names, because it may have a newer mirror.
+fn next_bookies_to_ask(request: &Request, facts: &Facts, outlines: &[Outline]) -> Vec<Target> {
+    let mut unasked = BTreeSet::new();
+    for address in &request.bookies {
+        let target = Target { id: None, addresses: vec![address.clone()] };
+        if !facts.asked.contains(&target) {
+            unasked.insert(target);
         }
+    }
+    if !unasked.is_empty() {
+        return unasked.into_iter().collect();
+    }
+
+    for outline in outlines {
+        for (id, addresses) in &outline.bookies {
+            let target = Target { id: Some(*id), addresses: addresses.clone() };
+            if !facts.asked.contains(&target) && !facts.responses.contains_key(id) {
+                unasked.insert(target);
+            }
+        }
+    }
+    unasked.into_iter().collect()
+}
+
+/// Chooses between the backup and the bookies' current mirrors, and so between two histories if there was a rollback.
+/// The module's comment goes through an example.
+fn choose_catalog<'a>(backup: &'a Snapshot, facts: &'a Facts) -> Result<Candidate<'a>, Need> {
+    let mut newest_first: Vec<&Response> =
+        facts.responses.values().filter(|bookie| bookie.has_mirror()).collect();
+    newest_first.sort_by_key(|bookie| Reverse(bookie.survey.mirror_revision));
+    let mut best = Candidate::of_backup(backup);
+
+    // Normally the mirror with the highest revision wins.
+    if let Some(newest) = newest_first.first() {
+        best = prefer_mirror(best, newest)?;
+    }
+
+    // That mirror may come from a rolled-back metastore. A bookie that has refused one has the original history.
+    let refuser = newest_first.iter().find(|bookie| bookie.survey.has_refused_rollback);
+    if let Some(refuser) = refuser {
+        best = prefer_mirror(best, refuser)?;
+    }
+
+    // Any other mirror wins only if its eras prove that it is better.
+    for bookie in newest_first {
+        if has_provably_better_mirror(bookie, &best.history)? {
+            best = Candidate::of_mirror(bookie)?;
+        }
+    }
+
+    // After a change of history above, the winner may be just an older state of the backup's history.
+    let backup = Candidate::of_backup(backup);
+    if backup.supersedes(&best) {
+        return Ok(backup);
     }
     Ok(best)
 }
 
-/// Returns the mirrors for [`Sources::set_aside`]. Current mirrors are candidates too, because a bookie that was down
-/// since the restore has not set its mirror aside yet.
-fn set_aside<'a>(catalog: &'a Snapshot, facts: &'a Facts) -> Result<Vec<&'a Snapshot>, Need> {
-    let mut offers = BTreeMap::new();
-    for (id, Response { survey, mirrors, .. }) in &facts.responses {
-        offers.extend(survey.set_aside.iter().map(|it| (*it, (*id, Some(*it), mirrors))));
-        offers.insert(survey.mirror_revision, (*id, None, mirrors));
+/// Returns the bookie's mirror, unless the best candidate so far supersedes it.
+fn prefer_mirror<'a>(best: Candidate<'a>, bookie: &'a Response) -> Result<Candidate<'a>, Need> {
+    assert!(bookie.has_mirror(), "only a bookie with a mirror can be preferred");
+    let mirror = Candidate::of_mirror(bookie)?;
+    if best.supersedes(&mirror) { Ok(best) } else { Ok(mirror) }
+}
+
+/// Returns whether a bookie's mirror continues the `best` history so far, or is the original from which that history
+/// was rolled back.
+fn has_provably_better_mirror(bookie: &Response, best: &History) -> Result<bool, Need> {
+    // We read the mirror only if the bookie's response shows a state that the best history lacks.
+    let Some(announced) = bookie.point() else { return Ok(false) };
+    if best.includes(announced) {
+        return Ok(false);
     }
-    let mut found = Vec::<&Snapshot>::new();
-    for (revision, (id, which, mirrors)) in offers.into_iter().rev() {
-        let later = found.last().unwrap_or(&catalog).history();
-        if later.backup_revision.is_some_and(|it| it < revision)
-            && revision < later.point().first_ledger
+
+    let mirrored = bookie.mirror(WhichMirror::Current)?.history();
+    let continues_best = mirrored.includes(best.point());
+    let is_original = best.was_rolled_back_from(mirrored.point());
+    Ok(continues_best || is_original)
+}
+
+/// Returns the responding bookies whose mirror has a state that our history lacks.
+fn foreign_bookies(our_history: &History, facts: &Facts) -> BTreeSet<BookieId> {
+    let mut foreign = BTreeSet::new();
+    for response in facts.responses.values() {
+        if let Some(point) = response.point()
+            && !our_history.includes(point)
         {
-            found.push(mirrors.get(&which).ok_or(Need::Mirror(id, which))?);
+            foreign.insert(response.peer.id);
         }
     }
-    Ok(found)
+    foreign
+}
+
+/// Returns the bookies of all catalogs whose state our history lacks.
+fn named_by_other_history(our_history: &History, outlines: &[Outline]) -> BTreeSet<BookieId> {
+    let mut bookies = BTreeSet::new();
+    for outline in outlines {
+        if !our_history.includes(outline.point) {
+            bookies.extend(outline.bookies.iter().map(|(id, _addresses)| *id));
+        }
+    }
+    bookies
+}
+
+/// Returns the newest mirror from before each restore from a backup alone, beginning with the latest restore.
+///
+/// Suppose that `catalog` was restored from a backup of revision 100, and continued at number 1000. Then the restore
+/// has lost the revisions 101 to 999, and we take the newest mirror among these. That mirror may itself descend from
+/// such a restore, so the search continues with its history.
+fn mirrors_before_restores<'a>(
+    catalog: &'a Snapshot,
+    facts: &'a Facts,
+) -> Result<Vec<&'a Snapshot>, Need> {
+    let mut mirrors = Vec::new();
+    let mut history = catalog.history();
+    for (revision, offer) in offers_by_revision(facts).into_iter().rev() {
+        if was_lost_by_restore(revision, &history) {
+            let mirror = offer.bookie.mirror(offer.which)?;
+            mirrors.push(mirror);
+            history = mirror.history();
+        }
+    }
+    Ok(mirrors)
+}
+
+/// Returns whether a history begins with a restore from a backup alone, and `revision` is after that backup but before
+/// the restore.
+fn was_lost_by_restore(revision: u64, history: &History) -> bool {
+    let Some(backup_revision) = history.backup_revision else { return false };
+    // A restored metastore continues its revisions and its ledger ids at the same number.
+    let first_number = history.point().first_ledger;
+    backup_revision < revision && revision < first_number
+}
+
+/// Returns one offer for each revision of which a bookie has a mirror. Current mirrors count too, because a bookie
+/// that has been down since a restore has not set its mirror aside yet.
+fn offers_by_revision(facts: &Facts) -> BTreeMap<u64, Offer<'_>> {
+    let mut offers = BTreeMap::new();
+    for bookie in facts.responses.values() {
+        for &revision in &bookie.survey.set_aside {
+            offers.insert(revision, Offer { bookie, which: WhichMirror::SetAside { revision } });
+        }
+        offers.insert(bookie.survey.mirror_revision, Offer { bookie, which: WhichMirror::Current });
+    }
+    offers
 }

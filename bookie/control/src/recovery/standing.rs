@@ -16,18 +16,18 @@ use inkfast_catalog::mirror::Snapshot;
 use inkfast_protocol::BookieId;
 
 use super::doubt::{Doubt, Unsure};
-use super::facts::{Facts, Listing, Peer};
+use super::facts::{Facts, Listing, Peer, Response};
 use super::sources::Sources;
-use super::undo::{Undo, known_bookies, may_have_run};
+use super::undo::{Undo, known_bookies};
 
 /// What a bookie can contribute to a recovery.
 #[derive(Clone, Debug)]
 pub(super) enum Standing {
     /// It has responded, and has every entry that it has acknowledged.
-    Complete(Peer, Followed),
+    Complete(Respondent),
     /// It has responded. But it is refilling, its journal has lost its end, or it has got a new disk since the restore
     /// that is undone.
-    Incomplete(Peer, Followed),
+    Incomplete(Respondent),
     /// It has responded, and failed later. It may still serve writers.
     Failed,
     /// It does not respond, and may have run since the catalog was mirrored.
@@ -38,9 +38,17 @@ pub(super) enum Standing {
     Decommissioned,
 }
 
+/// A bookie that has listed its ledgers.
+#[derive(Clone, Debug)]
+pub(super) struct Respondent {
+    pub(super) peer: Peer,
+    pub(super) followed: Followed,
+}
+
 /// The history that a bookie has followed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Followed {
+    /// It has followed the recovered history.
     This,
     /// It was decommissioned since the restore that is undone, and has missed the deletions since then.
     Partly,
@@ -54,10 +62,104 @@ pub(super) struct Bookies {
     pub(super) standings: BTreeMap<BookieId, Standing>,
     /// The given addresses that have not responded.
     silent: BTreeSet<String>,
+    /// Whether all responding bookies fence writers and list entries for us, so that we can close ledgers.
     pub(super) can_close: bool,
+    /// Whether any responding bookie has a mirror.
     pub(super) has_mirror: bool,
     /// Whether a bookie of the recovered history has refused a rolled-back metastore, and no other bookie has.
     pub(super) is_original: bool,
+}
+
+/// Everything that the standing of a bookie depends on.
+struct Classifier<'a> {
+    /// The catalog after the undo.
+    snapshot: &'a Snapshot,
+    sources: &'a Sources<'a>,
+    undo: &'a Undo<'a>,
+    facts: &'a Facts,
+    listing: &'a Listing,
+}
+
+impl Classifier<'_> {
+    /// Returns what a bookie can contribute to the recovery.
+    fn standing(&self, bookie: BookieId) -> Standing {
+        if self.snapshot.is_decommissioned(bookie) {
+            return Standing::Decommissioned;
+        }
+        let Some(response) = self.facts.responses.get(&bookie) else {
+            // A bookie that was stopped in our history may still have run in another one.
+            let is_in_other_history = self.sources.named_by_other_history.contains(&bookie);
+            if self.was_stopped(bookie) && !is_in_other_history {
+                return Standing::Stopped;
+            }
+            return Standing::Missing;
+        };
+        if !self.listing.has_bookie(bookie) {
+            return Standing::Failed;
+        }
+
+        let respondent =
+            Respondent { peer: response.peer.clone(), followed: self.followed(bookie) };
+        if self.has_all_entries(response) {
+            Standing::Complete(respondent)
+        } else {
+            Standing::Incomplete(respondent)
+        }
+    }
+
+    /// Returns whether we know that a bookie was not running when the metastore was lost.
+    fn was_stopped(&self, bookie: BookieId) -> bool {
+        // Only a current mirror can tell. A backup is too old for that: any bookie may have run since.
+        if !self.facts.has_mirror() {
+            return false;
+        }
+        // An undo brings back records from before a restore, and a bookie that is stopped now may have run then.
+        if self.undo.has_effect && self.sources.may_have_run_before_restore(bookie) {
+            return false;
+        }
+
+        // The mirrors of release 0.1.3 do not record which bookies were registered.
+        let Some(registered) = &self.snapshot.registered else { return false };
+        !registered.contains(&bookie)
+    }
+
+    /// Returns the history that a responding bookie has followed.
+    fn followed(&self, bookie: BookieId) -> Followed {
+        assert!(!self.snapshot.is_decommissioned(bookie), "bookie {bookie} takes no part");
+        if self.sources.foreign.contains(&bookie) {
+            Followed::Other
+        } else if self.sources.catalog.is_decommissioned(bookie) {
+            // The bookie was decommissioned until the undo readmitted it.
+            Followed::Partly
+        } else {
+            Followed::This
+        }
+    }
+
+    /// Returns whether a bookie that has listed its ledgers still has every entry that it has acknowledged.
+    fn has_all_entries(&self, response: &Response) -> bool {
+        let bookie = response.peer.id;
+        let is_listed_as_complete = self.listing.is_complete[&bookie];
+        // A new disk was refilled only with the ledgers that the restored catalog knew, not with those that return.
+        let lacks_returning_records = self.undo.has_effect && self.undo.emptied.contains(&bookie);
+        let is_truncated = response.has_truncated_journal(self.sources.catalog);
+
+        is_listed_as_complete && !lacks_returning_records && !is_truncated
+    }
+
+    /// Returns whether the bookies' refusals prove that our history is the original one.
+    ///
+    /// A bookie that has refused a rolled-back metastore has the original history. But it may still remember a refusal
+    /// from an earlier rollback. So if bookies of both histories report a refusal, neither counts as the original.
+    fn is_our_history_original(&self) -> bool {
+        let mut refusers = BTreeSet::new();
+        for bookie in self.listing.bookies() {
+            if self.facts.responses[&bookie].survey.has_refused_rollback {
+                refusers.insert(bookie);
+            }
+        }
+        !refusers.is_empty() && refusers.is_disjoint(&self.sources.foreign)
+    }
 }
 
 impl Bookies {
@@ -69,45 +171,21 @@ impl Bookies {
         facts: &Facts,
         listing: &Listing,
     ) -> Self {
-        // Only a current mirror tells which bookies were stopped. A backup or a mirror that was set aside is too old
-        // for that: any bookie may have run since.
-        let registered = snapshot.registered.as_ref().filter(|_| facts.has_mirror());
-        let is_undone = |id| undo.has_effect && may_have_run(id, &sources.set_aside);
-        let is_stopped = |id| registered.is_some_and(|it| !it.contains(&id)) && !is_undone(id);
-        let classify = |id| {
-            let response = match facts.responses.get(&id) {
-                _ if snapshot.is_decommissioned(id) => return Standing::Decommissioned,
-                Some(response) => response,
-                None if is_stopped(id) && !sources.strangers.contains(&id) => {
-                    return Standing::Stopped;
-                }
-                None => return Standing::Missing,
-            };
-            let Some(is_complete) = listing.is_complete.get(&id) else { return Standing::Failed };
-            let followed = match sources.catalog.is_decommissioned(id) {
-                _ if sources.foreign.contains(&id) => Followed::Other,
-                true => Followed::Partly,
-                false => Followed::This,
-            };
-            let is_emptied = undo.has_effect && undo.emptied.contains(&id);
-            match *is_complete && !is_emptied && !response.is_behind(sources.catalog) {
-                true => Standing::Complete(response.peer.clone(), followed),
-                false => Standing::Incomplete(response.peer.clone(), followed),
-            }
-        };
+        for bookie in listing.bookies() {
+            assert!(facts.responses.contains_key(&bookie), "bookie {bookie} has not responded");
+        }
+
         let mut ids = known_bookies(snapshot);
-        ids.extend(facts.responses.keys().chain(&sources.strangers));
-        // A bookie that has refused a rolled-back metastore has the original history. But it may still remember a refusal
-        // from an earlier rollback. So if bookies of both histories report one, neither counts as the original.
-        let has_refused = |id: &&BookieId| facts.responses[*id].survey.has_refused_rollback;
-        let refusers = listing.is_complete.keys().filter(has_refused);
-        let silent = facts.silent.iter().filter(|it| it.0.is_none());
+        ids.extend(facts.responses.keys());
+        ids.extend(&sources.named_by_other_history);
+
+        let classifier = Classifier { snapshot, sources, undo, facts, listing };
         Self {
-            standings: ids.into_iter().map(|id| (id, classify(id))).collect(),
-            silent: silent.flat_map(|it| it.1.clone()).collect(),
-            can_close: facts.responses.values().all(|it| it.can_close),
+            standings: ids.into_iter().map(|id| (id, classifier.standing(id))).collect(),
+            silent: facts.silent_given_addresses(),
+            can_close: facts.can_close(),
             has_mirror: facts.has_mirror(),
-            is_original: refusers.map(|id| sources.foreign.contains(id)).max() == Some(false),
+            is_original: classifier.is_our_history_original(),
         }
     }
 
@@ -117,59 +195,118 @@ impl Bookies {
     }
 
     /// Returns the bookies that have listed their ledgers.
-    pub(super) fn respondents(&self) -> impl Iterator<Item = (&Peer, Followed)> {
+    pub(super) fn respondents(&self) -> impl Iterator<Item = &Respondent> {
         self.standings.values().filter_map(Standing::respondent)
     }
 
-    /// Returns whether all bookies in `ids` have responded, and have followed `history`.
-    pub(super) fn all_followed<'a>(
-        &self,
-        history: Followed,
-        mut ids: impl Iterator<Item = &'a BookieId>,
-    ) -> bool {
-        ids.all(|id| self.standing(*id).respondent().is_some_and(|it| it.1 == history))
+    /// Returns the addresses of the respondents that have followed another history.
+    pub(super) fn foreign_addresses(&self) -> Vec<String> {
+        let foreign = self.respondents().filter(|bookie| bookie.followed == Followed::Other);
+        foreign.map(|bookie| bookie.peer.address.clone()).collect()
     }
 
-    /// Returns the bookies that may have acknowledged entries which they have not reported. `named` has those that any
-    /// ledger names, and `members` those of the open ledgers.
+    /// Returns whether a bookie has listed its ledgers, and has followed `history`.
+    pub(super) fn has_followed(&self, id: BookieId, history: Followed) -> bool {
+        self.standing(id).respondent().is_some_and(|bookie| bookie.followed == history)
+    }
+
+    /// Returns the bookies that may have acknowledged entries which they have not reported. `in_any_ledger` has the
+    /// bookies that any ledger names, and `in_open_ledger` those in the last ensemble of an open ledger.
     pub(super) fn doubt(
         &self,
         snapshot: &Snapshot,
-        named: &BTreeSet<BookieId>,
-        members: &BTreeSet<BookieId>,
+        in_any_ledger: &BTreeSet<BookieId>,
+        in_open_ledger: &BTreeSet<BookieId>,
     ) -> Doubt {
-        let (mut bookies, mut explained) = (BTreeMap::new(), 0);
-        for &id in BTreeSet::from_iter(self.standings.keys().chain(members)) {
-            let (standing, last) = (self.standing(id), snapshot.last_registration(id));
-            let addresses = last.as_ref().map_or(&[][..], |it| &it.addresses);
-            let is_there = |(peer, _): (&Peer, _)| peer.address == addresses.join(", ");
-            let (was_registered, is_replaced) = match standing {
-                Standing::Incomplete(..) | Standing::Failed | Standing::Missing => (true, false),
-                Standing::Stopped => (false, self.respondents().any(is_there)),
+        let mut ids = in_open_ledger.clone();
+        ids.extend(self.standings.keys());
+
+        let mut bookies = BTreeMap::new();
+        for id in ids {
+            let is_unsure = match self.standing(id) {
+                Standing::Complete(_) => false,
                 // A decommissioned bookie gets no new ledgers, so it matters only for open ledgers that still name it.
-                Standing::Decommissioned if members.contains(&id) => (false, true),
-                Standing::Decommissioned | Standing::Complete(..) => continue,
+                Standing::Decommissioned => in_open_ledger.contains(&id),
+                Standing::Incomplete(_)
+                | Standing::Failed
+                | Standing::Missing
+                | Standing::Stopped => true,
             };
-            let (site, has_ledgers) = (last.as_ref().map(Site::of), named.contains(&id));
-            let unsure = Unsure { site, was_registered, has_ledgers, is_replaced };
-            // A given address that does not respond may belong to a bookie that is too new for the catalog. We count
-            // such an address as an unknown bookie, unless a known bookie that is down explains it. A bookie that may
-            // have run can explain any address, but one that has stayed stopped explains only its own.
-            let is_silent = addresses.iter().any(|it| self.silent.contains(it));
-            let is_down = matches!(standing, Standing::Missing | Standing::Stopped);
-            explained += usize::from(is_down && (is_silent || unsure.may_have_run()));
-            bookies.insert(id, unsure);
+            if is_unsure {
+                bookies.insert(id, self.describe_unsure(id, snapshot, in_any_ledger));
+            }
         }
-        Doubt { bookies, unknown: self.silent.len().saturating_sub(explained) }
+
+        let unknown = self.count_unknown_bookies(&bookies, snapshot);
+        Doubt { bookies, unknown }
+    }
+
+    /// Collects the facts that tell whether a writer may have chosen an unsure bookie for a new ensemble.
+    fn describe_unsure(
+        &self,
+        id: BookieId,
+        snapshot: &Snapshot,
+        in_any_ledger: &BTreeSet<BookieId>,
+    ) -> Unsure {
+        let site = snapshot.last_registration(id).as_ref().map(Site::of);
+        let has_ledgers = in_any_ledger.contains(&id);
+
+        match self.standing(id) {
+            Standing::Incomplete(_) | Standing::Failed | Standing::Missing => {
+                Unsure { site, has_ledgers, was_registered: true, is_replaced: false }
+            }
+            Standing::Stopped => {
+                let address = last_addresses(snapshot, id).join(", ");
+                let is_replaced = self.respondents().any(|other| other.peer.address == address);
+                Unsure { site, has_ledgers, was_registered: false, is_replaced }
+            }
+            // Like a replaced bookie, a decommissioned one cannot have been restarting.
+            Standing::Decommissioned => {
+                Unsure { site, has_ledgers, was_registered: false, is_replaced: true }
+            }
+            Standing::Complete(_) => unreachable!("a complete bookie is never unsure"),
+        }
+    }
+
+    /// Counts the bookies that may be too new for the catalog.
+    ///
+    /// Suppose that three of the operator's addresses do not respond, and the catalog knows two bookies that are down.
+    /// These explain two of the addresses, so the third counts as an unknown bookie.
+    fn count_unknown_bookies(
+        &self,
+        unsure: &BTreeMap<BookieId, Unsure>,
+        snapshot: &Snapshot,
+    ) -> usize {
+        let mut explained_addresses = 0;
+        for (&id, bookie) in unsure {
+            let is_down = matches!(self.standing(id), Standing::Missing | Standing::Stopped);
+            if !is_down {
+                continue;
+            }
+
+            // A bookie that may have run can explain any address. One that has stayed stopped explains only its own.
+            let addresses = last_addresses(snapshot, id);
+            let has_silent_address = addresses.iter().any(|address| self.silent.contains(address));
+            if bookie.may_have_run() || has_silent_address {
+                explained_addresses += 1;
+            }
+        }
+        self.silent.len().saturating_sub(explained_addresses)
+    }
+}
+
+/// Returns the addresses with which a bookie has last registered.
+fn last_addresses(snapshot: &Snapshot, bookie: BookieId) -> Vec<String> {
+    match snapshot.last_registration(bookie) {
+        Some(registration) => registration.addresses,
+        None => Vec::new(),
     }
 }
 
 impl Standing {
-    const fn respondent(&self) -> Option<(&Peer, Followed)> {
+    const fn respondent(&self) -> Option<&Respondent> {
         match self {
-            Self::Complete(peer, history) | Self::Incomplete(peer, history) => {
-                Some((peer, *history))
-            }
+            Self::Complete(respondent) | Self::Incomplete(respondent) => Some(respondent),
             Self::Failed | Self::Missing | Self::Stopped | Self::Decommissioned => None,
         }
     }

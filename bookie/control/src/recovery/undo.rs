@@ -1,5 +1,22 @@
 //! Undoes a restore from a backup alone, with the mirrors that the bookies have set aside.
 //!
+//! # Example
+//! 1. A backup is taken at revision 100. The log `orders` consists of ledger 5.
+//! 2. `orders` continues in ledger 7, and the bookies mirror that at revision 150. Just before the metastore is lost,
+//!    `orders` continues in ledger 8, and the log `refunds` is created with ledger 9. No mirror has these two ledgers.
+//! 3. The backup is restored without the bookies, and the new metastore continues at number 1000. Now `orders` ends in
+//!    a gap after ledger 5, and `refunds` does not exist. Each bookie *sets aside* its mirror of revision 150.
+//! 4. A recovery starts from a current mirror. Without an undo, it would abandon the ledgers 7, 8 and 9, because their
+//!    ids are below 1000 and the catalog lacks them.
+//! 5. The undo copies `orders` with the ledgers 5 and 7 from the mirror of revision 150, and finds `refunds` in the
+//!    label of ledger 9. It notes both logs in [`Undo::logs`], so that the plan links the ledgers 8 and 9 to them.
+//! 6. `orders` loses its gap if the bookies, their disks and their replicas are unchanged. `refunds` gets a gap,
+//!    because no mirror knows it.
+//!
+//! Had a writer taken `orders` over after step 3, with ledger 1000, the log would keep the ledgers 5 and 1000. The
+//! ledgers 7 and 8 would go to `lost+found`.
+//!
+//! # What returns
 //! An undo returns all records that it finds. A log loses its gap only if nothing has changed that could hide others.
 //!
 //! The newer segments of a log that was taken over or created again go to `lost+found`. Blocks and deny by default
@@ -9,6 +26,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast_catalog::access::ClientAccess;
+use inkfast_catalog::history::History;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_catalog::{Key, Kind};
 use inkfast_protocol::log::LogMetadata;
@@ -16,17 +34,16 @@ use inkfast_protocol::rebuild::label;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use prost::Message;
 
-use super::facts::{Facts, Listing, Response};
+use super::facts::{Facts, Listing};
 use super::sources::Sources;
 
 /// What an undo has done to the catalog. It is empty if the last restore has asked the bookies.
 #[derive(Debug, Default)]
 pub(super) struct Undo<'a> {
-    /// The logs that get back their segments from before the restore, each with the lowest ledger id that may return.
-    pub(super) logs: BTreeMap<LedgerId, Option<LedgerId>>,
-    /// The logs in `logs` that a mirror knows. The other ones always keep a gap.
-    pub(super) mirrored: BTreeSet<LedgerId>,
-    /// Whether the mirrors concern a log, or a ledger whose end is not known.
+    /// The logs that get back their segments from before the restore, by their ids.
+    pub(super) logs: BTreeMap<LedgerId, UndoneLog>,
+    /// Whether a mirror was set aside, and records can return: to a log, or to an unclosed ledger from before the
+    /// restore.
     pub(super) has_effect: bool,
     /// Whether the cluster still has exactly the bookies that the mirrors know.
     pub(super) has_same_bookies: bool,
@@ -39,142 +56,337 @@ pub(super) struct Undo<'a> {
     pub(super) changed_acls: BTreeSet<String>,
 }
 
+/// A log that gets back its segments from before the restore.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct UndoneLog {
+    /// Segments that only the bookies know do not return if their ledger id is lower. With `None`, all return.
+    pub(super) abandoned_below: Option<LedgerId>,
+    /// Whether the log comes from a mirror that was set aside. If not, it always keeps a gap.
+    pub(super) is_mirrored: bool,
+}
+
+/// What an undo does with a log of a mirror that was set aside.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LogAction {
+    /// The log does not return, for example because it was taken over or deleted since the restore.
+    Skip,
+    /// The catalog has this log from the backup. It gets the mirror's segments, and keeps the backup's settings.
+    CopySegments,
+    /// The catalog lacks this log, so its settings return too.
+    CopySegmentsAndSettings,
+}
+
 impl<'a> Undo<'a> {
+    /// Changes `snapshot`, a copy of the chosen catalog, so that it has what earlier restores from backups alone have
+    /// left out. The module's comment goes through an example.
     pub(super) fn apply(
         snapshot: &mut Snapshot,
         sources: &Sources<'a>,
         facts: &Facts,
         listing: &Listing,
     ) -> Self {
-        let (history, earlier) = (snapshot.history(), &sources.set_aside);
-        let Some(backup_revision) = history.backup_revision else { return Self::default() };
         let mut undo = Self::default();
-        earlier.iter().for_each(|mirror| undo.logs.extend(merge(snapshot, mirror, listing)));
-        undo.mirrored = undo.logs.keys().copied().collect();
-        let logs = snapshot.of_kind(Kind::Log).filter_map(|it| LogMetadata::decode(it.1).ok());
-        for log in logs.filter(|it| history.is_provisional(it)) {
-            undo.logs.entry(log.id).or_insert_with(|| Some(log.last().ledger));
+        let history = snapshot.history();
+        let mirrors = &sources.set_aside;
+        let Some(backup_revision) = history.backup_revision else {
+            assert!(mirrors.is_empty(), "mirrors were chosen although there is no restore to undo");
+            return undo;
+        };
+
+        // 1. Bring back what the mirrors know.
+        for mirror in mirrors {
+            undo.bring_back_logs(snapshot, mirror, listing);
+            bring_back_plain_ledgers(snapshot, mirror, listing);
+            bring_back_restrictions(snapshot, mirror);
         }
-        let known_revision = earlier.last().map_or(backup_revision, |it| it.revision);
-        let precedes = |ledger: LedgerId| ledger.get() < history.point().first_ledger;
-        for (name, link) in listing.ledgers.iter().filter_map(|(id, it)| label(it)?.link(*id)) {
-            let is_new = link.previous.is_none() && link.revision > known_revision;
-            let is_taken = snapshot.keys.contains_key(&Key::Log(name.to_owned()).to_string());
-            let returns = is_new && !is_taken && precedes(link.log);
-            undo.logs.extend(returns.then_some((link.log, None)));
+
+        // 2. Note the logs whose lost segments only the bookies know.
+        let known_revision = match mirrors.last() {
+            Some(oldest_mirror) => oldest_mirror.revision,
+            None => backup_revision,
+        };
+        undo.note_logs_of_backup(snapshot, &history);
+        undo.note_logs_created_after(known_revision, snapshot, &history, listing);
+
+        // 3. Find out what has changed since the restore. Only a mirror from before it can tell.
+        let Some(newest_mirror) = mirrors.first() else { return undo };
+        let bookies = all_bookies(snapshot, mirrors, listing);
+        undo.has_effect = !undo.logs.is_empty() || has_unclosed_old_ledger(snapshot, &history);
+        undo.has_same_bookies = mirrors.iter().all(|mirror| known_bookies(mirror) == bookies);
+        undo.emptied = emptied_bookies(mirrors, facts);
+        undo.changed_acls = clients_with_changed_acl(newest_mirror, snapshot);
+        undo.catalogs = mirrors.clone();
+        undo.catalogs.push(sources.catalog);
+
+        // 4. Bring back the bookies that may store the returning records.
+        undo.readmit_decommissioned(&bookies, snapshot, sources, listing);
+        for mirror in mirrors {
+            bring_back_bookies(snapshot, mirror);
         }
-        let Some(newest) = earlier.first() else { return undo };
-        let is_open = |it: LedgerMetadata| it.entry_count().is_none() && precedes(it.ledger);
-        let ledgers = || snapshot.of_kind(Kind::Ledger).flat_map(|it| LedgerMetadata::decode(it.1));
-        undo.has_effect = !undo.logs.is_empty() || ledgers().any(is_open);
-        let mut present = known_bookies(snapshot);
-        present.extend(listing.is_complete.keys());
-        present.extend(earlier.iter().flat_map(|it| known_bookies(it)));
-        undo.has_same_bookies = earlier.iter().all(|it| known_bookies(it) == present);
-        for mirror in earlier {
-            let has_other_disks = |it: &Response| it.journals(mirror) != [Some(true)].into();
-            let mut known = known_bookies(mirror);
-            known.retain(|id| facts.responses.get(id).is_some_and(has_other_disks));
-            undo.emptied.extend(known.into_iter().filter(|id| !mirror.is_decommissioned(*id)));
-        }
-        present.retain(|id| snapshot.is_decommissioned(*id) && may_have_run(*id, earlier));
-        present.retain(|id| undo.has_effect || listing.is_complete.contains_key(id));
-        for returning in present {
-            undo.has_same_bookies = false;
-            snapshot.keys.remove(&Key::Decommissioned(returning).to_string());
-            // The catalog must keep a key of the bookie, or we would not notice when it does not respond. An empty
-            // cookie is enough.
-            snapshot.keys.entry(Key::Cookie(returning).into()).or_default();
-        }
-        earlier.iter().for_each(|mirror| add_bookies(snapshot, mirror));
-        let (before, now) = (newest.acls(), snapshot.acls());
-        let clients = before.keys().chain(now.keys());
-        undo.changed_acls = clients.filter(|it| before.get(*it) != now.get(*it)).cloned().collect();
-        undo.catalogs = earlier.iter().copied().chain([sources.catalog]).collect();
+
+        assert_eq!(snapshot.history(), history, "the undo has changed the catalog's history");
         undo
     }
+
+    /// Copies the logs of a mirror to the snapshot, except those that were taken over or deleted since the restore.
+    fn bring_back_logs(&mut self, snapshot: &mut Snapshot, mirror: &Snapshot, listing: &Listing) {
+        let mut logs_without_settings = BTreeSet::new();
+        for (key, value) in mirror.of_kind(Kind::Log) {
+            let Ok(log) = LogMetadata::decode(value) else { continue };
+            let action = action_for_log(&key, &log, snapshot, listing);
+            if action == LogAction::Skip {
+                continue;
+            }
+
+            copy_key(snapshot, mirror, key);
+            for segment in &log.segments {
+                if !is_deleted(segment.ledger, snapshot, listing) {
+                    copy_key(snapshot, mirror, Key::Ledger(segment.ledger));
+                }
+            }
+            if action == LogAction::CopySegmentsAndSettings {
+                logs_without_settings.insert(log.id);
+            }
+
+            // The mirror may descend from a still earlier restore. This mirror does not undo that one.
+            let abandoned_below = mirror.first_ledger_since_restore();
+            self.logs.insert(log.id, UndoneLog { abandoned_below, is_mirrored: true });
+        }
+
+        bring_back_settings(snapshot, mirror, &logs_without_settings);
+    }
+
+    /// Notes the logs that are still as the backup had them, and that no mirror has brought back. The segments after
+    /// their last known one may return.
+    fn note_logs_of_backup(&mut self, snapshot: &Snapshot, history: &History) {
+        for (_, value) in snapshot.of_kind(Kind::Log) {
+            let Ok(log) = LogMetadata::decode(value) else { continue };
+            if history.is_provisional(&log) {
+                let undone =
+                    UndoneLog { abandoned_below: Some(log.last().ledger), is_mirrored: false };
+                self.logs.entry(log.id).or_insert(undone);
+            }
+        }
+    }
+
+    /// Notes the logs that were created after `known_revision` and before the restore, unless the snapshot has a log
+    /// with the same name. We find each by the label of its first segment. All its segments may return.
+    fn note_logs_created_after(
+        &mut self,
+        known_revision: u64,
+        snapshot: &Snapshot,
+        history: &History,
+        listing: &Listing,
+    ) {
+        for (&ledger, holdings) in &listing.ledgers {
+            let Some(label) = label(holdings) else { continue };
+            let Some((name, link)) = label.link(ledger) else { continue };
+
+            let is_first_segment = link.previous.is_none();
+            let was_lost = link.revision > known_revision && precedes_restore(link.log, history);
+            let is_name_free = snapshot.get(&Key::Log(name.to_owned())).is_none();
+            if is_first_segment && was_lost && is_name_free {
+                let undone = self.logs.entry(link.log).or_default();
+                undone.abandoned_below = None;
+            }
+        }
+    }
+
+    /// Takes back the decommissions since the restore. They have moved only the replicas that the restored catalog
+    /// knew, so such a bookie may have the only replica of a returning record.
+    fn readmit_decommissioned(
+        &mut self,
+        bookies: &BTreeSet<BookieId>,
+        snapshot: &mut Snapshot,
+        sources: &Sources<'_>,
+        listing: &Listing,
+    ) {
+        for &bookie in bookies {
+            let was_decommissioned_since =
+                snapshot.is_decommissioned(bookie) && sources.may_have_run_before_restore(bookie);
+            // If no record can return, a bookie that does not respond stays decommissioned.
+            let is_needed = self.has_effect || listing.has_bookie(bookie);
+
+            if was_decommissioned_since && is_needed {
+                self.has_same_bookies = false;
+                snapshot.keys.remove(&Key::Decommissioned(bookie).to_string());
+                // The catalog must keep a key of the bookie, or we would not notice when it does not respond. An empty
+                // cookie is enough.
+                snapshot.keys.entry(Key::Cookie(bookie).into()).or_default();
+            }
+        }
+    }
 }
 
-/// Gives a snapshot the logs and ledgers of an earlier mirror, except those that were taken over or deleted since.
-/// Returns the ids of these logs, each with the mirror's first ledger id.
-fn merge(
-    snapshot: &mut Snapshot,
-    earlier: &Snapshot,
+/// Decides whether a log of a mirror returns, by comparing it with the current log of the same name in the snapshot.
+fn action_for_log(
+    key: &Key,
+    mirrored: &LogMetadata,
+    snapshot: &Snapshot,
     listing: &Listing,
-) -> BTreeMap<LedgerId, Option<LedgerId>> {
-    let is_deleted = |snapshot: &Snapshot, ledger| {
-        let mut holdings = listing.ledgers.get(&ledger).into_iter().flatten();
-        snapshot.keys.contains_key(&Key::Deleted(ledger).to_string())
-            || holdings.any(|it| it.1.deleted)
+) -> LogAction {
+    if mirrored.deleting {
+        return LogAction::Skip;
+    }
+
+    let Some(value) = snapshot.get(key) else {
+        // The log is either newer than the backup, or was deleted since. A deleted segment shows the latter.
+        let was_deleted =
+            mirrored.segments.iter().any(|segment| is_deleted(segment.ledger, snapshot, listing));
+        return if was_deleted { LogAction::Skip } else { LogAction::CopySegmentsAndSettings };
     };
-    let (mut undone, mut unknown, mut keys) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
-    for (key, value) in earlier.of_kind(Kind::Log) {
-        let Some(log) = LogMetadata::decode(value).ok().filter(|it| !it.deleting) else { continue };
-        let ledgers = || log.segments.iter().map(|segment| segment.ledger);
-        let now = snapshot.get(&key).map(|it| LogMetadata::decode(it));
-        let is_untouched = match &now {
-            Some(Ok(now)) => {
-                now.restored.is_some() && !now.deleting && now.last().ledger <= log.last().ledger
+    let Ok(current) = LogMetadata::decode(value) else { return LogAction::Skip };
+
+    // A restore marks each log as `restored`, and the next takeover removes that mark.
+    let was_taken_over = current.restored.is_none();
+    let has_newer_segment = current.last().ledger > mirrored.last().ledger;
+    if was_taken_over || has_newer_segment || current.deleting {
+        return LogAction::Skip;
+    }
+
+    if current.id == mirrored.id {
+        LogAction::CopySegments
+    } else {
+        // The backup's log was deleted before the restore, and the mirror's log was created with the same name.
+        LogAction::CopySegmentsAndSettings
+    }
+}
+
+/// Copies the keys of a mirror that belong to one of these logs, such as its options and cursors.
+fn bring_back_settings(snapshot: &mut Snapshot, mirror: &Snapshot, logs: &BTreeSet<LedgerId>) {
+    for text in mirror.keys.keys() {
+        let Some(key) = Key::parse(text) else { continue };
+        if let Some(log) = key.log_id()
+            && logs.contains(&log)
+        {
+            copy_key(snapshot, mirror, key);
+        }
+    }
+}
+
+/// Copies the ledgers of a mirror that belong to no log, if the snapshot lacks them and they were not deleted.
+fn bring_back_plain_ledgers(snapshot: &mut Snapshot, mirror: &Snapshot, listing: &Listing) {
+    for (key, value) in mirror.of_kind(Kind::Ledger) {
+        let Key::Ledger(ledger) = key else { continue };
+        if snapshot.get(&key).is_some() || is_deleted(ledger, snapshot, listing) {
+            continue;
+        }
+
+        let is_plain = LedgerMetadata::decode(value).is_ok_and(|metadata| metadata.log.is_none());
+        if is_plain {
+            copy_key(snapshot, mirror, key);
+        }
+    }
+}
+
+/// Gives each client without an ACL the restrictions that it had in a mirror, so that the returning records are as
+/// protected as before. Its old grants do not return, because they may have been revoked since.
+fn bring_back_restrictions(snapshot: &mut Snapshot, mirror: &Snapshot) {
+    for (client, old_acl) in mirror.acls() {
+        let key = Key::Access(client);
+        let was_restricted = old_acl.is_blocked || old_acl.needs_grants;
+        if was_restricted && snapshot.get(&key).is_none() {
+            let without_grants = ClientAccess { grants: Vec::new(), ..old_acl };
+            snapshot.keys.insert(key.into(), without_grants.encode_to_vec().into());
+        }
+    }
+}
+
+/// Copies the bookies of a mirror for which the snapshot has no cookie, unless they are decommissioned.
+fn bring_back_bookies(snapshot: &mut Snapshot, mirror: &Snapshot) {
+    for bookie in known_bookies(mirror) {
+        if snapshot.is_decommissioned(bookie) || mirror.is_decommissioned(bookie) {
+            continue;
+        }
+
+        // An empty cookie is only the placeholder of a bookie that was readmitted.
+        let has_cookie =
+            snapshot.get(&Key::Cookie(bookie)).is_some_and(|cookie| !cookie.is_empty());
+        if !has_cookie {
+            copy_key(snapshot, mirror, Key::Cookie(bookie));
+            copy_key(snapshot, mirror, Key::LastRegistration(bookie));
+        }
+    }
+}
+
+/// Copies a key from a mirror to the snapshot, if the mirror has it.
+fn copy_key(snapshot: &mut Snapshot, mirror: &Snapshot, key: Key) {
+    if let Some(value) = mirror.get(&key) {
+        snapshot.keys.insert(key.into(), value.clone());
+    }
+}
+
+/// Returns whether the snapshot or any bookie records the deletion of a ledger.
+fn is_deleted(ledger: LedgerId, snapshot: &Snapshot, listing: &Listing) -> bool {
+    snapshot.get(&Key::Deleted(ledger)).is_some() || listing.has_tombstone(ledger)
+}
+
+/// Returns whether the id of a ledger or log was issued before the last restore.
+fn precedes_restore(id: LedgerId, history: &History) -> bool {
+    id.get() < history.point().first_ledger
+}
+
+/// Returns whether the snapshot has a ledger from before the last restore that is not closed.
+fn has_unclosed_old_ledger(snapshot: &Snapshot, history: &History) -> bool {
+    for (_, value) in snapshot.of_kind(Kind::Ledger) {
+        let Ok(metadata) = LedgerMetadata::decode(value) else { continue };
+        let is_closed = metadata.entry_count().is_some();
+        if !is_closed && precedes_restore(metadata.ledger, history) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Returns the responding bookies that were in service in one of the mirrors, and no longer have the same disks.
+fn emptied_bookies(mirrors: &[&Snapshot], facts: &Facts) -> BTreeSet<BookieId> {
+    let mut emptied = BTreeSet::new();
+    for mirror in mirrors {
+        for bookie in known_bookies(mirror) {
+            let Some(response) = facts.responses.get(&bookie) else { continue };
+            let was_in_service = !mirror.is_decommissioned(bookie);
+            if was_in_service && !response.has_same_disks(mirror) {
+                emptied.insert(bookie);
             }
-            Some(Err(_)) => false,
-            None => !ledgers().any(|ledger| is_deleted(snapshot, ledger)),
-        };
-        if is_untouched {
-            undone.insert(log.id, earlier.first_ledger_since_restore());
-            unknown.extend(
-                now.and_then(Result::ok).is_none_or(|now| now.id != log.id).then_some(log.id),
-            );
-            keys.extend(ledgers().map(Key::Ledger).chain([key]));
         }
     }
-    for (text, value) in &earlier.keys {
-        let is_lost = |key: &Key| match key {
-            Key::Ledger(_) => {
-                !snapshot.keys.contains_key(text)
-                    && LedgerMetadata::decode(value).is_ok_and(|it| it.log.is_none())
-            }
-            key => key.log_id().is_some_and(|log| unknown.contains(&log)),
-        };
-        keys.extend(Key::parse(text).filter(is_lost));
-    }
-    keys.retain(|key| !matches!(key, Key::Ledger(id) if is_deleted(snapshot, *id)));
-    copy(snapshot, earlier, keys);
-    // The records that return must be as protected as before, so a client without an ACL gets its old restrictions
-    // back. It does not get its old grants back, because they may have been revoked since.
-    for (client, acl) in earlier.acls() {
-        if acl.is_blocked || acl.needs_grants {
-            let restriction = ClientAccess { grants: Vec::new(), ..acl }.encode_to_vec();
-            snapshot.keys.entry(Key::Access(client).into()).or_insert_with(|| restriction.into());
+    emptied
+}
+
+/// Returns the clients whose ACL differs between two catalogs, or exists in only one of them.
+fn clients_with_changed_acl(old: &Snapshot, new: &Snapshot) -> BTreeSet<String> {
+    let old_acls = old.acls();
+    let new_acls = new.acls();
+
+    let mut changed = BTreeSet::new();
+    for client in old_acls.keys().chain(new_acls.keys()) {
+        if old_acls.get(client) != new_acls.get(client) {
+            changed.insert(client.clone());
         }
     }
-    undone
+    changed
 }
 
-/// Gives a snapshot the bookies of an earlier mirror that it lacks, unless either has decommissioned them.
-fn add_bookies(snapshot: &mut Snapshot, earlier: &Snapshot) {
-    for id in known_bookies(earlier) {
-        let is_lacking = snapshot.get(&Key::Cookie(id)).is_none_or(|it| it.is_empty());
-        if is_lacking && !snapshot.is_decommissioned(id) && !earlier.is_decommissioned(id) {
-            copy(snapshot, earlier, [Key::Cookie(id), Key::LastRegistration(id)]);
-        }
+/// Returns every bookie that the snapshot or a mirror knows, or that has listed its ledgers.
+fn all_bookies(
+    snapshot: &Snapshot,
+    mirrors: &[&Snapshot],
+    listing: &Listing,
+) -> BTreeSet<BookieId> {
+    let mut bookies = known_bookies(snapshot);
+    for mirror in mirrors {
+        bookies.extend(known_bookies(mirror));
     }
-}
-
-fn copy(to: &mut Snapshot, from: &Snapshot, keys: impl IntoIterator<Item = Key>) {
-    for key in keys.into_iter().map(String::from) {
-        to.keys.extend(from.keys.get(&key).map(|value| (key, value.clone())));
-    }
-}
-
-/// Returns whether a bookie may have run before one of the restores: at least one of the `earlier` mirrors does not
-/// have it as decommissioned. A restore brings back the bookies that were decommissioned after its backup.
-pub(super) fn may_have_run(bookie: BookieId, earlier: &[&Snapshot]) -> bool {
-    !earlier.iter().all(|it| it.is_decommissioned(bookie))
+    bookies.extend(listing.bookies());
+    bookies
 }
 
 /// Returns the bookies that a catalog has or had. Cookies alone are not enough: in releases up to 0.1.3, a bookie that
 /// was missing from a restored backup has no cookie.
 pub(super) fn known_bookies(snapshot: &Snapshot) -> BTreeSet<BookieId> {
-    let kinds = [Kind::Cookie, Kind::LastRegistration, Kind::Decommissioned].into_iter();
-    kinds.flat_map(|kind| snapshot.of_kind(kind)).filter_map(|it| it.0.bookie()).collect()
+    let mut bookies = BTreeSet::new();
+    for kind in [Kind::Cookie, Kind::LastRegistration, Kind::Decommissioned] {
+        bookies.extend(snapshot.of_kind(kind).filter_map(|(key, _)| key.bookie()));
+    }
+    bookies
 }

@@ -1,12 +1,12 @@
 //! The checks of a finished plan, and its writing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast::Error;
 use inkfast_catalog::{Cookie, Key, Kind, restored};
 use inkfast_metastore::state::{RowsMut, StateError};
 use inkfast_protocol::log::LogMetadata;
-use inkfast_protocol::{LedgerId, LedgerMetadata, LedgerState};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, LedgerState};
 use prost::Message;
 
 use super::Plan;
@@ -19,7 +19,7 @@ impl Plan {
         ids.max().copied().map_or(0, LedgerId::get)
     }
 
-    /// Returns whether the recovery is no dry run, and risks no loss that the operator has not accepted.
+    /// Returns whether the recovery is not a dry run, and risks no loss that the operator has not accepted.
     pub(in crate::recovery) fn may_proceed(&self, request: &Request) -> bool {
         !request.is_dry_run && (request.accepts_loss || !self.report.risks_loss())
     }
@@ -28,42 +28,78 @@ impl Plan {
     ///
     /// # Panics
     /// Panics if the plan is that of a dry run, or risks a loss that was not accepted.
-    pub fn write(self, rows: &mut impl RowsMut) -> Result<(), StateError> {
+    pub fn write(mut self, rows: &mut impl RowsMut) -> Result<(), StateError> {
         assert!(self.may_be_written, "the restore is a dry run, or its loss was not accepted");
-        let Self { mut snapshot, ledgers, bookies, stored, .. } = self;
-        drop(stored);
-        // Every bookie that the catalog mentions gets a cookie, even a lost one. Its ledgers are repaired only if the
-        // cluster knows the bookie.
-        let kinds = [Kind::Cookie, Kind::LastRegistration].into_iter();
-        let known = kinds.flat_map(|it| snapshot.of_kind(it)).filter_map(|it| it.0.bookie());
-        let named = ledgers.values().flat_map(LedgerMetadata::bookies).chain(known);
-        let mut names: BTreeMap<_, _> = named.map(|id| (id, Cookie::UNKNOWN_NAME)).collect();
-        names.extend(bookies.respondents().map(|(it, _)| (it.id, &*it.name)));
-        for (bookie, name) in names {
-            let known = snapshot.keys.entry(Key::Cookie(bookie).into()).or_default();
-            if known.is_empty() || Cookie::decode(&known[..]).is_ok_and(|it| !it.has_name()) {
-                *known =
-                    Cookie { name: name.to_owned(), formatted_at_ms: 0 }.encode_to_vec().into();
+        // The holdings take much memory, and are no longer needed.
+        self.stored.clear();
+
+        self.add_missing_cookies();
+        restored::write(self.snapshot, self.ledgers.into_values(), rows)
+    }
+
+    /// Gives a cookie to every bookie that has none, or one without a name. Even a lost bookie needs a cookie, because
+    /// its ledgers are repaired only if the cluster knows the bookie.
+    fn add_missing_cookies(&mut self) {
+        for (bookie, name) in self.bookie_names() {
+            let key = Key::Cookie(bookie);
+            let needs_cookie = match self.snapshot.get(&key) {
+                None => true,
+                Some(value) if value.is_empty() => true,
+                Some(value) => Cookie::decode(&value[..]).is_ok_and(|cookie| !cookie.has_name()),
+            };
+            if needs_cookie {
+                let cookie = Cookie { name, formatted_at_ms: 0 };
+                self.snapshot.keys.insert(key.into(), cookie.encode_to_vec().into());
             }
         }
-        restored::write(snapshot, ledgers.into_values(), rows)
+    }
+
+    /// Returns every bookie that the catalog mentions or that has responded, with the name in its certificate. A bookie
+    /// that has not responded gets [`Cookie::UNKNOWN_NAME`].
+    fn bookie_names(&self) -> BTreeMap<BookieId, String> {
+        let mut mentioned: BTreeSet<BookieId> =
+            self.ledgers.values().flat_map(LedgerMetadata::bookies).collect();
+        for kind in [Kind::Cookie, Kind::LastRegistration] {
+            mentioned.extend(self.snapshot.of_kind(kind).filter_map(|(key, _)| key.bookie()));
+        }
+
+        let mut names = BTreeMap::new();
+        for bookie in mentioned {
+            names.insert(bookie, Cookie::UNKNOWN_NAME.to_owned());
+        }
+        for respondent in self.bookies.respondents() {
+            names.insert(respondent.peer.id, respondent.peer.name.clone());
+        }
+        names
     }
 
     /// Reports each log with positions that no segment has. Fails if two segments have the same position.
     pub(in crate::recovery) fn check_segments(&mut self) -> Result<(), Error> {
         for (key, value) in self.snapshot.of_kind(Kind::Log) {
-            let (Key::Log(name), log) = (key, LogMetadata::decode(value)?) else { continue };
-            for pair in log.segments.windows(2).filter(|_| !log.deleting) {
-                let (ledger, room) = (pair[0].ledger, pair[1].first - pair[0].first);
-                let count = self.ledgers.get(&ledger).and_then(LedgerMetadata::entry_count);
-                if count > Some(room) {
+            let log = LogMetadata::decode(value)?;
+            let Key::Log(name) = key else { continue };
+            if log.deleting {
+                continue;
+            }
+
+            for pair in log.segments.windows(2) {
+                let segment = pair[0];
+                let next = pair[1];
+                let positions = next.first - segment.first;
+                let entry_count =
+                    self.ledgers.get(&segment.ledger).and_then(LedgerMetadata::entry_count);
+
+                if entry_count.is_some_and(|count| count > positions) {
                     return Err(Error::Invalid(format!(
-                        "segments {ledger} and {} of log {name} overlap, so the bookies have followed two histories: \
+                        "segments {} and {} of log {name} overlap, so the bookies have followed two histories: \
                          stop those that have followed the wrong one, and repeat the command",
-                        pair[1].ledger
+                        segment.ledger, next.ledger
                     )));
                 }
-                if count != Some(room) && !pair[1].gap {
+
+                // If `next.gap` is set, a writer has skipped the unused positions on purpose.
+                let reaches_next = entry_count == Some(positions);
+                if !reaches_next && !next.gap {
                     self.report.gaps.insert(name.clone());
                 }
             }
@@ -79,17 +115,22 @@ impl Plan {
         if !self.may_proceed(request) {
             return;
         }
+
         assert!(self.highest_ledger() < first_number, "a ledger id could be issued again");
         assert!(self.snapshot.revision < first_number, "a revision could be issued again");
         for (id, ledger) in &self.ledgers {
             assert!(ledger.state != LedgerState::Open, "the writer of ledger {id} could continue");
-            assert!(
-                !self.bookies.can_close || ledger.entry_count().is_some(),
-                "the end of ledger {id} was not determined"
-            );
+            if self.bookies.can_close {
+                assert!(
+                    ledger.entry_count().is_some(),
+                    "the end of ledger {id} was not determined"
+                );
+            }
         }
-        let is_listed = self.report.deleted_ledgers.iter().any(|id| self.ledgers.contains_key(id));
-        assert!(!is_listed, "a listed ledger would be deleted");
+        for deleted in &self.report.deleted_ledgers {
+            assert!(!self.ledgers.contains_key(deleted), "a listed ledger would be deleted");
+        }
+
         self.may_be_written = true;
     }
 }

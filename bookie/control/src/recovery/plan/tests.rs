@@ -1,15 +1,16 @@
 //! The cases that the enumeration in `recovery::tests` lacks: moves that no mirror knows, ACLs, and several restores.
 
 use inkfast_catalog::access::{ClientAccess, Grant};
-use inkfast_protocol::log::Segment;
+use inkfast_protocol::log::{LogMetadata, RestoreCause, Segment};
 use inkfast_protocol::messages::{FragmentDescriptor, Holding, LedgerLabel, SurveyResult};
-use inkfast_protocol::{Fragment, Replication};
+use inkfast_protocol::{Fragment, LedgerState, Replication};
+use prost::Message;
 use uuid::Uuid;
 
 use super::*;
 use crate::recovery::Request;
 use crate::recovery::decide::{Step, decide};
-use crate::recovery::facts::{Facts, Listing, Peer, Response};
+use crate::recovery::facts::{Facts, Listing, Peer, Response, Target, WhichMirror};
 use crate::test_support::open_ledger;
 
 /// The bookie of all test ledgers, and another one.
@@ -76,20 +77,24 @@ fn plan_with(mirrors: &[Snapshot], holdings: Vec<(BookieId, Holding)>) -> Plan {
     let (mut facts, mut listing) = (Facts::default(), Listing::default());
     for id in [NAMED, OTHER] {
         let set_aside = Vec::from_iter(mirrors[1..].iter().map(|it| it.revision));
-        let keys = [None].into_iter().chain(set_aside.clone().into_iter().map(Some));
+        let mut keys = vec![WhichMirror::Current];
+        keys.extend(set_aside.iter().map(|&revision| WhichMirror::SetAside { revision }));
         let survey = SurveyResult {
             mirror_revision: mirrors[0].revision,
             set_aside,
             ..SurveyResult::default()
         };
-        let ((name, address), mirrors) = (Default::default(), keys.zip(mirrors.to_vec()).collect());
+        let ((name, address), mirrors) =
+            (Default::default(), keys.into_iter().zip(mirrors.to_vec()).collect());
         facts.responses.insert(
             id,
             Response { peer: Peer { id, name, address }, can_close: true, survey, mirrors },
         );
         listing.is_complete.insert(id, true);
     }
-    facts.asked.extend(mirrors.iter().flat_map(Snapshot::addresses).map(|(id, at)| (Some(id), at)));
+    for (id, addresses) in mirrors.iter().flat_map(Snapshot::addresses) {
+        facts.asked.insert(Target { id: Some(id), addresses });
+    }
     for (bookie, holding) in holdings {
         let ledger = LedgerId::new(holding.ledger).unwrap();
         listing.ledgers.entry(ledger).or_default().insert(bookie, holding);

@@ -8,7 +8,7 @@ use inkfast_protocol::{BookieId, EntryId};
 
 use super::model::{Bookie, Cluster};
 use crate::recovery::decide::{Step, decide};
-use crate::recovery::facts::{Facts, Listing, Need, Peer, Response, Target};
+use crate::recovery::facts::{Facts, Listing, Need, Peer, Response, Target, WhichMirror};
 use crate::recovery::relocation::Stored;
 use crate::recovery::{Plan, Prepared, Request};
 
@@ -31,17 +31,21 @@ impl Cluster {
                 Step::Gather(Need::Responses(targets)) => {
                     targets.into_iter().for_each(|it| self.connect(&mut facts, it))
                 }
-                Step::Gather(Need::Mirror(id, which)) => {
+                Step::Gather(Need::Mirror { bookie: id, which }) => {
                     let Bookie { mirror, set_aside, .. } = self.bookie(id);
-                    let mirror =
-                        set_aside.iter().find(|it| Some(it.revision) == which).or(mirror.as_ref());
+                    let mirror = match which {
+                        WhichMirror::Current => mirror.as_ref(),
+                        WhichMirror::SetAside { revision } => {
+                            set_aside.iter().find(|it| it.revision == revision)
+                        }
+                    };
                     facts
                         .responses
                         .get_mut(&id)?
                         .mirrors
                         .insert(which, Snapshot::clone(mirror.unwrap()));
                 }
-                Step::Gather(Need::Listing(bookies, fence_below)) => {
+                Step::Gather(Need::Listing { bookies, fence_below }) => {
                     fenced_below = fence_below;
                     respondents = listing
                         .insert(self.list(&mut facts, &bookies, fence_below))
@@ -65,10 +69,14 @@ impl Cluster {
     }
 
     fn connect(&self, facts: &mut Facts, target: Target) {
-        match self.bookies.iter().find(|it| it.is_running && target.1.contains(&it.address())) {
+        match self
+            .bookies
+            .iter()
+            .find(|it| it.is_running && target.addresses.contains(&it.address()))
+        {
             Some(bookie) => drop(facts.responses.insert(bookie.id, bookie.response())),
             None => {
-                facts.failures.insert(target.1.join(", "), "down".to_owned());
+                facts.failures.insert(target.addresses.join(", "), "down".to_owned());
                 facts.silent.insert(target.clone());
             }
         }
@@ -115,6 +123,7 @@ impl Cluster {
         Vec::from_iter(relocated).into_iter().for_each(|it| plan.set_relocated(it));
         let closed = plan
             .closings()
+            .into_iter()
             .map(|(id, it)| (stored(plan, id, it.from()), it))
             .map(|(stored, it)| it.close(&stored).0);
         Vec::from_iter(closed).into_iter().for_each(|it| plan.set_closed(it));

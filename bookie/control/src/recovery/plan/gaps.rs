@@ -1,0 +1,176 @@
+//! Decides which logs may have confirmed records after the end that the recovery has found. Such a log gets a gap, so
+//! that no position is used twice.
+
+use std::collections::BTreeSet;
+
+use inkfast::placement::Rule;
+use inkfast_catalog::settings::StoredOptions;
+use inkfast_catalog::{CatalogError, Key};
+use inkfast_protocol::log::{LogMetadata, RestoreCause};
+use inkfast_protocol::{LedgerId, LedgerMetadata};
+use prost::Message;
+
+use super::Plan;
+use crate::recovery::doubt::Doubt;
+use crate::recovery::undo::Undo;
+
+/// The findings that can make the end of a log uncertain.
+pub(super) struct GapCauses {
+    /// The bookies that may have entries which they have not reported.
+    pub(super) doubt: Doubt,
+    /// The names of the logs that have a segment in another history.
+    pub(super) forked_logs: BTreeSet<String>,
+    /// The ids of the logs of which an undo may not have found all records.
+    pub(super) inexactly_undone_logs: BTreeSet<LedgerId>,
+    /// The highest id of the new ledgers without a label.
+    pub(super) highest_unlabelled: Option<LedgerId>,
+}
+
+impl Plan {
+    /// Returns the ledgers that may have had a writer until now: they are not closed, and no segment follows them.
+    fn open_ledgers(&self) -> impl Iterator<Item = &LedgerMetadata> {
+        let open = self.unclosed.keys().filter(|ledger| !self.ends.contains_key(ledger));
+        open.map(|ledger| &self.ledgers[ledger])
+    }
+
+    /// Finds the bookies that may have entries which they have not reported.
+    pub(super) fn find_doubt(&self) -> Doubt {
+        let mut in_open_ledger = BTreeSet::new();
+        for metadata in self.open_ledgers() {
+            let is_orphan = self.report.orphans.contains(&metadata.ledger);
+            for &bookie in &metadata.last_fragment().ensemble {
+                // An orphan is in no log, so a wrong end cannot make a log reuse positions. Its decommissioned bookies
+                // therefore raise no doubt.
+                if is_orphan && self.snapshot.is_decommissioned(bookie) {
+                    continue;
+                }
+                in_open_ledger.insert(bookie);
+            }
+        }
+
+        let in_any_ledger = self.ledgers.values().flat_map(LedgerMetadata::bookies).collect();
+        self.bookies.doubt(&self.snapshot, &in_any_ledger, &in_open_ledger)
+    }
+
+    /// Adds the unsure bookies to the report, and what depends on them.
+    pub(super) fn report_doubt(&mut self, doubt: &Doubt) {
+        for (&id, bookie) in &doubt.bookies {
+            if bookie.was_registered || bookie.has_ledgers {
+                self.report.unsure_bookies.insert(id, self.snapshot.address_of(id));
+            }
+        }
+        self.report.unsure_count = self.report.unsure_bookies.len() + doubt.unknown;
+
+        if self.bookies.can_close {
+            self.report.uncertain_ledgers = self.uncertain_ledgers(doubt);
+        } else {
+            // The bookies list no entries for us, so we cannot tell what depends on a bookie that is down.
+            let is_known_bookie_down =
+                doubt.bookies.keys().any(|id| !self.bookies.standing(*id).is_sure());
+            self.report.needs_all_bookies = is_known_bookie_down || doubt.unknown > 0;
+        }
+    }
+
+    /// Returns the open ledgers whose last confirmed entries may be only on unsure bookies.
+    fn uncertain_ledgers(&self, doubt: &Doubt) -> BTreeSet<LedgerId> {
+        let mut uncertain = BTreeSet::new();
+        for metadata in self.open_ledgers() {
+            if doubt.may_hide(Rule::of(metadata), &metadata.last_fragment().ensemble) {
+                uncertain.insert(metadata.ledger);
+            }
+        }
+        uncertain
+    }
+
+    /// Returns the ids of the logs of which the undo may not have found all records. The undo of a log is exact only if
+    /// a mirror knows the log, and the bookies, their disks and their replicas are as before the restore.
+    pub(super) fn inexactly_undone_logs(&self, undo: &Undo<'_>) -> BTreeSet<LedgerId> {
+        let has_replica_moved = self.relocations.iter().any(|relocation| relocation.has_moved);
+        let is_cluster_unchanged =
+            undo.has_same_bookies && undo.emptied.is_empty() && !has_replica_moved;
+
+        let mut inexact = BTreeSet::new();
+        for (&id, log) in &undo.logs {
+            let is_exact = log.is_mirrored && is_cluster_unchanged;
+            if !is_exact {
+                inexact.insert(id);
+            }
+        }
+        inexact
+    }
+
+    /// Stores a log in the snapshot. If its last records may be missing, it is marked as `restored`, which makes its
+    /// next writer leave a gap.
+    pub(super) fn put_log(
+        &mut self,
+        name: String,
+        mut log: LogMetadata,
+        causes: &GapCauses,
+    ) -> Result<(), CatalogError> {
+        // The operator can avoid this loss by starting more bookies, so the report names the log.
+        let depends_on_unsure_bookies = self.may_continue_on_unsure_bookies(&log, &causes.doubt);
+        if depends_on_unsure_bookies && self.bookies.can_close && !log.deleting {
+            self.report.uncertain_logs.push(name.clone());
+        }
+
+        let is_end_uncertain =
+            depends_on_unsure_bookies || self.may_continue_elsewhere(&name, &log, causes);
+        log.restored = match log.restored {
+            None if is_end_uncertain => Some(RestoreCause::UncertainEnd),
+            None => None,
+            // No later recovery undoes more, so the gap of an earlier restore becomes permanent.
+            Some(RestoreCause::BackupAlone) => Some(RestoreCause::UncertainEnd),
+            Some(earlier_cause) => Some(earlier_cause),
+        };
+
+        let lacks_last_segment = !self.ledgers.contains_key(&log.last().ledger);
+        let has_gap = log.restored.is_some() || lacks_last_segment;
+        if has_gap && !log.deleting {
+            self.report.gaps.insert(name.clone());
+        }
+
+        self.snapshot.keys.insert(Key::Log(name).into(), log.encode()?.into());
+        Ok(())
+    }
+
+    /// Returns whether a log may have later records that only unsure bookies store.
+    fn may_continue_on_unsure_bookies(&self, log: &LogMetadata, doubt: &Doubt) -> bool {
+        if log.sealed {
+            return false;
+        }
+        let last_ledger = log.last().ledger;
+        if self.report.uncertain_ledgers.contains(&last_ledger) {
+            return true;
+        }
+
+        // Even after a closed segment, there may be another one that only the unsure bookies know. We assume that its
+        // writer has used either the rule of the last segment, or that of the log's stored options.
+        let may_hide_segment = |rule: Rule| doubt.may_hide(rule, &[]);
+        let last_rule = self.ledgers.get(&last_ledger).map(Rule::of);
+        let stored_rule = self.stored_rule(log);
+        last_rule.is_some_and(may_hide_segment) || stored_rule.is_some_and(may_hide_segment)
+    }
+
+    /// Returns the quorums and the placement in a log's stored options, if it has valid ones.
+    fn stored_rule(&self, log: &LogMetadata) -> Option<Rule> {
+        let value = self.snapshot.get(&Key::Options(log.id))?;
+        let options = StoredOptions::decode(&value[..]).ok()?;
+        Rule::of_stored(&options)
+    }
+
+    /// Returns whether a log may have later records for another reason than unsure bookies.
+    fn may_continue_elsewhere(&self, name: &str, log: &LogMetadata, causes: &GapCauses) -> bool {
+        if log.sealed {
+            return false;
+        }
+
+        let is_writer_unfenced = !self.bookies.can_close;
+        let is_forked = causes.forked_logs.contains(name);
+        let is_undone_inexactly = causes.inexactly_undone_logs.contains(&log.id);
+        // A ledger without a label may be the next segment of any log whose last segment is older.
+        let may_have_unlabelled_segment =
+            causes.highest_unlabelled.is_some_and(|unlabelled| unlabelled > log.last().ledger);
+
+        is_writer_unfenced || is_forked || is_undone_inexactly || may_have_unlabelled_segment
+    }
+}

@@ -1,0 +1,334 @@
+//! Decides which ledgers a plan has: those of the snapshot that still exist, and those that only the bookies know.
+
+use std::collections::BTreeSet;
+
+use inkfast_catalog::{Key, Kind};
+use inkfast_protocol::log::Link;
+use inkfast_protocol::messages::Holding;
+use inkfast_protocol::rebuild::{follow_moves, label, rebuild, roll_forward};
+use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
+
+use super::{LOST_AND_FOUND, Links, Plan, read_ledger};
+use crate::recovery::facts::Holdings;
+use crate::recovery::fate::{self, Evidence, Fate};
+use crate::recovery::standing::{Followed, Standing};
+use crate::recovery::undo::Undo;
+
+/// What the ledgers that only the bookies know mean for the logs.
+#[derive(Default)]
+pub(super) struct NewLedgers {
+    pub(super) links: Links,
+    /// The highest id of the ledgers without a label.
+    pub(super) highest_unlabelled: Option<LedgerId>,
+}
+
+/// What a ledger is, according to the label that its writer has sent to the bookies.
+enum Purpose {
+    /// The ledger is a segment of the log with this name.
+    Segment { name: String, link: Link },
+    /// The ledger belongs to no log.
+    Plain,
+    /// The ledger has no label. A writer of an earlier release may have appended it to any log.
+    Unlabelled,
+}
+
+impl Plan {
+    /// Drops the replicas that have the id of one of our ledgers, but were written in another history.
+    ///
+    /// Returns the names of the *forked* logs: they have a segment in another history, where their next positions may
+    /// already have been confirmed.
+    pub(super) fn forget_other_histories(&mut self) -> BTreeSet<String> {
+        assert!(self.ledgers.is_empty(), "the ledgers must still be in the snapshot");
+
+        let mut forked_logs = BTreeSet::new();
+        let ledgers: Vec<LedgerId> = self.stored.keys().copied().collect();
+        for ledger in ledgers {
+            if let Some(our_writer) = self.writer_in_our_history(ledger) {
+                // Both histories may have issued this id, but to different writers.
+                let dropped = self.drop_replicas_of_other_writers(ledger, &our_writer);
+                forked_logs.extend(log_names(ledger, &dropped));
+            } else if self.have_all_holders_followed(ledger, Followed::Other)
+                && !self.has(Key::Deleted(ledger))
+            {
+                // Only the other history has this ledger. Its replicas stay, and later go to lost+found.
+                forked_logs.extend(log_names(ledger, self.holdings(ledger)));
+            }
+        }
+        forked_logs
+    }
+
+    /// Returns the id of the writer that a ledger has in the recovered history, if anyone knows it.
+    fn writer_in_our_history(&self, ledger: LedgerId) -> Option<Vec<u8>> {
+        if let Some(metadata) = read_ledger(&self.snapshot, ledger) {
+            return Some(metadata.writer.0.as_bytes().to_vec());
+        }
+
+        // The snapshot may be too old to know the ledger. Then the bookies of our history tell us its writer.
+        for (&bookie, holding) in self.holdings(ledger) {
+            let is_foreign = self.bookies.has_followed(bookie, Followed::Other);
+            if !is_foreign && holding.writer.is_some() {
+                return holding.writer.clone();
+            }
+        }
+        None
+    }
+
+    /// Removes and returns the replicas of a ledger that name another writer. Replicas that name no writer stay.
+    fn drop_replicas_of_other_writers(&mut self, ledger: LedgerId, our_writer: &[u8]) -> Holdings {
+        let holdings = self.stored.get_mut(&ledger).expect("the ledger was listed");
+        let has_other_writer =
+            |holding: &Holding| holding.writer.as_ref().is_some_and(|writer| writer != our_writer);
+        holdings.extract_if(.., |_, holding| has_other_writer(holding)).collect()
+    }
+
+    /// Moves the snapshot's ledgers from its keys to `self.ledgers`. A ledger that this release cannot read or modify
+    /// stays among the keys, unchanged.
+    pub(super) fn take_known_ledgers(&mut self) {
+        let mut modifiable = Vec::new();
+        for (_, value) in self.snapshot.of_kind(Kind::Ledger) {
+            if let Ok(metadata) = LedgerMetadata::decode(value)
+                && metadata.encode().is_ok()
+            {
+                modifiable.push(metadata);
+            }
+        }
+
+        for metadata in modifiable {
+            self.snapshot.keys.remove(&Key::Ledger(metadata.ledger).to_string());
+            self.add_known_ledger(metadata);
+        }
+    }
+
+    /// Adds a ledger of the snapshot, and applies what has happened to it since: new fragments, moves or a deletion.
+    fn add_known_ledger(&mut self, mut metadata: LedgerMetadata) {
+        let ledger = metadata.ledger;
+        let known_from = metadata.last_fragment().first;
+
+        let holdings = self.holdings(ledger);
+        roll_forward(&mut metadata, holdings);
+        // With a mirror, the relocations find the moves later.
+        if !self.bookies.has_mirror {
+            follow_moves(&mut metadata, holdings);
+        }
+
+        let fate = fate::decide(Evidence {
+            is_mirror: self.bookies.has_mirror,
+            has_tombstone: self.has_tombstone(ledger),
+            precedes_restore: self.precedes_restore(ledger),
+            may_have_replica: self.may_have_replica(&metadata),
+            has_vanished: self.has_vanished(&metadata),
+        });
+        self.add(metadata, known_from);
+        match fate {
+            Fate::Keep => {}
+            Fate::Delete => self.delete(ledger),
+            Fate::Forget => self.forget(ledger),
+        }
+    }
+
+    /// Adds the ledgers that only the bookies know, and returns what they mean for the logs.
+    pub(super) fn add_new_ledgers(&mut self, undo: &Undo<'_>) -> NewLedgers {
+        let ascending: Vec<LedgerId> =
+            self.stored.keys().copied().filter(|ledger| self.is_new(*ledger)).collect();
+        let has_snapshot = self.snapshot.revision > 0;
+
+        let mut found = NewLedgers::default();
+        for ledger in ascending {
+            let purpose = self.purpose(ledger);
+            if self.is_abandoned(ledger, &purpose, undo) {
+                self.add_as_orphan(ledger);
+                continue;
+            }
+
+            match purpose {
+                Purpose::Segment { name, link } => {
+                    found.links.entry(name).or_default().push(link);
+                    self.add_rebuilt(ledger);
+                }
+                Purpose::Plain => self.add_rebuilt(ledger),
+                Purpose::Unlabelled => {
+                    found.highest_unlabelled = Some(ledger);
+                    // The ledger may be a segment of a log that the snapshot's ACLs protect. In the default namespace,
+                    // the wrong clients could read it.
+                    if has_snapshot {
+                        self.add_as_orphan(ledger);
+                    } else {
+                        self.add_rebuilt(ledger);
+                    }
+                }
+            }
+        }
+        found
+    }
+
+    /// Returns whether the bookies have entries of a ledger that the snapshot lacks, and that was not deleted.
+    fn is_new(&self, ledger: LedgerId) -> bool {
+        let is_known = self.ledgers.contains_key(&ledger) || self.has(Key::Ledger(ledger));
+        let has_entries = self.holdings(ledger).values().any(|holding| holding.last.is_some());
+        has_entries && !is_known && !self.is_deleted(ledger)
+    }
+
+    fn purpose(&self, ledger: LedgerId) -> Purpose {
+        let Some(label) = label(self.holdings(ledger)) else { return Purpose::Unlabelled };
+        match label.link(ledger) {
+            Some((name, link)) => Purpose::Segment { name: name.to_owned(), link },
+            None => Purpose::Plain,
+        }
+    }
+
+    /// Returns whether a ledger that only the bookies know must go to lost+found, whatever its label says.
+    fn is_abandoned(&self, ledger: LedgerId, purpose: &Purpose, undo: &Undo<'_>) -> bool {
+        if self.stays_left_out(ledger, purpose, undo) {
+            return true;
+        }
+
+        // The ledger belongs to another history.
+        if self.have_all_holders_followed(ledger, Followed::Other) {
+            return true;
+        }
+
+        // The ledger was created after the restore, and only bookies that were decommissioned since then have it. They
+        // may have missed its deletion.
+        !self.precedes_restore(ledger) && self.have_all_holders_followed(ledger, Followed::Partly)
+    }
+
+    /// Returns whether an earlier restore has left out a ledger that only the bookies know, and the undo does not bring
+    /// it back. Its log may have continued without it.
+    fn stays_left_out(&self, ledger: LedgerId, purpose: &Purpose, undo: &Undo<'_>) -> bool {
+        if let Purpose::Segment { link, .. } = purpose
+            && let Some(undone_log) = undo.logs.get(&link.log)
+        {
+            return undone_log.abandoned_below.is_some_and(|limit| ledger < limit);
+        }
+        self.precedes_restore(ledger)
+    }
+
+    /// Adds a new ledger as its replicas describe it.
+    fn add_rebuilt(&mut self, ledger: LedgerId) {
+        if let Some(metadata) = self.rebuild_or_report(ledger) {
+            self.add(metadata, EntryId::FIRST);
+        }
+    }
+
+    /// Adds a new ledger to lost+found, outside any log.
+    fn add_as_orphan(&mut self, ledger: LedgerId) {
+        if let Some(mut metadata) = self.rebuild_or_report(ledger) {
+            metadata.log = None;
+            metadata.namespace = LOST_AND_FOUND.to_owned();
+            self.report.orphans.push(ledger);
+            self.add(metadata, EntryId::FIRST);
+        }
+    }
+
+    /// Rebuilds the metadata of a new ledger from its replicas. If that fails, reports the ledger as unknown.
+    fn rebuild_or_report(&mut self, ledger: LedgerId) -> Option<LedgerMetadata> {
+        assert!(!self.ledgers.contains_key(&ledger), "ledger {ledger} already has metadata");
+        let rebuilt = rebuild(ledger, self.holdings(ledger));
+        if rebuilt.is_none() {
+            self.report.unknown_ledgers.push(ledger);
+        }
+        rebuilt
+    }
+
+    /// Adds a ledger to the plan. If it is not closed, it is put in recovery, so that its writer cannot continue.
+    /// `known_from` is the first entry of the last fragment that the snapshot has.
+    fn add(&mut self, mut metadata: LedgerMetadata, known_from: EntryId) {
+        let is_closed = metadata.entry_count().is_some();
+        if !is_closed {
+            metadata.state = LedgerState::InRecovery;
+            self.unclosed.insert(metadata.ledger, known_from);
+        }
+        self.ledgers.insert(metadata.ledger, metadata);
+    }
+
+    /// Removes a ledger from the plan, and records its deletion, so that the bookies delete what they still have of it.
+    pub(super) fn delete(&mut self, ledger: LedgerId) {
+        let Some(metadata) = self.remove(ledger) else { return };
+        let Ok(encoded) = metadata.encode() else {
+            // The record of a deletion consists of the metadata. Without it, we can only forget the ledger.
+            self.report.vanished_ledgers.insert(ledger);
+            return;
+        };
+        self.snapshot.keys.insert(Key::Deleted(ledger).into(), encoded);
+        self.report.deleted_ledgers.push(ledger);
+    }
+
+    /// Removes a ledger from the plan, without making any bookie delete it.
+    fn forget(&mut self, ledger: LedgerId) {
+        self.remove(ledger).expect("the ledger is in the plan");
+        self.report.vanished_ledgers.insert(ledger);
+    }
+
+    /// Removes a ledger and the keys that refer to it. Returns its metadata, or `None` if the plan lacks the ledger.
+    fn remove(&mut self, ledger: LedgerId) -> Option<LedgerMetadata> {
+        let metadata = self.ledgers.remove(&ledger)?;
+        self.unclosed.remove(&ledger);
+        if let Some(request) = metadata.request {
+            self.snapshot.keys.remove(&Key::Request(request).to_string());
+        }
+        self.snapshot.keys.remove(&Key::namespace_of(&metadata).to_string());
+        Some(metadata)
+    }
+
+    /// Returns whether the snapshot or a bookie records the deletion of a ledger. A bookie's tombstone does not count
+    /// if the plan has decided to keep the ledger.
+    pub(super) fn is_deleted(&self, ledger: LedgerId) -> bool {
+        if self.has(Key::Deleted(ledger)) {
+            return true;
+        }
+        let is_kept = self.ledgers.contains_key(&ledger);
+        self.has_tombstone(ledger) && !is_kept
+    }
+
+    fn has_tombstone(&self, ledger: LedgerId) -> bool {
+        self.holdings(ledger).values().any(|holding| holding.deleted)
+    }
+
+    /// Returns whether there was an earlier restore, and the ledger is older.
+    fn precedes_restore(&self, ledger: LedgerId) -> bool {
+        self.first_since_restore.is_some_and(|first| ledger < first)
+    }
+
+    /// Returns whether every bookie that has listed a ledger has followed `history`.
+    fn have_all_holders_followed(&self, ledger: LedgerId, history: Followed) -> bool {
+        self.holdings(ledger).keys().all(|bookie| self.bookies.has_followed(*bookie, history))
+    }
+
+    /// Returns whether a ledger was closed with entries, and yet it is certain that no bookie has anything of it.
+    fn has_vanished(&self, metadata: &LedgerMetadata) -> bool {
+        let had_entries = metadata.entry_count().is_some_and(|count| count > 0);
+        had_entries
+            && self.holdings(metadata.ledger).is_empty()
+            && self.bookies.standings.values().all(Standing::is_sure)
+    }
+
+    /// Returns whether a bookie has entries of a ledger, or may have some that it has not reported.
+    fn may_have_replica(&self, metadata: &LedgerMetadata) -> bool {
+        let holdings = self.holdings(metadata.ledger);
+        let has_reported_entries =
+            holdings.values().any(|holding| !holding.deleted && holding.last.is_some());
+        if has_reported_entries {
+            return true;
+        }
+
+        metadata.bookies().into_iter().any(|bookie| {
+            let is_unsure = !self.bookies.standing(bookie).is_sure();
+            let has_tombstone = holdings.get(&bookie).is_some_and(|holding| holding.deleted);
+            is_unsure && !has_tombstone
+        })
+    }
+}
+
+/// Returns the names of the logs that these replicas of a ledger belong to, according to their labels.
+fn log_names(ledger: LedgerId, replicas: &Holdings) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for replica in replicas.values() {
+        if let Some(fragment) = &replica.fragment
+            && let Some(label) = &fragment.label
+            && let Some((name, _)) = label.link(ledger)
+        {
+            names.insert(name.to_owned());
+        }
+    }
+    names
+}

@@ -1,0 +1,104 @@
+//! Adds the segments that only the bookies know to their logs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use inkfast_catalog::{CatalogError, Key, Kind};
+use inkfast_protocol::log::{Link, LogMetadata, Relinked, relink};
+
+use super::{LOST_AND_FOUND, Links, Plan};
+use crate::recovery::undo::Undo;
+
+/// Logs by their names.
+type Logs = BTreeMap<String, LogMetadata>;
+
+impl Plan {
+    /// Returns all logs with all their segments: the logs of the snapshot, and those that only `links` name.
+    pub(super) fn relink_logs(
+        &mut self,
+        mut links: Links,
+        undo: &Undo<'_>,
+    ) -> Result<Logs, CatalogError> {
+        let mut known_logs = Logs::new();
+        for (key, value) in self.snapshot.of_kind(Kind::Log) {
+            if let Key::Log(name) = key {
+                known_logs.insert(name, LogMetadata::decode(value)?);
+            }
+        }
+        let names: BTreeSet<String> = known_logs.keys().chain(links.keys()).cloned().collect();
+
+        let mut logs = Logs::new();
+        for name in names {
+            let known = known_logs.remove(&name);
+            let new_links = links.remove(&name).unwrap_or_default();
+            if let Some(log) = self.relink_log(&name, known.clone(), new_links) {
+                self.report_change(&name, known.as_ref(), &log, undo);
+                logs.insert(name, log);
+            }
+        }
+        Ok(logs)
+    }
+
+    /// Returns a log with its new segments, and records what these prove about the ledgers before them. `known` is the
+    /// snapshot's log of this name, if it has one.
+    fn relink_log(
+        &mut self,
+        name: &str,
+        known: Option<LogMetadata>,
+        new_links: Vec<Link>,
+    ) -> Option<LogMetadata> {
+        let is_gone =
+            |ledger| self.is_deleted(ledger) || self.report.vanished_ledgers.contains(&ledger);
+        let Relinked { log, ends, replaced, lacks_segment } =
+            relink((known, self.snapshot.revision), new_links, is_gone)?;
+
+        if lacks_segment {
+            self.report.gaps.insert(name.to_owned());
+        }
+        // A replaced segment was closed without a record, so it has no confirmed entry.
+        for ledger in replaced {
+            self.delete(ledger);
+        }
+        self.ends.extend(ends);
+        Some(log)
+    }
+
+    /// Reports a log as new or as rolled forward, if it is. `known` is the snapshot's log of this name, if it has one.
+    fn report_change(
+        &mut self,
+        name: &str,
+        known: Option<&LogMetadata>,
+        log: &LogMetadata,
+        undo: &Undo<'_>,
+    ) {
+        match known {
+            Some(known) if known.id == log.id => {
+                let has_new_segment = known.last().ledger != log.last().ledger;
+                let was_brought_back =
+                    undo.logs.get(&log.id).is_some_and(|undone| undone.is_mirrored);
+                if has_new_segment || was_brought_back {
+                    self.report.rolled_forward.push(name.to_owned());
+                }
+            }
+            // The log was created after the snapshot, possibly with the name of a deleted log.
+            Some(_) | None => self.report.new_logs.push(name.to_owned()),
+        }
+    }
+
+    /// Turns the segments that are in no log into plain ledgers in lost+found, which an operator can read and delete.
+    pub(super) fn keep_orphans(&mut self, logs: &Logs) {
+        let mut in_a_log = BTreeSet::new();
+        for log in logs.values() {
+            in_a_log.extend(log.segments.iter().map(|segment| segment.ledger));
+        }
+
+        for metadata in self.ledgers.values_mut() {
+            let is_segment = metadata.log.is_some();
+            if is_segment && !in_a_log.contains(&metadata.ledger) {
+                self.snapshot.keys.remove(&Key::namespace_of(metadata).to_string());
+                metadata.log = None;
+                metadata.namespace = LOST_AND_FOUND.to_owned();
+                self.report.orphans.push(metadata.ledger);
+            }
+        }
+    }
+}
