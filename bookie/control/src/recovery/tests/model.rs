@@ -336,6 +336,8 @@ impl Bookie {
     pub(super) fn replace_disk(&mut self) {
         (self.journal, self.replicas, self.mirror, self.set_aside) =
             (Uuid::max(), BTreeMap::new(), None, Vec::new());
+        // A bookie records its refusal in a file on its disk.
+        self.has_refused_rollback = false;
     }
 
     pub(super) fn has(&self, record: &Record) -> bool {
