@@ -8,6 +8,7 @@ use inkfast_protocol::{EntryId, LedgerMetadata};
 use super::driver::Outcome;
 use super::model::{Bookie, Record, ledger, log, new_metastore};
 use super::story::{Case, Fate, Past, Source, Story};
+use crate::recovery::{LOST_AND_FOUND, Report};
 
 /// How a recovery has ended without a violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,7 +18,8 @@ pub(super) enum Verdict {
     GapAfterRefusal,
     /// No bookie responds, so there is no plan.
     Refused,
-    /// The guarantee needs a bookie that was running at the loss, with its disks.
+    /// No bookie that was running at the loss has responded with its disks, and the recovery has missed something that
+    /// only such a bookie could tell.
     NoSurvivor,
     /// A log that no mirror has, and only missing bookies store, is created again.
     UnknownLog,
@@ -41,6 +43,7 @@ pub(super) fn judge(case: &Case, story: &Story, source: Source) -> Result<Verdic
     let Outcome { prepared, respondents, fenced_below } =
         if is_refused { recover(true).ok_or("the loss cannot be accepted")? } else { first };
     require(fenced_below == Some(prepared.first_number), "a writer can confirm further records")?;
+    let report = prepared.plan.report();
     let catalog = new_metastore(prepared.first_number, |rows| prepared.plan.write(rows));
     let responding = Vec::from_iter(
         story.cluster.bookies.iter().zip(&case.fates).filter(|it| respondents.contains(&it.0.id)),
@@ -68,18 +71,20 @@ pub(super) fn judge(case: &Case, story: &Story, source: Source) -> Result<Verdic
             || source == Source::AllAddresses
                 && !case.past.is_rolled_back()
                 && !case.fates.contains(&Fate::IdleInTheBackup));
+    let ran_at_last_loss = story.losses.last().unwrap();
+    let has_last_catalog = source == Source::Member || !ran_at_last_loss.is_disjoint(&respondents);
     let judged = Judged {
         case,
         story,
         catalog: &catalog,
+        report,
+        has_last_catalog,
         responding: responding.iter().map(|it| it.0).collect(),
         is_refused,
         has_survivor,
+        may_overlook_records: !has_survivor && (is_refused || !is_warned),
     };
-    match judged.check() {
-        Err(_) if !has_survivor && (is_refused || !is_warned) => Ok(Verdict::NoSurvivor),
-        verdict => verdict,
-    }
+    judged.check()
 }
 
 fn require(condition: bool, why: &str) -> Result<(), String> {
@@ -91,13 +96,53 @@ struct Judged<'a> {
     story: &'a Story,
     /// The catalog of the new metastore.
     catalog: &'a Snapshot,
+    report: Report,
+    /// Whether a source or a responding bookie has the catalog from the last loss of the metastore.
+    has_last_catalog: bool,
     responding: Vec<&'a Bookie>,
     /// Whether the operator had to accept a loss.
     is_refused: bool,
     has_survivor: bool,
+    /// Whether the manual's exception for a recovery without a survivor applies. It covers only what the responding
+    /// bookies cannot know: newer logs, positions and deletions, and which of two histories is the original.
+    may_overlook_records: bool,
 }
 
 impl Judged<'_> {
+    /// Excuses a violation that the manual excepts for a recovery without a survivor, and fails in any other recovery.
+    fn excuse_without_survivor(&self, violation: &str) -> Result<Verdict, String> {
+        require(self.may_overlook_records, violation)?;
+        Ok(Verdict::NoSurvivor)
+    }
+
+    /// Returns whether the new catalog makes a bookie delete a record.
+    fn deletes(&self, record: &Record) -> bool {
+        self.catalog.get(&Key::Deleted(record.ledger)).is_some()
+            && self.story.cluster.bookies.iter().any(|bookie| bookie.has(record))
+    }
+
+    /// Returns whether a responding bookie stores a record.
+    fn is_reported(&self, record: &Record) -> bool {
+        self.responding.iter().any(|bookie| bookie.has(record))
+    }
+
+    /// Returns whether the operator has given up a reported record with its history. The recovery must have refused to
+    /// choose between two histories, and have named the record's bookies. It must also keep the ledger in lost+found,
+    /// unless the chosen history has issued the same id.
+    fn is_in_rejected_history(&self, record: &Record) -> bool {
+        if !self.is_refused || !self.report.is_contested || !self.is_reported(record) {
+            return false;
+        }
+        let Some(metadata) = ledger(self.catalog, record.ledger) else { return false };
+
+        let is_kept = metadata.namespace == LOST_AND_FOUND;
+        let is_id_taken = metadata.writer != record.writer;
+        let mut holders = self.responding.iter().filter(|bookie| bookie.has(record));
+        let are_holders_named =
+            holders.all(|bookie| self.report.foreign_bookies.contains(&bookie.address()));
+        are_holders_named && (is_kept || is_id_taken)
+    }
+
     fn check(&self) -> Result<Verdict, String> {
         let (cluster, mut verdict) = (&self.story.cluster, Verdict::Exact);
         for (index, record) in cluster.records.iter().enumerate() {
@@ -156,6 +201,10 @@ impl Judged<'_> {
             // The other history has deleted this log, and no bookie can tell which history is the original.
             return Ok(Verdict::NoSurvivor);
         }
+        require(!self.deletes(record), "a record is deleted")?;
+        if self.is_in_rejected_history(record) {
+            return self.excuse_without_survivor("a log of the original history is forgotten");
+        }
         let is_kept = |it: &Bookie| it.has(record) && !self.catalog.is_decommissioned(it.id);
         // Without a mirror that is newer than the backup, nothing shows that a bookie was emptied or given up since.
         let has_dropped_replicas = |it: &Fate| *it == Fate::Emptied || it.is_decommissioned();
@@ -164,11 +213,11 @@ impl Judged<'_> {
                 && self.case.fates.iter().any(has_dropped_replicas)
             || log(self.catalog, "orders").is_none()
             || !self.story.cluster.bookies.iter().any(is_kept);
-        require(
-            is_excused && !self.responding.iter().any(|it| it.has(record)),
-            "a log is forgotten",
-        )
-        .map(|()| Verdict::UnknownLog)
+        require(!self.is_reported(record), "a log that was found is forgotten")?;
+        if is_excused {
+            return Ok(Verdict::UnknownLog);
+        }
+        self.excuse_without_survivor("a log is forgotten")
     }
 
     /// A log that was deleted since a recovery returns only if the backup had none of its segments.
@@ -183,8 +232,14 @@ impl Judged<'_> {
             .iter()
             .any(|it| it.replicas.get(&record.ledger).is_some_and(|it| it.deleted));
         let is_known = record.log == "brief" || has_tombstone;
-        require(found.is_none() || !was_deleted || !is_known, "a deleted log is back")
-            .map(|()| Verdict::Exact)
+        let is_back = found.is_some() && was_deleted && is_known;
+        if !is_back {
+            return Ok(Verdict::Exact);
+        }
+        // The manual says that deleted logs may be back after an undo. We accept that only if all catalogs are older
+        // than the deletion.
+        require(!self.has_last_catalog, "a log is back although its deletion is known")?;
+        self.excuse_without_survivor("a deleted log is back")
     }
 
     fn check_foreign(&self, record: &Record, log: &LogMetadata) -> Result<Verdict, String> {
@@ -192,16 +247,18 @@ impl Judged<'_> {
         let end =
             log.last().first + last.as_ref().and_then(LedgerMetadata::entry_count).unwrap_or(0);
         let is_next = record.position >= end && !log.has_uncertain_end(last.as_ref());
-        require(!is_next, "a position of another history is used again").map(|()| Verdict::Exact)
+        if is_next {
+            return self.excuse_without_survivor("a position of another history is used again");
+        }
+        Ok(Verdict::Exact)
     }
 
     fn check_record(&self, record: &Record, log: &LogMetadata) -> Result<Verdict, String> {
         let holders = Vec::from_iter(self.story.cluster.bookies.iter().filter(|it| it.has(record)));
-        let is_deleted = self.catalog.keys.contains_key(&Key::Deleted(record.ledger).to_string());
         // The log "taken" was taken over after the restore, so it has continued without its records from after the
         // backup.
         let is_left_out = self.case.past.is_restored() && record.log == "taken";
-        require(holders.is_empty() || !is_deleted, "a record is deleted")?;
+        require(!self.deletes(record), "a record is deleted")?;
         let index = log.segment_of(record.position);
         let metadata = index.and_then(|it| ledger(self.catalog, log.segments[it].ledger));
         let (Some(index), count) =
@@ -212,21 +269,30 @@ impl Judged<'_> {
         };
         let entry = record.position - log.segments[index].first;
         let Some(metadata) = metadata.as_ref().filter(|_| entry < count) else {
+            let verdict = self.check_absent(record, is_left_out)?;
             let is_last = index + 1 == log.segments.len();
-            require(
-                !is_last || log.has_uncertain_end(metadata.as_ref()),
-                "a position is used again",
-            )?;
-            return self.check_absent(record, is_left_out);
+            if is_last && !log.has_uncertain_end(metadata.as_ref()) {
+                require(!self.is_in_rejected_history(record), "a forked log has no gap")?;
+                return self.excuse_without_survivor("a position is used again");
+            }
+            return Ok(verdict);
         };
-        require(
-            (metadata.writer, entry) == (record.writer, record.entry),
-            "a position has another record",
-        )?;
+        if (metadata.writer, entry) != (record.writer, record.entry) {
+            // Without a survivor, the recovery may see only the rolled-back history, which has already confirmed this
+            // position a second time. The position must then have exactly that second record.
+            let foreign_records = &self.story.cluster.records[self.story.foreign.clone()];
+            let was_confirmed_twice = foreign_records.iter().any(|other| {
+                (other.log, other.position) == (record.log, record.position)
+                    && (other.writer, other.entry) == (metadata.writer, entry)
+            });
+            require(was_confirmed_twice, "a position has another record")?;
+            self.check_absent(record, is_left_out)?;
+            return self.excuse_without_survivor("a position has the record of another history");
+        }
         let ensemble = &metadata.fragment_of(EntryId::new(entry)).ensemble;
         let is_named =
             |it: &&Bookie| ensemble.contains(&it.id) && !self.catalog.is_decommissioned(it.id);
-        let is_findable = self.responding.iter().any(|it| it.has(record))
+        let is_findable = self.is_reported(record)
             || holders.iter().any(|it| ensemble.contains(&it.id))
                 && !is_left_out
                 && self.case.past == Past::Restored;
@@ -238,6 +304,9 @@ impl Judged<'_> {
     fn check_absent(&self, record: &Record, is_left_out: bool) -> Result<Verdict, String> {
         let is_found = self.responding.iter().filter(|it| it.has(record)).count()
             >= self.case.replication.ack_quorum();
+        if is_found && self.is_in_rejected_history(record) {
+            return self.excuse_without_survivor("a record of the original history is left out");
+        }
         require(!is_found || is_left_out, "a record that was found is left out")
             .map(|()| Verdict::Gap)
     }
