@@ -190,10 +190,13 @@ impl Drop for Lookup {
             host.completed += 1;
             host.is_in_flight = false;
             match outcome {
-                Ok(addresses) => { host.addresses = addresses; host.failure = None; }
+                Ok(addresses) => {
+                    host.addresses = addresses;
+                    host.failure = None;
+                }
                 Err(error) => {
                     let is_first_failure = host.failure.is_none();
-if is_first_failure && !host.addresses.is_empty() {
+                    if is_first_failure && !host.addresses.is_empty() {
                         let name = &self.name;
                         tracing::info!(%name, %error, "DNS lookup failed, using the last addresses");
                     }

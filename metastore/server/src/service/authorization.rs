@@ -93,7 +93,7 @@ impl Caller {
             // Any member may take a backup, because it already stores everything that a backup contains.
             Request::Backup if self.name.role == Role::Metastore => return Ok(None),
             Request::Backup => ("back up the metastore".to_owned(), None),
-            // Every role may send these. Access to keys and leases is checked when the request is handled.
+            // Every role may send these. Gets, changes and keep-alives are authorized when they are handled.
             Request::Get { .. }
             | Request::Scan { .. }
             | Request::KeepAlive(_)
