@@ -90,7 +90,7 @@ impl LogTask {
     /// Runs until the writer has failed or is dropped.
     pub(super) async fn run(mut self) {
         loop {
-            // A log with too many segments cannot roll. Its timer only serves to notice a trim.
+            // A log with too many segments does not roll by age. Its timer only serves to notice a trim.
             let age_limit = if self.known.value.segments.len() < ROLLED_SEGMENTS_MAX {
                 self.directives.current().limits.age.unwrap_or(AGE_MAX)
             } else {

@@ -28,7 +28,8 @@ struct Rewind {
 
 impl Change<'_> {
     /// Checks that the client may move, create or delete a cursor. Fails if it lacks the permission for the cursor's
-    /// log. If the log's name is unknown, returns whether the change is allowed nevertheless.
+    /// log: to read or delete it, or to delete it if another client owns the cursor. If the log's name is unknown,
+    /// returns whether the change is allowed nevertheless.
     pub(super) fn check_cursor(&self, key: &Key) -> Result<bool, Objection> {
         let Some(rules) = self.rules.as_ref().filter(|rules| rules.needs_grants()) else {
             return Ok(true);
