@@ -92,7 +92,7 @@ impl HistoryCheck {
         if has_begun_refusing {
             tracing::error!(?seen, found = ?history.point(), "{ROLLED_BACK}");
         }
-        // If the metastore lacks what this bookie has seen, this bookie has the original history.
+        // A bookie that has seen what the metastore lacks has the original history, unless it has followed a rollback.
         self.remember(seen, is_lacking).await;
         if is_lacking {
             self.0.catalog.report_rollback(seen).await?;

@@ -72,7 +72,7 @@ pub(super) struct AddSession {
 
 impl AddSession {
     /// Validates the request for a session. It is from a recovery if it does not name the ledger's creation. Otherwise
-    /// it is from the writer if it names one, or else it copies a replica.
+    /// it is from the writer if `open.writer` is set, and copies a replica if not.
     pub(super) fn new(open: &OpenSession) -> Result<Self, Refusal> {
         let ledger = open.parse()?;
         let source = match ledger.creation {
