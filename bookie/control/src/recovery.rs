@@ -4,13 +4,17 @@
 //! 2. `decide` does no I/O. It asks for more facts, refuses, or returns the [`Plan`].
 //! 3. `apply` completes the plan with the entries that each bookie stores. The caller writes it.
 //!
-//! The bookies fence all writers before the first listing, and from then on refuse the old members. Ledger ids,
-//! revisions and the *generation* continue above the highest that any responding bookie has seen, whatever the clock
-//! says. The generation rises with each recovery or restore, so that no process returns to the members from before it.
+//! The bookies fence all writers before the listing that the written plan uses, and from then on refuse the old
+//! members. An earlier listing without a fence may come first, to find out whether the recovery can proceed.
+//!
+//! Ledger ids, revisions and the *generation* continue above the highest that any responding bookie has seen, whatever
+//! the clock says. The generation rises with each recovery or restore, so that no process returns to the members from
+//! before it.
 //!
 //! # Terms
 //! - A *snapshot* is the catalog at one revision. It is either a backup or a bookie's *mirror*.
 //! - A *holding* is what one bookie stores of one ledger: entries, or a *tombstone* if it has deleted the ledger.
+//! - A *listing* is the holdings of all responding bookies, collected in one round of requests.
 //! - A *label* is the description of a ledger that its writer sends to the bookies. The label of a segment contains a
 //!   *link*, which names its log, its first position and the previous segment.
 //! - An *unsure* bookie may have acknowledged entries that it has not reported, for example because it is down.
@@ -109,8 +113,10 @@ pub fn prepare(endpoint: &Endpoint, request: Request) -> BoxFuture<'_, Result<Pr
     run(endpoint, request).boxed()
 }
 
+/// Gathers each fact that `decide` asks for until it returns a plan. Then completes and checks that plan.
 async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     let mut gatherer = Gatherer::default();
+    // The listing is kept apart from the other facts, because the plan that is made from it consumes it.
     let mut listing = None;
     let mut prepared = loop {
         match decide(&request, &gatherer.facts, listing.take())? {

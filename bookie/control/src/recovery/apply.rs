@@ -77,15 +77,15 @@ impl Inspector<'_> {
         memory: &Semaphore,
     ) -> Result<LedgerMetadata, Error> {
         let ledger = relocation.ledger();
-        let _reserved = memory.acquire_many(self.estimate_listed(ledger)).await;
+        let _reserved = memory.acquire_many(self.estimate_listed_entries(ledger)).await;
 
-        let stored = self.stored(ledger, EntryId::FIRST).await?;
+        let stored = self.list_entries(ledger, EntryId::FIRST).await?;
         Ok(relocation.relocate(&stored))
     }
 
     /// Estimates how many entries all bookies together list for a ledger, from the last entry of each. The result is
     /// at most [`LISTED_MAX`].
-    fn estimate_listed(self, ledger: LedgerId) -> u32 {
+    fn estimate_listed_entries(self, ledger: LedgerId) -> u32 {
         let mut total: u64 = 0;
         for holding in self.plan.holdings(ledger).values() {
             total = total.saturating_add(holding.last.unwrap_or(0));
@@ -95,12 +95,12 @@ impl Inspector<'_> {
 
     /// Lists the last entries of a ledger, and returns its metadata as closed.
     async fn close(self, ledger: LedgerId, closing: Closing) -> Result<LedgerMetadata, Error> {
-        let stored = self.stored(ledger, closing.from()).await?;
+        let stored = self.list_entries(ledger, closing.from()).await?;
         let (mut closed, unmeasured_entries) = closing.close(&stored);
 
         // The metadata also records lengths in bytes, which a list of entries does not tell.
         for entry in unmeasured_entries {
-            if let Some(length) = self.length(ledger, entry).await? {
+            if let Some(length) = self.bytes_up_to(ledger, entry).await? {
                 set_length(&mut closed, entry, length);
             }
         }
@@ -108,7 +108,7 @@ impl Inspector<'_> {
     }
 
     /// Returns the length of a ledger up to an entry, from the first bookie that can read the entry.
-    async fn length(self, ledger: LedgerId, entry: EntryId) -> Result<Option<u64>, Error> {
+    async fn bytes_up_to(self, ledger: LedgerId, entry: EntryId) -> Result<Option<u64>, Error> {
         for bookie in self.plan.holders(ledger, entry) {
             if let Some(length) = self.connections[&bookie].length(ledger, entry).await? {
                 return Ok(Some(length));
@@ -118,7 +118,7 @@ impl Inspector<'_> {
     }
 
     /// Lists the entries of a ledger that each bookie stores, starting at `from`.
-    async fn stored(self, ledger: LedgerId, from: EntryId) -> Result<Stored, Error> {
+    async fn list_entries(self, ledger: LedgerId, from: EntryId) -> Result<Stored, Error> {
         let mut stored = Stored::new();
         for bookie in self.plan.holders(ledger, from) {
             let entries = self.connections[&bookie].entries(ledger, from).await?;

@@ -56,6 +56,7 @@ impl Connection {
     pub(super) async fn survey(&self, below: Option<u64>) -> Result<Option<SurveyResult>, Error> {
         let request = Frame::message(kind::SURVEY, &Survey { fence_below: below });
         let response = self.remote.request(request, RESPONSE_TIMEOUT).await?;
+        // A bookie refuses the survey of anyone but an admin as a bad request.
         let is_denied =
             response.kind == kind::REFUSED && matches!(refusal(&response), Refusal::BadRequest(_));
         if is_denied {
@@ -112,7 +113,7 @@ impl Connection {
             for mut holding in ledgers {
                 let Some(ledger) = LedgerId::new(holding.ledger) else { continue };
                 if !needs_samples && self.is_original_replica(&holding) {
-                    // A new vector releases the memory of the sample, which `truncate` would keep.
+                    // Keep only the first entry of the sample. Unlike `truncate`, a new vector frees the memory.
                     holding.sample = holding.sample.iter().take(1).copied().collect();
                 }
                 holdings.push((ledger, holding));

@@ -54,6 +54,7 @@ pub(super) fn decide(
 
     // 3. Plan the new catalog. Its first number must also be above all ledger ids that the listing has revealed.
     let plan = make_plan(request, &sources, facts, listing)?;
+    // If the bookies have already fenced below a number, we continue from that one.
     let number_so_far = fenced_below.unwrap_or(proposed_number);
     let first_number = raise_above(number_so_far, plan.highest_ledger())?;
 
@@ -137,12 +138,13 @@ fn should_fence_at_once(
         return true;
     }
 
-    // An undo can be refused even without a failure, because it also misses decommissioned bookies.
+    // A failed bookie can lead to a refusal. So can any undo, because it may also need decommissioned bookies.
     let is_undo = !sources.set_aside.is_empty();
     if is_undo || !facts.failures.is_empty() {
         return false;
     }
 
+    // A bookie that may have lost entries can lead to a refusal too.
     participants.iter().all(|bookie| {
         let response = &facts.responses[bookie];
         response.survey.is_complete && !response.has_truncated_journal(sources.catalog)

@@ -31,7 +31,7 @@ pub(crate) struct Unsure {
     pub(crate) was_registered: bool,
     /// Whether any ledger names it.
     pub(crate) has_ledgers: bool,
-    /// Whether another bookie runs at its address.
+    /// Whether another bookie runs at its address, or it was decommissioned.
     pub(crate) is_replaced: bool,
 }
 

@@ -27,19 +27,18 @@ pub(crate) enum Fate {
 
 /// Returns the fate of a ledger that the snapshot lists.
 pub(crate) const fn decide(evidence: Evidence) -> Fate {
-    // A bookie mirrors a deletion before it writes the tombstone, so a mirror normally lists no ledger that has a
-    // tombstone. The exception is a deleted ledger that an earlier restore has brought back. Its tombstones are
-    // outdated, so we keep the replicas that may be left.
-    let may_have_been_brought_back = evidence.is_mirror && evidence.precedes_restore;
-    if may_have_been_brought_back && evidence.may_have_replica {
-        return Fate::Keep;
-    }
-
     if evidence.has_tombstone {
+        // A bookie mirrors a deletion before it writes the tombstone. So if a mirror still lists the ledger, an earlier
+        // restore may have brought it back. The tombstone is then outdated, and we keep the replicas that may be left.
+        let may_have_been_brought_back = evidence.is_mirror && evidence.precedes_restore;
+        if may_have_been_brought_back && evidence.may_have_replica {
+            return Fate::Keep;
+        }
         return Fate::Delete;
     }
 
-    // The ledger was probably deleted after the backup, and its tombstones were lost when disks were replaced.
+    // If a ledger of a backup has vanished, it was probably deleted after the backup, and its tombstones were lost when
+    // disks were replaced.
     let is_backup = !evidence.is_mirror;
     if is_backup && evidence.has_vanished {
         return Fate::Forget;

@@ -96,9 +96,11 @@ async fn connect_and_survey(
     target: Target,
 ) -> Result<(Connection, Response), Error> {
     let connection = Connection::open(endpoint, target).await?;
-    let survey = connection.survey(None).await?;
+    let fence_below = None;
+    let survey = connection.survey(fence_below).await?;
     let response = Response {
         peer: connection.peer.clone(),
+        // A bookie answers the survey only for an admin, and only an admin can close ledgers.
         can_close: survey.is_some(),
         survey: survey.unwrap_or_default(),
         mirrors: BTreeMap::new(),

@@ -77,12 +77,12 @@ impl Plan {
 
         // 1. Decide which ledgers exist.
         let forked_logs = plan.forget_other_histories();
-        plan.take_known_ledgers();
+        plan.move_ledgers_out_of_snapshot();
         let new_ledgers = plan.add_new_ledgers(undo);
 
         // 2. Add the new segments to their logs.
         let logs = plan.relink_logs(new_ledgers.links, undo)?;
-        plan.keep_orphans(&logs);
+        plan.move_orphans_to_lost_and_found(&logs);
         plan.report.logs = logs.len();
 
         // 3. Find the replicas that may have moved. Without a mirror, step 1 has already followed the moves.
@@ -120,15 +120,18 @@ impl Plan {
     /// later.
     pub(super) fn closings(&self) -> Vec<(LedgerId, Closing)> {
         let mut closings = Vec::new();
-        for (&ledger, &known_from) in &self.unclosed {
+        for (&ledger, &last_known_fragment_start) in &self.unclosed {
             let end = match self.ends.get(&ledger) {
                 // The next segment of its log tells where the ledger ends.
                 Some(end) => *end,
+                // Otherwise the stored entries must tell, and the bookies list them only for an admin.
                 None if self.bookies.can_close => End::Open,
                 None => continue,
             };
             let metadata = self.ledgers[&ledger].clone();
-            closings.push((ledger, Closing::new(metadata, known_from, end, self.holdings(ledger))));
+            let holdings = self.holdings(ledger);
+            let closing = Closing::new(metadata, last_known_fragment_start, end, holdings);
+            closings.push((ledger, closing));
         }
         closings
     }
@@ -139,7 +142,8 @@ impl Plan {
         self.stored.get(&ledger).unwrap_or(&NONE)
     }
 
-    /// Returns the bookies that can list the entries of a ledger, and store `entry` or a later entry.
+    /// Returns the bookies to ask for the entries of a ledger: those that store `entry` or a later entry. Returns none
+    /// if this process is not an admin, because the bookies then list no entries for us.
     pub(super) fn holders(&self, ledger: LedgerId, entry: EntryId) -> Vec<BookieId> {
         if !self.bookies.can_close {
             return Vec::new();

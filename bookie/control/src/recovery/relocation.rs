@@ -84,7 +84,8 @@ impl Relocation {
         self.metadata.ledger
     }
 
-    /// Returns the metadata with the ensembles that lead to the most replicas.
+    /// Returns the ledger's metadata with new ensembles. Each range of entries between two boundaries gets the ensemble
+    /// in which readers find the most of the `stored` replicas.
     pub(super) fn relocate(&self, stored: &Stored) -> LedgerMetadata {
         let boundaries = self.boundaries();
         let mut fragments: Vec<Fragment> = Vec::new();
@@ -94,13 +95,17 @@ impl Relocation {
                 Some(next) => next.first.min(self.end),
                 None => self.end,
             };
-            let known = self.metadata.fragment_of(first);
-            let choice =
-                Choice { relocation: self, known: &known.ensemble, range: first..end, stored };
+            let own_fragment = self.metadata.fragment_of(first);
+            let choice = Choice {
+                relocation: self,
+                known: &own_fragment.ensemble,
+                range: first..end,
+                stored,
+            };
             let ensemble = choice.best_ensemble();
 
             // Our own fragments all stay. The boundary of another version is needed only if the ensemble changes there.
-            let is_own_boundary = known.first == first;
+            let is_own_boundary = own_fragment.first == first;
             let changes_ensemble =
                 fragments.last().is_none_or(|previous| previous.ensemble != ensemble);
             if is_own_boundary || changes_ensemble {
@@ -131,6 +136,7 @@ impl Relocation {
                 }
             }
         }
+        // Our own fragments come last, so that they replace those of other versions with the same first entry.
         for fragment in &self.metadata.fragments {
             by_first_entry.insert(fragment.first, fragment);
         }
@@ -177,8 +183,8 @@ fn does_version_show_move(
     holdings: &Holdings,
 ) -> bool {
     for bookie in version.bookies().difference(&metadata.bookies()) {
-        // The target of a move stores the fragment's description from before the move, which still names the source. So
-        // a bookie that its own description does not name got the replica by a move.
+        // A bookie stores an ensemble with each replica. A move from b1 to b3 copies the old ensemble, which names b1
+        // and not b3. So a bookie that is missing from the ensemble that it stores has got the replica by a move.
         if let Some(holding) = holdings.get(bookie)
             && let Some(descriptor) = &holding.fragment
             && let Some((_, described)) = descriptor.parse()
@@ -222,6 +228,8 @@ impl Choice<'_> {
             let tie_breaker = i64::from(bookie == self.known[place]);
             self.score(bookie, place, &counts) * SCORE_WEIGHT + tie_breaker
         });
+
+        // The Kuhn-Munkres algorithm gives each row a different column, so that the sum of the weights is highest.
         let (_total_weight, column_by_place) = kuhn_munkres(&weights);
         column_by_place.into_iter().map(|column| candidates[column]).collect()
     }
@@ -257,8 +265,9 @@ impl Choice<'_> {
         if bookie == known_bookie {
             return listed_score.max(full_score - 1);
         }
-        if self.is_named_by_other_version(bookie, place) && !counts.holds_place(known_bookie, place)
-        {
+        let may_have_taken_place = self.is_named_by_other_version(bookie, place)
+            && !counts.holds_place(known_bookie, place);
+        if may_have_taken_place {
             return listed_score.max(full_score - 2);
         }
         listed_score
@@ -340,7 +349,7 @@ fn due_by_place(replication: Replication, range: &Range<EntryId>) -> Vec<i64> {
     let entry_count = range.end.get() - first;
     let round_length = replication.ensemble() as u64;
 
-    // The limit keeps the weights from overflowing.
+    // We count at most `u32::MAX` rounds, so that the weights in `highest_scoring_ensemble` cannot overflow.
     let full_rounds = u32::try_from(entry_count / round_length).unwrap_or(u32::MAX);
     let remaining_entries = entry_count % round_length;
 

@@ -38,7 +38,7 @@ pub struct Report {
     pub uncertain_ledgers: BTreeSet<LedgerId>,
     /// The logs whose last confirmed records may be only on these bookies.
     pub uncertain_logs: Vec<String>,
-    /// Whether a bookie is down although the others cannot tell what depends on it.
+    /// Whether a bookie is down, and the recovery cannot tell which ledgers need it, because it is not run by an admin.
     pub needs_all_bookies: bool,
     /// The addresses of the bookies that have followed another history.
     pub foreign_bookies: Vec<String>,
@@ -60,7 +60,7 @@ pub struct InForce {
 }
 
 impl Report {
-    /// Returns whether confirmed records may be lost by recovering now, and not by waiting for more bookies.
+    /// Returns whether recovering now may lose confirmed records that waiting for more bookies could save.
     pub fn risks_loss(&self) -> bool {
         self.needs_all_bookies
             || self.is_contested
@@ -72,8 +72,8 @@ impl Report {
 impl InForce {
     /// Reads the rules of a snapshot.
     pub fn of(snapshot: &Snapshot) -> Self {
-        let policies = snapshot.of_kind(Kind::Retention);
-        let policies = policies.filter_map(|(_, value)| LogRetention::decode(&value[..]).ok());
+        let encoded = snapshot.of_kind(Kind::Retention);
+        let policies = encoded.filter_map(|(_, value)| LogRetention::decode(&value[..]).ok());
         Self { access: snapshot.acls(), policies: policies.collect() }
     }
 }

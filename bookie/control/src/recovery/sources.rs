@@ -173,32 +173,37 @@ fn choose_catalog<'a>(backup: &'a Snapshot, facts: &'a Facts) -> Result<Candidat
 
     // Normally the mirror with the highest revision wins.
     if let Some(newest) = newest_first.first() {
-        best = prefer_mirror(best, newest)?;
+        best = take_mirror_unless_superseded(best, newest)?;
     }
 
     // That mirror may come from a rolled-back metastore. A bookie that has refused one has the original history.
     let refuser = newest_first.iter().find(|bookie| bookie.survey.has_refused_rollback);
     if let Some(refuser) = refuser {
-        best = prefer_mirror(best, refuser)?;
+        best = take_mirror_unless_superseded(best, refuser)?;
     }
 
-    // Any other mirror wins only if its eras prove that it is better.
+    // Any other mirror needs proof: it must continue the best history, or be the original from before its rollback.
     for bookie in newest_first {
-        if has_provably_better_mirror(bookie, &best.history)? {
+        if do_eras_prove_mirror_better(bookie, &best.history)? {
             best = Candidate::of_mirror(bookie)?;
         }
     }
 
-    // After a change of history above, the winner may be just an older state of the backup's history.
-    let backup = Candidate::of_backup(backup);
-    if backup.supersedes(&best) {
-        return Ok(backup);
+    // The backup gets a second chance. Suppose that it has revision 160 of the original history. Above, it has lost to
+    // a rolled-back mirror of revision 180, and that to an original mirror of revision 150, which the backup includes.
+    let backup_candidate = Candidate::of_backup(backup);
+    if backup_candidate.supersedes(&best) {
+        return Ok(backup_candidate);
     }
     Ok(best)
 }
 
-/// Returns the bookie's mirror, unless the best candidate so far supersedes it.
-fn prefer_mirror<'a>(best: Candidate<'a>, bookie: &'a Response) -> Result<Candidate<'a>, Need> {
+/// Returns the bookie's mirror, unless the best candidate so far supersedes it. So if the two have different
+/// histories, the mirror wins without any proof that it is the original.
+fn take_mirror_unless_superseded<'a>(
+    best: Candidate<'a>,
+    bookie: &'a Response,
+) -> Result<Candidate<'a>, Need> {
     assert!(bookie.has_mirror(), "only a bookie with a mirror can be preferred");
     let mirror = Candidate::of_mirror(bookie)?;
     if best.supersedes(&mirror) { Ok(best) } else { Ok(mirror) }
@@ -206,7 +211,7 @@ fn prefer_mirror<'a>(best: Candidate<'a>, bookie: &'a Response) -> Result<Candid
 
 /// Returns whether a bookie's mirror continues the `best` history so far, or is the original from which that history
 /// was rolled back.
-fn has_provably_better_mirror(bookie: &Response, best: &History) -> Result<bool, Need> {
+fn do_eras_prove_mirror_better(bookie: &Response, best: &History) -> Result<bool, Need> {
     // We read the mirror only if the bookie's response shows a state that the best history lacks.
     let Some(announced) = bookie.point() else { return Ok(false) };
     if best.includes(announced) {

@@ -61,7 +61,7 @@ pub(super) enum Followed {
 pub(super) struct Bookies {
     pub(super) standings: BTreeMap<BookieId, Standing>,
     /// The given addresses that have not responded.
-    silent: BTreeSet<String>,
+    silent_addresses: BTreeSet<String>,
     /// Whether all responding bookies fence writers and list entries for us, so that we can close ledgers.
     pub(super) can_close: bool,
     /// Whether any responding bookie has a mirror.
@@ -182,7 +182,7 @@ impl Bookies {
         let classifier = Classifier { snapshot, sources, undo, facts, listing };
         Self {
             standings: ids.into_iter().map(|id| (id, classifier.standing(id))).collect(),
-            silent: facts.silent_given_addresses(),
+            silent_addresses: facts.silent_given_addresses(),
             can_close: facts.can_close(),
             has_mirror: facts.has_mirror(),
             is_original: classifier.is_our_history_original(),
@@ -221,7 +221,7 @@ impl Bookies {
         let mut ids = in_open_ledger.clone();
         ids.extend(self.standings.keys());
 
-        let mut bookies = BTreeMap::new();
+        let mut unsure = BTreeMap::new();
         for id in ids {
             let is_unsure = match self.standing(id) {
                 Standing::Complete(_) => false,
@@ -233,12 +233,12 @@ impl Bookies {
                 | Standing::Stopped => true,
             };
             if is_unsure {
-                bookies.insert(id, self.describe_unsure(id, snapshot, in_any_ledger));
+                unsure.insert(id, self.describe_unsure(id, snapshot, in_any_ledger));
             }
         }
 
-        let unknown = self.count_unknown_bookies(&bookies, snapshot);
-        Doubt { bookies, unknown }
+        let unknown = self.count_unknown_bookies(&unsure, snapshot);
+        Doubt { bookies: unsure, unknown }
     }
 
     /// Collects the facts that tell whether a writer may have chosen an unsure bookie for a new ensemble.
@@ -260,7 +260,8 @@ impl Bookies {
                 let is_replaced = self.respondents().any(|other| other.peer.address == address);
                 Unsure { site, has_ledgers, was_registered: false, is_replaced }
             }
-            // Like a replaced bookie, a decommissioned one cannot have been restarting.
+            // A decommissioned bookie gets no new ledgers. We describe it as replaced, so that `Unsure::may_have_run`
+            // is false even if ledgers still name it.
             Standing::Decommissioned => {
                 Unsure { site, has_ledgers, was_registered: false, is_replaced: true }
             }
@@ -284,14 +285,16 @@ impl Bookies {
                 continue;
             }
 
-            // A bookie that may have run can explain any address. One that has stayed stopped explains only its own.
+            // A bookie that may have run may also have changed its address, so it can explain any silent address. One
+            // that has stayed stopped explains only its own.
             let addresses = last_addresses(snapshot, id);
-            let has_silent_address = addresses.iter().any(|address| self.silent.contains(address));
+            let has_silent_address =
+                addresses.iter().any(|address| self.silent_addresses.contains(address));
             if bookie.may_have_run() || has_silent_address {
                 explained_addresses += 1;
             }
         }
-        self.silent.len().saturating_sub(explained_addresses)
+        self.silent_addresses.len().saturating_sub(explained_addresses)
     }
 }
 

@@ -101,6 +101,7 @@ impl<'a> Undo<'a> {
         }
 
         // 2. Note the logs whose lost segments only the bookies know.
+        // The mirrors are sorted from the newest to the oldest.
         let known_revision = match mirrors.last() {
             Some(oldest_mirror) => oldest_mirror.revision,
             None => backup_revision,
@@ -130,7 +131,7 @@ impl<'a> Undo<'a> {
 
     /// Copies the logs of a mirror to the snapshot, except those that were taken over or deleted since the restore.
     fn bring_back_logs(&mut self, snapshot: &mut Snapshot, mirror: &Snapshot, listing: &Listing) {
-        let mut logs_without_settings = BTreeSet::new();
+        let mut logs_needing_settings = BTreeSet::new();
         for (key, value) in mirror.of_kind(Kind::Log) {
             let Ok(log) = LogMetadata::decode(value) else { continue };
             let action = action_for_log(&key, &log, snapshot, listing);
@@ -145,19 +146,20 @@ impl<'a> Undo<'a> {
                 }
             }
             if action == LogAction::CopySegmentsAndSettings {
-                logs_without_settings.insert(log.id);
+                logs_needing_settings.insert(log.id);
             }
 
-            // The mirror may descend from a still earlier restore. This mirror does not undo that one.
+            // The mirror's own metastore may have begun with an earlier restore. The segments which that restore has
+            // left out stay abandoned.
             let abandoned_below = mirror.first_ledger_since_restore();
             self.logs.insert(log.id, UndoneLog { abandoned_below, is_mirrored: true });
         }
 
-        bring_back_settings(snapshot, mirror, &logs_without_settings);
+        bring_back_settings(snapshot, mirror, &logs_needing_settings);
     }
 
-    /// Notes the logs that are still as the backup had them, and that no mirror has brought back. The segments after
-    /// their last known one may return.
+    /// Adds to `self.logs` the *provisional* logs: those that were restored from a backup alone and not taken over
+    /// since. The segments after their last known one may return. A log that a mirror has brought back keeps its entry.
     fn note_logs_of_backup(&mut self, snapshot: &Snapshot, history: &History) {
         for (_, value) in snapshot.of_kind(Kind::Log) {
             let Ok(log) = LogMetadata::decode(value) else { continue };
@@ -169,8 +171,9 @@ impl<'a> Undo<'a> {
         }
     }
 
-    /// Notes the logs that were created after `known_revision` and before the restore, unless the snapshot has a log
-    /// with the same name. We find each by the label of its first segment. All its segments may return.
+    /// Adds to `self.logs` the logs that were created after `known_revision` and before the restore, unless the
+    /// snapshot has a log with the same name. We find each by the label of its first segment. All its segments may
+    /// return.
     fn note_logs_created_after(
         &mut self,
         known_revision: u64,
@@ -187,13 +190,14 @@ impl<'a> Undo<'a> {
             let is_name_free = snapshot.get(&Key::Log(name.to_owned())).is_none();
             if is_first_segment && was_lost && is_name_free {
                 let undone = self.logs.entry(link.log).or_default();
+                // If the log was already noted, this lifts its limit on the segments that return.
                 undone.abandoned_below = None;
             }
         }
     }
 
-    /// Takes back the decommissions since the restore. They have moved only the replicas that the restored catalog
-    /// knew, so such a bookie may have the only replica of a returning record.
+    /// Takes back the decommissions since the restore. Such a decommission has moved only the replicas that the
+    /// restored catalog knew, so its bookie may have the only replica of a returning record.
     fn readmit_decommissioned(
         &mut self,
         bookies: &BTreeSet<BookieId>,
@@ -237,10 +241,11 @@ fn action_for_log(
     };
     let Ok(current) = LogMetadata::decode(value) else { return LogAction::Skip };
 
-    // A restore marks each log as `restored`, and the next takeover removes that mark.
-    let was_taken_over = current.restored.is_none();
+    // A restore marks each unsealed log as `restored`, and the next takeover removes that mark. A log without the mark
+    // thus either was sealed and has lost no record, or has had a new writer since the restore.
+    let is_sealed_or_taken_over = current.restored.is_none();
     let has_newer_segment = current.last().ledger > mirrored.last().ledger;
-    if was_taken_over || has_newer_segment || current.deleting {
+    if is_sealed_or_taken_over || has_newer_segment || current.deleting {
         return LogAction::Skip;
     }
 

@@ -44,6 +44,7 @@ impl Plan {
             let key = Key::Cookie(bookie);
             let needs_cookie = match self.snapshot.get(&key) {
                 None => true,
+                // An undo leaves an empty cookie for a bookie that it readmits.
                 Some(value) if value.is_empty() => true,
                 Some(value) => Cookie::decode(&value[..]).is_ok_and(|cookie| !cookie.has_name()),
             };
@@ -85,11 +86,11 @@ impl Plan {
             for pair in log.segments.windows(2) {
                 let segment = pair[0];
                 let next = pair[1];
-                let positions = next.first - segment.first;
+                let positions_until_next = next.first - segment.first;
                 let entry_count =
                     self.ledgers.get(&segment.ledger).and_then(LedgerMetadata::entry_count);
 
-                if entry_count.is_some_and(|count| count > positions) {
+                if entry_count.is_some_and(|count| count > positions_until_next) {
                     return Err(Error::Invalid(format!(
                         "segments {} and {} of log {name} overlap, so the bookies have followed two histories: \
                          stop those that have followed the wrong one, and repeat the command",
@@ -98,7 +99,7 @@ impl Plan {
                 }
 
                 // If `next.gap` is set, a writer has skipped the unused positions on purpose.
-                let reaches_next = entry_count == Some(positions);
+                let reaches_next = entry_count == Some(positions_until_next);
                 if !reaches_next && !next.gap {
                     self.report.gaps.insert(name.clone());
                 }
@@ -107,7 +108,8 @@ impl Plan {
         Ok(())
     }
 
-    /// Lets the plan be written to a metastore that issues no number below `first_number`, if it may proceed.
+    /// If the recovery may proceed, checks that the plan is safe, and allows `write`. `first_number` is the lowest id
+    /// and revision that the new metastore issues.
     ///
     /// # Panics
     /// If a writer could continue, an id could be issued again, or a listed ledger would be deleted.

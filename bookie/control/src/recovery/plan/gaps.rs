@@ -52,10 +52,11 @@ impl Plan {
         self.bookies.doubt(&self.snapshot, &in_any_ledger, &in_open_ledger)
     }
 
-    /// Adds the unsure bookies to the report, and what depends on them.
+    /// Adds the unsure bookies to the report, and the ledgers whose last entries may be only on them.
     pub(super) fn report_doubt(&mut self, doubt: &Doubt) {
         for (&id, bookie) in &doubt.bookies {
-            if bookie.was_registered || bookie.has_ledgers {
+            let was_in_use = bookie.was_registered || bookie.has_ledgers;
+            if was_in_use {
                 self.report.unsure_bookies.insert(id, self.snapshot.address_of(id));
             }
         }
@@ -64,7 +65,8 @@ impl Plan {
         if self.bookies.can_close {
             self.report.uncertain_ledgers = self.uncertain_ledgers(doubt);
         } else {
-            // The bookies list no entries for us, so we cannot tell what depends on a bookie that is down.
+            // The bookies list no entries for us, so we cannot tell which ledgers need a bookie that is down. We
+            // therefore need all bookies. `doubt` may also name decommissioned ones, which `is_sure` leaves out here.
             let is_known_bookie_down =
                 doubt.bookies.keys().any(|id| !self.bookies.standing(*id).is_sure());
             self.report.needs_all_bookies = is_known_bookie_down || doubt.unknown > 0;
@@ -107,7 +109,8 @@ impl Plan {
         mut log: LogMetadata,
         causes: &GapCauses,
     ) -> Result<(), CatalogError> {
-        // The operator can avoid this loss by starting more bookies, so the report names the log.
+        // If the log's last records may be only on unsure bookies, the report names it, so that the operator can start
+        // these. If we cannot close ledgers, the report asks for all bookies instead.
         let depends_on_unsure_bookies = self.may_continue_on_unsure_bookies(&log, &causes.doubt);
         if depends_on_unsure_bookies && self.bookies.can_close && !log.deleting {
             self.report.uncertain_logs.push(name.clone());
@@ -118,7 +121,8 @@ impl Plan {
         log.restored = match log.restored {
             None if is_end_uncertain => Some(RestoreCause::UncertainEnd),
             None => None,
-            // No later recovery undoes more, so the gap of an earlier restore becomes permanent.
+            // `BackupAlone` means that a recovery may still close the log's gap. This one has not, and no later one
+            // will, so the gap becomes permanent.
             Some(RestoreCause::BackupAlone) => Some(RestoreCause::UncertainEnd),
             Some(earlier_cause) => Some(earlier_cause),
         };
@@ -145,7 +149,8 @@ impl Plan {
 
         // Even after a closed segment, there may be another one that only the unsure bookies know. We assume that its
         // writer has used either the rule of the last segment, or that of the log's stored options.
-        let may_hide_segment = |rule: Rule| doubt.may_hide(rule, &[]);
+        let unknown_ensemble = &[];
+        let may_hide_segment = |rule: Rule| doubt.may_hide(rule, unknown_ensemble);
         let last_rule = self.ledgers.get(&last_ledger).map(Rule::of);
         let stored_rule = self.stored_rule(log);
         last_rule.is_some_and(may_hide_segment) || stored_rule.is_some_and(may_hide_segment)
@@ -164,6 +169,7 @@ impl Plan {
             return false;
         }
 
+        // Without an admin's certificate, we can neither close ledgers nor fence their writers.
         let is_writer_unfenced = !self.bookies.can_close;
         let is_forked = causes.forked_logs.contains(name);
         let is_undone_inexactly = causes.inexactly_undone_logs.contains(&log.id);

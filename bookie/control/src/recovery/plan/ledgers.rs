@@ -83,7 +83,7 @@ impl Plan {
 
     /// Moves the snapshot's ledgers from its keys to `self.ledgers`. A ledger that this release cannot read or modify
     /// stays among the keys, unchanged.
-    pub(super) fn take_known_ledgers(&mut self) {
+    pub(super) fn move_ledgers_out_of_snapshot(&mut self) {
         let mut modifiable = Vec::new();
         for (_, value) in self.snapshot.of_kind(Kind::Ledger) {
             if let Ok(metadata) = LedgerMetadata::decode(value)
@@ -102,11 +102,12 @@ impl Plan {
     /// Adds a ledger of the snapshot, and applies what has happened to it since: new fragments, moves or a deletion.
     fn add_known_ledger(&mut self, mut metadata: LedgerMetadata) {
         let ledger = metadata.ledger;
-        let known_from = metadata.last_fragment().first;
+        let last_known_fragment_start = metadata.last_fragment().first;
 
         let holdings = self.holdings(ledger);
         roll_forward(&mut metadata, holdings);
-        // With a mirror, the relocations find the moves later.
+        // Replicas may have moved to other bookies since the snapshot. Without a mirror, we infer that here from the
+        // samples of their entries. With a mirror, `find_relocations` looks for moves later.
         if !self.bookies.has_mirror {
             follow_moves(&mut metadata, holdings);
         }
@@ -118,7 +119,9 @@ impl Plan {
             may_have_replica: self.may_have_replica(&metadata),
             has_vanished: self.has_vanished(&metadata),
         });
-        self.add(metadata, known_from);
+
+        // We add the ledger whatever its fate, because `delete` and `forget` take its metadata from the plan.
+        self.add(metadata, last_known_fragment_start);
         match fate {
             Fate::Keep => {}
             Fate::Delete => self.delete(ledger),
@@ -128,12 +131,13 @@ impl Plan {
 
     /// Adds the ledgers that only the bookies know, and returns what they mean for the logs.
     pub(super) fn add_new_ledgers(&mut self, undo: &Undo<'_>) -> NewLedgers {
-        let ascending: Vec<LedgerId> =
+        let new_ids_ascending: Vec<LedgerId> =
             self.stored.keys().copied().filter(|ledger| self.is_new(*ledger)).collect();
+        // With neither a backup nor a mirror, the snapshot is empty and has revision 0.
         let has_snapshot = self.snapshot.revision > 0;
 
         let mut found = NewLedgers::default();
-        for ledger in ascending {
+        for ledger in new_ids_ascending {
             let purpose = self.purpose(ledger);
             if self.is_abandoned(ledger, &purpose, undo) {
                 self.add_as_orphan(ledger);
@@ -168,6 +172,7 @@ impl Plan {
         has_entries && !is_known && !self.is_deleted(ledger)
     }
 
+    /// Reads from a ledger's label whether it is a segment of a log.
     fn purpose(&self, ledger: LedgerId) -> Purpose {
         let Some(label) = label(self.holdings(ledger)) else { return Purpose::Unlabelled };
         match label.link(ledger) {
@@ -198,8 +203,11 @@ impl Plan {
         if let Purpose::Segment { link, .. } = purpose
             && let Some(undone_log) = undo.logs.get(&link.log)
         {
+            // The undo brings back the segments of this log, except those below its limit.
             return undone_log.abandoned_below.is_some_and(|limit| ledger < limit);
         }
+
+        // The undo does not cover this ledger. If it is older than the restore, that restore has left it out.
         self.precedes_restore(ledger)
     }
 
@@ -231,12 +239,12 @@ impl Plan {
     }
 
     /// Adds a ledger to the plan. If it is not closed, it is put in recovery, so that its writer cannot continue.
-    /// `known_from` is the first entry of the last fragment that the snapshot has.
-    fn add(&mut self, mut metadata: LedgerMetadata, known_from: EntryId) {
+    /// `last_known_fragment_start` is the first entry of the last fragment that the snapshot has.
+    fn add(&mut self, mut metadata: LedgerMetadata, last_known_fragment_start: EntryId) {
         let is_closed = metadata.entry_count().is_some();
         if !is_closed {
             metadata.state = LedgerState::InRecovery;
-            self.unclosed.insert(metadata.ledger, known_from);
+            self.unclosed.insert(metadata.ledger, last_known_fragment_start);
         }
         self.ledgers.insert(metadata.ledger, metadata);
     }
@@ -245,7 +253,7 @@ impl Plan {
     pub(super) fn delete(&mut self, ledger: LedgerId) {
         let Some(metadata) = self.remove(ledger) else { return };
         let Ok(encoded) = metadata.encode() else {
-            // The record of a deletion consists of the metadata. Without it, we can only forget the ledger.
+            // `Key::Deleted` needs the encoded metadata as its value. Without that, we can only forget the ledger.
             self.report.vanished_ledgers.insert(ledger);
             return;
         };

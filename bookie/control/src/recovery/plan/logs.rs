@@ -38,7 +38,7 @@ impl Plan {
         Ok(logs)
     }
 
-    /// Returns a log with its new segments, and records what these prove about the ledgers before them. `known` is the
+    /// Returns a log with its new segments, and records where the ledgers before these end. `known` is the
     /// snapshot's log of this name, if it has one.
     fn relink_log(
         &mut self,
@@ -54,7 +54,7 @@ impl Plan {
         if lacks_segment {
             self.report.gaps.insert(name.to_owned());
         }
-        // A replaced segment was closed without a record, so it has no confirmed entry.
+        // A new segment replaces the previous one if that was closed without a record. Deleting it thus loses nothing.
         for ledger in replaced {
             self.delete(ledger);
         }
@@ -85,7 +85,7 @@ impl Plan {
     }
 
     /// Turns the segments that are in no log into plain ledgers in lost+found, which an operator can read and delete.
-    pub(super) fn keep_orphans(&mut self, logs: &Logs) {
+    pub(super) fn move_orphans_to_lost_and_found(&mut self, logs: &Logs) {
         let mut in_a_log = BTreeSet::new();
         for log in logs.values() {
             in_a_log.extend(log.segments.iter().map(|segment| segment.ledger));
