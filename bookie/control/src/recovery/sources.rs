@@ -278,8 +278,10 @@ fn was_lost_by_restore(revision: u64, history: &History) -> bool {
     backup_revision < revision && revision < first_number
 }
 
-/// Returns one offer for each revision of which a bookie has a mirror. Current mirrors count too, because a bookie
-/// that has been down since a restore has not set its mirror aside yet.
+/// Returns one offer for each revision of which a bookie has a mirror.
+///
+/// After a restore from a backup alone, a bookie keeps its newer mirror in a separate file: it *sets it aside*. A
+/// bookie that has been down since the restore has not done that yet, so its current mirror is offered too.
 fn offers_by_revision(facts: &Facts) -> BTreeMap<u64, Offer<'_>> {
     let mut offers = BTreeMap::new();
     for bookie in facts.responses.values() {
