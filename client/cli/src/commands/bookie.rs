@@ -162,7 +162,7 @@ pub(crate) enum Switch {
 }
 
 impl BookieCommand {
-    /// Returns who may run the command.
+    /// Returns who may run the command: any client if it changes nothing, and otherwise only an admin.
     const fn user(&self) -> User {
         match self {
             Self::List(_)
@@ -179,7 +179,8 @@ impl BookieCommand {
         let catalog = Catalog::new(Arc::new(config::metastore(user, config)?));
         match self {
             Self::List(output) => {
-                Ok(output.print(&BookiesView::new(&Bookies::read(&catalog).await?))?)
+                let bookies = Bookies::read(&catalog).await?;
+                Ok(output.print(&BookiesView::new(&bookies))?)
             }
             Self::Show(ShowArgs { bookie, output }) => {
                 let bookie = resolve(&catalog, &bookie.bookie).await?;
@@ -213,7 +214,8 @@ impl BookieCommand {
                 Ok(print_line(format_args!("bookie {bookie} is {outcome}"))?)
             }
             Self::Drain(LeavingArgs { bookie, force }) => {
-                drain(&catalog, &resolve_all(&catalog, &bookie.bookie).await?, force, config).await
+                let bookies = resolve_all(&catalog, &bookie.bookie).await?;
+                drain(&catalog, &bookies, force, config).await
             }
             Self::StopDrain(BookieArgs { bookie }) => {
                 for bookie in resolve_all(&catalog, &bookie).await? {
@@ -246,23 +248,23 @@ impl BookieCommand {
 async fn set_repairs(
     catalog: &Catalog,
     delay: Option<Duration>,
-    rate: Option<u32>,
+    mib_per_second: Option<u32>,
 ) -> Result<(), CommandError> {
     let mut settings = catalog.repair_settings().await?;
-    let before = settings;
+    let stored_settings = settings;
     if let Some(delay) = delay {
         settings.delay_ms = Some(to_ms(delay));
     }
-    if let Some(mebibytes) = rate {
+    if let Some(mebibytes) = mib_per_second {
         settings.bytes_per_second = Some(u64::from(mebibytes) << 20);
     }
-    if settings != before {
+    if settings != stored_settings {
         catalog.set_repair_settings(&settings).await?;
     }
 
     let delay = settings.delay().as_secs();
-    let rate = settings.rate() >> 20;
-    Ok(print_line(format_args!("delay {delay} s, rate {rate} MiB/s per bookie"))?)
+    let mib_per_second = settings.rate() >> 20;
+    Ok(print_line(format_args!("delay {delay} s, rate {mib_per_second} MiB/s per bookie"))?)
 }
 
 /// Returns the id of the bookie with this id, address, name or host, even if it is down.
@@ -273,7 +275,8 @@ pub(super) async fn resolve(catalog: &Catalog, bookie: &str) -> Result<BookieId,
     }
 }
 
-/// Like [`resolve`], but a host stands for all bookies on it.
+/// Returns the bookie with this id, address or certificate name, or else all bookies on this host. Fails if there is
+/// none, or if the address or name is ambiguous.
 async fn resolve_all(catalog: &Catalog, bookie: &str) -> Result<Vec<BookieId>, CommandError> {
     let roster = catalog.roster().await?;
     let not_found =
@@ -312,7 +315,7 @@ async fn resolve_all(catalog: &Catalog, bookie: &str) -> Result<Vec<BookieId>, C
 /// Returns the bookies whose last addresses are on a host, under any of its names. A bookie that another one has replaced
 /// is left out.
 async fn on_host(roster: &Roster, host: &str) -> Vec<BookieId> {
-    let wanted = Address::resolve(host).await;
+    let wanted_host = Address::resolve(host).await;
 
     let mut lookups = Vec::new();
     for (&id, entry) in &roster.bookies {
@@ -324,13 +327,13 @@ async fn on_host(roster: &Roster, host: &str) -> Vec<BookieId> {
         }
     }
 
-    let mut found = BTreeSet::new();
+    let mut hosted = BTreeSet::new();
     for (id, address) in join_all(lookups).await {
-        if wanted.includes(&address) {
-            found.insert(id);
+        if wanted_host.includes(&address) {
+            hosted.insert(id);
         }
     }
-    found.into_iter().collect()
+    hosted.into_iter().collect()
 }
 
 fn ambiguous_name(text: &str, bookies: &[BookieId]) -> CommandError {

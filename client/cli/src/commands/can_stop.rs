@@ -1,4 +1,4 @@
-//! `inkfast can-stop`: whether daemons may be stopped now.
+//! `inkfast can-stop`: whether daemons, which are bookies and metastore members, may be stopped now.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -58,12 +58,14 @@ struct Location<'a> {
 }
 
 impl CanStopArgs {
+    /// Prints the verdict, and fails if it is no. With `--wait`, a no is checked again until the time is up.
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         let mut checkup = Checkup::new(config)?;
         let mut wait = Wait::new(self.wait);
         loop {
             let verdict = match checkup.read(StopCheck::read).await {
                 Ok(check) => self.verdict(&check).await?,
+                // If the cluster cannot be examined, the answer is no.
                 Err(reasons) => Verdict { reasons, ..Verdict::default() },
             };
             let checks_again = !verdict.can_stop && wait.pause(&verdict.reasons).await;
@@ -83,10 +85,10 @@ impl CanStopArgs {
     /// Decides whether the daemons that the arguments name may be stopped. Fails if an argument matches no daemon.
     async fn verdict(&self, check: &StopCheck) -> Result<Verdict, CommandError> {
         let health = &check.health;
-        let stopped = self.find(health).await?;
-        let Objections { reasons, warnings } = check.objections(&stopped);
-        let bookies = health.bookies.iter().filter(|it| stopped.bookies.contains(&it.id));
-        let members = health.members.all.iter().filter(|it| stopped.members.contains(&it.id));
+        let to_stop = self.select_daemons(health).await?;
+        let Objections { reasons, warnings } = check.objections(&to_stop);
+        let bookies = health.bookies.iter().filter(|it| to_stop.bookies.contains(&it.id));
+        let members = health.members.all.iter().filter(|it| to_stop.members.contains(&it.id));
         Ok(Verdict {
             unverified_bookies: Vec::new(),
             can_stop: reasons.is_empty(),
@@ -98,7 +100,7 @@ impl CanStopArgs {
     }
 
     /// Returns the daemons that the arguments name. Daemons of one machine may advertise different names for it.
-    async fn find(&self, health: &Health) -> Result<Daemons, CommandError> {
+    async fn select_daemons(&self, health: &Health) -> Result<Daemons, CommandError> {
         let mut advertised = BTreeSet::new();
         for bookie in health.bookies.iter() {
             advertised.extend(bookie.entry.registration.addresses.iter().map(String::as_str));
@@ -108,14 +110,14 @@ impl CanStopArgs {
         }
 
         // Resolve the arguments and the advertised addresses at the same time, because each lookup may time out.
-        let (arguments, resolved) = tokio::join!(
+        let (resolved_arguments, resolved_advertised) = tokio::join!(
             join_all(self.daemons.iter().map(|text| Address::resolve(text))),
             join_all(advertised.iter().map(|text| Address::resolve(text))),
         );
-        let hosts: Hosts<'_> = advertised.iter().copied().zip(resolved).collect();
+        let hosts: Hosts<'_> = advertised.iter().copied().zip(resolved_advertised).collect();
 
-        let mut found = self.in_racks(health, &hosts)?;
-        for (text, wanted) in self.daemons.iter().zip(&arguments) {
+        let mut selected = self.in_racks(health, &hosts)?;
+        for (text, wanted) in self.daemons.iter().zip(&resolved_arguments) {
             let named = daemons_named(health, &hosts, text, wanted);
             if named.bookies.is_empty() && named.members.is_empty() {
                 return Err(CommandError::Failed(format!(
@@ -123,13 +125,13 @@ impl CanStopArgs {
                     Vec::from_iter(advertised).join(", ")
                 )));
             }
-            found.bookies.extend(named.bookies);
-            found.members.extend(named.members);
+            selected.bookies.extend(named.bookies);
+            selected.members.extend(named.members);
         }
-        Ok(found)
+        Ok(selected)
     }
 
-    /// Returns the daemons that may be in the given racks.
+    /// Returns the daemons that may be in the racks of `--rack`. Fails if no daemon has such a label.
     fn in_racks(&self, health: &Health, hosts: &Hosts<'_>) -> Result<Daemons, CommandError> {
         let mut locations = Vec::new();
         for bookie in health.bookies.iter() {
@@ -138,36 +140,38 @@ impl CanStopArgs {
         for member in &health.members.all {
             locations.push(Location::of_member(member, hosts));
         }
+        // Only daemons with a known address show which racks exist, and which hosts are in them.
         locations.retain(|location| location.host.is_some());
-        let racks: BTreeSet<_> =
+        let existing_racks: BTreeSet<_> =
             locations.iter().filter_map(|location| location.rack.as_deref()).collect();
 
-        let mut found = Daemons::default();
+        let mut selected = Daemons::default();
         for rack in &self.rack {
+            // The argument is normalized as the labels of the daemons are.
             let rack = rack_label(rack).unwrap_or_default();
-            if racks.is_empty() {
+            if existing_racks.is_empty() {
                 let why = "no daemon has a rack label: start the daemons with --rack";
                 return Err(CommandError::Failed(why.to_owned()));
             }
-            if !racks.contains(rack.as_str()) {
+            if !existing_racks.contains(rack.as_str()) {
                 return Err(CommandError::Failed(format!(
                     "no daemon is in rack '{rack}'; the cluster has {}",
-                    Vec::from_iter(racks).join(", ")
+                    Vec::from_iter(existing_racks).join(", ")
                 )));
             }
 
             for bookie in health.bookies.in_use() {
                 if Location::of_bookie(bookie, hosts).may_be_in(&rack, &locations) {
-                    found.bookies.insert(bookie.id);
+                    selected.bookies.insert(bookie.id);
                 }
             }
             for member in &health.members.all {
                 if Location::of_member(member, hosts).may_be_in(&rack, &locations) {
-                    found.members.insert(member.id);
+                    selected.members.insert(member.id);
                 }
             }
         }
-        Ok(found)
+        Ok(selected)
     }
 }
 
@@ -188,19 +192,19 @@ fn daemons_named(health: &Health, hosts: &Hosts<'_>, text: &str, wanted: &Addres
         wanted.includes(resolved) || named_hosts.iter().any(|host| host.has_host_of(resolved))
     };
 
-    let mut found = Daemons::default();
+    let mut named = Daemons::default();
     for bookie in health.bookies.iter() {
         let addresses = &bookie.entry.registration.addresses;
         if bookie.id.to_string() == text || addresses.iter().any(is_named) {
-            found.bookies.insert(bookie.id);
+            named.bookies.insert(bookie.id);
         }
     }
     for member in &health.members.all {
         if member.id.to_string() == text || is_named(&member.address) {
-            found.members.insert(member.id);
+            named.members.insert(member.id);
         }
     }
-    found
+    named
 }
 
 impl<'a> Location<'a> {
@@ -220,16 +224,16 @@ impl<'a> Location<'a> {
 
     /// Returns whether the daemon may be in a rack. A daemon without a label is in the racks of the other daemons on
     /// its host. If those have no label either, it may be in any rack.
-    fn may_be_in(&self, rack: &str, all: &[Self]) -> bool {
+    fn may_be_in(&self, rack: &str, all_daemons: &[Self]) -> bool {
         if let Some(own_rack) = &self.rack {
             return own_rack == rack;
         }
         let Some(own_host) = self.host else { return true };
 
-        let racks_on_host: Vec<_> = all
+        let racks_on_host: Vec<_> = all_daemons
             .iter()
-            .filter(|other| other.host.is_some_and(|host| own_host.has_host_of(host)))
-            .filter_map(|other| other.rack.as_deref())
+            .filter(|daemon| daemon.host.is_some_and(|host| own_host.has_host_of(host)))
+            .filter_map(|daemon| daemon.rack.as_deref())
             .collect();
         racks_on_host.is_empty() || racks_on_host.contains(&rack)
     }
@@ -243,6 +247,7 @@ impl fmt::Display for Verdict {
         if self.can_stop {
             write!(f, "yes: you can stop {daemons}")
         } else if daemons.is_empty() {
+            // A verdict names no daemons if the cluster could not be examined.
             f.write_str("no: the cluster is unavailable")
         } else {
             write!(f, "no: do not stop {daemons}")

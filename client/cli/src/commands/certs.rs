@@ -139,6 +139,7 @@ fn create(args: CreateArgs) -> Result<(), CommandError> {
         Some(cluster) => CertificateAuthority::open_or_create(&dir, &cluster)?,
     };
     let authority = authority.with_validity(DAY * validity.days);
+
     let outcome = |existed| if existed { "kept" } else { "created" };
     print_line(format_args!(
         "CA of cluster {}: {}/ca.pem, {}",
@@ -146,6 +147,7 @@ fn create(args: CreateArgs) -> Result<(), CommandError> {
         dir.display(),
         outcome(has_authority)
     ))?;
+
     let names: Vec<Option<&str>> = match &names[..] {
         [] => vec![None],
         names => names.iter().map(|name| Some(name.as_str())).collect(),
@@ -153,6 +155,7 @@ fn create(args: CreateArgs) -> Result<(), CommandError> {
     for name in names {
         for role in Role::ALL {
             let existed = dir.join(format!("{}.pem", stem(role, name))).exists();
+            // This keeps a certificate that exists.
             authority.issue(role, name)?;
             print_certificate(&dir, role, name, outcome(existed))?;
         }
@@ -170,15 +173,16 @@ fn show(args: &ShowArgs) -> Result<(), CommandError> {
 fn renew(args: RenewArgs) -> Result<(), CommandError> {
     let RenewArgs { dir, name: names, validity } = args;
     let authority = CertificateAuthority::open(&dir)?.with_validity(DAY * validity.days);
-    let found = StoredCertificate::list(&dir)?;
-    let has_certificate = |name: &String| found.iter().any(|it| it.name.as_ref() == Some(name));
+    let certificates = StoredCertificate::list(&dir)?;
+    let has_certificate =
+        |name: &String| certificates.iter().any(|stored| stored.name.as_ref() == Some(name));
     if let Some(name) = names.iter().find(|name| !has_certificate(name)) {
         let dir = dir.display();
         let why = format!("{dir} has no certificate named {name}: run `certs create` first");
         return Err(CommandError::Failed(why));
     }
 
-    for StoredCertificate { role, name, .. } in &found {
+    for StoredCertificate { role, name, .. } in &certificates {
         let Some(role) = *role else { continue };
         let is_named = name.as_ref().is_some_and(|name| names.contains(name));
         if names.is_empty() || is_named {
@@ -189,7 +193,7 @@ fn renew(args: RenewArgs) -> Result<(), CommandError> {
     print_line("next: copy the new .pem and .key files to the machines that use them")?;
 
     // The certificates without a role are those of CAs.
-    let is_rotating = found.iter().filter(|it| it.role.is_none()).count() > 1;
+    let is_rotating = certificates.iter().filter(|stored| stored.role.is_none()).count() > 1;
     if is_rotating && names.is_empty() {
         print_line(format_args!(
             "then, to finish the CA rotation: {command}",
@@ -200,6 +204,7 @@ fn renew(args: RenewArgs) -> Result<(), CommandError> {
     Ok(())
 }
 
+/// Begins a CA rotation, or finishes it with `--finish`, and prints the next step. A repetition changes nothing.
 fn rotate(args: &RotateArgs) -> Result<(), CommandError> {
     let dir = args.dir.display();
     let has_changed = if args.finish {
@@ -207,6 +212,7 @@ fn rotate(args: &RotateArgs) -> Result<(), CommandError> {
     } else {
         CertificateAuthority::begin_rotation(&args.dir)?
     };
+
     let outcome = match (args.finish, has_changed) {
         (false, true) => "now contains both the old and the new CA",
         (false, false) => "already contains both the old and the new CA",

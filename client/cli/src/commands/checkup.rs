@@ -26,7 +26,7 @@ pub(super) struct Wait {
     limit: Duration,
     backoff: Backoff,
     /// When the reason for waiting is printed next, counted from the beginning.
-    note_after: Duration,
+    next_note_after: Duration,
 }
 
 /// How often a wait prints its reason.
@@ -38,11 +38,12 @@ impl<'a> Checkup<'a> {
         Ok(Self { config, store: config::metastore(User::HealthCheck, config)?, client: None })
     }
 
-    /// Runs an evaluation. If the metastore is unavailable, returns one message for each cause.
+    /// Runs an evaluation. If it fails, returns the causes that can be found, followed by the error itself.
     pub(super) async fn read<T>(
         &mut self,
         evaluate: impl AsyncFnOnce(&Client, &RemoteMetastore) -> Result<T, Error>,
     ) -> Result<T, Vec<String>> {
+        // The first call that can connect keeps its client for the later ones.
         let client = match self.client.take() {
             Some(client) => Ok(client),
             None => config::connect(User::HealthCheck, self.config).await,
@@ -51,7 +52,7 @@ impl<'a> Checkup<'a> {
             Ok(client) => {
                 let client = self.client.insert(client);
                 match evaluate(client, &self.store).await {
-                    Ok(found) => return Ok(found),
+                    Ok(evaluation) => return Ok(evaluation),
                     Err(error) => error.into(),
                 }
             }
@@ -80,7 +81,7 @@ impl Wait {
             began: Instant::now(),
             limit: limit.unwrap_or_default(),
             backoff: Backoff::from_millis(200, 2000),
-            note_after: Duration::ZERO,
+            next_note_after: Duration::ZERO,
         }
     }
 
@@ -90,11 +91,11 @@ impl Wait {
         if waited >= self.limit {
             return false;
         }
-        if waited >= self.note_after {
+        if waited >= self.next_note_after {
             for reason in reasons {
                 note(format_args!("waiting: {reason}"));
             }
-            self.note_after = waited + NOTE_INTERVAL;
+            self.next_note_after = waited + NOTE_INTERVAL;
         }
         self.backoff.wait().await;
         true

@@ -38,7 +38,7 @@ impl DemoArgs {
             return console::run(self.http).await;
         }
         if let Some(file) = &self.file {
-            // Reports a bad file before the cluster starts.
+            // The file is opened only to report a bad one before the cluster starts.
             open(file).await?;
         }
         let since = Instant::now();
@@ -49,6 +49,7 @@ impl DemoArgs {
         result
     }
 
+    /// Writes the file to a log, abandons the writer, takes the log over, and checks that no confirmed record is lost.
     async fn show_takeover(self, cluster: &Cluster) -> Result<(), CommandError> {
         let file = match self.file {
             Some(file) => file,
@@ -59,16 +60,21 @@ impl DemoArgs {
         let since = Instant::now();
         let log = cluster.client().await?.log(LOG);
         let writer = log.take_over().await?;
-        let next = writer.ensure_linearizable().await?;
-        print_step(since, format_args!("took over the log with another client: {next} records"))?;
+        let log_end = writer.ensure_linearizable().await?;
+        print_step(
+            since,
+            format_args!("took over the log with another client: {log_end} records"),
+        )?;
 
         let since = Instant::now();
-        let records = compare(log.read(..), &file).await?;
-        if records != next || next < confirmed {
-            let message = format!("{confirmed} records were confirmed, but {records} were read");
+        let records_read = compare(log.read(..), &file).await?;
+        // The takeover may keep unconfirmed records too, so the log may be longer than what was confirmed.
+        if records_read != log_end || log_end < confirmed {
+            let message =
+                format!("{confirmed} records were confirmed, but {records_read} were read");
             return Err(CommandError::Failed(message));
         }
-        print_step(since, format_args!("read {records} records: identical to the file"))?;
+        print_step(since, format_args!("read {records_read} records: identical to the file"))?;
         Ok(print_line(
             "No confirmed record was lost, although the first writer never closed the \
                        log.",
@@ -91,13 +97,14 @@ async fn write_without_closing(log: &Log, file: &Path) -> Result<u64, CommandErr
     let records = appends.len();
 
     // Wait for the first half. Records are confirmed in order, so it is enough to await the last one of them.
-    let rest = appends.split_off(records.div_ceil(2));
+    let second_half = appends.split_off(records.div_ceil(2));
     if let Some(last) = appends.pop() {
         last.await?;
     }
+
     // Count the unconfirmed records, from the last one backwards.
     let mut unconfirmed = 0;
-    for append in rest.into_iter().rev() {
+    for append in second_half.into_iter().rev() {
         let is_confirmed = matches!(append.now_or_never(), Some(Ok(_)));
         if is_confirmed {
             break;
@@ -105,6 +112,7 @@ async fn write_without_closing(log: &Log, file: &Path) -> Result<u64, CommandErr
         unconfirmed += 1;
     }
     drop(writer);
+
     print_step(since, format_args!("wrote {}: {records} records, {bytes} bytes", file.display()))?;
     let confirmed = records - unconfirmed;
     print_line(format_args!(
@@ -116,11 +124,11 @@ async fn write_without_closing(log: &Log, file: &Path) -> Result<u64, CommandErr
 
 /// Compares records with the beginning of a file. Returns their number.
 async fn compare(mut records: Records, file: &Path) -> Result<u64, CommandError> {
-    let mut written = open(file).await?;
+    let mut file_records = open(file).await?;
     let mut count = 0;
     while let Some(record) = records.next().await {
         let Record { position, bytes, .. } = record?;
-        let expected = written.next().await.map_err(|error| unreadable(file, &error))?;
+        let expected = file_records.next().await.map_err(|error| unreadable(file, &error))?;
         if expected != Some(bytes) {
             let message = format!("record {position} of the log differs from the file");
             return Err(CommandError::Failed(message));
@@ -142,16 +150,20 @@ async fn open(path: &Path) -> Result<InputEntries<File>, CommandError> {
     Ok(InputEntries::lines(file, PAYLOAD_BYTES_MAX))
 }
 
+/// Writes a file of fictitious bank transfers into `dir`, and returns its path.
 fn make_sample(dir: &Path) -> Result<PathBuf, CommandError> {
     let since = Instant::now();
     let mut text = String::new();
     for line in 0..SAMPLE_LINES {
+        // The constants are arbitrary: they only make the lines look random.
         let cents = line * line % 1_000_003;
         let from = line * 7919 % 9973;
         let to = line * 104_729 % 9967;
+        // Writing to a string cannot fail.
         let _ =
             writeln!(text, "transfer {line}: {cents} cents from account {from} to account {to}");
     }
+
     let path = dir.join("sample.txt");
     std::fs::write(&path, text).map_err(|error| CommandError::unwritable(&path, &error))?;
     print_step(since, format_args!("generated a sample of {SAMPLE_LINES} lines"))?;

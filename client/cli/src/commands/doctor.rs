@@ -1,4 +1,6 @@
 //! `inkfast doctor`: checks the data directories of a stopped bookie.
+//!
+//! Here a *segment* is a file of the journal, and a *record* is an item in it, such as an entry or a fence.
 
 use std::fs;
 use std::io::{self, BufWriter, Write};
@@ -68,6 +70,7 @@ impl DoctorCommand {
                 "the subcommands of `doctor bookie` have no JSON output: omit -o json".to_owned(),
             ));
         }
+
         let result = match task {
             None => examine(&dir, &output),
             Some(Task::Records { segment, ledger }) => list_records(&dir, segment, ledger),
@@ -76,6 +79,7 @@ impl DoctorCommand {
             }
             Some(Task::RebuildIndex) => rebuild_index(&dir).await,
         };
+        // A reader that closes the pipe early, such as `head`, is not an error.
         ignore_closed_output(result)
     }
 }
@@ -88,12 +92,14 @@ fn examine(dirs: &[PathBuf], output: &Output) -> Result<(), CommandError> {
         reports.push((dir.as_path(), doctor::examine(dir)?));
     }
     output.print(&ReportView::new(&reports))?;
+
     if reports.iter().any(|(_, report)| report.refused) {
         let message = "this release cannot use all of the files, so it cannot tell whether \
                        entries are lost. Leave the directories unchanged, and start the bookie \
                        with the release that wrote them";
         return Err(CommandError::Failed(message.to_owned()));
     }
+
     let mut problems = reports.iter().flat_map(|(_, report)| &report.problems).peekable();
     if problems.peek().is_none() {
         return Ok(());
@@ -110,6 +116,7 @@ fn examine(dirs: &[PathBuf], output: &Output) -> Result<(), CommandError> {
     Err(CommandError::Failed(message.to_owned()))
 }
 
+/// Prints a line for each of the journal's records. `segment` and `ledger` are filters, if given.
 fn list_records(
     dirs: &[PathBuf],
     segment: Option<u32>,
@@ -117,12 +124,13 @@ fn list_records(
 ) -> Result<(), CommandError> {
     let mut stdout = BufWriter::new(io::stdout().lock());
     for dir in dirs {
-        let mut result = Ok(());
+        // The callback cannot return an error, so it stores the error here and ends the scan.
+        let mut write_result = Ok(());
         doctor::records(dir, segment, ledger, &mut |record| {
-            result = writeln!(stdout, "{}", record_line(&record));
-            if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            write_result = writeln!(stdout, "{}", record_line(&record));
+            if write_result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
-        result?;
+        write_result?;
     }
     Ok(stdout.flush()?)
 }
@@ -140,21 +148,22 @@ fn record_line(ListedRecord { segment, offset, bytes, content }: &ListedRecord) 
     format!("{segment} {offset:>10}  {record} {bytes:>10}")
 }
 
-/// Writes an entry's payload to `out` or to standard output, from the first directory that has the entry.
+/// Writes an entry's payload to `out_file` or to standard output, from the first directory that has the entry.
 fn dump(
     dirs: &[PathBuf],
     ledger: LedgerId,
     entry: EntryId,
-    out: Option<&Path>,
+    out_file: Option<&Path>,
 ) -> Result<(), CommandError> {
     for dir in dirs {
         let Some(payload) = doctor::dump(dir, ledger, entry)? else { continue };
-        let Some(out) = out else {
+        let Some(out_file) = out_file else {
             let mut stdout = io::stdout().lock();
             stdout.write_all(&payload)?;
             return Ok(stdout.flush()?);
         };
-        return fs::write(out, &payload).map_err(|error| CommandError::unwritable(out, &error));
+        return fs::write(out_file, &payload)
+            .map_err(|error| CommandError::unwritable(out_file, &error));
     }
     let message = format!("entry {entry} of ledger {ledger} is missing or corrupt");
     Err(CommandError::Failed(message))
@@ -164,13 +173,13 @@ async fn rebuild_index(dirs: &[PathBuf]) -> Result<(), CommandError> {
     for dir in dirs {
         let _progress = Progress::spinner(format!("rebuilding the index of {}", dir.display()));
         let RebuildReport { ledgers, entries, corruptions } = doctor::rebuild_index(dir).await?;
-        let corrupt = match corruptions {
+        let corruption_note = match corruptions {
             0 => String::new(),
             _ => format!("; the journal is corrupt ({})", counted(corruptions, "problem")),
         };
         let dir = dir.display();
         print_line(format_args!(
-            "{dir}: rebuilt the index with {entries} entries in {ledgers} ledgers{corrupt}"
+            "{dir}: rebuilt the index with {entries} entries in {ledgers} ledgers{corruption_note}"
         ))?;
     }
     Ok(())

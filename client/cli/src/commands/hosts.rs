@@ -18,6 +18,8 @@ pub(super) struct Address<'a> {
 }
 
 impl<'a> Address<'a> {
+    /// Parses `HOST` or `HOST:PORT`, and looks up the host. If the lookup fails or times out, the host has no IP
+    /// addresses, and matches only its own name.
     pub(super) async fn resolve(text: &'a str) -> Self {
         // The colons of an IPv6 address such as `::1` or `[::1]` do not separate a port.
         let is_bare_ip = text.parse::<IpAddr>().is_ok() || text.ends_with(']');
@@ -27,6 +29,7 @@ impl<'a> Address<'a> {
         };
         let host = host.trim_matches(['[', ']']);
 
+        // The lookup requires a port, but only the IP addresses are used.
         let ips = match timeout(LOOKUP_TIMEOUT, lookup_host((host, 0))).await {
             Ok(Ok(addresses)) => addresses.map(|address| address.ip()).collect(),
             Ok(Err(_)) | Err(_) => BTreeSet::new(),

@@ -171,8 +171,8 @@ impl LedgerCommand {
                 let metadata = client.ledger_metadata(id).await?;
                 let summary = LedgerView::new(&metadata).summary();
                 // Scripts written for the first release cannot answer a prompt.
-                let yes = yes || !io::stdin().is_terminal();
-                confirm(format_args!("{summary}: it will be permanently deleted"), yes)?;
+                let skip_prompt = yes || !io::stdin().is_terminal();
+                confirm(format_args!("{summary}: it will be permanently deleted"), skip_prompt)?;
                 client.delete_ledger(id).await?;
                 print_line(format_args!("ledger {id} deleted")).map_err(CommandError::from)
             }
@@ -191,6 +191,7 @@ impl RecoverArgs {
             Err(Error::NotRecovered { why, .. }) if accept_loss => {
                 loss::force_close(client, id, &why, yes).await?
             }
+            // The ledger is closed, but may still have entries that no bookie has.
             Ok(reader) if accept_loss => loss::accept(client, reader, yes).await?,
             recovered => recovered?,
         };
@@ -208,13 +209,13 @@ fn ledgers(
     client: &Client,
     namespace: Option<&str>,
 ) -> impl Stream<Item = Result<LedgerMetadata, Error>> {
-    client.catalog().ledgers(namespace).filter_map(|found| {
-        ready(match found {
+    client.catalog().ledgers(namespace).filter_map(|listed| {
+        ready(match listed {
             Err(error @ CatalogError::Corrupt { .. }) => {
                 note(format_args!("warning: skipping a ledger: {error}"));
                 None
             }
-            found => Some(found.map_err(Error::from)),
+            listed => Some(listed.map_err(Error::from)),
         })
     })
 }
@@ -224,6 +225,7 @@ async fn recover_all(client: &Client) -> Result<(), CommandError> {
     let in_recovery = ledgers(client, None)
         .try_filter(|metadata| ready(metadata.state == LedgerState::InRecovery))
         .map_ok(|metadata| metadata.ledger);
+    // A failed recovery is wrapped in `Ok`, so that only a failure of the listing ends the loop below.
     let recover = async |ledger| Ok::<_, Error>((ledger, client.recover_ledger(ledger).await));
     let mut recovered = pin!(in_recovery.map_ok(recover).try_buffer_unordered(RECOVERIES_MAX));
 
@@ -246,6 +248,7 @@ async fn recover_all(client: &Client) -> Result<(), CommandError> {
 }
 
 impl LedgerArgs {
+    /// Prints a ledger's metadata, whether it is misplaced, its bookies' addresses and, if it is open, its LAC.
     async fn show(self, client: &Client) -> Result<(), CommandError> {
         let reader = client.open_ledger(self.id).await?;
         let metadata = reader.metadata();
@@ -276,6 +279,7 @@ impl ReadArgs {
                 Some(last) => last.max(from),
             },
         };
+
         let mut entries = Box::pin(reader.read(from..=to));
         let mut stdout = BufWriter::new(io::stdout().lock());
         while let Some(entry) = entries.try_next().await? {
@@ -297,6 +301,7 @@ async fn tail(client: &Client, id: LedgerId, from: EntryId) -> Result<(), Comman
 
 impl ListArgs {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
+        // The audit queries the bookies, so it runs only for the filter that needs it.
         let under_replicated = match self.state {
             Some(StateFilter::UnderReplicated) => audited_bookies(client).await?.under_replicated(),
             _ => BTreeMap::new(),
@@ -304,11 +309,13 @@ impl ListArgs {
         let topology = Topology::expected(&*client.catalog().roster().await?);
         let mut ledgers = Box::pin(ledgers(client, self.namespace.as_deref()));
         let mut stdout = BufWriter::new(io::stdout().lock());
-        let json = matches!(self.output.format, Format::Json);
+
+        let is_json = matches!(self.output.format, Format::Json);
         // Each ledger is printed as it arrives, so the brackets and commas of the JSON array are written here.
-        let (head, end) = if json { ("[", "\n]\n") } else { (view::ROW_HEAD, "\n") };
-        stdout.write_all(head.as_bytes())?;
-        let mut first = true;
+        let (header, footer) = if is_json { ("[", "\n]\n") } else { (view::ROW_HEAD, "\n") };
+        stdout.write_all(header.as_bytes())?;
+
+        let mut is_first_row = true;
         while let Some(metadata) = ledgers.try_next().await? {
             let is_misplaced = topology.misplacement(&metadata).is_some();
             let is_listed = match self.state {
@@ -325,16 +332,16 @@ impl ListArgs {
             }
             let mut view = LedgerView::new(&metadata);
             view.misplaced = Some(is_misplaced);
-            if json {
-                let comma = if first { "" } else { "," };
+            if is_json {
+                let comma = if is_first_row { "" } else { "," };
                 let object = serde_json::to_string(&view).map_err(io::Error::from)?;
                 write!(stdout, "{comma}\n  {}", escaped(&object))?;
             } else {
                 write!(stdout, "\n{}", escaped(&view.row()))?;
             }
-            first = false;
+            is_first_row = false;
         }
-        stdout.write_all(end.as_bytes())?;
+        stdout.write_all(footer.as_bytes())?;
         Ok(stdout.flush()?)
     }
 }

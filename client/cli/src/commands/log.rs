@@ -197,6 +197,7 @@ impl LogCommand {
             Self::Seal { name, yes } => {
                 let log = client.log(&name);
                 // Read the options only to fail before the prompt if the log does not exist.
+                // If access is denied, `needing` makes the error name the right that the command needs.
                 log.needing(&[Right::Write], log.options()).await?;
                 confirm(format_args!("log {name}: it will never accept another record"), yes)?;
                 let end = say_if_long("waiting to recover the last segment", log.seal()).await?;
@@ -234,13 +235,17 @@ impl ReadArgs {
         if let Some(count) = self.source.last {
             return printer.print_last(&log, count).await.map(drop);
         }
+
+        // `from` is `None` for a read from the oldest retained record.
         let from = self.source.start_position(client, &log, self.from).await?;
+        // `to` is inclusive, so its default leaves room for the exclusive end `to + 1`.
         let to = self.to.unwrap_or(u64::MAX - 1);
         let mut records = match from {
             // If `--since` is later than `--to`, the range is empty.
             Some(from) => log.read(from..from.max(to.saturating_add(1))),
             None => log.read(..=to),
         };
+
         let mut printed = 0;
         while self.limit.is_none_or(|limit| printed < limit)
             && let Some(record) = records.next().await
@@ -277,7 +282,7 @@ impl TailArgs {
 }
 
 impl SourceArgs {
-    /// Returns the position to begin with; none if none was given.
+    /// Returns the position that `--since` stands for, or else `from`. Returns `None` if neither was given.
     async fn start_position(
         &self,
         client: &Client,
@@ -287,6 +292,7 @@ impl SourceArgs {
         let Some(since) = self.since else { return Ok(from) };
         let time = time_before(since);
         let first = log.position_at(time).await?;
+        // The archive is needed only for a warning, so it is opened to fail fast.
         if let Some(archive) = self.archive.open_without_patience()? {
             warn_of_archived_records(client, &archive, log.name(), time, first).await;
         }
@@ -302,11 +308,13 @@ async fn warn_of_archived_records(
     since: SystemTime,
     first: u64,
 ) {
+    // It is enough to check the record just before `first`: is it trimmed, and yet within the period?
     let Some(previous) = first.checked_sub(1) else { return };
     let log = client.clone().with_archive(archive.clone()).log(name);
-    let Some(source) = for_advice(archived_as(client, &log, previous)).await.flatten() else {
+    let Some(archived_log) = for_advice(archived_as(client, &log, previous)).await.flatten() else {
         return;
     };
+
     let is_in_period = async {
         match log.read(previous..first).next().await {
             Some(Ok(record)) => Ok(record.time >= since),
@@ -314,21 +322,22 @@ async fn warn_of_archived_records(
             Some(Err(error)) => Err(error),
         }
     };
-    let has = match for_advice(is_in_period).await {
+    let verb = match for_advice(is_in_period).await {
         Some(false) => return,
         Some(true) => "has",
         // The archive has a hole there, fails or is slow. It may still have records of the period.
         None => "may have",
     };
+
     let command = CommandLine::new("archive read")
         .option("--since", exact_date(since))
         .option("--to", previous)
-        .option("--id", folder_id(&source))
+        .option("--id", folder_id(&archived_log))
         .with_separator()
         .arg(archive)
-        .arg(&source.name);
+        .arg(&archived_log.name);
     note(format_args!(
-        "warning: --since sees only the bookies, and the archive {has} earlier records of this period: read them \
+        "warning: --since sees only the bookies, and the archive {verb} earlier records of this period: read them \
          with `{command}`"
     ));
 }
@@ -339,14 +348,14 @@ async fn archived_as(
     log: &Log,
     position: u64,
 ) -> Result<Option<LogIdentity>, Error> {
-    let Some(known) = client.catalog().log(log.name()).await? else { return Ok(None) };
-    if position >= known.value.first() {
+    let Some(metadata) = client.catalog().log(log.name()).await? else { return Ok(None) };
+    if position >= metadata.value.first() {
         return Ok(None);
     }
     // A restored log may have no folder in the archive yet, so point to its origin if that has the record.
-    match log.origin(known.value.id).await? {
+    match log.origin(metadata.value.id).await? {
         Some(origin) if position < origin.end => Ok(Some(origin.log)),
-        _ => Ok(Some(log.identity(known.value.id)?)),
+        _ => Ok(Some(log.identity(metadata.value.id)?)),
     }
 }
 
@@ -375,25 +384,28 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
 
     let mut archive_folder = None;
     // If there is no log, skip the prompt. The deletion below then reports the error.
-    if let Some(known) = log.needing(&[Right::Delete], read_metadata()).await?
-        && !known.deleting
+    // A deletion that has begun already is finished without a prompt too.
+    if let Some(metadata) = log.needing(&[Right::Delete], read_metadata()).await?
+        && !metadata.deleting
     {
-        let (mut size, positions) = describe_size(&log, known.first()).await;
-        if let Ok(Some(archived)) = archived_before(client, name, known.id).await {
-            let unarchived = positions.map(|positions| positions.records_from(archived));
+        let (mut size, positions) = describe_size(&log, metadata.first()).await;
+        // The state of the archive only adds to the messages, so a failure to read it is ignored.
+        if let Ok(Some(archived_end)) = archived_before(client, name, metadata.id).await {
+            let unarchived = positions.map(|positions| positions.records_from(archived_end));
             if unarchived == Some(0) {
                 size += ", all archived";
             } else {
                 size += &format!(", of which {} are not archived", view::figure(unarchived));
             }
-            let identity = log.identity(known.id)?;
-            if archived > 0 {
+            let identity = log.identity(metadata.id)?;
+            if archived_end > 0 {
                 archive_folder = Some(folder(&identity));
             }
         }
 
         confirm(format_args!("log {name}, {size}: it will be permanently deleted"), yes)?;
-        if read_metadata().await?.is_some_and(|now| now.id != known.id) {
+        // The answer to the prompt applies only to the log that it described.
+        if read_metadata().await?.is_some_and(|current| current.id != metadata.id) {
             let why = format!(
                 "log {name} was deleted and created again meanwhile, so nothing was changed"
             );
@@ -410,13 +422,13 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
 
 /// Describes the size of a log for the prompt of `delete`, and returns its positions if they are known. Leaves out what
 /// cannot be read in time, so that the deletion proceeds anyway.
-async fn describe_size(log: &Log, first: u64) -> (String, Option<Positions>) {
+async fn describe_size(log: &Log, first_position: u64) -> (String, Option<Positions>) {
     let (end, info) = tokio::join!(
         timeout(END_TIMEOUT, log.end_and_unconfirmed()),
         timeout(END_TIMEOUT, log.info_of_metadata())
     );
     let Ok(Ok((end, has_unconfirmed))) = end else {
-        return (format!("positions from {first}"), None);
+        return (format!("positions from {first_position}"), None);
     };
     if has_unconfirmed {
         note(format_args!(
@@ -426,12 +438,13 @@ async fn describe_size(log: &Log, first: u64) -> (String, Option<Positions>) {
         ));
     }
 
-    let range = if first < end {
-        format!("positions {first} to {}", end - 1)
+    let range = if first_position < end {
+        format!("positions {first_position} to {}", end - 1)
     } else {
-        format!("positions from {first}")
+        format!("positions from {first_position}")
     };
     let Ok(Ok(info)) = info else { return (range, None) };
+    // `info` comes from the metadata alone, which does not know where an open segment ends.
     let positions = Positions { end, ..info.positions };
     (format!("{range}, {}", records(positions.records())), Some(positions))
 }

@@ -21,8 +21,10 @@ pub(super) fn handle_interrupts() -> Result<(), CommandError> {
     tokio::spawn(async move {
         interrupts.recv().await;
         note("deleting the benchmark's data; press Ctrl-C again to leave it");
+        // An error only means that the flag is set already.
         let _ = INTERRUPTED.set(());
         interrupts.recv().await;
+        // Shells report a process that SIGINT has ended as 128 + 2.
         std::process::exit(130);
     });
     Ok(())
@@ -41,6 +43,7 @@ pub(super) async fn interruptible<T>(
         biased;
         _ = INTERRUPTED.wait() => Err(interrupted()),
         measured = Box::pin(measurement) => {
+            // Ctrl-C also ends the schedule, so a measurement may return early with partial figures.
             check_interrupt()?;
             measured.map_err(Into::into)
         }

@@ -1,4 +1,4 @@
-//! `inkfast bench idle`.
+//! `inkfast bench idle`: measures what many open logs cost a client while nothing is appended.
 
 use std::fmt;
 use std::path::Path;
@@ -54,19 +54,23 @@ struct IdleReport {
 impl IdleArgs {
     pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         check_range("logs", self.logs, 1..=LOGS_MAX)?;
-        let measure = async |client: &Client| {
-            let run = self.campaign.clone().unwrap_or_else(|| Uuid::new_v4().to_string());
-            let names = (0..self.logs).map(|number| format!("bench-{run}-{number}"));
+
+        let measure_with_new_logs = async |client: &Client| {
+            // A leader and its standby must campaign for the same logs, so `--campaign NAME` gives both the same log
+            // names. Any other run gets unique names.
+            let run_name = self.campaign.clone().unwrap_or_else(|| Uuid::new_v4().to_string());
+            let names = (0..self.logs).map(|number| format!("bench-{run_name}-{number}"));
             let logs: Vec<_> = names.map(|name| client.log(&name)).collect();
             with_logs(&logs, self.measure(&logs)).await
         };
-        Ok(self.output.print(&with_client(config, BOOKIES_DEFAULT, measure).await?)?)
+        let report = with_client(config, BOOKIES_DEFAULT, measure_with_new_logs).await?;
+        Ok(self.output.print(&report)?)
     }
 
     /// Opens a writer for each log and appends one record. Then measures the CPU usage while all writers are idle.
     async fn measure(&self, logs: &[Log]) -> Result<IdleReport, Error> {
         let start = Instant::now();
-        let open = async |log: &Log| {
+        let open_writer = async |log: &Log| {
             let writer = if self.campaign.is_some() {
                 log.campaign(ANNOUNCEMENT).await?
             } else if self.announce {
@@ -74,20 +78,21 @@ impl IdleArgs {
             } else {
                 log.take_over().await?
             };
+            // The first await queues the record, and the second waits for its confirmation.
             writer.append("first").await?.await?;
             Ok::<_, Error>(writer)
         };
         // A standby's campaigns do not return while the leader lives, so all of them must run at once.
         let at_once = if self.campaign.is_some() { logs.len() } else { CONCURRENT_LOGS };
-        let opening = iter(logs).map(open).buffer_unordered(at_once);
+        let opening = iter(logs).map(open_writer).buffer_unordered(at_once);
         let writers: Vec<_> = opening.try_collect().await?;
         let opened_per_second = logs.len() as f64 / start.elapsed().as_secs_f64();
 
         note(format_args!("{} writers are idle for {} s", writers.len(), self.seconds));
-        let before = cpu_time();
+        let cpu_before = cpu_time();
         sleep(Duration::from_secs(self.seconds.into())).await;
         let cpu_percent =
-            cpu_time().saturating_sub(before).as_secs_f64() / f64::from(self.seconds) * 100.0;
+            cpu_time().saturating_sub(cpu_before).as_secs_f64() / f64::from(self.seconds) * 100.0;
 
         let mut closes = iter(writers)
             .map(async |writer| writer.close().await)

@@ -25,7 +25,7 @@ use crate::output::Output;
 const CLIENTS_MAX: usize = 1024;
 /// The supported sizes of a new metastore. An even number tolerates no more failures than the odd
 /// number below it.
-const METASTORES: [usize; 3] = [1, 3, 5];
+const MEMBER_COUNTS: [usize; 3] = [1, 3, 5];
 
 #[derive(clap::Args)]
 pub(crate) struct MetastoreArgs {
@@ -69,6 +69,7 @@ enum Operation {
 }
 
 impl MetastoreArgs {
+    /// Measures the configured cluster, or else a temporary one, and prints the report.
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         self.check()?;
         let report = match config::find(User::Admin, config)? {
@@ -94,23 +95,27 @@ impl MetastoreArgs {
         check_range("clients", self.clients, 1..=CLIENTS_MAX)?;
         check_range("value-bytes", self.value_bytes, 0..=VALUE_BYTES_MAX)?;
         match self.metastores {
-            Some(metastores) if !METASTORES.contains(&metastores) => Err(CommandError::Usage(
+            Some(metastores) if !MEMBER_COUNTS.contains(&metastores) => Err(CommandError::Usage(
                 format!("--metastores {metastores} is not supported: use 1, 3 or 5"),
             )),
             _ => Ok(()),
         }
     }
 
+    /// Connects to the metastore, and measures the chosen operations one after another.
     async fn measure(&self, config: inkfast::Config) -> Result<MetastoreReport, CommandError> {
         let endpoint = Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None)
             .map_err(inkfast::Error::from)?;
         let timeout = config.deadlines.metastore;
         let store = Arc::new(RemoteMetastore::new(&endpoint, config.metastore, timeout));
+
         let value = Bytes::from(vec![b'x'; self.value_bytes]);
         let duration = Duration::from_secs(self.seconds.into());
         let mut report = BTreeMap::new();
         for &operation in self.operation.operations() {
-            let figures = measure(operation, &store, self.clients, &value, duration).await?;
+            let figures =
+                measure_operation(operation, &store, self.clients, &value, duration).await?;
+            // Ctrl-C ends a measurement early, and its partial figures must not be reported.
             check_interrupt()?;
             report.insert(operation.name(), figures);
         }
@@ -140,7 +145,7 @@ impl Operation {
 }
 
 /// Measures an operation with several clients, and removes all their keys, also after a failure.
-async fn measure<M: Metastore + 'static>(
+async fn measure_operation<M: Metastore + 'static>(
     operation: Operation,
     store: &Arc<M>,
     clients: usize,
@@ -151,6 +156,8 @@ async fn measure<M: Metastore + 'static>(
     let keys = (0..clients).map(|client| format!("{prefix}{client}")).collect();
     let figures = run_clients(operation, store, keys, value, duration).await;
     let removed = remove_keys(store.as_ref(), &prefix).await;
+
+    // If both have failed, the error of the measurement is reported.
     let figures = figures?;
     removed?;
     Ok(figures)
@@ -167,17 +174,20 @@ async fn run_clients<M: Metastore + 'static>(
     let creates =
         keys.iter().map(|key| store.commit(Transaction::new().create(key.clone(), value.clone())));
     let versions: Vec<_> = join_all(creates).await.into_iter().collect::<Result<_, _>>()?;
+
     let start = Instant::now();
+    // Without a rate, each client starts its next operation as soon as the last one ends.
     let schedule = Arc::new(Schedule::start(duration, None));
     let mut clients = JoinSet::new();
     for (key, version) in keys.into_iter().zip(versions) {
         let client = BenchClient { store: Arc::clone(store), key, version, value: value.clone() };
         clients.spawn(client.run(operation, Arc::clone(&schedule)));
     }
+
     let mut latencies = Latencies::default();
-    // Waits for all clients before it returns an error: the caller removes their keys.
-    for of_client in clients.join_all().await {
-        latencies.merge(&of_client?);
+    // All clients must have ended before an error is returned, because the caller removes their keys.
+    for client_latencies in clients.join_all().await {
+        latencies.merge(&client_latencies?);
     }
     Ok(OperationFigures {
         operations_per_second: latencies.count() as f64 / start.elapsed().as_secs_f64(),
@@ -201,8 +211,8 @@ impl<M: Metastore> BenchClient<M> {
         schedule: Arc<Schedule>,
     ) -> Result<Latencies, inkfast::Error> {
         let mut latencies = Latencies::default();
-        let mut created = 0_u64;
-        while let Some(since) = schedule.next().await {
+        let mut created_keys = 0_u64;
+        while let Some(due_at) = schedule.next().await {
             let transaction = Transaction::new();
             match operation {
                 Operation::Cas => {
@@ -210,9 +220,9 @@ impl<M: Metastore> BenchClient<M> {
                     self.version = self.store.commit(replace).await?;
                 }
                 Operation::Create => {
-                    let key = format!("{}/{created}", self.key);
+                    let key = format!("{}/{created_keys}", self.key);
                     self.store.commit(transaction.create(key, self.value.clone())).await?;
-                    created += 1;
+                    created_keys += 1;
                 }
                 Operation::Get => {
                     if self.store.get(&self.key).await?.is_none() {
@@ -221,12 +231,13 @@ impl<M: Metastore> BenchClient<M> {
                     }
                 }
             }
-            latencies.record_since(since);
+            latencies.record_since(due_at);
         }
         Ok(latencies)
     }
 }
 
+/// Deletes all keys with a prefix. Each scan starts at the beginning, because the earlier pages are deleted by then.
 async fn remove_keys(store: &impl Metastore, prefix: &str) -> Result<(), inkfast::Error> {
     loop {
         let page = store.scan(Scan::new(prefix)).await?;
@@ -277,7 +288,7 @@ mod tests {
         operation: Operation,
         store: &Arc<MemoryMetastore>,
     ) -> Result<OperationFigures, inkfast::Error> {
-        measure(operation, store, 3, &Bytes::from_static(b"value"), DURATION).await
+        measure_operation(operation, store, 3, &Bytes::from_static(b"value"), DURATION).await
     }
 
     async fn keys(store: &MemoryMetastore) -> Vec<String> {

@@ -93,11 +93,12 @@ impl ReadArgs {
         client: &Client,
         writers: Vec<LedgerWriter>,
     ) -> Result<Measurement, CommandError> {
-        let entries = self.entries_each(self.load.entry_bytes as u64, writers.len());
+        let entries_per_ledger = self.entries_each(self.load.entry_bytes as u64, writers.len());
         let payload = Bytes::from(vec![b'x'; self.load.entry_bytes]);
-        let filling = writers.into_iter().map(|writer| fill(client, writer, entries, &payload));
+        let filling =
+            writers.into_iter().map(|writer| fill(client, writer, entries_per_ledger, &payload));
         let readers = try_join_all(filling).await?.into_iter();
-        self.measure(readers.map(|reader| (reader, entries)).collect()).await
+        self.measure(readers.map(|reader| (reader, entries_per_ledger)).collect()).await
     }
 
     /// Returns how many entries of this size each of some new ledgers or logs gets.
@@ -126,7 +127,9 @@ impl ReadArgs {
                 let message = format!("ledger {id} has no entries: choose another ledger");
                 return Err(CommandError::Failed(message));
             };
-            ledgers.push((reader, last.get() + 1));
+            // Entries are numbered from 0.
+            let entry_count = last.get() + 1;
+            ledgers.push((reader, entry_count));
         }
         self.measure(ledgers).await
     }
@@ -134,6 +137,7 @@ impl ReadArgs {
     /// Reads the ledgers with `--window` tasks, each of which has one read in flight.
     async fn measure(&self, ledgers: Vec<FilledLedger>) -> Result<Measurement, CommandError> {
         self.drop_caches()?;
+
         let start = Instant::now();
         let schedule = Schedule::start(self.load.duration(), self.load.rate);
         let started = AtomicU64::new(0);
@@ -143,6 +147,7 @@ impl ReadArgs {
         for _ in 0..self.load.window {
             tasks.spawn(Arc::clone(&reads).run());
         }
+
         let mut totals = Measurement::default();
         while let Some(result) = tasks.join_next().await {
             let measured = result.map_err(|error| CommandError::Failed(error.to_string()))?;
@@ -153,27 +158,28 @@ impl ReadArgs {
 }
 
 impl Reads {
-    /// Reads one run of entries after another until the measurement is over.
+    /// Reads ranges of `--run` consecutive entries, one at a time, until the measurement is over.
     async fn run(self: Arc<Self>) -> Result<Measurement, Error> {
         let mut totals = Measurement::default();
-        while let Some(since) = self.schedule.next().await {
-            // All tasks together read the ledgers in turn, and each ledger from its first run to
-            // its last, again and again.
+        while let Some(due_at) = self.schedule.next().await {
+            // All tasks together read the ledgers in turn. With two ledgers A and B of 25 entries and `--run 10`, the
+            // operations read A 0-9, B 0-9, A 10-19, B 10-19, and then A 0-9 again.
             let operation = self.started.fetch_add(1, Ordering::Relaxed);
-            let ledgers = self.ledgers.len() as u64;
-            let ledger = usize::try_from(operation % ledgers).unwrap_or(0);
-            let (reader, entries) = &self.ledgers[ledger];
-            let run = self.run.min(*entries);
-            let turn = if self.is_random { fastrand::u64(..) } else { operation / ledgers };
-            let runs_in_ledger = entries / run;
-            let first = (turn % runs_in_ledger) * run;
-            let range = EntryId::new(first)..=EntryId::new(first + run - 1);
+            let ledger_count = self.ledgers.len() as u64;
+            let ledger_index = usize::try_from(operation % ledger_count).unwrap_or(0);
+            let (reader, entry_count) = &self.ledgers[ledger_index];
+            let range_length = self.run.min(*entry_count);
+            let turn = if self.is_random { fastrand::u64(..) } else { operation / ledger_count };
+            let ranges_in_ledger = entry_count / range_length;
+            let first_entry = (turn % ranges_in_ledger) * range_length;
+
+            let range = EntryId::new(first_entry)..=EntryId::new(first_entry + range_length - 1);
             let mut read = Box::pin(reader.read(range));
             while let Some(entry) = read.try_next().await? {
                 totals.entries += 1;
                 totals.bytes += entry.payload().len() as u64;
             }
-            totals.latencies.record_since(since);
+            totals.latencies.record_since(due_at);
         }
         Ok(totals)
     }
@@ -187,6 +193,7 @@ async fn fill(
     payload: &Bytes,
 ) -> Result<LedgerReader, Error> {
     for _ in 0..entries {
+        // The flush below waits for the confirmations.
         drop(writer.append(payload.clone()).await?);
     }
     writer.flush().await?;
@@ -211,6 +218,7 @@ fn drop_caches(dir: &Path) -> Result<(), CommandError> {
         }
         Ok((files, bytes))
     };
+
     let (files, bytes): (u64, u64) = drop_files().map_err(|error: io::Error| {
         CommandError::Failed(format!("cannot drop {} from the page cache: {error}", dir.display()))
     })?;

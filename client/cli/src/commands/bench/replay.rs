@@ -30,44 +30,48 @@ pub(super) struct ReplayCost {
 }
 
 impl ReplayArgs {
-    /// Measures with new logs, which are deleted at the end.
+    /// Fills `filled_count` new logs, measures their replay, and deletes them.
     pub(super) async fn measure(
         &self,
-        read: &ReadArgs,
+        args: &ReadArgs,
         client: &Client,
-        count: usize,
+        filled_count: usize,
     ) -> Result<Measurement, CommandError> {
-        check_range("logs", count, 1..=LEDGERS_MAX)?;
-        check_range("replayed", self.replayed.unwrap_or(count), 1..=count)?;
-        let mut options = read.load.replication.log_options()?;
+        check_range("logs", filled_count, 1..=LEDGERS_MAX)?;
+        check_range("replayed", self.replayed.unwrap_or(filled_count), 1..=filled_count)?;
+        let mut options = args.load.replication.log_options()?;
         if let Some(bytes) = self.segment_bytes {
             options = options.with_segment_bytes(bytes);
         }
-        let run = Uuid::new_v4().simple();
-        let log = |number| client.log(&format!("bench-{run}-{number}")).with_options(options);
+
+        let run_id = Uuid::new_v4().simple();
+        let log = |number| client.log(&format!("bench-{run_id}-{number}")).with_options(options);
         // With `--append-rate`, one more log gets the appends during the replay.
-        let log_count = if self.append_rate.is_some() { count + 1 } else { count };
+        let log_count = if self.append_rate.is_some() { filled_count + 1 } else { filled_count };
         let logs: Vec<_> = (0..log_count).map(log).collect();
-        let measured = async {
-            self.fill(read, &logs[..count]).await?;
-            read.drop_caches()?;
-            let replayed = &logs[..self.replayed.unwrap_or(count)];
-            let appended_to = logs.get(count);
-            self.replay(read, client, replayed, appended_to).await
+
+        let measurement = async {
+            self.fill(args, &logs[..filled_count]).await?;
+            args.drop_caches()?;
+            let replayed = &logs[..self.replayed.unwrap_or(filled_count)];
+            let appended_to = logs.get(filled_count);
+            self.replay(args, client, replayed, appended_to).await
         };
-        with_logs(&logs, measured).await
+        with_logs(&logs, measurement).await
     }
 
-    /// Appends to the logs in turn. Several logs wait for each round, so that their records are interleaved on disk.
-    async fn fill(&self, read: &ReadArgs, logs: &[Log]) -> Result<(), Error> {
-        let small = Bytes::from(vec![b'x'; read.load.entry_bytes]);
+    /// Fills the logs in rounds of one record each. If there are several logs, a round is confirmed before the next
+    /// begins, so that their records are interleaved on disk.
+    async fn fill(&self, args: &ReadArgs, logs: &[Log]) -> Result<(), Error> {
+        let small = Bytes::from(vec![b'x'; args.load.entry_bytes]);
         let large = Bytes::from(vec![b'x'; LARGE_BYTES]);
         let mean_record_bytes =
-            small.len() as u64 + self.large_every.map_or(0, |n| LARGE_BYTES as u64 / n);
-        let records = read.entries_each(mean_record_bytes, logs.len());
+            small.len() as u64 + self.large_every.map_or(0, |every| LARGE_BYTES as u64 / every);
+        let records_per_log = args.entries_each(mean_record_bytes, logs.len());
+
         let writers = iter(logs).map(Log::take_over).buffered(CONCURRENT_LEDGERS_MAX);
         let writers: Vec<_> = writers.try_collect().await?;
-        for number in 1..=records {
+        for number in 1..=records_per_log {
             let is_large = self.large_every.is_some_and(|every| number.is_multiple_of(every));
             let record = if is_large { &large } else { &small };
             let mut appends = Vec::new();
@@ -91,27 +95,27 @@ impl ReplayArgs {
     /// Reads each log once, `--window` of them at a time. Meanwhile it measures appends to `appended_to`, if given.
     async fn replay(
         &self,
-        read: &ReadArgs,
+        args: &ReadArgs,
         client: &Client,
         logs: &[Log],
         appended_to: Option<&Log>,
     ) -> Result<Measurement, CommandError> {
-        let mut writer = None;
+        let mut writer_and_rate = None;
         if let Some(log) = appended_to
             && let Some(rate) = self.append_rate
         {
-            writer = Some((log.take_over().await?, rate));
+            writer_and_rate = Some((log.take_over().await?, rate));
         }
 
         let mut latencies = Latencies::default();
         let mut append_latencies = Latencies::default();
         let mut entries = 0;
         let mut bytes = 0;
-        let read_before = bytes_read_by_bookies(client).await?;
+        let read_bytes_before = bytes_read_by_bookies(client).await?;
         let start = Instant::now();
         let replays = iter(logs).map(|log| tokio::spawn(read_all(log.clone())));
         let replaying = async {
-            let mut replays = replays.buffer_unordered(read.load.window);
+            let mut replays = replays.buffer_unordered(args.load.window);
             while let Some(joined) = replays.next().await {
                 let outcome = joined.map_err(|error| CommandError::Failed(error.to_string()))?;
                 let replayed = outcome?;
@@ -123,11 +127,14 @@ impl ReplayArgs {
         };
         tokio::select! {
             replayed = replaying => replayed?,
-            error = keep_appending(writer, &mut append_latencies) => return Err(error.into()),
+            error = keep_appending(writer_and_rate, &mut append_latencies) => return Err(error.into()),
         }
+
         let elapsed = start.elapsed();
-        let read_bytes = bytes_read_by_bookies(client).await?.saturating_sub(read_before);
+        // The sum can fall if a bookie has restarted or does not respond.
+        let read_bytes = bytes_read_by_bookies(client).await?.saturating_sub(read_bytes_before);
         let cost = ReplayCost {
+            // The `max` avoids a division by zero if all records are empty.
             read_amplification: read_bytes as f64 / bytes.max(1) as f64,
             append_latency_us: self.append_rate.map(|_| append_latencies.quantiles()),
         };
@@ -154,9 +161,13 @@ async fn read_all(log: Log) -> Result<ReplayedLog, Error> {
     Ok(ReplayedLog { elapsed: since.elapsed(), records: count, bytes })
 }
 
-/// Appends at a rate, if there is a writer, until an append fails.
-async fn keep_appending(writer: Option<(LogWriter, u32)>, latencies: &mut Latencies) -> Error {
-    let Some((writer, rate)) = writer else { return pending().await };
+/// Appends at the given rate per second until an append fails. Without a writer it never returns, so that the caller
+/// can select on it in either case.
+async fn keep_appending(
+    writer_and_rate: Option<(LogWriter, u32)>,
+    latencies: &mut Latencies,
+) -> Error {
+    let Some((writer, rate)) = writer_and_rate else { return pending().await };
     let mut ticks = interval(Duration::from_secs(1) / rate);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

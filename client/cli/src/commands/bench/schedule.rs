@@ -27,17 +27,20 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// Starts the clock. `rate` is in operations per second.
+    /// Starts the clock. `rate` is in operations per second. With `None`, each operation is due at once.
     pub(super) fn start(duration: Duration, rate: Option<u32>) -> Self {
         let progress = Progress::timed("measuring", duration);
         let end = Instant::now() + duration;
         let due = rate.map(|rate| {
             let (sender, due) = mpsc::channel(OVERDUE_MAX);
-            // In a thread, since the runtime's timers have a resolution of a millisecond.
+            // The clock gets its own thread, because the runtime's timers have a resolution of a millisecond.
             tokio::task::spawn_blocking(move || run_clock(rate, end, &sender));
             Mutex::new(due)
         });
-        Self { end, owes_operation: AtomicBool::new(!duration.is_zero()), due, _progress: progress }
+
+        // A measurement of any length gets at least one operation, even if the machine stalls until its end.
+        let owes_operation = AtomicBool::new(!duration.is_zero());
+        Self { end, owes_operation, due, _progress: progress }
     }
 
     /// Waits until the next operation is due. Returns the time from which its latency counts, or
@@ -47,6 +50,7 @@ impl Schedule {
         // Only the first caller finds the flag set, and clears it. The load spares later callers a contended write.
         let owes = &self.owes_operation;
         let is_first = owes.load(Ordering::Relaxed) && owes.swap(false, Ordering::Relaxed);
+        // The first operation starts even after the end, so that the measurement has a result.
         if due.is_none() && is_first {
             return Some(Instant::now());
         }
@@ -57,6 +61,7 @@ impl Schedule {
     async fn next_in_time(&self) -> Option<Instant> {
         let due = match &self.due {
             Some(due_times) => Some(due_times.lock().await.recv().await?),
+            // Without a rate there is no clock, and the operation is due now.
             None => None,
         };
         let now = Instant::now();
@@ -71,17 +76,20 @@ impl Schedule {
 /// thread sleeps until the third is due, and then sends the times of all three.
 fn run_clock(rate: u32, end: Instant, sender: &mpsc::Sender<Instant>) {
     let start = Instant::now();
-    let due = |count: u64| start + Duration::from_secs_f64(count as f64 / f64::from(rate));
+    let due_at =
+        |operation: u64| start + Duration::from_secs_f64(operation as f64 / f64::from(rate));
     let per_tick = u64::from(rate.div_ceil(TICKS_PER_SECOND_MAX));
-    for count in 0.. {
+    for operation in 0.. {
         let now = Instant::now();
-        let last_of_tick = count - count % per_tick + per_tick - 1;
-        let tick = due(last_of_tick);
-        if tick.max(now) >= end {
+        let last_of_tick = operation - operation % per_tick + per_tick - 1;
+        let tick_at = due_at(last_of_tick);
+        // The clock stops if the next tick is too late, or if it has fallen behind and the time is up.
+        if tick_at.max(now) >= end {
             return;
         }
-        std::thread::sleep(tick.saturating_duration_since(now));
-        if sender.blocking_send(due(count)).is_err() {
+        std::thread::sleep(tick_at.saturating_duration_since(now));
+        // An error means that the schedule was dropped.
+        if sender.blocking_send(due_at(operation)).is_err() {
             return;
         }
     }

@@ -1,4 +1,6 @@
-//! `inkfast bench tail`.
+//! `inkfast bench tail`: measures the time from the confirmation of an entry to its delivery by a tail.
+//!
+//! The *window* limits the number of unconfirmed appends, over all ledgers.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -36,25 +38,27 @@ pub(super) async fn measure(
     }
     // The first entries open the connections and streams before the measurement.
     try_join_all(ledgers.iter_mut().map(|(_, tail)| tail.try_next())).await?;
+
     let window = Arc::new(Semaphore::new(load.window));
     let start = Instant::now();
     let schedule =
         Arc::new(Schedule::start(load.duration(), Some(load.rate.unwrap_or(RATE_DEFAULT))));
 
-    // Each part of the ledgers has one loop that appends, and a follower for each ledger.
-    let total = ledgers.len();
-    let parts = cores().min(total);
+    // The ledgers are split into at most one part per core. In each part, `append_in_turn` passes the appends to their
+    // ledger's `await_confirmations`, which passes the confirmation times to `follow`. Closing a ledger ends its tail.
+    let ledger_count = ledgers.len();
+    let parts = cores().min(ledger_count);
     let mut ledgers = ledgers.into_iter();
-    let mut drive = |part| {
+    let mut drive_part = |part| {
         let mut writers = Vec::new();
         let mut followers = Vec::new();
-        for (writer, tail) in ledgers.by_ref().take(share(total, parts, part)) {
+        for (writer, tail) in ledgers.by_ref().take(share(ledger_count, parts, part)) {
             let writer = Arc::new(writer);
-            let (appended, appends) = mpsc::channel(load.window);
-            let (confirmed, confirmations) = mpsc::channel(UNDELIVERED_MAX);
-            writers.push((Arc::clone(&writer), appended));
+            let (append_sender, appends) = mpsc::channel(load.window);
+            let (confirmation_sender, confirmations) = mpsc::channel(UNDELIVERED_MAX);
+            writers.push((Arc::clone(&writer), append_sender));
             let closing = async move {
-                await_confirmations(appends, confirmed).await?;
+                await_confirmations(appends, confirmation_sender).await?;
                 writer.close().await
             };
             let following = follow(tail, confirmations);
@@ -64,10 +68,11 @@ pub(super) async fn measure(
             append_in_turn(writers, payload.clone(), Arc::clone(&window), Arc::clone(&schedule));
         try_join(appending, try_join_all(followers)).map_ok(|((), latencies)| latencies)
     };
+
     let latencies = match parts {
         // In a task, a single ledger's load would yield to the network after every few entries, and reach half the rate.
-        1 => vec![drive(0).await?],
-        _ => run_all((0..parts).map(drive)).await?,
+        1 => vec![drive_part(0).await?],
+        _ => run_all((0..parts).map(drive_part)).await?,
     };
     let elapsed = start.elapsed();
     let latencies = Latencies::merged(latencies.into_iter().flatten());
@@ -87,14 +92,15 @@ async fn append_in_turn(
     window: Arc<Semaphore>,
     schedule: Arc<Schedule>,
 ) -> Result<(), Error> {
-    for (writer, appended) in writers.iter().cycle() {
+    for (writer, append_sender) in writers.iter().cycle() {
         let Ok(permit) = Arc::clone(&window).acquire_owned().await else { break };
         if schedule.next().await.is_none() {
             break;
         }
         let append = writer.append(payload.clone()).await?;
-        // Never waits: the channel has the capacity of the window.
-        let _ = appended.send(WindowedAppend { append, _permit: permit }).await;
+        // This never waits, because the channel has the capacity of the window. The receiver is dropped only after an
+        // error, which ends this future too.
+        let _ = append_sender.send(WindowedAppend { append, _permit: permit }).await;
     }
     Ok(())
 }
@@ -102,12 +108,12 @@ async fn append_in_turn(
 /// Sends the time at which each append was confirmed.
 async fn await_confirmations(
     mut appends: mpsc::Receiver<WindowedAppend>,
-    confirmed: mpsc::Sender<Instant>,
+    confirmation_sender: mpsc::Sender<Instant>,
 ) -> Result<(), Error> {
     while let Some(WindowedAppend { append, .. }) = appends.recv().await {
         append.await?;
         // The receiver is dropped only after an error, which ends this future too.
-        let _ = confirmed.send(Instant::now()).await;
+        let _ = confirmation_sender.send(Instant::now()).await;
     }
     Ok(())
 }
@@ -120,9 +126,10 @@ async fn follow(
 ) -> Result<Latencies, Error> {
     let mut latencies = Latencies::default();
     while tail.try_next().await?.is_some() {
-        let delivered = Instant::now();
-        if let Some(confirmed) = confirmations.recv().await {
-            latencies.record(delivered.saturating_duration_since(confirmed));
+        let delivered_at = Instant::now();
+        // Entries and confirmations arrive in the same order, so the next time belongs to this entry.
+        if let Some(confirmed_at) = confirmations.recv().await {
+            latencies.record(delivered_at.saturating_duration_since(confirmed_at));
         }
     }
     Ok(latencies)

@@ -26,9 +26,9 @@ pub(super) async fn run_all<T: Send + 'static>(
 ) -> Result<Vec<T>, CommandError> {
     let mut tasks = JoinSet::from_iter(loads);
     let mut results = Vec::new();
-    while let Some(ended) = tasks.join_next().await {
-        let failed = |error| CommandError::Failed(format!("the benchmark failed: {error}"));
-        let outcome = ended.map_err(failed)?;
+    while let Some(joined) = tasks.join_next().await {
+        let task_panicked = |error| CommandError::Failed(format!("the benchmark failed: {error}"));
+        let outcome = joined.map_err(task_panicked)?;
         results.push(outcome?);
     }
     Ok(results)

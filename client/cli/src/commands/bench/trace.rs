@@ -62,7 +62,8 @@ pub(super) struct BookieAdds {
 }
 
 impl BookieAdds {
-    /// Queries the bookies. Returns `None` unless all of them respond.
+    /// Sums how many entries the registered bookies have added, and how long that took. Returns `None` unless all of
+    /// them respond, because two sums over different bookies cannot be compared.
     pub(super) async fn ask(client: &Client) -> Result<Option<Self>, Error> {
         let bookies = client.catalog().registrations().await?;
         let loads = join_all(bookies.iter().map(|(bookie, _)| client.bookie_load(*bookie))).await;
@@ -94,10 +95,13 @@ pub(super) struct Trace {
 }
 
 impl Trace {
+    /// Summarizes the recorded stages. `before` and `after` are the bookies' counters around the measurement, or `None`
+    /// if a bookie did not respond.
     pub(super) fn new(before: Option<BookieAdds>, after: Option<BookieAdds>) -> Self {
         let stages = STAGES.lock();
         let mut stages = stages.iter().map(Latencies::quantiles);
         Self {
+            // The first stage is the queueing, and each later one is an acknowledgement.
             queued_us: stages.next(),
             acknowledged_us: stages.collect(),
             in_bookie_us: before

@@ -2,6 +2,9 @@
 //!
 //! A check fails at a terminal, and only warns otherwise, because scripts for release 0.1.1 cannot pass `--force`. The
 //! exceptions are the rules that those scripts do not know.
+//!
+//! A *withdrawal* describes the harm if a bookie stops accepting writes: `blocked` names the logs that could not be
+//! taken over, and `misplaced` the ledgers that would be placed worse.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
@@ -46,15 +49,20 @@ impl Force {
     }
 
     /// Fails if a drain would block takeovers or misplace ledgers, in the cases that `bookie drain --help` lists.
-    fn refuse_drain(self, found: &Withdrawal, is_down: bool) -> Result<(), CommandError> {
+    fn refuse_drain(self, withdrawal: &Withdrawal, is_down: bool) -> Result<(), CommandError> {
         let is_terminal = io::stdin().is_terminal();
-        let protects_takeovers = found.is_needed_for_its_rack || (!is_down && is_terminal);
+        // A bookie that `--survive-rack-loss` needs is always protected, and any other only while it is up and the
+        // command runs at a terminal.
+        let protects_takeovers = withdrawal.is_needed_for_its_rack || (!is_down && is_terminal);
         if protects_takeovers {
-            self.refuse(found.blocked.as_deref())?;
+            self.refuse(withdrawal.blocked.as_deref())?;
         }
-        let protects_placement = found.violates_strict_rule || (found.violates_rule && is_terminal);
+
+        // The strict rules are `--survive-rack-loss` and `--group`. They are enforced in scripts too.
+        let protects_placement =
+            withdrawal.violates_strict_rule || (withdrawal.violates_rule && is_terminal);
         if protects_placement {
-            self.refuse(found.misplaced.as_deref())?;
+            self.refuse(withdrawal.misplaced.as_deref())?;
         }
         Ok(())
     }
@@ -94,14 +102,14 @@ pub(super) async fn check_drain(
 ) -> Result<(), CommandError> {
     let mut watch = RosterWatch::start(catalog);
     // The bookies that were down in the previous round.
-    let mut waiting_for = BTreeSet::new();
+    let mut previously_down = BTreeSet::new();
     // The bookies whose drain request this command has seen in the metastore.
-    let mut stored = BTreeSet::new();
+    let mut requested = BTreeSet::new();
     let mut is_waiting = false;
     loop {
         let roster = watch.current().await?;
         let drains_all_writable =
-            roster.select(RosterEntry::is_writable).all(|it| bookies.contains(&it));
+            roster.select(RosterEntry::is_writable).all(|id| bookies.contains(&id));
         if !is_waiting && drains_all_writable {
             return Err(CommandError::Failed(
                 "no other bookie is writable: start one first".to_owned(),
@@ -110,40 +118,41 @@ pub(super) async fn check_drain(
 
         let mut warnings = Vec::new();
         let mut down = BTreeSet::new();
-        let mut is_blocking = false;
+        let mut blocks_takeovers = false;
         let mut has_no_target = false;
         for (index, &bookie) in bookies.iter().enumerate() {
-            if stored.contains(&bookie) && was_stopped(catalog, bookie).await? {
+            if requested.contains(&bookie) && was_stopped(catalog, bookie).await? {
                 return Err(cancelled(bookie));
             }
+            // A bookie that was removed, or whose drain has begun, needs no check.
             if roster.bookies.get(&bookie).is_none_or(|it| it.is_drained) {
                 continue;
             }
 
             // Judge each bookie as if the earlier ones were drained already.
             let earlier = &bookies[..index];
-            let by_then = roster.with(|id, entry| entry.is_drained |= earlier.contains(&id));
-            let found = Withdrawal::assess(catalog, &by_then, bookie, bookies).await?;
+            let roster_by_then = roster.with(|id, entry| entry.is_drained |= earlier.contains(&id));
+            let withdrawal = Withdrawal::assess(catalog, &roster_by_then, bookie, bookies).await?;
             // Whether the bookie is down matters only if its drain, or that of another one, blocks takeovers.
-            let may_matter = found.blocked.is_some() || bookies.len() > 1;
+            let may_matter = withdrawal.blocked.is_some() || bookies.len() > 1;
             let is_down = may_matter && !is_up(catalog, bookie, config).await?;
-            force.refuse_drain(&found, is_down)?;
+            force.refuse_drain(&withdrawal, is_down)?;
 
             if is_down {
                 down.insert(bookie);
             }
-            is_blocking |= found.blocked.is_some();
-            has_no_target |= found.has_no_target;
-            if let Some(blocked) = found.blocked {
+            blocks_takeovers |= withdrawal.blocked.is_some();
+            has_no_target |= withdrawal.has_no_target;
+            if let Some(blocked) = withdrawal.blocked {
                 warnings.push(blocked);
             }
-            if let Some(misplaced) = found.misplaced {
+            if let Some(misplaced) = withdrawal.misplaced {
                 warnings.push(misplaced);
             }
         }
 
         // Running bookies are drained at once. But if a bookie has returned during the wait, the command keeps waiting.
-        let needs_spare = is_blocking && has_no_target;
+        let needs_spare = blocks_takeovers && has_no_target;
         let must_wait = needs_spare && (is_waiting || !down.is_empty());
         if !must_wait {
             for warning in warnings {
@@ -153,10 +162,10 @@ pub(super) async fn check_drain(
         }
 
         // Store the request only once for each outage, so that it does not overwrite a concurrent `stop-drain`.
-        for &bookie in down.difference(&waiting_for) {
+        for &bookie in down.difference(&previously_down) {
             catalog.await_drain(bookie).await?;
             if catalog.has_drain_request(bookie).await? {
-                stored.insert(bookie);
+                requested.insert(bookie);
             }
             note(format_args!(
                 "waiting: bookie {bookie} is down, and its ledgers have no bookie to move to: {ADVICE}; the drain \
@@ -164,14 +173,15 @@ pub(super) async fn check_drain(
                  still move then, unless the bookie has returned"
             ));
         }
-        for bookie in waiting_for.difference(&down).filter(|it| roster.is_running(**it)) {
+        for bookie in previously_down.difference(&down).filter(|it| roster.is_running(**it)) {
             note(format_args!(
                 "bookie {bookie} has returned: interrupt this command to keep it, or it is drained once there is a spare"
             ));
         }
 
         is_waiting = true;
-        waiting_for = down;
+        previously_down = down;
+        // The timeout is no error: deleted ledgers can end the wait without a change of the roster.
         let _ = timeout(RECHECK_INTERVAL, watch.next()).await;
     }
 }
@@ -203,5 +213,7 @@ pub(super) async fn is_up(
         return Ok(false);
     }
     let client = config::connect(User::Admin, config).await?;
-    Ok(matches!(timeout(RESPONSE_TIMEOUT, client.bookie_load(bookie)).await, Ok(Ok(_))))
+    // The request for the load only serves as a ping.
+    let response = timeout(RESPONSE_TIMEOUT, client.bookie_load(bookie)).await;
+    Ok(matches!(response, Ok(Ok(_))))
 }

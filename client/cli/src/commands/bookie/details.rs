@@ -44,29 +44,32 @@ struct DirectoryView {
 impl BookieDetails {
     pub(super) async fn read(catalog: &Catalog, bookie: BookieId) -> Result<Self, Error> {
         let bookies = Bookies::read(catalog).await?;
-        let missing = || Error::Invalid(format!("bookie {bookie} was decommissioned"));
-        let found = bookies.get(bookie).ok_or_else(missing)?;
-        let cookie = found.entry.cookie.clone();
-        let registration = found.registration();
+        let decommissioned = || Error::Invalid(format!("bookie {bookie} was decommissioned"));
+        let status = bookies.get(bookie).ok_or_else(decommissioned)?;
+        let cookie = status.entry.cookie.clone();
+        // A bookie that is down has no registration.
+        let registration = status.registration();
+
         let directories = catalog.directories_of(bookie).await?.into_iter();
-        let directories = directories.map(|(log, _, state)| DirectoryView {
-            log: log.to_string(),
+        let directories = directories.map(|(journal, _, state)| DirectoryView {
+            log: journal.to_string(),
             starts: state.incarnation,
             incomplete_below: state.incomplete_below,
         });
+
         Ok(Self {
             id: bookie.to_string(),
             name: cookie.name,
             formatted_at_ms: cookie.formatted_at_ms,
-            read_only: registration.and_then(|found| found.read_only.clone()),
-            rack: registration.and_then(|found| found.rack.clone()),
-            group: registration.and_then(|found| found.group.clone()),
-            capacity_bytes: registration.map(|found| found.capacity_bytes),
-            free_bytes: registration.map(|found| found.free_bytes),
-            addresses: registration.map(|found| found.addresses.clone()).unwrap_or_default(),
-            ledgers: found.ledgers.len(),
-            incomplete_ledgers: found.incomplete.len(),
-            missing_bytes: found.missing_bytes(),
+            read_only: registration.and_then(|running| running.read_only.clone()),
+            rack: registration.and_then(|running| running.rack.clone()),
+            group: registration.and_then(|running| running.group.clone()),
+            capacity_bytes: registration.map(|running| running.capacity_bytes),
+            free_bytes: registration.map(|running| running.free_bytes),
+            addresses: registration.map(|running| running.addresses.clone()).unwrap_or_default(),
+            ledgers: status.ledgers.len(),
+            incomplete_ledgers: status.incomplete.len(),
+            missing_bytes: status.missing_bytes(),
             directories: directories.collect(),
         })
     }
@@ -76,10 +79,12 @@ impl fmt::Display for BookieDetails {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { id, name, addresses, read_only, rack, ledgers, .. } = self;
         let state = match (addresses.as_slice(), read_only) {
+            // A bookie has no addresses while it is down.
             ([], _) => "away".to_owned(),
             (addresses, None) => format!("running at {}", addresses.join(", ")),
             (addresses, Some(why)) => format!("read-only at {}: {why}", addresses.join(", ")),
         };
+
         writeln!(f, "bookie {id}, {state}")?;
         writeln!(f, "name     {name}")?;
         writeln!(f, "rack     {}", rack.as_deref().unwrap_or("-"))?;
@@ -95,6 +100,7 @@ impl fmt::Display for BookieDetails {
             let bytes = mebibytes(self.missing_bytes);
             write!(f, "\nmissing  entries of {ledgers}, up to {bytes}")?;
         }
+
         for DirectoryView { log, starts, incomplete_below } in &self.directories {
             write!(f, "\ndata directory with journal {log}, start count {starts}")?;
             if let Some(first) = incomplete_below {

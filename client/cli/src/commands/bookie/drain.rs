@@ -33,11 +33,12 @@ pub(super) async fn decommission(
     config: Option<&Path>,
 ) -> Result<(), CommandError> {
     drain(catalog, &[bookie], force, config).await?;
+
     let has_stopped = if is_up(catalog, bookie, config).await? {
         false
     } else {
         // A killed bookie stays registered until its lease expires.
-        wait_for_registration(catalog, bookie, |found| found.is_none()).await?
+        wait_for_registration(catalog, bookie, |registration| registration.is_none()).await?
     };
     if !has_stopped {
         return Err(CommandError::Failed(format!(
@@ -45,6 +46,7 @@ pub(super) async fn decommission(
              killed, wait for its lease to expire"
         )));
     }
+
     // Check again, because a client may have placed a new ledger on the bookie while it was still registered.
     if !catalog.ledgers_of(bookie, None).await?.is_empty() {
         watch_drain(bookie, config).await?;
@@ -56,7 +58,7 @@ pub(super) async fn decommission(
 pub(super) async fn give_up(
     catalog: &Catalog,
     bookie: BookieId,
-    yes: bool,
+    skip_prompt: bool,
 ) -> Result<(), CommandError> {
     let running_error = || {
         CommandError::Failed(format!(
@@ -67,18 +69,21 @@ pub(super) async fn give_up(
     if catalog.registration(bookie).await?.is_some() {
         return Err(running_error());
     }
+
     let ledgers = counted(catalog.all_ledgers_of(bookie).await?.len(), "ledger");
     confirm(
         format_args!(
             "bookie {bookie} has {ledgers}, and will never be able to start again: entries without another \
              replica will be permanently lost"
         ),
-        yes,
+        skip_prompt,
     )?;
     let is_given_up = catalog.give_up_bookie(bookie).await?;
+    // The catalog refuses if the bookie has registered since the check above.
     if !is_given_up {
         return Err(running_error());
     }
+
     if catalog.ledgers_of(bookie, None).await?.is_empty() {
         catalog.remove_bookie(bookie).await?;
         return Ok(print_line(format_args!("bookie {bookie} removed"))?);
@@ -91,6 +96,7 @@ pub(super) async fn give_up(
 }
 
 /// Waits until a bookie's registration meets a condition. Returns false after a timeout.
+/// The condition gets `None` while the bookie is not registered.
 async fn wait_for_registration(
     catalog: &Catalog,
     bookie: BookieId,
@@ -119,9 +125,10 @@ pub(super) async fn drain(
     }
     for &bookie in bookies {
         // Wait until the bookie is registered as read-only. Until then, clients still choose it for new ledgers.
-        let is_read_only_or_down = |found: Option<Registration>| {
-            found.is_none_or(|registration| registration.read_only.is_some())
+        let is_read_only_or_down = |registration: Option<Registration>| {
+            registration.is_none_or(|registration| registration.read_only.is_some())
         };
+        // After a timeout, the drain is watched anyway.
         wait_for_registration(catalog, bookie, is_read_only_or_down).await?;
         watch_drain(bookie, config).await?;
     }
@@ -142,29 +149,29 @@ pub(super) async fn stop_drain(catalog: &Catalog, bookie: BookieId) -> Result<()
 async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), CommandError> {
     let client = config::connect(User::Client, config).await?;
     let progress = Progress::bar("moving ledgers");
-    let mut previous_count = None;
+    let mut previously_remaining = None;
     // All ledgers that the bookie has had during the drain.
-    let mut seen = BTreeSet::new();
-    let mut reported = String::new();
+    let mut all_ledgers = BTreeSet::new();
+    let mut printed_obstacle = String::new();
     loop {
         let bookies = audited_bookies(&client).await?;
-        let ledgers = bookies.get(bookie).map(|it| &it.ledgers[..]).unwrap_or_default();
-        let is_cancelled = bookies.get(bookie).is_some_and(|it| !it.entry.is_drained);
+        let ledgers = bookies.get(bookie).map(|status| &status.ledgers[..]).unwrap_or_default();
+        let is_cancelled = bookies.get(bookie).is_some_and(|status| !status.entry.is_drained);
         if is_cancelled && !ledgers.is_empty() {
             return Err(cancelled(bookie));
         }
 
-        seen.extend(ledgers);
-        let count = ledgers.len();
+        all_ledgers.extend(ledgers);
+        let remaining = ledgers.len();
         let incomplete = bookies.incomplete(|_| true);
         // A ledger is unfinished while it is on this bookie, or any bookie is missing entries of it.
         let is_unfinished = |ledger: &&LedgerId| {
             ledgers.binary_search(ledger).is_ok() || incomplete.contains_key(ledger)
         };
-        let unfinished = seen.iter().filter(is_unfinished).count();
-        progress.set(seen.len() - unfinished, seen.len());
+        let unfinished = all_ledgers.iter().filter(is_unfinished).count();
+        progress.set(all_ledgers.len() - unfinished, all_ledgers.len());
 
-        let Some(&first) = ledgers.first() else {
+        let Some(&first_ledger) = ledgers.first() else {
             if unfinished == 0 {
                 return Ok(print_line(format_args!("bookie {bookie} has no ledgers left"))?);
             }
@@ -176,17 +183,19 @@ async fn watch_drain(bookie: BookieId, config: Option<&Path>) -> Result<(), Comm
             continue;
         };
         if !progress.replaces_lines() {
-            print_line(format_args!("{} left", counted(count, "ledger")))?;
+            print_line(format_args!("{} left", counted(remaining, "ledger")))?;
         }
 
-        let has_stalled = previous_count == Some(count);
-        previous_count = Some(count);
+        let has_stalled = previously_remaining == Some(remaining);
+        previously_remaining = Some(remaining);
+        // The obstacle is only a hint, so a failure to determine it is ignored.
         if has_stalled
-            && let Ok(Some(obstacle)) = repair::obstacle(client.catalog(), first, bookie).await
-            && obstacle != reported
+            && let Ok(Some(obstacle)) =
+                repair::obstacle(client.catalog(), first_ledger, bookie).await
+            && obstacle != printed_obstacle
         {
             print_line(&obstacle)?;
-            reported = obstacle;
+            printed_obstacle = obstacle;
         }
         sleep(PROGRESS_INTERVAL).await;
     }

@@ -38,19 +38,22 @@ impl ImpactView {
     pub(super) async fn read(client: &Client, bookies: &BTreeSet<BookieId>) -> Result<Self, Error> {
         let catalog = client.catalog();
         let audited = audited_bookies(client).await?;
-        let mut under_replicated = audited.under_replicated();
-        let named = bookies.iter().filter_map(|bookie| audited.get(*bookie));
+        // For each under-replicated ledger, this has the bookies that are down or missing entries already.
+        let mut unavailable_by_ledger = audited.under_replicated();
+        let named_bookies = bookies.iter().filter_map(|bookie| audited.get(*bookie));
         // The ledgers of the named bookies that the scan has not reached yet.
-        let mut unseen: BTreeSet<_> = named.flat_map(|bookie| bookie.ledgers.clone()).collect();
+        let mut unseen: BTreeSet<_> =
+            named_bookies.flat_map(|bookie| bookie.ledgers.clone()).collect();
+
         let mut view = Self::default();
-        let mut visit = |known: VersionedLedger| {
-            let metadata = known.value;
+        let mut count_ledger = |stored: VersionedLedger| {
+            let metadata = stored.value;
             let is_on_named_bookie = unseen.remove(&metadata.ledger);
             if !is_on_named_bookie {
                 return;
             }
             let mut unavailable_bookies =
-                under_replicated.remove(&metadata.ledger).unwrap_or_default();
+                unavailable_by_ledger.remove(&metadata.ledger).unwrap_or_default();
             unavailable_bookies.extend(bookies);
             let affected = match metadata.impact_without(&unavailable_bookies) {
                 None => return,
@@ -63,8 +66,9 @@ impl ImpactView {
                 affected.ledgers.push(metadata.ledger.get());
             }
         };
-        // Unlike the read of a single ledger, a scan needs no grant.
-        let scan = catalog.for_each_ledger(&mut visit).await?;
+
+        // Unlike the read of a single ledger, a scan needs no permission for each ledger.
+        let scan = catalog.for_each_ledger(&mut count_ledger).await?;
         // A ledger that the scan has left out was deleted, unless it could not be decoded.
         if let Some(error) = scan.undecodable
             && !unseen.is_empty()

@@ -72,29 +72,34 @@ struct UsageView {
 }
 
 impl RebalanceArgs {
+    /// Plans the moves, prints the plan, and carries it out while it publishes the progress.
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
         if self.cancel {
             client.catalog().cancel_rebalances().await?;
             return Ok(print_line("no rebalance has moves in progress any more")?);
         }
+
         let (plan, bookies) = rebalance::prepare(client).await?;
         if let Some(down) = bookies.describe_down() {
             note(format_args!("warning: {down}: under-replicated ledgers are not moved"));
         }
+        // Only bookies of an earlier release omit `room_bytes`, and they do not carry out intents.
         if bookies.iter().filter_map(|it| it.registration()).any(|it| it.room_bytes.is_none()) {
             note("warning: bookies of an earlier release receive no ledgers: upgrade them first");
         }
-        let others = for_advice(client.catalog().rebalances()).await;
-        if others.is_some_and(|others| !others.is_empty()) {
+        let rebalances = for_advice(client.catalog().rebalances()).await;
+        if rebalances.is_some_and(|rebalances| !rebalances.is_empty()) {
             note(
                 "warning: another rebalance is in progress: the plan assumes that its moves succeed",
             );
         }
+
         let view = PlanView::new(&plan, &bookies);
         self.output.print(&view)?;
         if self.dry_run || plan.moves.is_empty() {
             return Ok(());
         }
+
         let finished_bytes = AtomicU64::new(0);
         let moving = self.move_all(client, &plan, &finished_bytes);
         if self.no_wait {
@@ -103,7 +108,7 @@ impl RebalanceArgs {
         let mut reporter = RebalanceReporter::new(client.catalog());
         let moved = tokio::select! {
             moved = moving => moved,
-            never = report(&mut reporter, view.bytes, &finished_bytes) => match never {},
+            never = publish_progress(&mut reporter, view.bytes, &finished_bytes) => match never {},
         };
         // If the progress report cannot be removed in time, it expires automatically.
         let _ = timeout(REPORT_INTERVAL, reporter.finish()).await;
@@ -126,6 +131,8 @@ impl RebalanceArgs {
 
         let all_bytes = plan.moves.values().map(|planned| planned.bytes).sum();
         let transfers = stream::iter(&plan.moves).map(async |(ledger, planned)| {
+            // Larger moves take more of the 64 permits: 1 for 100 KiB, and 5 for 1 MiB. The limit of 32 lets a target
+            // run two moves of any size. A move with several targets counts only against the first.
             let weight = u32::try_from(planned.bytes / SMALL_BYTES + 1).unwrap_or(u32::MAX);
             let target = planned.targets.values().next()?;
             // Ctrl-C closes the semaphores, so a move that has not begun returns `None` here.
@@ -136,6 +143,7 @@ impl RebalanceArgs {
             } else {
                 planner.transfer(*ledger, &planned.targets).await
             };
+            // A failed move counts as finished too.
             finished_bytes.fetch_add(planned.bytes, Relaxed);
             Some(moved.map(|()| planned.bytes))
         });
@@ -192,6 +200,7 @@ struct Tally {
 }
 
 impl Tally {
+    /// Starts the count for this many planned moves. With `no_wait`, they are only handed to the bookies.
     fn new(ledgers: usize, no_wait: bool) -> Self {
         let verb = if no_wait { "the bookies will move" } else { "moved" };
         Self {
@@ -205,6 +214,7 @@ impl Tally {
         }
     }
 
+    /// Counts a move, whose outcome is its size in bytes or its error, and shows the progress.
     fn add(&mut self, outcome: Result<u64, inkfast::Error>) {
         match outcome {
             Ok(bytes) => {
@@ -218,7 +228,9 @@ impl Tally {
                 }
             }
         }
+
         self.progress.set(self.moved + self.failed, self.ledgers);
+        // Without a visible progress bar, a line is printed now and then.
         if !self.progress.replaces_lines() && self.noted_at.elapsed() >= NOTE_INTERVAL {
             self.print();
             self.noted_at = Instant::now();
@@ -234,7 +246,7 @@ impl Tally {
 }
 
 /// Publishes the progress for `status` and the web console, until it is dropped.
-async fn report(
+async fn publish_progress(
     reporter: &mut RebalanceReporter,
     planned_bytes: u64,
     finished_bytes: &AtomicU64,
@@ -251,6 +263,7 @@ async fn report(
 
 impl PlanView {
     fn new(plan: &Plan, bookies: &Bookies) -> Self {
+        // Bookies for which the plan has no figures are left out.
         let usage = bookies.iter().filter_map(|bookie| {
             Some(UsageView {
                 id: bookie.id.to_string(),
@@ -273,13 +286,13 @@ impl fmt::Display for PlanView {
         for UsageView { address, rack, group, capacity_bytes, bytes_before, bytes_after, .. } in
             &self.bookies
         {
-            let before = bytes_before.div_ceil(1 << 20);
-            let after = bytes_after.div_ceil(1 << 20);
+            let before_mib = bytes_before.div_ceil(1 << 20);
+            let after_mib = bytes_after.div_ceil(1 << 20);
             let rack = rack.as_deref().unwrap_or("-");
             let group = group.as_deref().unwrap_or("-");
             writeln!(
                 f,
-                "{before:>10}  {after:>10}  {:>10}  {rack:<12}  {group:<12}  {address}",
+                "{before_mib:>10}  {after_mib:>10}  {:>10}  {rack:<12}  {group:<12}  {address}",
                 capacity_bytes >> 30
             )?;
         }

@@ -56,13 +56,17 @@ impl BookiesView {
 
 impl BookieView {
     pub(crate) fn new(bookie: &Bookie) -> Self {
+        // A bookie that is down has no current registration, but the roster keeps its last one.
         let registration = bookie.registration();
-        let last = &bookie.entry.registration;
-        let reason = registration.and_then(|found| found.read_only.clone());
-        let mut warnings = registration.map(|found| found.warnings.clone()).unwrap_or_default();
+        let last_registration = &bookie.entry.registration;
+        let reason = registration.and_then(|running| running.read_only.clone());
+
+        // A disk fault may be among the registered warnings too, and is listed only once.
+        let mut warnings = registration.map(|running| running.warnings.clone()).unwrap_or_default();
         warnings.retain(|warning| !bookie.faults.contains(warning));
         warnings.extend(bookie.faults.iter().cloned());
 
+        // `is_drained` is set from the beginning of a drain on.
         let state = if bookie.entry.is_drained && bookie.ledgers.is_empty() {
             "drained"
         } else if bookie.entry.is_drained {
@@ -78,15 +82,15 @@ impl BookieView {
             id: bookie.id.to_string(),
             state,
             reason,
-            address: last.addresses.first().cloned(),
-            rack: last.rack.clone(),
-            group: last.group.clone(),
-            free_bytes: registration.map(|found| found.free_bytes),
+            address: last_registration.addresses.first().cloned(),
+            rack: last_registration.rack.clone(),
+            group: last_registration.group.clone(),
+            free_bytes: registration.map(|running| running.free_bytes),
             ledgers: bookie.ledgers.len(),
             incomplete_ledgers: bookie.incomplete.len(),
             missing_bytes: bookie.missing_bytes(),
-            certificate_ends_at_ms: registration.and_then(|found| found.certificate_ends_at_ms),
-            version: registration.and_then(|found| found.release.clone()),
+            certificate_ends_at_ms: registration.and_then(|running| running.certificate_ends_at_ms),
+            version: registration.and_then(|running| running.release.clone()),
             awaits_drain: bookie.entry.awaits_drain,
             warnings,
         }
@@ -98,10 +102,10 @@ impl fmt::Display for BookiesView {
         write!(f, "BOOKIE      LEDGERS    FREE GiB  RACK          ADDRESS, ID")?;
         for view in &self.0 {
             let BookieView { id, state, reason, address, rack, free_bytes, ledgers, .. } = view;
-            let free = or_dash(free_bytes.map(|free| free >> 30));
+            let free_gib = or_dash(free_bytes.map(|bytes| bytes >> 30));
             let rack = rack.as_deref().unwrap_or("-");
             let address = address.as_deref().unwrap_or("-");
-            write!(f, "\n{state:<9}  {ledgers:>8}  {free:>10}  {rack:<12}  {address}  {id}")?;
+            write!(f, "\n{state:<9}  {ledgers:>8}  {free_gib:>10}  {rack:<12}  {address}  {id}")?;
             if let Some(group) = &view.group {
                 write!(f, "  (group {group})")?;
             }

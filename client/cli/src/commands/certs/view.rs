@@ -51,6 +51,7 @@ impl CertificateView {
         // The subject is NAME.ROLE.CLUSTER.inkfast for a process, and ca.CLUSTER.inkfast for a cluster's own CA.
         let peer = subject.parse::<PeerName>().ok();
         let cluster_of_ca = subject.strip_prefix("ca.").and_then(|it| it.strip_suffix(".inkfast"));
+        // The role in the subject takes precedence over the one in the file name.
         let role = peer.as_ref().map(|peer| peer.role).or(*role);
         let cluster = peer.as_ref().map(|peer| peer.cluster.as_str()).or(cluster_of_ca);
         Self {
@@ -72,15 +73,23 @@ impl CertificateView {
 
 impl fmt::Display for CertificatesView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = |it: &Option<String>| or_dash(it.as_ref());
-        let rows = self.0.iter().map(|it| {
-            let issuer = match it.signer {
-                "current" => it.issuer.clone(),
-                signer => format!("{} ({signer})", it.issuer),
+        let cell = |value: &Option<String>| or_dash(value.as_ref());
+        let rows = self.0.iter().map(|certificate| {
+            let issuer = match certificate.signer {
+                "current" => certificate.issuer.clone(),
+                signer => format!("{} ({signer})", certificate.issuer),
             };
-            let end = date(it.ends_at_ms);
-            let last_day = end.split(' ').next().unwrap_or(&end).to_owned();
-            [it.file.clone(), it.role.clone(), text(&it.name), text(&it.cluster), last_day, issuer]
+            let expires_at = date(certificate.ends_at_ms);
+            // The time of day, which follows the space, is left out.
+            let last_day = expires_at.split(' ').next().unwrap_or(&expires_at).to_owned();
+            [
+                certificate.file.clone(),
+                certificate.role.clone(),
+                cell(&certificate.name),
+                cell(&certificate.cluster),
+                last_day,
+                issuer,
+            ]
         });
         let heads = ["FILE", "ROLE", "NAME", "CLUSTER", "ENDS", "ISSUER"];
         f.write_str(&table(heads, 0, &rows.collect::<Vec<_>>()))

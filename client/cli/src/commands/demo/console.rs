@@ -36,6 +36,7 @@ const PAUSE: Duration = Duration::from_secs(8);
 /// How long a bookie stays down at most.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(90);
 
+/// Starts a cluster and a web console at `address`, and runs the demo until a stop signal or an error.
 pub(super) async fn run(address: String) -> Result<(), CommandError> {
     let mut signals = StopSignals::new()?;
     let http = HttpConfig { address, hosts: Hosts::new(&[])?, records: RecordAccess::Loopback };
@@ -45,6 +46,7 @@ pub(super) async fn run(address: String) -> Result<(), CommandError> {
         started = Cluster::start_in_racks(options, &RACKS) => started?,
         () = signals.received() => return Ok(()),
     };
+
     let result = tokio::select! {
         failed = show(&mut cluster, &mut http) => failed.map(|never| match never {}),
         () = signals.received() => Ok(()),
@@ -61,15 +63,17 @@ async fn show(cluster: &mut Cluster, http: &mut HttpServer) -> Result<Infallible
     settings.delay_ms = Some(REPAIR_DELAY_MS);
     settings.bytes_per_second = Some(REPAIR_BYTES_PER_SECOND);
     admin.catalog().set_repair_settings(&settings).await?;
+
     let config = cluster.config();
     let client = cluster.client().await?;
 
     let archive =
         Archive::open(&cluster.client_file().with_file_name("archive").to_string_lossy())?;
     archive.init().await?;
-    let everything = vec!["*".parse().map_err(CommandError::Failed)?];
-    let archiver = Archiver::new(client.clone(), archive.clone(), everything, 0)?;
+    let all_logs = vec!["*".parse().map_err(CommandError::Failed)?];
+    let archiver = Archiver::new(client.clone(), archive.clone(), all_logs, 0)?;
 
+    // The HTTP server is listening already, and now learns which cluster it shows.
     let readiness = Readiness::of_member(config.metastore.first().cloned().unwrap_or_default());
     http.on_ready(config.metastore.clone(), &config.identity, readiness, Sampling::Frequent)?;
     print_line(format_args!(
@@ -83,11 +87,13 @@ async fn show(cluster: &mut Cluster, http: &mut HttpServer) -> Result<Infallible
         shell::word(cluster.client_file().display()),
         command = CommandLine::new("archive list").arg(&archive)
     ))?;
-    let crashes = WORKLOADS.each_ref().map(|_| Notify::new());
-    let running = WORKLOADS.iter().zip(&crashes);
+
+    // Each workload has a signal that crashes its writer, but only the first one's is used.
+    let crash_signals = WORKLOADS.each_ref().map(|_| Notify::new());
+    let running = WORKLOADS.iter().zip(&crash_signals);
     let running = running.map(|(workload, crash)| workload.run(&config, &client, crash));
     tokio::select! {
-        failed = cause_failures(cluster, admin.catalog(), &WORKLOADS[0], &crashes[0]) => failed,
+        failed = cause_failures(cluster, admin.catalog(), &WORKLOADS[0], &crash_signals[0]) => failed,
         failed = run_passes(&archiver, ARCHIVE_INTERVAL, async || Ok(())) => Err(failed),
         _ = join_all(running) => Err(CommandError::Failed("the demo's writers have ended".to_owned())),
     }
@@ -98,7 +104,7 @@ async fn cause_failures(
     cluster: &mut Cluster,
     catalog: &Catalog,
     workload: &Workload,
-    crash: &Notify,
+    crash_writer: &Notify,
 ) -> Result<Infallible, CommandError> {
     let since = Instant::now();
     let say = |what: Arguments<'_>| {
@@ -106,18 +112,19 @@ async fn cause_failures(
     };
     loop {
         sleep(PAUSE).await;
-        crash.notify_one();
+        crash_writer.notify_one();
         say(format_args!("killed the writer of log {}: a standby takes over", workload.log))?;
         sleep(PAUSE).await;
 
         let bookies = Bookies::read(catalog).await?;
-        let ledgers = |id: &BookieId| bookies.get(*id).map(|it| it.ledgers.len());
-        let fullest = cluster.bookies().enumerate().max_by_key(|(_, (id, _))| ledgers(id));
+        let ledger_count = |id: &BookieId| bookies.get(*id).map(|it| it.ledgers.len());
+        let fullest = cluster.bookies().enumerate().max_by_key(|(_, (id, _))| ledger_count(id));
         let Some((index, (bookie, address))) = fullest else { continue };
         cluster.kill_bookie(index).await;
         say(format_args!(
             "killed bookie {address}: writers replace it, and the others re-replicate its ledgers"
         ))?;
+        // If the repair takes too long, the bookie is restarted anyway.
         if let Ok(repaired) = timeout(REPAIR_TIMEOUT, until_repaired(catalog, bookie)).await {
             repaired?;
             say(format_args!("all ledgers are fully replicated again"))?;

@@ -46,6 +46,7 @@ impl Workload {
         let consumers =
             self.consumers.iter().map(|(cursor, seconds)| consume(&log, cursor, *seconds));
         let writers = async {
+            // Two instances of a service take turns as the writer: when one fails, the other takes over.
             for instance in (1..=2).cycle() {
                 tokio::select! {
                     Err(error) = self.write(config, instance) => {
@@ -69,23 +70,26 @@ impl Workload {
         self.append(&writer).await
     }
 
+    /// Appends generated records at about the workload's rate, until the writer fails.
     async fn append(&self, writer: &LogWriter) -> Result<Infallible, Error> {
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
-        let since = Instant::now();
+        let start = Instant::now();
         // The number of records that are due. A fraction is carried over to the next tick.
-        let mut due = 0.0;
+        let mut records_due = 0.0;
+        // The flush returns the position of the next record.
         let mut position = writer.flush().await?;
         loop {
             ticks.tick().await;
-            // The rate swings by 25 % around its mean.
-            let wave = (since.elapsed().as_secs_f64() / 9.0 + self.rate).sin();
-            due += self.rate * TICK.as_secs_f64() * 0.25_f64.mul_add(wave, 1.0);
-            while due >= 1.0 {
+            // The rate swings by 25 % around its mean, about once a minute. Adding `self.rate` gives each log its
+            // own phase.
+            let wave = (start.elapsed().as_secs_f64() / 9.0 + self.rate).sin();
+            records_due += self.rate * TICK.as_secs_f64() * 0.25_f64.mul_add(wave, 1.0);
+            while records_due >= 1.0 {
                 // The confirmation is not awaited: if this append fails, the next one returns the error.
                 drop(writer.append((self.record)(position) + "\n").await?);
                 position += 1;
-                due -= 1.0;
+                records_due -= 1.0;
             }
         }
     }
@@ -94,6 +98,7 @@ impl Workload {
 /// Reads a log forever, and commits its cursor at an interval.
 async fn consume(log: &Log, cursor: &str, commit_seconds: u64) {
     let follow = async || -> Result<(), Error> {
+        // The consumer may start before the writer has created the log.
         log.created().await?;
         let mut consumer = log.consumer(cursor, Start::Beginning).await?;
         let mut committed_at = Instant::now();

@@ -1,4 +1,7 @@
 //! The report on a bookie's directories, as JSON and as text.
+//!
+//! The JSON output calls a journal a `log`. A *segment* is a file of the journal, and a *torn tail* is an incomplete
+//! write at its end.
 
 use std::fmt;
 use std::path::Path;
@@ -68,12 +71,12 @@ impl ReportView {
 
 impl DirectoryView {
     fn new(dir: &Path, report: &Report) -> Self {
-        let segment = |(number, report): (_, &SegmentReport)| SegmentView {
+        let segment_view = |(number, segment): (_, &SegmentReport)| SegmentView {
             file: format!("{number}"),
-            bytes: report.bytes,
-            live_bytes: report.live_bytes,
-            verified_at_ms: report.verified_at_ms,
-            whole: report.is_whole,
+            bytes: segment.bytes,
+            live_bytes: segment.live_bytes,
+            verified_at_ms: segment.verified_at_ms,
+            whole: segment.is_whole,
         };
         Self {
             dir: dir.display().to_string(),
@@ -82,7 +85,7 @@ impl DirectoryView {
             name: report.name.clone(),
             log: report.journal.to_string(),
             other_logs: report.other_journals.iter().map(ToString::to_string).collect(),
-            segments: report.segments.iter().map(segment).collect(),
+            segments: report.segments.iter().map(segment_view).collect(),
             spares: report.spares,
             entries: report.entries,
             unindexed_records: report.unindexed,
@@ -94,8 +97,8 @@ impl DirectoryView {
                 IndexReport::Missing => "missing".to_owned(),
                 IndexReport::Corrupt(_) => "unreadable".to_owned(),
             },
-            torn_tail: report.torn_tail.map(|cut| {
-                format!("{} bytes of {} from offset {} on", cut.bytes, cut.segment, cut.offset)
+            torn_tail: report.torn_tail.map(|tail| {
+                format!("{} bytes of {} from offset {} on", tail.bytes, tail.segment, tail.offset)
             }),
             problems: report.problems.iter().map(ProblemView::new).collect(),
         }
@@ -129,13 +132,15 @@ impl fmt::Display for DirectoryView {
         writeln!(f, "directory  {dir}")?;
         writeln!(f, "bookie     {bookie}, named '{name}', of cluster {cluster}")?;
         writeln!(f, "journal    {log}")?;
-        for other in &self.other_logs {
-            writeln!(f, "other      {other}, in another directory of the bookie")?;
+        for other_journal in &self.other_logs {
+            writeln!(f, "other      {other_journal}, in another directory of the bookie")?;
         }
+
         writeln!(f, "  {:<20}  {:>10}  {:>10}  {:<16}", "SEGMENT", "BYTES", "LIVE", "VERIFIED")?;
         for segment in &self.segments {
             writeln!(f, "{segment}")?;
         }
+
         writeln!(f, "spares     {spares}")?;
         writeln!(f, "entries    {entries}")?;
         writeln!(f, "index      {index}")?;

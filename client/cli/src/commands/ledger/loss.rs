@@ -1,4 +1,6 @@
 //! `inkfast ledger recover --accept-loss`: shows what a ledger has lost, and stores that.
+//!
+//! A ledger's *remains* say which of its entries the bookies still have, and which are lost.
 
 use std::fmt::Write as _;
 
@@ -12,30 +14,31 @@ use crate::output::note;
 /// How many lost ranges are shown.
 const RANGES_MAX: usize = 20;
 
-/// Closes a ledger whose recovery has failed.
+/// Closes a ledger whose recovery has failed, after its last readable entry. Shows the loss and prompts first.
 pub(super) async fn force_close(
     client: &Client,
     id: LedgerId,
     why: &RecoveryError,
-    yes: bool,
+    skip_prompt: bool,
 ) -> Result<LedgerReader, CommandError> {
     let remains = client.examine_remains(id).await?;
     let id_or_none =
-        |entry: Option<EntryId>| entry.map_or_else(|| "none".to_owned(), |e| e.to_string());
-    let last = id_or_none(remains.last);
-    let confirmed = id_or_none(remains.confirmed);
-    let what = format!(
+        |entry: Option<EntryId>| entry.map_or_else(|| "none".to_owned(), |entry| entry.to_string());
+    let last_readable = id_or_none(remains.last);
+    let last_confirmed = id_or_none(remains.confirmed);
+    let loss_report = format!(
         "ledger {id} cannot be recovered: {why}\n\
-         last entry known to be confirmed: {confirmed}\n\
-         last readable entry: {last}; the ledger will end there\n\
+         last entry known to be confirmed: {last_confirmed}\n\
+         last readable entry: {last_readable}; the ledger will end there\n\
          Later entries will be permanently lost, even if they were confirmed.\n\
          earlier entries that will be permanently lost:{}\n\
          unresponsive bookies, which may have more entries:{}",
         describe_lost(client, id, &remains).await?,
         describe_bookies(&remains.missing),
     );
-    confirm(&what, yes)?;
-    let reader = client.force_end(&remains, what).await?;
+
+    confirm(&loss_report, skip_prompt)?;
+    let reader = client.force_end(&remains, loss_report).await?;
     warn_of_awaited(id, &remains);
     Ok(reader)
 }
@@ -49,6 +52,7 @@ pub(super) async fn accept(
 ) -> Result<LedgerReader, CommandError> {
     let id = reader.id();
     let remains = client.examine_losses(id).await?;
+    // There is nothing to accept if the metadata records exactly these losses already.
     if remains.lost != reader.metadata().lost_entries() {
         let lost = describe_lost(client, id, &remains).await?;
         note(format_args!("the entries of ledger {id} that will count as lost:{lost}"));
@@ -72,17 +76,21 @@ async fn describe_lost(
     if ranges.is_empty() {
         return Ok(" none".to_owned());
     }
+
     // If the ledger is a segment, this is the name of its log and the position of its first entry.
     let mut start_in_log = None;
     if let Some(name) = client.ledger_metadata(id).await?.log {
         let link = client.catalog().log(&name).await?.and_then(|log| log.value.link_of(id));
         start_in_log = link.map(|link| (name, link.segment.first));
     }
+
+    // `display` adds its argument to the entry ids: if the segment begins at position 100, entry 3 is position 103.
+    // Writing to a string cannot fail.
     let mut text = String::new();
     for range in ranges.iter().take(RANGES_MAX) {
         let _ = write!(text, "\n  entries {}", range.display(0));
-        if let Some((log, first)) = &start_in_log {
-            let _ = write!(text, ": positions {} of log {log}", range.display(*first));
+        if let Some((log, first_position)) = &start_in_log {
+            let _ = write!(text, ": positions {} of log {log}", range.display(*first_position));
         }
     }
     if ranges.len() > RANGES_MAX {
@@ -92,6 +100,7 @@ async fn describe_lost(
     Ok(text)
 }
 
+/// Warns of the *awaited* bookies: those that may still have unreadable entries, which are therefore not given up.
 fn warn_of_awaited(id: LedgerId, remains: &Remains) {
     if !remains.awaited.is_empty() {
         note(format_args!(

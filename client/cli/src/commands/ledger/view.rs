@@ -74,6 +74,7 @@ pub(super) const ROW_HEAD: &str =
     "  LEDGER  STATE        LAST ENTRY         BYTES  NAMESPACE         OWNER             LOG";
 
 impl<'a> LedgerView<'a> {
+    /// Converts the metadata. `misplaced`, `last_confirmed` and `addresses` need other sources, and are left empty.
     pub(crate) fn new(metadata: &'a LedgerMetadata) -> Self {
         let (state, last, length_bytes) = match metadata.state {
             LedgerState::Open => ("open", None, None),
@@ -84,10 +85,10 @@ impl<'a> LedgerView<'a> {
             first_entry: fragment.first.get(),
             bookies: fragment.ensemble.iter().map(ToString::to_string).collect(),
         });
-        let lost = |it: &LostRange| LostView {
-            first_entry: it.first.get(),
-            last_entry: it.last.get(),
-            count: it.count(),
+        let lost_view = |range: &LostRange| LostView {
+            first_entry: range.first.get(),
+            last_entry: range.last.get(),
+            count: range.count(),
         };
         let placement = metadata.placement();
         Self {
@@ -109,7 +110,7 @@ impl<'a> LedgerView<'a> {
             fragments: fragments.collect(),
             last_confirmed: None,
             addresses: BTreeMap::new(),
-            lost_entries: metadata.lost_entries().ranges().iter().map(lost).collect(),
+            lost_entries: metadata.lost_entries().ranges().iter().map(lost_view).collect(),
             forced_end: metadata
                 .forced_end
                 .as_deref()
@@ -130,6 +131,7 @@ impl<'a> LedgerView<'a> {
     /// Returns the state and the end of the ledger in one line.
     pub(super) fn summary(&self) -> String {
         let Self { ledger, state, .. } = self;
+        // Only a closed ledger has a length.
         match (self.last_entry, self.length_bytes) {
             (Some(last), Some(length)) => {
                 format!("ledger {ledger} {state}, last entry {last}, {length} bytes")
@@ -168,22 +170,23 @@ impl fmt::Display for LedgerView<'_> {
         writeln!(f, "write quorum  {}", self.write_quorum)?;
         write!(f, "ack quorum    {}", self.ack_quorum)?;
 
-        let mut rules = Vec::new();
+        let mut placement_notes = Vec::new();
         if self.strict_racks {
-            rules.push("strict racks".to_owned());
+            placement_notes.push("strict racks".to_owned());
         }
         if self.survive_rack_loss {
-            rules.push("survive rack loss".to_owned());
+            placement_notes.push("survive rack loss".to_owned());
         }
         if let Some(group) = &self.group {
-            rules.push(format!("group {group}"));
+            placement_notes.push(format!("group {group}"));
         }
         if self.misplaced == Some(true) {
-            rules.push("MISPLACED".to_owned());
+            placement_notes.push("MISPLACED".to_owned());
         }
-        if !rules.is_empty() {
-            write!(f, "\nplacement     {}", rules.join(", "))?;
+        if !placement_notes.is_empty() {
+            write!(f, "\nplacement     {}", placement_notes.join(", "))?;
         }
+
         for FragmentView { first_entry, bookies } in &self.fragments {
             write!(f, "\nfrom entry {first_entry} on bookies")?;
             for bookie in bookies {
@@ -191,6 +194,7 @@ impl fmt::Display for LedgerView<'_> {
                 write!(f, "\n  {bookie}  {}", address.unwrap_or("away"))?;
             }
         }
+
         for LostView { first_entry, last_entry, count } in &self.lost_entries {
             write!(f, "\nlost          {count} of the entries {first_entry} to {last_entry}")?;
         }

@@ -57,7 +57,9 @@ impl WriteArgs {
         let mut appending = pin!(append_input(writer, self.chunk_bytes));
         let mut redraw = tokio::time::interval(PROGRESS_INTERVAL);
         let show_progress = std::io::stderr().is_terminal();
+        // This is the last entry whose confirmation was printed, if any.
         let mut printed = None;
+
         let result = loop {
             tokio::select! {
                 result = &mut appending => break result,
@@ -70,6 +72,7 @@ impl WriteArgs {
                 _ = redraw.tick(), if show_progress => draw_progress(writer, ""),
             }
         };
+
         if show_progress {
             draw_progress(writer, "\n");
         }
@@ -92,9 +95,10 @@ async fn append_input(
 ) -> Result<(), CommandError> {
     // The flush below waits for the confirmations.
     let append = async |entry: Bytes| writer.append(entry).await.map(drop);
-    let end = append_stdin(chunk_bytes, append).await?;
+    // A failed append returns at once. A failure of the input is the inner result, and is reported after the flush.
+    let input_result = append_stdin(chunk_bytes, append).await?;
     writer.flush().await?;
-    end.map_err(|reason| {
+    input_result.map_err(|reason| {
         let id = writer.id();
         CommandError::Failed(format!(
             "{reason}; all earlier entries are confirmed, and ledger {id} is still open: close it \

@@ -67,16 +67,19 @@ struct CursorView {
 pub(super) async fn archived_before(
     client: &Client,
     name: &str,
-    log: LedgerId,
+    log_id: LedgerId,
 ) -> Result<Option<u64>, Error> {
     let catalog = client.catalog();
     let mut cursors = Cursors {
-        positions: catalog.cursors(log).await?,
-        owners: catalog.cursor_owners(log).await?,
+        positions: catalog.cursors(log_id).await?,
+        owners: catalog.cursor_owners(log_id).await?,
     };
-    cursors.positions.retain(|name, _| is_archive_cursor(name));
+    cursors.positions.retain(|cursor, _| is_archive_cursor(cursor));
     let policy =
-        catalog.retention(name, log).await?.map(|stored| stored.policy).unwrap_or_default();
+        catalog.retention(name, log_id).await?.map(|stored| stored.policy).unwrap_or_default();
+
+    // If the policy names an archiver, only that archiver's cursor counts, and without one nothing is archived.
+    // Otherwise the archive that is furthest behind counts.
     Ok(match policy.limits().archiver {
         Some(archiver) => Some(cursors.archived_by(archiver).map_or(0, |(_, position)| position)),
         None => cursors.slowest().map(|(_, position)| position),
@@ -94,8 +97,9 @@ async fn check_owner(client: &Client, log: &Log, cursor: &str) -> Result<(), Com
     {
         return Ok(());
     }
-    let Some(known) = catalog.log(log.name()).await? else { return Ok(()) };
-    let owner = catalog.cursor_owners(known.value.id).await?.remove(cursor);
+
+    let Some(metadata) = catalog.log(log.name()).await? else { return Ok(()) };
+    let owner = catalog.cursor_owners(metadata.value.id).await?.remove(cursor);
     if let Some(owner) = owner
         && owner != caller.name
     {
@@ -107,7 +111,7 @@ async fn check_owner(client: &Client, log: &Log, cursor: &str) -> Result<(), Com
 }
 
 impl CursorsArgs {
-    /// Returns the cursor to set, and its position.
+    /// Parses `--set CURSOR POSITION`. Returns `None` if the option was not given.
     pub(super) fn target(&self) -> Result<Option<(&str, Target)>, CommandError> {
         let Some([cursor, position]) = self.set.as_deref() else { return Ok(None) };
         let invalid = |why| {
@@ -138,13 +142,14 @@ impl CursorsArgs {
             return Ok(self.output.print(&AllCursorsView(cursors))?);
         };
         let log = client.log(name);
-        let before = log.cursors().await?;
+        let cursors_before = log.cursors().await?;
+
         let mut moved_to = None;
         if let Some((cursor, target)) = self.target()? {
             check_owner(client, &log, cursor).await?;
             let position = target.position(&log, cursor).await?;
             set(&log, cursor, position).await?;
-            match before.get(cursor) {
+            match cursors_before.get(cursor) {
                 Some(previous) => {
                     note(format_args!("cursor {cursor:?} moved from {previous} to {position}"))
                 }
@@ -159,8 +164,9 @@ impl CursorsArgs {
             }
             moved_to = Some(position);
         }
+
         if let Some(cursor) = &self.delete {
-            let Some(position) = before.get(cursor) else {
+            let Some(position) = cursors_before.get(cursor) else {
                 return Err(CommandError::Failed(format!(
                     "log {} has no cursor {cursor:?}; omit --delete to list its cursors",
                     log.name()
@@ -169,6 +175,7 @@ impl CursorsArgs {
             log.cursor(cursor).delete().await?;
             note(format_args!("cursor {cursor:?} deleted at {position}"));
         }
+
         // The lag is read after the change, which must not wait for bookies that are down.
         let positions = (log.positions().await)
             .inspect_err(|error| note(format_args!("warning: the lag is unknown: {error}")))
@@ -181,6 +188,7 @@ impl CursorsArgs {
                 "warning: the log ends at {end}, so the consumer will skip future records"
             ));
         }
+
         let held_by = log.retention_status(log.retention().await?).await?.held_by;
         let view = CursorsView::read(client, &log, positions.as_ref(), held_by.as_deref()).await?;
         Ok(self.output.print(&view)?)
@@ -207,6 +215,7 @@ impl Target {
             }
             Self::Time(time) => {
                 let position = log.position_at(time).await?;
+                // If the time leads to the first record of a trimmed log, deleted records may match it too.
                 if position > 0
                     && let Some(first) = for_advice(log.first()).await
                     && position <= first
@@ -221,7 +230,8 @@ impl Target {
     }
 }
 
-/// Moves a cursor, even while its consumer does.
+/// Moves a cursor, even while its consumer commits it. A commit between the read and the write changes the version,
+/// so the move is tried up to 10 times.
 async fn set(log: &Log, name: &str, position: u64) -> Result<(), Error> {
     let cursor = log.cursor(name);
     let mut tries = 0;
@@ -236,6 +246,8 @@ async fn set(log: &Log, name: &str, position: u64) -> Result<(), Error> {
 }
 
 impl CursorsView {
+    /// Reads a log's cursors. Without the log's `positions`, their lag is unknown. `held_by` names the cursor that
+    /// keeps expired records from being trimmed, if there is one.
     pub(crate) async fn read(
         client: &Client,
         log: &Log,
@@ -243,13 +255,13 @@ impl CursorsView {
         held_by: Option<&str>,
     ) -> Result<Self, Error> {
         let catalog = client.catalog();
-        let known = catalog.log(log.name()).await?;
-        let known = known.ok_or_else(|| Error::LogNotFound(log.name().to_owned()))?;
-        let mut owners = catalog.cursor_owners(known.value.id).await?;
+        let metadata = catalog.log(log.name()).await?;
+        let metadata = metadata.ok_or_else(|| Error::LogNotFound(log.name().to_owned()))?;
+        let mut owners = catalog.cursor_owners(metadata.value.id).await?;
         let view = |(cursor, position): (String, u64)| CursorView {
             position,
-            lag: positions.map(|it| it.end.saturating_sub(position)),
-            records_behind: positions.map(|it| it.records_from(position)),
+            lag: positions.map(|positions| positions.end.saturating_sub(position)),
+            records_behind: positions.map(|positions| positions.records_from(position)),
             owner: owners.remove(&cursor),
             holds_retention: held_by == Some(&cursor),
             cursor,

@@ -96,15 +96,15 @@ pub(crate) struct OptionsView {
 }
 
 impl OptionsView {
-    pub(crate) fn new(options: &LogOptions, last: Option<&LedgerMetadata>) -> Self {
+    pub(crate) fn new(options: &LogOptions, last_segment: Option<&LedgerMetadata>) -> Self {
         Self {
             ensemble: options.replication.ensemble(),
             write_quorum: options.replication.write_quorum(),
             ack_quorum: options.replication.ack_quorum(),
             strict_racks: options.strict_racks,
             survive_rack_loss: options.survive_rack_loss,
-            last_segment_survives_rack_loss: last
-                .is_some_and(|it| it.placement().survive_rack_loss),
+            last_segment_survives_rack_loss: last_segment
+                .is_some_and(|segment| segment.placement().survive_rack_loss),
             group: options.group.map(|group| group.to_string()),
             segment_bytes: options.segment_bytes,
             segment_age_ms: options.segment_age.as_millis(),
@@ -113,6 +113,7 @@ impl OptionsView {
 }
 
 impl OptionsArgs {
+    /// Changes and prints the settings of the named log, or else of all logs that `--matching` selects.
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
         let mut batch = Batch::default();
         let printed = match &self.logs.name {
@@ -152,15 +153,18 @@ impl OptionsArgs {
         }
 
         let catalog = client.catalog();
-        let known = catalog.log(name).await?;
-        let last = match &known {
-            Some(known) => {
-                catalog.existing_ledger(known.value.last().ledger).await?.map(|it| it.value)
-            }
+        let metadata = catalog.log(name).await?;
+        let last_segment = match &metadata {
+            Some(metadata) => catalog
+                .existing_ledger(metadata.value.last().ledger)
+                .await?
+                .map(|stored| stored.value),
             None => None,
         };
+
+        // The check asks only whether a new segment could be placed. A sealed log is never taken over.
         let takeover = Takeover { rule: options.rule(), open: None, is_full: false };
-        let is_sealed = known.is_some_and(|it| it.value.sealed);
+        let is_sealed = metadata.is_some_and(|stored| stored.value.sealed);
         if !is_sealed
             && let Some(roster) = for_advice(catalog.roster()).await
             && let Some(why) = Failover::new(Arc::unwrap_or_clone(roster)).obstacle(takeover)
@@ -172,7 +176,7 @@ impl OptionsArgs {
 
         Ok(SettingsView {
             log: name.to_owned(),
-            options: OptionsView::new(&options, last.as_ref()),
+            options: OptionsView::new(&options, last_segment.as_ref()),
             properties,
             is_one_of_many: self.logs.name.is_none(),
         })
@@ -203,6 +207,7 @@ impl OptionChanges {
             if self.has_replication() { self.replication()? } else { stored.replication };
         self.warn_if_lowered(log, stored.replication, replication);
 
+        // Each setting keeps its stored value, unless its option or the `--no-` form of it was given.
         let strict_racks = self.strict_racks || (stored.strict_racks && !self.no_strict_racks);
         let survive_rack_loss =
             self.survive_rack_loss || (stored.survive_rack_loss && !self.no_survive_rack_loss);
@@ -217,6 +222,7 @@ impl OptionChanges {
     }
 
     /// Warns if a number that was not given has fallen to its default.
+    /// For example, `--ensemble 6` alone lowers a stored write quorum of 5 to 3.
     fn warn_if_lowered(&self, log: &str, before: Replication, after: Replication) {
         let is_lowered = |given: Option<usize>, number: fn(&Replication) -> usize| {
             given.is_none() && number(&after) < number(&before)
