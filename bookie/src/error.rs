@@ -59,14 +59,14 @@ impl Error {
     }
 
     /// Combines the errors of a bookie's directories if none can be used.
-    pub(crate) fn no_directory(mut unavailable: Vec<Self>) -> Self {
-        if unavailable.len() == 1 {
-            return unavailable.remove(0);
+    pub(crate) fn no_directory(mut directory_errors: Vec<Self>) -> Self {
+        if directory_errors.len() == 1 {
+            return directory_errors.remove(0);
         }
-        if unavailable.is_empty() {
+        if directory_errors.is_empty() {
             return Self::NoDirectory("none was specified".to_owned());
         }
-        let errors: Vec<_> = unavailable.iter().map(ToString::to_string).collect();
-        Self::NoDirectory(errors.join("; "))
+        let messages: Vec<_> = directory_errors.iter().map(ToString::to_string).collect();
+        Self::NoDirectory(messages.join("; "))
     }
 }

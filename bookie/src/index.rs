@@ -71,6 +71,7 @@ impl Index {
     ) -> Result<Self, IndexError> {
         match disk.open(FILE) {
             Ok(file) => {
+                // After a failed fsync, the page cache may hold pages that never reached the disk.
                 file.drop_lost_pages()?;
                 let pages = Pages::open(Arc::clone(&file), journal)?;
                 let database = IndexDatabase::new(file, journal, cache_bytes, pages)?;
@@ -85,10 +86,12 @@ impl Index {
 
     /// Creates an empty index under a temporary name, and renames it once it is complete.
     fn create(disk: &dyn Disk, journal: Uuid, cache_bytes: usize) -> Result<Self, IndexError> {
+        // An interrupted attempt may have left this file behind.
         remove_file(disk, NEW_FILE)?;
         let file = disk.create(NEW_FILE)?;
         let pages = Pages::create(Arc::clone(&file), journal);
         let database = IndexDatabase::new(file, journal, cache_bytes, pages)?;
+
         let has_runs = false;
         database.write(has_runs, |tables| {
             // Opening a table creates it.
@@ -98,6 +101,7 @@ impl Index {
             tables.open_table(LOCATIONS)?;
             Ok(())
         })?;
+
         disk.rename(NEW_FILE, FILE)?;
         disk.sync_names()?;
         Ok(Self(Arc::new(database)))
@@ -118,6 +122,7 @@ impl Index {
         &self,
         checkpoint: &Checkpoint,
     ) -> Result<BTreeMap<SegmentNumber, SegmentInfo>, IndexError> {
+        // A packed location is that of a run. Storing one raises the file's format version.
         let mut locations = checkpoint.entries.values().flatten();
         let has_runs = locations.any(|(_, location)| location.is_packed());
         self.0.write(has_runs, |tables| {
@@ -143,18 +148,21 @@ impl Index {
             for (id, ledger) in &checkpoint.ledgers {
                 rows::set_ledger(&mut ledgers, *id, ledger, &mut delta)?;
             }
-            let highest = ledgers.last()?.map_or(0, |(id, _)| id.value());
-            self.0.ledgers_end.fetch_max(highest.saturating_add(1), Ordering::SeqCst);
 
-            let mut table = tables.open_table(LOCATIONS)?;
+            // `may_have` uses this exclusive bound to rule out newer ledgers without a disk read.
+            let highest_ledger = ledgers.last()?.map_or(0, |(id, _)| id.value());
+            self.0.ledgers_end.fetch_max(highest_ledger.saturating_add(1), Ordering::SeqCst);
+
+            let mut location_table = tables.open_table(LOCATIONS)?;
             for ledger in &checkpoint.emptied {
-                location_rows::remove(&mut table, *ledger, &mut delta)?;
+                location_rows::remove(&mut location_table, *ledger, &mut delta)?;
             }
             for (ledger, entries) in &checkpoint.entries {
                 let is_ascending = entries.is_sorted_by(|(a, _), (b, _)| a < b);
                 assert!(is_ascending, "entries are checkpointed out of order");
+                // An emptied ledger also loses the entries that are new in this checkpoint.
                 if !checkpoint.emptied.contains(ledger) {
-                    location_rows::insert(&mut table, *ledger, entries, &mut delta)?;
+                    location_rows::insert(&mut location_table, *ledger, entries, &mut delta)?;
                 }
             }
             rows::set_segments(&mut tables.open_table(SEGMENTS)?, checkpoint, &delta)
@@ -206,14 +214,16 @@ impl Index {
     }
 
     /// Returns the states of up to `max` ledgers, in order, that follow `after`.
+    ///
+    /// With `None`, the list begins at the first ledger.
     pub(crate) fn ledgers(
         &self,
         after: Option<LedgerId>,
         max: usize,
     ) -> Result<Vec<(LedgerId, StoredLedger)>, IndexError> {
-        let from = after.map_or(0, |after| after.get() + 1);
+        let first_id = after.map_or(0, |after| after.get() + 1);
         self.0.read(|tables| {
-            let ledgers = tables.open_table(LEDGERS)?.range(from..)?.take(max).map(|row| {
+            let ledgers = tables.open_table(LEDGERS)?.range(first_id..)?.take(max).map(|row| {
                 let (id, row) = row?;
                 rows::ledger(id.value(), row.value())
             });
@@ -233,6 +243,8 @@ impl Index {
     }
 
     /// Returns the locations of up to `max` entries of a ledger, in order, that follow `after`.
+    ///
+    /// With `None`, the list begins at the ledger's first entry.
     pub(crate) fn locations(
         &self,
         ledger: LedgerId,
@@ -244,6 +256,7 @@ impl Index {
             locations.push((entry, location));
             locations.len() < max
         })?;
+        // The scan adds a location before it checks the limit, which is one too many if `max` is 0.
         locations.truncate(max);
         Ok(locations)
     }
@@ -270,13 +283,14 @@ impl Index {
     ) -> Result<Option<LedgerId>, IndexError> {
         let ledgers = self.ledgers(after, max_ledgers)?;
         for &(ledger, _) in &ledgers {
-            let mut last = None;
+            // We read the locations in batches to bound the memory. A short batch is the ledger's last.
+            let mut last_visited = None;
             loop {
-                let locations = self.locations(ledger, last, LOCATIONS_AT_ONCE)?;
+                let locations = self.locations(ledger, last_visited, LOCATIONS_AT_ONCE)?;
                 for &(entry, location) in &locations {
                     visit(ledger, entry, location);
                 }
-                last = locations.last().map(|(entry, _)| *entry);
+                last_visited = locations.last().map(|(entry, _)| *entry);
                 if locations.len() < LOCATIONS_AT_ONCE {
                     break;
                 }

@@ -73,10 +73,12 @@ pub(crate) struct DirectoryState {
 }
 
 impl DirectoryMetrics {
+    /// Registers the metrics of a directory, with its path as their label.
     pub(crate) fn new(directory: &Path) -> Self {
         describe();
         let path = directory.display().to_string();
         let labels = [("directory", path.clone())];
+        // `Latencies` wraps an exported histogram, and also keeps counts for the load reports that clients request.
         let add_latencies = Latencies::new(histogram!("inkfast_bookie_add_seconds", &labels));
         let journal_latencies =
             Latencies::new(histogram!("inkfast_bookie_journal_write_seconds", &labels));
@@ -139,6 +141,7 @@ impl DirectoryMetrics {
         });
     }
 
+    /// Sets the gauges, and keeps the state for load reports. If the disk space is unknown, its gauges are not set.
     pub(crate) fn publish(&self, state: &DirectoryState) {
         self.waiting_bytes.set(state.waiting_bytes as f64);
         self.corrupt_entries.set(state.corrupt_entries as f64);
@@ -147,6 +150,7 @@ impl DirectoryMetrics {
             self.capacity_bytes.set(space.capacity_bytes as f64);
         }
         self.writable.set(f64::from(u8::from(state.is_writable)));
+
         let mut published = self.state.lock();
         published.capacity_bytes = state.space.map(|space| space.capacity_bytes);
         published.free_bytes = state.space.map(|space| space.free_bytes);
@@ -165,6 +169,7 @@ impl UnavailableDirectories {
             _ => None,
         };
         let mut labels: BTreeSet<_> = errors.iter().filter_map(label).collect();
+        // No error has the path of an unavailable directory, so we report it under a placeholder.
         if labels.is_empty() && !errors.is_empty() {
             labels.insert(UNSPECIFIED_DIRECTORY.to_owned());
         }
@@ -185,8 +190,8 @@ impl UnavailableDirectories {
 
 /// Adds pairs of an entry count and a size to the two counters. Returns the totals of entries and of bytes.
 fn count(
-    entries: &Counter,
-    bytes: &Counter,
+    entry_counter: &Counter,
+    byte_counter: &Counter,
     sizes: impl Iterator<Item = (u16, usize)>,
 ) -> (u64, u64) {
     let mut total_entries = 0;
@@ -195,8 +200,8 @@ fn count(
         total_entries += u64::from(part_entries);
         total_bytes += part_bytes as u64;
     }
-    entries.increment(total_entries);
-    bytes.increment(total_bytes);
+    entry_counter.increment(total_entries);
+    byte_counter.increment(total_bytes);
     (total_entries, total_bytes)
 }
 
@@ -232,6 +237,7 @@ impl Drop for Timer {
     }
 }
 
+/// Registers the help text and the unit of each metric with the recorder.
 fn describe() {
     describe_counter!("inkfast_bookie_added_entries_total", "Entries received from clients");
     describe_counter!(

@@ -39,12 +39,14 @@ pub(crate) fn encode(ledger: LedgerId, record: &Record) -> (u8, SmallVec<[Bytes;
     }
 }
 
-/// Decodes a record. The error is the reason for the user.
+/// Decodes a record. Returns it with its ledger, or an error message for the user.
 pub(crate) fn decode(kind: u8, payload: &[u8]) -> Result<(LedgerId, Record), String> {
     if kind == ENTRY {
         let run = Run::decode(Bytes::copy_from_slice(payload)).map_err(|e| e.to_string())?;
         return Ok((run.ledger(), Record::Entries(run.into())));
     }
+
+    // All other kinds begin with the ledger id.
     let (ledger, rest) = payload.split_first_chunk().ok_or("a record is too short")?;
     let ledger = LedgerId::new(u64::from_le_bytes(*ledger)).ok_or("a ledger id is too large")?;
     match kind {

@@ -65,6 +65,7 @@ impl Service for BookieService {
         Self { unsent: Arc::new(UnsentBudget::new()), ..self.clone() }
     }
 
+    /// Serves one stream with the permissions of its peer. The kind of the first frame selects the handler.
     async fn serve(&self, peer: Arc<Peer>, mut stream: Stream) {
         let bookie = Self { access: self.access.of(&peer.name), ..self.clone() };
         let is_admin = peer.name.role == Role::Admin;
@@ -80,6 +81,8 @@ impl Service for BookieService {
                 kind::LIST_HOLDINGS if !self.is_standby || is_admin => {
                     respond(stream, kind::HOLDINGS, bookie.holdings(&frame).await).await
                 }
+                // A bookie on standby still waits for the metastore, and knows no ACLs. It serves only the admin
+                // requests above.
                 _ if self.is_standby => {
                     let why = self.history.as_ref().map(HistoryCheck::describe).unwrap_or_default();
                     let why =
@@ -101,11 +104,13 @@ impl Service for BookieService {
                 kind::PROBE => {
                     respond(stream, kind::PROBE_RESULT, bookie.probe(&frame).await).await
                 }
-                other => {
-                    let why = format!("a stream cannot begin with a frame of kind {other}");
+                unexpected_kind => {
+                    let why =
+                        format!("a stream cannot begin with a frame of kind {unexpected_kind}");
                     finish(&mut stream.sender, Err(bad_request(why))).await
                 }
             },
+            // The peer has ended the stream without a request.
             Ok(None) => Ok(()),
             Err(error) => Err(error),
         };
@@ -126,6 +131,7 @@ impl Service for BookieService {
 type Served = Result<(), inkfast_wire::Error>;
 
 impl BookieService {
+    /// Creates the service of a running bookie. `with_metastore` and `with_background_work` set the optional parts.
     pub(crate) fn new(directories: LedgerDirectories, access: LedgerAccess) -> Self {
         let unsent = Arc::new(UnsentBudget::new());
         Self {
@@ -173,6 +179,7 @@ impl BookieService {
         } else {
             self.store_for(identity, &[Right::Read, Right::Delete]).await?
         };
+
         let ledger = identity.id;
         // We check this before we read the status. A refill may end in between, and we would then take a status from
         // before its end for complete.
@@ -184,8 +191,10 @@ impl BookieService {
 
         let status = store.status(ledger).await?;
         tracing::debug!(%ledger, fenced = status.fenced, "ledger status read");
+        // We report the higher of the two values. `None` means that none is known, and is lower than any entry.
+        let confirmed_by_writer = resumed_at.and_then(EntryId::previous);
         let last_add_confirmed =
-            status.last_add_confirmed.max(resumed_at.and_then(EntryId::previous)).map(EntryId::get);
+            status.last_add_confirmed.max(confirmed_by_writer).map(EntryId::get);
         let has_writer = self.writers.is_connected(ledger);
         Ok(FenceStatus {
             last_add_confirmed,
@@ -208,6 +217,8 @@ impl BookieService {
     }
 
     /// Fences a ledger if the client has one of these permissions, and returns its store.
+    ///
+    /// A ledger that is new to this bookie is assigned a store, because its fence must be recorded too.
     async fn fenced_store(
         &self,
         ledger: LedgerIdentity,

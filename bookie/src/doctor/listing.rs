@@ -74,8 +74,8 @@ pub fn records(
     visit: &mut dyn FnMut(ListedRecord) -> ControlFlow<()>,
 ) -> Result<(), Error> {
     let directory = OfflineDirectory::open(dir)?;
-    scan(&directory, dir, segment.map(SegmentNumber), &mut |number, item| {
-        for listed in ListedRecord::all(number, &item) {
+    scan(&directory, dir, segment.map(SegmentNumber), &mut |segment_number, item| {
+        for listed in ListedRecord::all(segment_number, &item) {
             if ledger.is_none() || listed.content.ledger() == ledger {
                 visit(listed)?;
             }
@@ -90,6 +90,7 @@ pub fn entries_on(
     disk: Arc<dyn Disk>,
     visit: &mut dyn FnMut(LedgerId, EntryId),
 ) -> Result<BookieId, Error> {
+    // The disk has no path, so error messages use this placeholder.
     let dir = Path::new("disk");
     let directory = OfflineDirectory::new(disk, dir)?;
     scan(&directory, dir, None, &mut |number, item| {
@@ -112,20 +113,27 @@ pub fn dump(dir: &Path, ledger: LedgerId, entry: EntryId) -> Result<Option<Bytes
     let payload_of = |item: &ScanItem<'_>| {
         let ScanItem::Record(_, kind, payload) = *item else { return None };
         match record::decode(kind, payload).ok()? {
-            (owner, Record::Entries(batch)) if owner == ledger => Some(batch.get(entry)?.payload()),
+            (record_ledger, Record::Entries(batch)) if record_ledger == ledger => {
+                Some(batch.get(entry)?.payload())
+            }
             _ => None,
         }
     };
+
+    // The index is only a shortcut, so we ignore its errors and fall back to a scan of the journal.
     let mut payload = None;
     let index = directory.index().and_then(Result::ok);
     let location = index.and_then(|index| index.find(ledger, &[entry]).ok()?.pop().flatten());
     if let Some(location) = location.map(|location| location.record) {
-        let reader = Reader::new(directory.disk(), directory.label.journal, Executor::Inline, 0);
+        let cache_bytes = 0;
+        let reader =
+            Reader::new(directory.disk(), directory.label.journal, Executor::Inline, cache_bytes);
         let range = location.offset..location.offset + location.stored_bytes();
         let mut visit = |item: ScanItem<'_>| payload = payload_of(&item);
-        // If this copy is unreadable, there may be another one.
+        // A step of 1 byte scans a single record. We ignore an error, because the full scan may find another copy.
         let _ = reader.scan(location.segment, range, 1, &mut visit);
     }
+
     if payload.is_none() {
         scan(&directory, dir, None, &mut |_, item| {
             payload = payload_of(&item);
@@ -145,54 +153,58 @@ impl ListedRecord {
             }
         };
         let RecordLocation { offset, payload_bytes: bytes, .. } = location;
-        let listed = |content| Self { segment, offset, bytes, content };
+        let listed_as = |content| Self { segment, offset, bytes, content };
         let content = match record::decode(kind, payload) {
             Ok((ledger, Record::Entries(batch))) => {
-                return batch.ids().map(|id| listed(RecordContent::Entry(ledger, id))).collect();
+                return batch.ids().map(|id| listed_as(RecordContent::Entry(ledger, id))).collect();
             }
             Ok((ledger, Record::Fence)) => RecordContent::Fence(ledger),
             Ok((ledger, Record::Writer { .. })) => RecordContent::Writer(ledger),
             Ok((ledger, Record::Tombstone)) => RecordContent::Tombstone(ledger),
+            // The journal writes this kind for itself, so `record::decode` does not know it.
             Err(_) if kind == journal::KIND_DROPPED => RecordContent::Dropped,
             Err(_) => RecordContent::Unknown(kind),
         };
-        vec![listed(content)]
+        vec![listed_as(content)]
     }
 }
 
-/// Scans the journal, or only one segment, until `visit` breaks off.
+/// Scans the journal, or only one segment, until `visit` returns `Break`. `dir` is for error messages.
 fn scan(
     directory: &OfflineDirectory,
     dir: &Path,
-    only: Option<SegmentNumber>,
+    only_segment: Option<SegmentNumber>,
     visit: &mut dyn FnMut(SegmentNumber, ScanItem<'_>) -> ControlFlow<()>,
 ) -> Result<(), Error> {
     let refused = |error: String| Error::directory(dir, error);
     let journal = directory.label.journal;
     let mut extents =
         journal::extents(&*directory.disk, journal).map_err(|error| refused(error.to_string()))?;
-    if let Some(only) = only {
-        extents.retain(|number, _| *number == only);
+    if let Some(only_segment) = only_segment {
+        extents.retain(|number, _| *number == only_segment);
         if extents.is_empty() {
-            return Err(refused(format!("segment {only} does not exist")));
+            return Err(refused(format!("segment {only_segment} does not exist")));
         }
     }
-    let reader = Reader::new(directory.disk(), journal, Executor::Inline, 0);
+
+    let cache_bytes = 0;
+    let reader = Reader::new(directory.disk(), journal, Executor::Inline, cache_bytes);
     for (number, Extent { bytes: end, is_known }) in extents {
+        // The reader cannot stop within a step, so we remember a `Break` and skip the rest of that step.
         let mut flow = ControlFlow::Continue(());
-        let mut from = Some(0);
-        while let Some(offset) = from {
-            let mut visit_unbroken = |item: ScanItem<'_>| {
+        let mut next_offset = Some(0);
+        while let Some(offset) = next_offset {
+            let mut visit_until_break = |item: ScanItem<'_>| {
                 // If the end of the records is unknown, as in the newest segment, invalid bytes at the end of the file
                 // are a torn tail or its former contents. We do not list them as corruption.
-                let is_rest = matches!(item, ScanItem::Corruption { offset, bytes }
+                let is_after_records = matches!(item, ScanItem::Corruption { offset, bytes }
                     if !is_known && offset + bytes >= end);
-                if flow.is_continue() && !is_rest {
+                if flow.is_continue() && !is_after_records {
                     flow = visit(number, item);
                 }
             };
-            let next = reader.scan(number, offset..end, STEP_BYTES, &mut visit_unbroken);
-            from = next.map_err(|error| refused(error.to_string()))?;
+            let next = reader.scan(number, offset..end, STEP_BYTES, &mut visit_until_break);
+            next_offset = next.map_err(|error| refused(error.to_string()))?;
             if flow.is_break() {
                 return Ok(());
             }

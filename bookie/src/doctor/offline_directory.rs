@@ -32,16 +32,22 @@ impl OfflineDirectory {
         Self::new(Arc::new(disk), dir)
     }
 
+    /// Reads the identity files, and wraps the disk in an overlay that keeps all writes in memory. `dir` is for error
+    /// messages.
     pub(super) fn new(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, Error> {
         let disk = Arc::new(Overlay::new(disk));
-        let found = identity::read(&*disk, dir)?.ok_or_else(|| {
+        let identity_files = identity::read(&*disk, dir)?.ok_or_else(|| {
             let why = format!(
                 "the file '{}' is missing, so this is not a bookie's data directory",
                 identity::FILE
             );
             Error::directory(dir, why)
         })?;
-        Ok(Self { disk, label: found.identity, label_corruption: found.corruption })
+        Ok(Self {
+            disk,
+            label: identity_files.identity,
+            label_corruption: identity_files.corruption,
+        })
     }
 
     pub(super) fn disk(&self) -> Arc<dyn Disk> {

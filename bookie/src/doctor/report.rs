@@ -85,18 +85,19 @@ pub struct Problem {
 }
 
 impl Report {
-    pub(super) fn new(label: &DirectoryIdentity) -> Self {
-        let BookieIdentity { id, cluster, name, .. } = label.bookie.clone();
+    /// Creates a report that has only the directory's identity. The examination fills in the rest.
+    pub(super) fn new(identity: &DirectoryIdentity) -> Self {
+        let BookieIdentity { id, cluster, name, .. } = identity.bookie.clone();
         Self {
             bookie: id,
             cluster,
             name,
-            journal: label.journal,
-            other_journals: label
+            journal: identity.journal,
+            other_journals: identity
                 .journals
                 .iter()
                 .copied()
-                .filter(|journal| *journal != label.journal)
+                .filter(|journal| *journal != identity.journal)
                 .collect(),
             segments: BTreeMap::new(),
             spares: 0,

@@ -95,7 +95,10 @@ impl IndexDatabase {
             self.open_again()?;
             open = self.open.read();
         }
+
+        // Another call may have failed and closed the database again since we reopened it.
         let Some(database) = &*open else { return Err(failed_before()) };
+        // redb reports a checksum mismatch as an I/O error, so we ask the pages whether they have found one.
         let result = work(database).map_err(|error| database.pages.corrupt_or(error));
         if matches!(result, Err(IndexError::Corrupt(_))) {
             self.corruption.notify_one();

@@ -1,4 +1,7 @@
 //! Counts how a checkpoint changes the live bytes of each segment.
+//!
+//! A journal segment is kept while it has *live bytes*, which belong to indexed entries, or *pins*. It gets a pin for
+//! each ledger whose state (writer, fence, deletion) has a record there, and for corruption.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,13 +42,13 @@ impl LiveBytesDelta {
     /// Moves the pins of a ledger's state from its former segments to its new ones.
     pub(super) fn move_state(
         &mut self,
-        from: &BTreeSet<SegmentNumber>,
-        to: &BTreeSet<SegmentNumber>,
+        old_segments: &BTreeSet<SegmentNumber>,
+        new_segments: &BTreeSet<SegmentNumber>,
     ) {
-        for segment in from.difference(to) {
+        for segment in old_segments.difference(new_segments) {
             self.of(*segment).pins -= 1;
         }
-        for segment in to.difference(from) {
+        for segment in new_segments.difference(old_segments) {
             self.of(*segment).pins += 1;
         }
     }
@@ -56,19 +59,21 @@ impl LiveBytesDelta {
     }
 
     /// Applies the changes to the row of a segment.
+    ///
+    /// Fails if a count would become negative or overflow.
     pub(super) fn apply(
         &self,
         number: SegmentNumber,
         info: &mut SegmentInfo,
     ) -> Result<(), IndexError> {
         let delta = self.0.get(&number).copied().unwrap_or_default();
-        let sum = |now: u32, delta: i64| {
-            u32::try_from(i64::from(now) + delta).map_err(|_| {
+        let checked_add = |count: u32, delta: i64| {
+            u32::try_from(i64::from(count) + delta).map_err(|_| {
                 IndexError::Corrupt(format!("the live byte count of {number} is inconsistent"))
             })
         };
-        info.live_bytes = sum(info.live_bytes, delta.live_bytes)?;
-        info.pins = sum(info.pins, delta.pins)?;
+        info.live_bytes = checked_add(info.live_bytes, delta.live_bytes)?;
+        info.pins = checked_add(info.pins, delta.pins)?;
         Ok(())
     }
 

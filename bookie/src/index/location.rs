@@ -35,8 +35,8 @@ impl EntryLocation {
 pub(crate) fn index_of(locations: &[(EntryId, EntryLocation)], entry: EntryId) -> Option<usize> {
     // Most lists have consecutive ids, and most reads are near the end. If the last id is 20, entry 17 is then three
     // places before the last. If ids are skipped, the entry can only be closer to the end than this guess.
-    let (last, _) = locations.last()?;
-    let from_end = usize::try_from(last.get().checked_sub(entry.get())?).ok()?;
+    let (last_entry, _) = locations.last()?;
+    let from_end = usize::try_from(last_entry.get().checked_sub(entry.get())?).ok()?;
     let guess = (locations.len() - 1).saturating_sub(from_end);
     let (guessed_entry, _) = locations[guess];
     if guessed_entry == entry {

@@ -34,6 +34,8 @@ pub(super) struct LocationRow {
 }
 
 /// Returns the first row that ends at `entry` or after it: the only one that can hold the entry.
+///
+/// For example, with rows that end at 99 and 199, entry 150 gives the second row, and entry 200 gives `None`.
 pub(super) fn first_ending_from(
     rows: &impl ReadableTable<RowKey, &'static [u8]>,
     ledger: LedgerId,
@@ -55,6 +57,7 @@ pub(super) fn scan(
     for row in rows.range((ledger.get(), first.get())..=(ledger.get(), u64::MAX))? {
         let (key, row) = row?;
         let entries = LocationRow::decode(key.value(), row.value())?.entries.into_iter();
+        // The first row may begin before `first`.
         for (entry, location) in entries.skip_while(|(entry, _)| *entry < first) {
             if !visit(entry, location) {
                 return Ok(());
@@ -68,29 +71,31 @@ pub(super) fn scan(
 pub(super) fn insert(
     rows: &mut Table<'_, RowKey, &'static [u8]>,
     ledger: LedgerId,
-    mut new: &[(EntryId, EntryLocation)],
+    mut new_entries: &[(EntryId, EntryLocation)],
     delta: &mut LiveBytesDelta,
 ) -> Result<(), IndexError> {
-    for of_record in new.chunk_by(|(_, location), (_, next)| location == next) {
-        delta.add(of_record);
+    // The entries of a run share one journal record, so we count their live bytes together.
+    for record_entries in new_entries.chunk_by(|(_, location), (_, next)| location == next) {
+        delta.add(record_entries);
     }
 
-    while let Some(&(first, _)) = new.first() {
+    while let Some(&(first, _)) = new_entries.first() {
         // If `first` falls into a row, we merge all new entries up to the end of that row into it. If `first` is after
         // all rows, we extend the last row if it is short, and otherwise begin a new one.
-        let (row, count) = match first_ending_from(rows, ledger, first)? {
+        let (row, joining_count) = match first_ending_from(rows, ledger, first)? {
             Some(row) => {
-                let count = new.partition_point(|(entry, _)| *entry <= row.last());
-                (Some(row), count)
+                let joining_count = new_entries.partition_point(|(entry, _)| *entry <= row.last());
+                (Some(row), joining_count)
             }
             None => {
-                let count = new.len().min(APPENDED_ENTRIES_MAX);
-                (last(rows, ledger)?.filter(LocationRow::is_short), count)
+                let joining_count = new_entries.len().min(APPENDED_ENTRIES_MAX);
+                (last(rows, ledger)?.filter(LocationRow::is_short), joining_count)
             }
         };
-        let (joining, rest) = new.split_at(count);
+        let (joining, rest) = new_entries.split_at(joining_count);
         let mut entries = Vec::new();
         if let Some(row) = row {
+            // A row's key contains its last entry, which the merge may change.
             rows.remove(row.key)?;
             entries = row.entries;
         }
@@ -103,7 +108,7 @@ pub(super) fn insert(
             let (key, row) = encode_row(ledger, row_entries);
             rows.insert(key, row.as_slice())?;
         }
-        new = rest;
+        new_entries = rest;
     }
     Ok(())
 }
@@ -114,7 +119,7 @@ pub(super) fn remove(
     ledger: LedgerId,
     delta: &mut LiveBytesDelta,
 ) -> Result<(), IndexError> {
-    let mut unreadable = None;
+    let mut decode_error = None;
     // We retain no row. The callback only subtracts the entries of each from the live bytes.
     rows.retain_in((ledger.get(), 0)..=(ledger.get(), u64::MAX), |key, row| {
         match LocationRow::decode(key, row) {
@@ -123,11 +128,11 @@ pub(super) fn remove(
                     delta.subtract(entry, location);
                 }
             }
-            Err(error) => unreadable = Some(error),
+            Err(error) => decode_error = Some(error),
         }
         false
     })?;
-    match unreadable {
+    match decode_error {
         Some(error) => Err(error),
         None => Ok(()),
     }
@@ -144,11 +149,11 @@ fn last(
 }
 
 /// Merges two ascending lists. For an entry in both, the new location counts and the old one is
-/// passed to `replaced`.
+/// passed to `on_replaced`.
 fn merge(
     entries: &mut Vec<(EntryId, EntryLocation)>,
     new: &[(EntryId, EntryLocation)],
-    mut replaced: impl FnMut(EntryId, EntryLocation),
+    mut on_replaced: impl FnMut(EntryId, EntryLocation),
 ) {
     let is_appended = match (entries.last(), new.first()) {
         (Some((last_old, _)), Some((first_new, _))) => last_old < first_new,
@@ -160,10 +165,11 @@ fn merge(
     }
     // The sort is stable, so the new location comes second. It is fast on two ascending halves.
     entries.sort_by_key(|(entry, _)| *entry);
+    // `dedup_by` keeps the first of two duplicates, so we copy the new location into that one.
     entries.dedup_by(|(entry, new_location), (kept_entry, kept_location)| {
         let is_same = entry == kept_entry;
         if is_same {
-            replaced(*kept_entry, *kept_location);
+            on_replaced(*kept_entry, *kept_location);
             *kept_location = *new_location;
         }
         is_same
@@ -171,12 +177,13 @@ fn merge(
 }
 
 impl LocationRow {
+    /// Verifies the checksum of a stored row, which also covers its key, and decodes its entries.
     fn decode(key: RowKey, row: &[u8]) -> Result<Self, IndexError> {
         let entries = strip_checksum(&key_bytes(key), row).and_then(decode);
         let entries = entries.ok_or_else(|| {
+            let (ledger, last_entry) = key;
             IndexError::Corrupt(format!(
-                "checksum mismatch in the row of ledger {} up to entry {}",
-                key.0, key.1
+                "checksum mismatch in the row of ledger {ledger} up to entry {last_entry}"
             ))
         })?;
         Ok(Self { key, entries })
@@ -237,6 +244,9 @@ fn encode(entries: &[(EntryId, EntryLocation)]) -> Vec<u8> {
         }
 
         let RecordLocation { segment, offset, payload_bytes } = location.record;
+
+        // Each value is 0 in the usual case, and then is not stored. So `PACKED` counts only the entries after a
+        // record's first. `zigzag` turns a signed difference into a small unsigned number.
         let fields = [
             (SKIPS, skipped),
             (OTHER_SEGMENT, zigzag(i64::from(segment.0) - previous.segment)),
@@ -267,6 +277,7 @@ fn decode(mut bytes: &[u8]) -> Option<Vec<(EntryId, EntryLocation)>> {
     let mut previous = PreviousEntry::default();
     while let Some((flags, rest)) = bytes.split_first() {
         bytes = rest;
+        // A further entry of a run has the next id and the same location.
         if *flags == SAME_RECORD {
             entries.push((EntryId::new(previous.next_entry), previous.location?));
             previous.next_entry = previous.next_entry.checked_add(1)?;
@@ -284,7 +295,7 @@ fn decode(mut bytes: &[u8]) -> Option<Vec<(EntryId, EntryLocation)>> {
 
         let segment = previous.segment.checked_add(segment_difference)?;
         let length = previous.payload_bytes.checked_add(length_difference)?;
-        let packed = further_entries.checked_add(1)?;
+        let record_entries = further_entries.checked_add(1)?;
         let offset = previous.end().checked_add(distance)?;
         let entry = EntryId::new(previous.next_entry.checked_add(skipped)?);
         let record = RecordLocation {
@@ -292,7 +303,7 @@ fn decode(mut bytes: &[u8]) -> Option<Vec<(EntryId, EntryLocation)>> {
             offset: offset.try_into().ok()?,
             payload_bytes: length.try_into().ok()?,
         };
-        let location = EntryLocation { record, entries: packed };
+        let location = EntryLocation { record, entries: record_entries };
         entries.push((entry, location));
         previous = PreviousEntry::new(entry, location);
     }

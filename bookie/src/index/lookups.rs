@@ -26,7 +26,7 @@ impl Lookups {
         Ok(Some(ledger))
     }
 
-    /// Returns the location of each of some ascending entries of a ledger.
+    /// Returns the location of each of some ascending entries of a ledger, or `None` where the index lacks the entry.
     pub(crate) fn find(
         &self,
         ledger: LedgerId,
@@ -34,14 +34,15 @@ impl Lookups {
     ) -> Result<Vec<Option<EntryLocation>>, IndexError> {
         assert!(entries.is_sorted(), "entries are requested out of order");
         let mut locations = Vec::with_capacity(entries.len());
-        let mut rest = entries;
+        let mut remaining = entries;
         // One lookup serves all entries in the same row.
-        while let Some(&next) = rest.first()
-            && let Some(row) = location_rows::first_ending_from(&self.locations, ledger, next)?
+        while let Some(&next_entry) = remaining.first()
+            && let Some(row) =
+                location_rows::first_ending_from(&self.locations, ledger, next_entry)?
         {
-            let in_row = rest.partition_point(|entry| *entry <= row.last());
-            locations.extend(rest[..in_row].iter().map(|entry| row.find(*entry)));
-            rest = &rest[in_row..];
+            let count_in_row = remaining.partition_point(|entry| *entry <= row.last());
+            locations.extend(remaining[..count_in_row].iter().map(|entry| row.find(*entry)));
+            remaining = &remaining[count_in_row..];
         }
         // The remaining entries are after the ledger's last row.
         locations.resize(entries.len(), None);

@@ -61,6 +61,7 @@ impl fmt::Display for IndexOmission {
     }
 }
 
+/// Reads which records the index lacks. Returns `None` if the index is complete.
 pub(super) fn omission(
     meta: &impl ReadableTable<&'static str, &'static [u8]>,
 ) -> Result<Option<IndexOmission>, IndexError> {
@@ -69,6 +70,8 @@ pub(super) fn omission(
         // The first release writes an empty row, which says only that some part of the journal was lost.
         return Ok(Some(IndexOmission { complete_from: None, unread_before: None, corrupt: true }));
     }
+
+    // `GapRow` is the stored form of an omission. It is unrelated to a gap in a log.
     let row: GapRow = decode_row(META_OMISSION.as_bytes(), row.value(), "the omission")?;
     Ok(Some(IndexOmission {
         complete_from: row.complete_from.and_then(LedgerId::new),
@@ -77,6 +80,7 @@ pub(super) fn omission(
     }))
 }
 
+/// Stores which records the index lacks. `None` marks the index as complete.
 pub(super) fn set_omission(
     meta: &mut Table<'_, &'static str, &'static [u8]>,
     omission: Option<IndexOmission>,

@@ -10,7 +10,8 @@
 //! | 3 to 1026 | these pages |
 //! | 1027 | the checksums of the next 1024 pages, and so on |
 //!
-//! A block is 4096 bytes, like a page of redb. redb's page 0 is in the file's header.
+//! A block is 4096 bytes, like a page of redb. redb's page 0 is in the file's header. A *group* is the 1024 pages
+//! whose checksums share a block.
 //!
 //! A power loss at any moment leaves the last commit readable. redb overwrites no page of the last
 //! commit except page 0, and a checksum changes only together with its page. So a torn write of
@@ -103,6 +104,8 @@ impl Pages {
         if file_bytes < block_offset(HEADERS) {
             return Err(IndexError::Corrupt("the file is truncated".to_owned()));
         }
+
+        // A corrupt copy of the header stays `None`.
         let mut copies = [None, None];
         for (index, copy) in copies.iter_mut().enumerate() {
             let mut block = [0; BLOCK_BYTES];
@@ -113,15 +116,18 @@ impl Pages {
         let header = newest.ok_or_else(|| {
             IndexError::Corrupt("both copies of the file header are corrupt".to_owned())
         })?;
+        // `header.len` is the length that redb sees, without our headers and checksums.
         if file_bytes < file_bytes_for(header.len) {
             return Err(IndexError::Corrupt("the file is truncated".to_owned()));
         }
+
         for (index, copy) in copies.iter().enumerate() {
             if copy.as_ref() != Some(&header) {
                 file.write_at(block_offset(index), &header.encode())?;
                 file.sync_data()?;
             }
         }
+
         let mut checksums = Checksums::default();
         for group in 0..count_pages(header.len).div_ceil(GROUP_PAGES) {
             let mut block = [0; BLOCK_BYTES];
@@ -129,6 +135,8 @@ impl Pages {
             let (encoded, _) = block.as_chunks();
             checksums.by_page.extend(encoded.iter().map(|checksum| u32::from_le_bytes(*checksum)));
         }
+
+        // The last group may have fewer pages than its block has checksums.
         checksums.by_page.truncate(count_pages(header.len));
         Ok(Self::new(file, header, checksums))
     }
@@ -160,7 +168,9 @@ impl Pages {
             self.file.write_at(block_offset(checksums_block(group)), &block)?;
         }
         self.file.sync_data()?;
+
         if header.changed {
+            // If the two copies differ after a crash, `open` takes the one with the higher sequence number.
             header.sequence += 1;
             for copy in 0..HEADERS {
                 // A sync for each copy, so that a power loss tears only one of them.
@@ -174,18 +184,22 @@ impl Pages {
 
     /// Reads whole pages, and verifies their checksums. The first mismatch is remembered for `corrupt_or`.
     fn read_pages(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        for (page, bytes) in split_by_group(offset, out.len())? {
-            let out = &mut out[bytes];
-            self.file.read_at(block_offset(block_of(page)), out)?;
+        for (first_page, byte_range) in split_by_group(offset, out.len())? {
+            let out = &mut out[byte_range];
+            self.file.read_at(block_offset(block_of(first_page)), out)?;
+            // For pages beyond the known length this list is empty, so reading them counts as a mismatch.
             let expected = {
                 let checksums = self.checksums.lock();
-                let known = checksums.by_page.get(page..page + out.len() / BLOCK_BYTES);
-                known.map(<[u32]>::to_vec).unwrap_or_default()
+                let stored =
+                    checksums.by_page.get(first_page..first_page + out.len() / BLOCK_BYTES);
+                stored.map(<[u32]>::to_vec).unwrap_or_default()
             };
-            let computed = compute_checksums(page, out);
+            let computed = compute_checksums(first_page, out);
             if computed != expected {
-                let sound = computed.iter().zip(&expected).take_while(|(a, b)| a == b).count();
-                let corruption = format!("page {} has a checksum mismatch", page + sound);
+                let intact_pages =
+                    computed.iter().zip(&expected).take_while(|(a, b)| a == b).count();
+                let corruption =
+                    format!("page {} has a checksum mismatch", first_page + intact_pages);
                 self.corruption.get_or_init(|| corruption.clone());
                 return Err(io::Error::new(io::ErrorKind::InvalidData, corruption));
             }
@@ -293,6 +307,7 @@ impl StorageBackend for RedbBackend {
         Ok(())
     }
 
+    /// Writes pages. Page 0 is part of the file's header, so it stays in memory until the next sync.
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         if offset > 0 {
             return self.0.write_pages(offset, data);
@@ -311,7 +326,9 @@ impl StorageBackend for RedbBackend {
         let mut header = self.0.header.lock();
         let is_shorter = len < header.len;
         header.len = len;
+        // A checksum of 0 marks a page that was never written.
         self.0.checksums.lock().by_page.resize(count_pages(len), 0);
+        // The header must be durable before the file shrinks, or `open` could find the file truncated after a crash.
         if is_shorter {
             header.changed = true;
             self.0.sync(&mut header)?;
@@ -332,17 +349,19 @@ impl Debug for Pages {
 
 /// Splits an access to whole pages at the groups, between which checksums lie in the file. Returns
 /// the first page of each part, and its range of the bytes.
+///
+/// For example, three pages from page 1023 on give `(1023, 0..4096)` and `(1024, 4096..12288)`.
 fn split_by_group(offset: u64, bytes: usize) -> io::Result<Vec<(usize, Range<usize>)>> {
     if !offset.is_multiple_of(BLOCK_BYTES as u64) || !bytes.is_multiple_of(BLOCK_BYTES) {
         return Err(not_whole_pages());
     }
-    let first = count_pages(offset);
+    let first_page = count_pages(offset);
     let mut parts = Vec::with_capacity(1);
     let mut start = 0;
     while start < bytes {
-        let page = first + start / BLOCK_BYTES;
-        let group_bytes = (GROUP_PAGES - page % GROUP_PAGES) * BLOCK_BYTES;
-        let end = bytes.min(start + group_bytes);
+        let page = first_page + start / BLOCK_BYTES;
+        let bytes_left_in_group = (GROUP_PAGES - page % GROUP_PAGES) * BLOCK_BYTES;
+        let end = bytes.min(start + bytes_left_in_group);
         parts.push((page, start..end));
         start = end;
     }

@@ -41,6 +41,7 @@ pub(super) fn set_position(
     Ok(())
 }
 
+/// Reads the rows of all journal segments.
 pub(super) fn segments(
     segments: &impl ReadableTable<u32, &'static [u8]>,
 ) -> Result<BTreeMap<SegmentNumber, SegmentInfo>, IndexError> {
@@ -60,42 +61,46 @@ pub(super) fn set_segments(
     checkpoint: &Checkpoint,
     delta: &LiveBytesDelta,
 ) -> Result<BTreeMap<SegmentNumber, SegmentInfo>, IndexError> {
-    let old = segments(table)?;
+    let old_rows = segments(table)?;
     let Checkpoint { segments, verified, .. } = checkpoint;
-    for number in old.keys().filter(|number| !segments.contains_key(number)) {
+    // A checkpoint lists all segments that exist, so the others were dropped.
+    for number in old_rows.keys().filter(|number| !segments.contains_key(number)) {
         table.remove(number.0)?;
     }
-    let mut new = BTreeMap::new();
+
+    let mut new_rows = BTreeMap::new();
     for (&number, &bytes) in segments {
-        let mut info = old.get(&number).copied().unwrap_or_default();
+        let mut info = old_rows.get(&number).copied().unwrap_or_default();
         info.bytes = bytes;
         info.verified_at_ms = verified.get(&number).copied().or(info.verified_at_ms);
         delta.apply(number, &mut info)?;
-        if old.get(&number) != Some(&info) {
+        if old_rows.get(&number) != Some(&info) {
             let SegmentInfo { bytes, live_bytes, pins, verified_at_ms } = info;
             let row = SegmentRow { bytes, live_bytes, verified_at_ms, pins };
             table.insert(number.0, encode_row(&number.0.to_le_bytes(), &row).as_slice())?;
         }
-        new.insert(number, info);
+        new_rows.insert(number, info);
     }
-    Ok(new)
+    Ok(new_rows)
 }
 
 /// Writes the row of a ledger, and moves its pins to the segments that have its state now.
+///
+/// A pin keeps a journal segment from being dropped while it has the ledger's writer, fence or tombstone record.
 pub(super) fn set_ledger(
     ledgers: &mut Table<'_, u64, &'static [u8]>,
     id: LedgerId,
-    new: &StoredLedger,
+    new_state: &StoredLedger,
     delta: &mut LiveBytesDelta,
 ) -> Result<(), IndexError> {
-    let row = encode_row(&id.get().to_le_bytes(), &LedgerRow::from(new));
-    let old = ledgers.insert(id.get(), row.as_slice())?;
-    let (_, old_state) = match old {
+    let row = encode_row(&id.get().to_le_bytes(), &LedgerRow::from(new_state));
+    let replaced_row = ledgers.insert(id.get(), row.as_slice())?;
+    let (_, old_state) = match replaced_row {
         Some(old_row) => ledger(id.get(), old_row.value())?,
         None => (id, StoredLedger::default()),
     };
     let old_segments = old_state.state_segments;
-    delta.move_state(&old_segments, &new.state_segments);
+    delta.move_state(&old_segments, &new_state.state_segments);
     Ok(())
 }
 
@@ -108,6 +113,7 @@ pub(super) fn ledger(id: u64, row: &[u8]) -> Result<(LedgerId, StoredLedger), In
 
 impl From<&StoredLedger> for LedgerRow {
     fn from(ledger: &StoredLedger) -> Self {
+        // The fragment is the one that the first writer came with. Without a writer, it is stored as empty bytes.
         let (writer, fragment) = ledger.writer.clone().unzip();
         Self {
             writer: writer.map(|WriterId(id)| Bytes::copy_from_slice(id.as_bytes())),
@@ -124,6 +130,7 @@ impl From<&StoredLedger> for LedgerRow {
 }
 
 impl LedgerRow {
+    /// Converts the row to a ledger's state. Returns `None` if the writer's id is not a valid UUID.
     fn parse(self) -> Option<StoredLedger> {
         let writer = match self.writer {
             Some(id) => Some((WriterId(Uuid::from_slice(&id).ok()?), self.fragment)),

@@ -44,7 +44,9 @@ impl BatchMemory {
     /// Returns the bytes of a buffer and uses it again once they are dropped.
     pub(super) fn lend(&mut self, buffer: BatchBuffer) -> Bytes {
         let buffer = Arc::new(buffer);
-        if self.0.len() < KEPT_MAX && buffer.len <= KEPT_BYTES_MAX {
+        let should_keep = self.0.len() < KEPT_MAX && buffer.len <= KEPT_BYTES_MAX;
+        if should_keep {
+            // The buffer is the last free one if it fills the pool, and all others in the pool are still lent.
             let is_last_free = self.0.len() == KEPT_MAX - 1 && !self.0.iter().any(is_free);
             self.0.push(Arc::clone(&buffer));
             // If we lent the last free buffer, the next batch might need a new one. Copying a small batch is cheaper.

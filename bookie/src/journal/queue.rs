@@ -35,6 +35,8 @@ impl<T> Appender<T> {
                     return Ok(());
                 }
             }
+
+            // The write task wakes us when it takes a batch or fails. The block above has released the lock for it.
             self.0.taken.notified().await;
         }
     }
@@ -138,6 +140,7 @@ impl<T> Queue<T> {
                 return Some(batch);
             }
             if is_closed {
+                // Without this flag, the exit of the write task would count as a failure of the journal.
                 self.state.lock().finished = true;
                 return None;
             }
@@ -182,17 +185,19 @@ impl<T> Queue<T> {
 
 impl<T> State<T> {
     /// Takes appends from the front of the queue, until they reach `BATCH_BYTES_MAX` or none is left.
+    ///
+    /// The last append may exceed the limit, so that an append of any size gets into a batch.
     fn take_batch(&mut self) -> Vec<Append<T>> {
-        let mut appends = 0;
+        let mut append_count = 0;
         let mut bytes = 0;
         for append in &self.queued {
             if bytes >= BATCH_BYTES_MAX {
                 break;
             }
-            appends += 1;
+            append_count += 1;
             bytes += append.stored_bytes();
         }
         self.queued_bytes -= bytes;
-        self.queued.drain(..appends).collect()
+        self.queued.drain(..append_count).collect()
     }
 }

@@ -2,6 +2,10 @@
 //!
 //! A payload that is returned has memory of its own, or shares it only with payloads of the same
 //! call. So a caller that keeps a payload does not keep a whole batch in memory.
+//!
+//! An *access* is one read from a file, which may cover several records that are close together. A *long* access has at
+//! least `DIRECT_BYTES_MIN` bytes, and bypasses the page cache. *Headroom* is a number of zero bytes before each
+//! returned payload, which the caller may overwrite.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -96,24 +100,25 @@ impl Reader {
         locations: Vec<RecordLocation>,
         headroom: usize,
     ) -> Vec<Result<BytesMut, ReadError>> {
-        let read = move |on_disk: Vec<RecordLocation>| async move {
-            let has_long = accesses(&on_disk, SKIPPED_BYTES_MAX).any(is_long);
+        let read_from_disk = move |on_disk: Vec<RecordLocation>| async move {
+            let has_long_access = accesses(&on_disk, SKIPPED_BYTES_MAX).any(is_long);
             let access_count = accesses(&on_disk, SKIPPED_BYTES_MAX).count();
             let access_count = u32::try_from(access_count).unwrap_or(u32::MAX);
-            let admission = self.throttle.admit(has_long).await;
+            let admission = self.throttle.admit(has_long_access).await;
 
             // The job owns the admission, so that a read still counts if its caller gives up while the disk works.
             let segments = Arc::clone(&self.segments);
             let job =
                 move || (segments.read_many(&on_disk, headroom, SKIPPED_BYTES_MAX), admission);
-            let (output, took) = self.executor.run_timed(job).await;
+            let (output, elapsed) = self.executor.run_timed(job).await;
             let (payloads, _admission) = output;
-            if !has_long {
-                self.throttle.on_accesses(took / access_count);
+            // The throttle estimates the disk's latency from short accesses only.
+            if !has_long_access {
+                self.throttle.on_accesses(elapsed / access_count);
             }
             payloads
         };
-        self.read_cached_or(&locations, headroom, read).await
+        self.read_cached_or(&locations, headroom, read_from_disk).await
     }
 
     /// Returns how many locations, from the first on, one call of [`read_many`](Self::read_many) should get.
@@ -152,23 +157,25 @@ impl Reader {
         self.segments.get(number)
     }
 
-    /// Copies the payloads that are in memory, and calls `read` for the others if there are any.
+    /// Copies the payloads that are in memory, and calls `read_from_disk` for the others if there are any.
     async fn read_cached_or<F: Future<Output = Vec<Result<BytesMut, ReadError>>>>(
         &self,
         locations: &[RecordLocation],
         headroom: usize,
-        read: impl FnOnce(Vec<RecordLocation>) -> F,
+        read_from_disk: impl FnOnce(Vec<RecordLocation>) -> F,
     ) -> Vec<Result<BytesMut, ReadError>> {
         let mut results = self.read_cached(locations, headroom);
         let on_disk = locations.iter().zip(&results).filter(|(_, cached)| cached.is_none());
         let on_disk: Vec<_> = on_disk.map(|(location, _)| *location).collect();
         if !on_disk.is_empty() {
-            let payloads = read(on_disk).await;
+            let payloads = read_from_disk(on_disk).await;
             let missing = results.iter_mut().filter(|result| result.is_none());
             for (result, payload) in missing.zip(payloads) {
                 *result = Some(payload);
             }
         }
+
+        // Every location has a result by now, so `flatten` drops nothing.
         results.into_iter().flatten().collect()
     }
 
@@ -182,6 +189,7 @@ impl Reader {
         let cached: Vec<_> = locations.iter().map(|location| cache.find(*location)).collect();
         let lengths = cached.iter().flatten().map(|payload| payload.len());
         let mut buffer = PayloadBuffer::new(lengths, headroom);
+
         let mut results = Vec::with_capacity(cached.len());
         for payload in cached {
             results.push(payload.map(|bytes| Ok(buffer.copy(bytes))));
@@ -229,14 +237,16 @@ impl ReadBuffer {
 }
 
 impl OpenSegments {
+    /// Reads records from disk, and returns one result per location, in order. Records with at most `skipped_bytes_max`
+    /// between them share an access. Blocks.
     fn read_many(
         &self,
         locations: &[RecordLocation],
         headroom: usize,
         skipped_bytes_max: u32,
     ) -> Vec<Result<BytesMut, ReadError>> {
-        let payloads = locations.iter().map(|location| location.payload_bytes as usize);
-        let mut buffer = PayloadBuffer::new(payloads, headroom);
+        let payload_lengths = locations.iter().map(|location| location.payload_bytes as usize);
+        let mut buffer = PayloadBuffer::new(payload_lengths, headroom);
         let mut results = Vec::with_capacity(locations.len());
         for adjacent in accesses(locations, skipped_bytes_max) {
             self.read_adjacent(adjacent, &mut buffer, &mut results);
@@ -254,12 +264,14 @@ impl OpenSegments {
     ) {
         let first = locations[0];
         let end = locations[locations.len() - 1].end();
-        let read = self.get(first.segment).ok().and_then(|segment| {
+        // We ignore errors here, because `read_again` reports those that persist for each record.
+        let shared_read = self.get(first.segment).ok().and_then(|segment| {
             let stored = self.read_range(&segment, first.offset, end).ok()?;
             Some((segment, stored))
         });
+
         for location in locations {
-            let payload = read.as_ref().and_then(|(segment, stored)| {
+            let payload = shared_read.as_ref().and_then(|(segment, stored)| {
                 stored.payload(segment, *location).map(|payload| buffer.copy(payload))
             });
             let result = match payload {
@@ -268,7 +280,8 @@ impl OpenSegments {
             };
             results.push(result);
         }
-        if let Some((_, stored)) = read {
+
+        if let Some((_, stored)) = shared_read {
             self.recycle(stored.buffer);
         }
     }
@@ -282,11 +295,14 @@ impl OpenSegments {
     ) -> Result<BytesMut, ReadError> {
         let segment = self.get(location.segment)?;
         let stored = match self.read_direct(&segment, location.offset, location.end()) {
+            // The record was durable, so a file that ends before its end was truncated.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 return Err(corrupt(location.segment, location.offset));
             }
             result => result.map_err(JournalError::io("read", location.segment))?,
         };
+
+        // There is no payload if the record's header or checksum is invalid.
         let payload = stored.payload(&segment, location).map(|payload| buffer.copy(payload));
         self.recycle(stored.buffer);
         payload.ok_or_else(|| corrupt(location.segment, location.offset))
@@ -314,6 +330,7 @@ impl OpenSegments {
                 let segment = Arc::new(segment);
                 let mut open = self.open.lock();
                 if open.len() >= OPEN_SEGMENTS_MAX {
+                    // We evict the oldest segment, to bound the number of open files.
                     open.pop_first();
                 }
                 open.insert(number, Arc::clone(&segment));
@@ -336,19 +353,21 @@ impl OpenSegments {
     /// buffer may have other bytes after them.
     fn read_direct(&self, segment: &Segment, start: u32, end: u32) -> io::Result<StoredBytes> {
         let start = start - start % BLOCK;
-        let bytes = (end - start).next_multiple_of(BLOCK) as usize;
-        let mut buffer = if bytes <= BUFFER_BYTES {
-            let free = self.free_buffers.lock().pop();
-            match free {
+        let aligned_bytes = (end - start).next_multiple_of(BLOCK) as usize;
+        let mut buffer = if aligned_bytes <= BUFFER_BYTES {
+            let free_buffer = self.free_buffers.lock().pop();
+            match free_buffer {
                 Some(buffer) => ReadBuffer::Reused(buffer),
                 None => ReadBuffer::Reused(HugeBuffer::new(BUFFER_BYTES)?),
             }
         } else {
-            ReadBuffer::Own(AlignedBuffer::zeros(bytes))
+            ReadBuffer::Own(AlignedBuffer::zeros(aligned_bytes))
         };
 
-        let read = segment.file.read_blocks(start.into(), &mut buffer.bytes_mut()[..bytes])?;
-        if read < (end - start) as usize {
+        let read_bytes =
+            segment.file.read_blocks(start.into(), &mut buffer.bytes_mut()[..aligned_bytes])?;
+        // The file may end within the last block, as long as it covers the requested range.
+        if read_bytes < (end - start) as usize {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(StoredBytes { start, buffer })
@@ -382,6 +401,8 @@ impl StoredBytes {
 }
 
 /// Divides locations into groups that can be read with one access each.
+///
+/// Within a group, at most `skipped_bytes_max` lie between one record and the next.
 fn accesses(
     mut locations: &[RecordLocation],
     skipped_bytes_max: u32,
@@ -402,14 +423,16 @@ fn is_long(access: &[RecordLocation]) -> bool {
 fn count_adjacent(locations: &[RecordLocation], skipped_bytes_max: u32) -> usize {
     let start = locations[0].offset;
     let is_near = |pair: &&[RecordLocation]| {
-        let [one, next] = pair else { return false };
-        if next.segment != one.segment || next.offset < one.end() {
+        let [previous, next] = pair else { return false };
+        if next.segment != previous.segment || next.offset < previous.end() {
             return false;
         }
-        let skipped_bytes = next.offset - one.end();
+        let skipped_bytes = next.offset - previous.end();
         let access_bytes = next.end() - start;
         skipped_bytes <= skipped_bytes_max && access_bytes <= ACCESS_BYTES_MAX
     };
+
+    // The first location always counts, and each near pair adds its second one.
     1 + locations.windows(2).take_while(is_near).count()
 }
 

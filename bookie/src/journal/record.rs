@@ -70,6 +70,7 @@ impl RecordHeader {
         let flags = bytes.get_u8();
         bytes.advance(2);
         let batch = BatchId { start: bytes.get_u32_le(), sequence: bytes.get_u64_le() };
+        // A record cannot precede the start of its batch, and batches are numbered from 1.
         let is_possible = payload_bytes as usize <= PAYLOAD_BYTES_MAX
             && batch.start <= offset
             && batch.sequence > 0;
@@ -121,7 +122,7 @@ pub(super) fn encode(
     header: RecordHeader,
     payload: &[u8],
 ) -> usize {
-    let offset = header.batch.start + length(&batch[..start]);
+    let offset_in_segment = header.batch.start + length(&batch[..start]);
     let end = start + stored_bytes(payload.len());
     let stored = &mut batch[start..end];
     // The first four bytes are for the checksum.
@@ -129,12 +130,15 @@ pub(super) fn encode(
     fields.put_u32_le(header.payload_bytes);
     fields.put_u8(header.kind);
     fields.put_u8(header.flags);
+    // These two bytes are unused.
     fields.put_u16_le(0);
     fields.put_u32_le(header.batch.start);
     fields.put_u64_le(header.batch.sequence);
     fields.put_slice(payload);
+    // The rest is padding. The checksum covers it, and the buffer may still hold an earlier batch.
     fields.fill(0);
-    let checksum = seed.checksum(offset, stored);
+
+    let checksum = seed.checksum(offset_in_segment, stored);
     stored[..4].copy_from_slice(&checksum.to_le_bytes());
     end
 }

@@ -1,5 +1,8 @@
 //! Opens a journal: replays its records, distinguishes a torn tail from corruption, and truncates
 //! the torn tail.
+//!
+//! A *torn tail* is what remains of a batch whose write a crash has interrupted. It was never acknowledged. A segment
+//! is *dropped* by a record that names it, and its file is removed or reused afterwards.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,10 +44,10 @@ pub fn newest_readable_segment(
         let Some(segment) = Segment::open(disk, journal, number)? else { continue };
         let mut scan = SegmentScan::new(&segment, None)?;
         if segment.start < scan.len
-            && let Some(first) = scan.record_at(segment.start)?
+            && let Some(first_record) = scan.record_at(segment.start)?
         {
             // A position has the sequence number of the batch before it.
-            let sequence = first.header.batch.sequence.saturating_sub(1);
+            let sequence = first_record.header.batch.sequence.saturating_sub(1);
             let position = JournalPosition { segment: number, offset: segment.start, sequence };
             return Ok(Some(ReplayStart { position, segments: segment.earlier.clone() }));
         }
@@ -66,30 +69,36 @@ pub fn open(
 ) -> Result<(SegmentWriter, ReplayReport), JournalError> {
     let present = segment::list(&*disk)?;
     let &last = present.last().ok_or(JournalError::NoSegment)?;
-    let first = start.map_or(SegmentNumber::FIRST, |start| start.position.segment);
+    let first_replayed = start.map_or(SegmentNumber::FIRST, |start| start.position.segment);
+
     // The newest valid header has the ends of all earlier segments.
     let mut newest = None;
-    for number in present.range(first..).rev() {
+    for number in present.range(first_replayed..).rev() {
         newest = Segment::open(&*disk, settings.journal, *number)?;
         if newest.is_some() {
             break;
         }
     }
+
     let mut replay = Replay {
         visit,
         report: ReplayReport::default(),
         segments: expected_segments(start, newest.as_ref(), last),
         position: start.map_or(JournalPosition::BEGINNING, |start| start.position),
     };
+
+    // A segment without a file may have been dropped after the newest header was written.
     if let Some(newest) = &newest
         && replay.segments.keys().any(|number| !present.contains(number))
     {
         replay.exclude_dropped(newest)?;
     }
+
     // The number of a missing segment is not used again: its file may come back.
-    let next = replay.segments.last_key_value().map_or(last, |(highest, _)| *highest).next();
+    let next_number = replay.segments.last_key_value().map_or(last, |(highest, _)| *highest).next();
+    // This becomes the last segment, to which the writer may append, unless its header is corrupt.
     let mut growing = None;
-    for &number in present.range(first..) {
+    for &number in present.range(first_replayed..) {
         if !replay.segments.contains_key(&number) {
             // The segment was dropped, but its file has not been removed yet.
             continue;
@@ -100,20 +109,24 @@ pub fn open(
             replay.skip_headless(&*disk, number, known_end)?;
             continue;
         };
-        let from = start.map(|start| start.position).filter(|from| from.segment == number);
-        let end = replay.segment(&segment, from.map(|from| from.offset), known_end)?;
+        let resume_at =
+            start.map(|start| start.position).filter(|position| position.segment == number);
+        let resume_offset = resume_at.map(|position| position.offset);
+        let end = replay.replay_segment(&segment, resume_offset, known_end)?;
         if number == last {
             end.settle(&*disk, &segment)?;
             growing = Some(segment);
         }
     }
+
     replay.note_missing(&present);
     replay.report.corruptions.sort_unstable_by_key(|corruption| corruption.segments().next());
     remove_dropped(&*disk, &present, &replay.segments)?;
+
     let Replay { report, segments, position, .. } = replay;
-    let mut writer = SegmentWriter::new(disk, settings, segments, position, next);
+    let mut writer = SegmentWriter::new(disk, settings, segments, position, next_number);
     // If segments are missing after the last one, the next batch starts a new segment.
-    if let Some(segment) = growing.filter(|segment| segment.number.next() == next) {
+    if let Some(segment) = growing.filter(|segment| segment.number.next() == next_number) {
         writer.append_to(segment);
     }
     Ok((writer, report))
@@ -125,14 +138,16 @@ pub fn open(
 fn expected_segments(
     start: Option<&ReplayStart>,
     newest: Option<&Segment>,
-    last: SegmentNumber,
+    last_file: SegmentNumber,
 ) -> SegmentEnds {
-    let (since, mut segments) = match (newest, start) {
+    let (listed_at, mut segments) = match (newest, start) {
         (Some(newest), _) => (newest.number, newest.earlier.clone()),
         (None, Some(start)) => (start.position.segment, start.segments.clone()),
         (None, None) => (SegmentNumber::FIRST, SegmentEnds::new()),
     };
-    for number in (since.0..=last.0.max(since.0)).map(SegmentNumber) {
+
+    // The segment of `start` is expected even if the files end before it. An end of 0 means that it is not known yet.
+    for number in (listed_at.0..=last_file.0.max(listed_at.0)).map(SegmentNumber) {
         segments.entry(number).or_insert(0);
     }
     segments
@@ -142,9 +157,10 @@ fn expected_segments(
 fn remove_dropped(
     disk: &dyn Disk,
     present: &BTreeSet<SegmentNumber>,
-    segments: &SegmentEnds,
+    kept_segments: &SegmentEnds,
 ) -> Result<(), JournalError> {
-    for number in present.iter().filter(|number| !segments.contains_key(number)) {
+    for number in present.iter().filter(|number| !kept_segments.contains_key(number)) {
+        // This keeps the file as a spare for a later segment, or deletes it.
         spares::put(disk, &number.to_string()).map_err(JournalError::io("remove", number))?;
     }
     // Without this sync, a crash could give a spare file its old name back after it was reused for another segment.
@@ -156,7 +172,7 @@ struct Replay<'a, 'v> {
     report: ReplayReport,
     /// The segments that were not dropped, as far as is known, and where their records end.
     segments: SegmentEnds,
-    /// The position after the last record that was shown.
+    /// The position after the last record that was replayed.
     position: JournalPosition,
 }
 
@@ -166,6 +182,9 @@ impl Replay<'_, '_> {
     fn exclude_dropped(&mut self, newest: &Segment) -> Result<(), JournalError> {
         let mut scan = SegmentScan::new(newest, None)?;
         let mut offset = newest.start;
+
+        // Invalid bytes were once durable if the index covers them, or if a later batch follows. Then they are
+        // corruption and not the end of the journal, so we continue after them.
         let indexed_end =
             if self.position.segment == newest.number { self.position.offset } else { 0 };
         while offset < scan.len {
@@ -188,20 +207,24 @@ impl Replay<'_, '_> {
 
     /// Replays a segment from an offset on. `known_end` is the end of its records according to a
     /// later segment's header.
-    fn segment(
+    ///
+    /// Without `resume_offset`, the replay begins at the first record.
+    fn replay_segment(
         &mut self,
         segment: &Segment,
-        from: Option<u32>,
+        resume_offset: Option<u32>,
         known_end: Option<u32>,
     ) -> Result<ReplayedEnd, JournalError> {
         let number = segment.number;
         let mut scan = SegmentScan::new(segment, known_end)?;
-        let mut end = ReplayedEnd { offset: from.unwrap_or(segment.start), batch_start: None };
+        let mut end =
+            ReplayedEnd { offset: resume_offset.unwrap_or(segment.start), batch_start: None };
         // If the index knows records after the end of the file, the file was truncated.
         self.note_corruption(number, scan.len, end.offset);
+
         while end.offset < scan.len {
             if let Some(record) = scan.record_at(end.offset)? {
-                self.show(number, end.offset, &record)?;
+                self.replay_record(number, end.offset, &record)?;
                 end.batch_start = Some(record.header.batch.start);
                 end.offset = record.end;
                 continue;
@@ -212,28 +235,33 @@ impl Replay<'_, '_> {
             // the file.
             let was_durable = known_end.is_some() || scan.later_batch_follows(end.offset)?;
             if !was_durable {
-                if scan.is_torn(end.offset, self.position.sequence + 1)? {
+                let next_sequence = self.position.sequence + 1;
+                if scan.is_torn(end.offset, next_sequence)? {
                     let bytes = scan.len - end.offset;
                     let torn_tail = TornTail { segment: number, offset: end.offset, bytes };
                     self.report.torn_tail = Some(torn_tail);
                 }
                 break;
             }
-            let next = scan.next_record(end.offset)?.unwrap_or(scan.len);
-            self.note_corruption(number, end.offset, next);
-            end.offset = next;
+            let next_valid = scan.next_record(end.offset)?.unwrap_or(scan.len);
+            self.note_corruption(number, end.offset, next_valid);
+            end.offset = next_valid;
         }
+
+        // If the file ends before the known end, the records in between are lost.
         if let Some(known_end) = known_end {
             self.note_corruption(number, end.offset, known_end);
             end.offset = end.offset.max(known_end);
         }
-        self.segments.entry(number).and_modify(|known| *known = end.offset);
+        self.segments.entry(number).and_modify(|recorded_end| *recorded_end = end.offset);
         self.position.segment = number;
         self.position.offset = end.offset;
         Ok(end)
     }
 
     /// Reports a segment with a damaged header as damaged: none of its records can be checked.
+    ///
+    /// The replay continues after `known_end`, which comes from a later segment's header, or else after the whole file.
     fn skip_headless(
         &mut self,
         disk: &dyn Disk,
@@ -258,7 +286,7 @@ impl Replay<'_, '_> {
     }
 
     /// Passes a valid record to the visitor, or applies it here if it drops a segment. Refuses unknown flags.
-    fn show(
+    fn replay_record(
         &mut self,
         segment: SegmentNumber,
         offset: u32,
@@ -267,7 +295,7 @@ impl Replay<'_, '_> {
         let RecordHeader { payload_bytes, kind, flags, batch } = record.header;
         let location = RecordLocation { segment, offset, payload_bytes };
         let has_unknown_flags = flags & !FLAG_LAST != 0;
-        let shown = if has_unknown_flags {
+        let applied = if has_unknown_flags {
             Err(format!("unknown flags {flags:#04x} of a newer format; start a newer release"))
         } else if kind == KIND_DROPPED
             && let Some(dropped) = SegmentNumber::decode(record.payload)
@@ -277,9 +305,10 @@ impl Replay<'_, '_> {
         } else {
             (self.visit)(location, kind, record.payload)
         };
-        shown.map_err(|why| {
+        applied.map_err(|why| {
             JournalError::refused(segment, format!("the record at offset {offset}: {why}"))
         })?;
+
         // A batch counts as present only once we have seen its last record, because the rest of it may be corrupt.
         let ends_batch = flags & FLAG_LAST != 0;
         let complete = if ends_batch { batch.sequence } else { batch.sequence - 1 };
@@ -314,30 +343,31 @@ impl Replay<'_, '_> {
 /// The end of a segment's records after its replay.
 struct ReplayedEnd {
     offset: u32,
-    /// The start of the last batch that was shown.
+    /// The start of the last batch that was replayed.
     batch_start: Option<u32>,
 }
 
 impl ReplayedEnd {
-    /// Makes the shown records of the journal's last segment durable, and cuts the file after them. The
+    /// Makes the replayed records of the journal's last segment durable, and cuts the file after them. The
     /// remains of a torn batch could otherwise pass for records that follow the next batch.
     fn settle(&self, disk: &dyn Disk, segment: &Segment) -> Result<(), JournalError> {
-        let settle = || {
+        let rewrite_and_truncate = || {
             // The last batch is written again. If its sync failed in an earlier process, its pages
             // can look clean without being on disk, and a sync alone would skip them.
             if let Some(start) = self.batch_start {
                 // The file may end before the zero padding of the batch's last block, so we read only what it has.
-                let len = segment.file.len_bytes()?.min(u64::from(self.offset));
-                let bytes = len.saturating_sub(u64::from(start));
-                let mut batch = vec![0; usize::try_from(bytes).unwrap_or(usize::MAX)];
+                let readable_end = segment.file.len_bytes()?.min(u64::from(self.offset));
+                let batch_bytes = readable_end.saturating_sub(u64::from(start));
+                let mut batch = vec![0; usize::try_from(batch_bytes).unwrap_or(usize::MAX)];
                 segment.file.read_at(u64::from(start), &mut batch)?;
                 let buffer = AlignedBuffer::padded(&batch);
                 segment.file.write_blocks(u64::from(start), buffer.bytes())?;
             }
+
             segment.file.set_len(u64::from(self.offset))?;
             segment.file.sync_data()?;
             disk.sync_names()
         };
-        settle().map_err(JournalError::io("truncate and sync", segment.number))
+        rewrite_and_truncate().map_err(JournalError::io("truncate and sync", segment.number))
     }
 }

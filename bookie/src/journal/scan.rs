@@ -1,4 +1,6 @@
 //! Reads a segment record by record, and finds the corrupt ranges between valid records.
+//!
+//! The *window* is the part of the segment's file that a scan currently holds in memory.
 
 use std::io;
 use std::ops::Range;
@@ -42,35 +44,37 @@ impl Reader {
         step_bytes: u32,
         visit: &mut dyn FnMut(ScanItem<'_>),
     ) -> Result<Option<u32>, ReadError> {
-        let Range { start: from, end } = range;
-        if from == 0 {
+        let Range { start: step_start, end } = range;
+        if step_start == 0 {
             // We reopen the segment, so that its header is verified too.
             self.close_segment(number);
         }
         let segment = match self.segment(number) {
             Err(ReadError::Corrupt { .. }) => {
                 // Without the header no record can be checked.
-                visit(ScanItem::Corruption { offset: from, bytes: end - from });
+                visit(ScanItem::Corruption { offset: step_start, bytes: end - step_start });
                 return Ok(None);
             }
             opened => opened?,
         };
         let mut scan = SegmentScan::new(&segment, Some(end))?;
-        let mut offset = from.max(segment.start);
-        let until = offset.saturating_add(step_bytes);
-        scan.read_ahead_until = until;
-        while offset < scan.len && offset < until {
+        // The first step begins at 0, but the records begin only after the segment's header.
+        let mut offset = step_start.max(segment.start);
+        let step_end = offset.saturating_add(step_bytes);
+        scan.read_ahead_until = step_end;
+        while offset < scan.len && offset < step_end {
             offset = if let Some(record) = scan.record_at(offset)? {
                 let RecordHeader { payload_bytes, kind, .. } = record.header;
                 let location = RecordLocation { segment: number, offset, payload_bytes };
                 visit(ScanItem::Record(location, kind, record.payload));
                 record.end
             } else {
-                let next = scan.next_record(offset)?.unwrap_or(end);
-                visit(ScanItem::Corruption { offset, bytes: next - offset });
-                next
+                let next_valid = scan.next_record(offset)?.unwrap_or(end);
+                visit(ScanItem::Corruption { offset, bytes: next_valid - offset });
+                next_valid
             };
         }
+
         if scan.len <= offset && offset < end {
             // The file was truncated.
             visit(ScanItem::Corruption { offset, bytes: end - offset });
@@ -127,14 +131,16 @@ impl<'a> SegmentScan<'a> {
     }
 
     /// Returns the offset of the first valid record after an invalid one.
-    pub(super) fn next_record(&mut self, invalid: u32) -> Result<Option<u32>, JournalError> {
+    pub(super) fn next_record(&mut self, invalid_offset: u32) -> Result<Option<u32>, JournalError> {
         // Many bytes look like the header of a long record. Nearly all of those name an impossible start of their
         // batch, which saves reading the record for its checksum.
-        let first = self.segment.start;
-        let is_possible =
-            |start: u32| start >= first && (start as usize).is_multiple_of(BLOCK_BYTES);
-        for offset in (invalid..self.len).step_by(ALIGNMENT).skip(1) {
-            if self.header_at(offset)?.is_some_and(|header| is_possible(header.batch.start))
+        let first_batch_start = self.segment.start;
+        let is_possible_batch_start =
+            |start: u32| start >= first_batch_start && (start as usize).is_multiple_of(BLOCK_BYTES);
+        for offset in (invalid_offset..self.len).step_by(ALIGNMENT).skip(1) {
+            if self
+                .header_at(offset)?
+                .is_some_and(|header| is_possible_batch_start(header.batch.start))
                 && self.record_at(offset)?.is_some()
             {
                 return Ok(Some(offset));
@@ -144,10 +150,14 @@ impl<'a> SegmentScan<'a> {
     }
 
     /// Returns whether a batch was written after the batch of an invalid record.
-    pub(super) fn later_batch_follows(&mut self, invalid: u32) -> Result<bool, JournalError> {
+    pub(super) fn later_batch_follows(
+        &mut self,
+        invalid_offset: u32,
+    ) -> Result<bool, JournalError> {
         // Only the first record of a batch counts. Other valid records may belong to the invalid
-        // record's own batch: a power loss can lose any part of it.
-        for start in (0..self.len).step_by(BLOCK_BYTES).skip_while(|start| *start <= invalid) {
+        // record's own batch: a power loss can lose any part of it. Every batch begins at a block boundary.
+        for start in (0..self.len).step_by(BLOCK_BYTES).skip_while(|start| *start <= invalid_offset)
+        {
             if self.header_at(start)?.is_some_and(|header| header.batch.start == start)
                 && self.record_at(start)?.is_some()
             {
@@ -179,27 +189,30 @@ impl<'a> SegmentScan<'a> {
         if start < self.window_range.start || end > self.window_range.end {
             self.read_window(start, end).map_err(JournalError::io("read", self.segment.number))?;
         }
-        let start = start - self.window_range.start;
-        Ok(Some(&self.window.bytes()[start..start + count]))
+        let start_in_window = start - self.window_range.start;
+        Ok(Some(&self.window.bytes()[start_in_window..start_in_window + count]))
     }
 
     /// Moves the window, so that it holds at least the bytes from `start` to `end`.
     fn read_window(&mut self, start: usize, end: usize) -> io::Result<()> {
+        // We read ahead only to the end of the current step. A search for the next valid record can pass that end, and
+        // then reads ahead up to the end of the scan.
         let is_before_limit = start < self.read_ahead_until as usize;
         let limit = if is_before_limit { self.read_ahead_until.min(self.len) } else { self.len };
         let read_ahead_end = (start + WINDOW_BYTES).min(limit as usize);
         let window_end = end.max(read_ahead_end);
+        // A read that bypasses the page cache must cover whole blocks.
         let window_start = start / BLOCK_BYTES * BLOCK_BYTES;
-        let bytes = (window_end - window_start).next_multiple_of(BLOCK_BYTES);
-        if self.window.bytes().len() < bytes {
-            self.window = AlignedBuffer::zeros(bytes);
+        let window_bytes = (window_end - window_start).next_multiple_of(BLOCK_BYTES);
+        if self.window.bytes().len() < window_bytes {
+            self.window = AlignedBuffer::zeros(window_bytes);
         }
 
         // If the read fails, the window must count as empty.
         self.window_range = 0..0;
-        let window = &mut self.window.bytes_mut()[..bytes];
-        let read = self.segment.file.read_blocks(window_start as u64, window)?;
-        self.window_range = window_start..window_start + read;
+        let window = &mut self.window.bytes_mut()[..window_bytes];
+        let read_bytes = self.segment.file.read_blocks(window_start as u64, window)?;
+        self.window_range = window_start..window_start + read_bytes;
         if self.window_range.end < window_end {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

@@ -57,6 +57,8 @@ pub fn create(disk: &dyn Disk, journal: Uuid) -> Result<(), JournalError> {
 impl Segment {
     /// Creates a segment, from a spare file if there is one. The segment and its name are durable
     /// when this returns.
+    ///
+    /// A spare is the file of a dropped segment. The header lists the `earlier` segments and where their records end.
     pub(super) fn create(
         disk: &dyn Disk,
         journal: Uuid,
@@ -102,18 +104,20 @@ impl Segment {
         let file = disk.open(&number.to_string()).map_err(JournalError::io("open", number))?;
         // This call only refuses a file that is too long.
         file_bytes(&*file, number)?;
-        let read = |bytes: usize| {
+        let read_prefix = |bytes: usize| {
             let mut buffer = AlignedBuffer::zeros(bytes);
             let read_bytes = file
                 .read_blocks(0, buffer.bytes_mut())
                 .map_err(JournalError::io("read", number))?;
             Ok::<_, JournalError>(buffer.into_bytes().slice(..read_bytes))
         };
-        let mut bytes = read(BLOCK_BYTES)?;
+
+        // The first block tells the header's length. A header that lists many segments needs a second, longer read.
+        let mut bytes = read_prefix(BLOCK_BYTES)?;
         if let Some(header_bytes) = SegmentHeader::padded_bytes(&bytes)
             && header_bytes > bytes.len()
         {
-            bytes = read(header_bytes)?;
+            bytes = read_prefix(header_bytes)?;
         }
 
         let header = match SegmentHeader::parse(&bytes) {
@@ -135,7 +139,8 @@ impl Segment {
         } else if header.number != number {
             format!("the segment was written as {}; restore that file name", header.number)
         } else {
-            return Ok(Some(Self::new(header, file, record::length(&bytes))));
+            let records_start = record::length(&bytes);
+            return Ok(Some(Self::new(header, file, records_start)));
         };
         Err(JournalError::refused(number, why))
     }
@@ -167,16 +172,18 @@ pub(crate) fn extents(
     journal: Uuid,
 ) -> Result<BTreeMap<SegmentNumber, Extent>, JournalError> {
     let present = list(disk)?;
-    let mut earlier = SegmentEnds::new();
+    let mut known_ends = SegmentEnds::new();
     for number in present.iter().rev() {
         if let Some(segment) = Segment::open(disk, journal, *number)? {
-            earlier = segment.earlier;
+            known_ends = segment.earlier;
             break;
         }
     }
+
+    // A header lists only earlier segments. For a segment that it does not list, we take the length of the file.
     let mut extents = BTreeMap::new();
     for number in present {
-        let extent = if let Some(end) = earlier.get(&number) {
+        let extent = if let Some(end) = known_ends.get(&number) {
             Extent { bytes: *end, is_known: true }
         } else {
             let file = disk.open(&number.to_string()).map_err(JournalError::io("open", number))?;
@@ -191,9 +198,9 @@ pub(crate) fn extents(
 pub(super) fn file_bytes(file: &dyn DiskFile, number: SegmentNumber) -> Result<u32, JournalError> {
     // A full segment may end with a batch that goes beyond its limit. Twice the limit leaves space
     // for it, and no sum of offsets overflows.
-    const LONGEST: u32 = 2 * SEGMENT_BYTES_MAX;
+    const FILE_BYTES_MAX: u32 = 2 * SEGMENT_BYTES_MAX;
     let bytes = file.len_bytes().map_err(JournalError::io("read", number))?;
-    u32::try_from(bytes).ok().filter(|bytes| *bytes <= LONGEST).ok_or_else(|| {
+    u32::try_from(bytes).ok().filter(|bytes| *bytes <= FILE_BYTES_MAX).ok_or_else(|| {
         JournalError::refused(
             number,
             format!("the file has {bytes} bytes, which is too large for a segment"),

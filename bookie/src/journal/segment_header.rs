@@ -44,7 +44,7 @@ pub(super) enum ParsedHeader {
 impl SegmentHeader {
     /// Encodes the header, padded to whole blocks. Returns none if it lists too many segments.
     pub(super) fn encode(&self) -> Option<AlignedBuffer> {
-        // The number of each earlier segment is stored as its difference from the previous one.
+        // The number of each earlier segment is stored as its difference from the previous one: 5, 6, 9 as 5, 1, 3.
         let mut differences = Vec::with_capacity(self.earlier.len());
         let mut previous = 0;
         for &SegmentNumber(number) in self.earlier.keys() {
@@ -63,11 +63,11 @@ impl SegmentHeader {
             return None;
         }
 
-        let mut checked = FORMAT.to_le_bytes().to_vec();
-        checked.extend_from_slice(&record::length(&message).to_le_bytes());
-        checked.extend_from_slice(&message);
-        let checksum = crc32c::crc32c(&checked).to_le_bytes();
-        Some(AlignedBuffer::padded(&[&MAGIC[..], &checksum, &checked].concat()))
+        let mut checksummed = FORMAT.to_le_bytes().to_vec();
+        checksummed.extend_from_slice(&record::length(&message).to_le_bytes());
+        checksummed.extend_from_slice(&message);
+        let checksum = crc32c::crc32c(&checksummed).to_le_bytes();
+        Some(AlignedBuffer::padded(&[&MAGIC[..], &checksum, &checksummed].concat()))
     }
 
     /// Returns the length of the padded header that begins with these bytes; none if they are no
@@ -83,12 +83,13 @@ impl SegmentHeader {
     /// Returns `None` if the header is corrupt.
     pub(super) fn parse(bytes: &[u8]) -> Option<ParsedHeader> {
         let (magic, rest) = bytes.split_first_chunk()?;
-        let (checksum, checked) = rest.split_first_chunk()?;
-        let (format, rest) = checked.split_first_chunk()?;
+        let (checksum, checksummed) = rest.split_first_chunk()?;
+        let (format, rest) = checksummed.split_first_chunk()?;
         let (length, rest) = rest.split_first_chunk()?;
         let message = rest.get(..u32::from_le_bytes(*length) as usize)?;
-        let checked = &checked[..8 + message.len()];
-        if magic != MAGIC || u32::from_le_bytes(*checksum) != crc32c::crc32c(checked) {
+        // The checksum covers the format and the length, of 4 bytes each, and the message, but not the padding.
+        let checksummed = &checksummed[..8 + message.len()];
+        if magic != MAGIC || u32::from_le_bytes(*checksum) != crc32c::crc32c(checksummed) {
             return None;
         }
         let format = u32::from_le_bytes(*format);
@@ -100,6 +101,8 @@ impl SegmentHeader {
         if message.earlier.len() != message.ends.len() {
             return None;
         }
+
+        // Segment numbers are stored as differences: 5, 1, 3 means the segments 5, 6 and 9.
         let mut earlier = SegmentEnds::new();
         let mut number = 0_u32;
         for (difference, end) in message.earlier.into_iter().zip(message.ends) {

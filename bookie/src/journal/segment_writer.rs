@@ -1,4 +1,7 @@
 //! Writes batches to the newest segment, and starts the next segment when it is full.
+//!
+//! A *spare* is the file of a dropped segment, which is reused for a new one. The *surplus* is the spares beyond the
+//! number that the journal keeps.
 
 use std::io;
 use std::sync::Arc;
@@ -109,32 +112,36 @@ impl SegmentWriter {
 
     /// Writes appends as one batch, which is durable when this returns [`CommitOutcome::Durable`].
     pub(super) fn commit<T>(&mut self, appends: Vec<Append<T>>) -> CommitOutcome<T> {
-        let mut bytes = 0;
+        let mut batch_bytes = 0;
         let mut ends_segment = false;
         for append in &appends {
-            bytes += append.stored_bytes();
+            batch_bytes += append.stored_bytes();
             ends_segment |= append.ends_segment();
         }
-        let bytes = bytes.next_multiple_of(BLOCK_BYTES);
+        let batch_bytes = batch_bytes.next_multiple_of(BLOCK_BYTES);
+
         if ends_segment {
             // We let go of the segment, so that `prepare_segment` starts a new one. But we keep an empty segment,
             // because a failed attempt may have created it for this very append.
             let end = self.position.offset;
             self.segment.take_if(|segment| end > segment.start);
         }
-        if bytes == 0 && !ends_segment {
+
+        // Appends without records only wait for the earlier batches, which are durable already.
+        if batch_bytes == 0 && !ends_segment {
             return CommitOutcome::Durable(self.empty_batch(appends));
         }
-        let buffer = match self.memory.take(bytes) {
+
+        let buffer = match self.memory.take(batch_bytes) {
             Ok(buffer) => buffer,
             Err(error) => {
                 let error = JournalError::io("allocate memory for", self.position.segment)(error);
                 return CommitOutcome::Unwritten(error, appends);
             }
         };
-        match self.prepare_segment(bytes) {
+        match self.prepare_segment(batch_bytes) {
             // The appends only end a segment, so there is nothing to write.
-            Ok(segment) if bytes == 0 => {
+            Ok(segment) if batch_bytes == 0 => {
                 self.segment = Some(segment);
                 CommitOutcome::Durable(self.empty_batch(appends))
             }
@@ -184,6 +191,8 @@ impl SegmentWriter {
             Some(segment) if fits(&segment) => segment,
             _ => self.start_segment()?,
         };
+
+        // If the reservation fails, we put the segment back, so that a retry does not start another one.
         if let Err(error) = self.reserve(&*segment.file, bytes) {
             let error = JournalError::io("reserve space for", segment.number)(error);
             self.segment = Some(segment);
@@ -199,22 +208,23 @@ impl SegmentWriter {
         self.next = segment.number.next();
         self.position.segment = segment.number;
         self.position.offset = segment.start;
-        // The blocks of a spare are there already.
+        // A reused spare already has disk space for its whole length. If we cannot read the length, we count only the
+        // header, which at worst reserves some space again.
         self.reserved_end = segment.file.len_bytes().unwrap_or_else(|_| segment.start.into());
         Ok(segment)
     }
 
     /// Reserves disk space for a batch of this length, unless enough is reserved already.
     fn reserve(&mut self, file: &dyn DiskFile, bytes: usize) -> io::Result<()> {
-        let end = u64::from(self.position.offset) + bytes as u64;
-        if end <= self.reserved_end {
+        let batch_end = u64::from(self.position.offset) + bytes as u64;
+        if batch_end <= self.reserved_end {
             return Ok(());
         }
         // The sync after a reservation is slower, so space is reserved in large steps, but never
         // more than a full segment needs. On a disk that is nearly full, the batch alone has to do.
-        let needed = end - self.reserved_end;
-        let rest = u64::from(self.segment_bytes_max).saturating_sub(self.reserved_end);
-        let step = needed.next_multiple_of(RESERVED_BYTES).min(rest).max(needed);
+        let needed = batch_end - self.reserved_end;
+        let left_in_segment = u64::from(self.segment_bytes_max).saturating_sub(self.reserved_end);
+        let step = needed.next_multiple_of(RESERVED_BYTES).min(left_in_segment).max(needed);
         let reserved = match self.reserve_or_discard_spares(file, step) {
             Ok(()) => step,
             Err(_) => {
@@ -236,7 +246,7 @@ impl SegmentWriter {
                         return Err(error);
                     }
                 }
-                reserved => return reserved,
+                result => return result,
             }
         }
     }
@@ -249,27 +259,35 @@ impl SegmentWriter {
         appends: Vec<Append<T>>,
     ) -> Result<DurableBatch<T>, JournalError> {
         let batch = BatchId { sequence: self.position.sequence + 1, start: self.position.offset };
-        let mut filled = 0;
-        let mut durable = Vec::with_capacity(appends.len());
-        let mut dropped = Vec::new();
+        let mut filled_bytes = 0;
+        let mut durable_appends = Vec::with_capacity(appends.len());
+        let mut dropped_segments = Vec::new();
         let mut records_left: usize = appends.iter().map(|append| append.payloads.len()).sum();
         for Append { kind, payloads, token } in appends {
             let mut locations = SmallVec::with_capacity(payloads.len());
             for payload in payloads {
                 records_left -= 1;
                 let payload_bytes = record::length(&payload);
-                let offset = batch.start + record::length(&buffer.bytes()[..filled]);
+                let offset = batch.start + record::length(&buffer.bytes()[..filled_bytes]);
                 let flags = if records_left == 0 { FLAG_LAST } else { 0 };
                 let header = RecordHeader { payload_bytes, kind, flags, batch };
-                filled = record::encode(buffer.bytes_mut(), filled, segment.seed, header, &payload);
+                filled_bytes = record::encode(
+                    buffer.bytes_mut(),
+                    filled_bytes,
+                    segment.seed,
+                    header,
+                    &payload,
+                );
                 if kind == KIND_DROPPED {
-                    dropped.extend(SegmentNumber::decode(&payload));
+                    dropped_segments.extend(SegmentNumber::decode(&payload));
                 }
                 locations.push(RecordLocation { segment: segment.number, offset, payload_bytes });
             }
-            durable.push(DurableAppend { token, locations });
+            durable_appends.push(DurableAppend { token, locations });
         }
-        buffer.bytes_mut()[filled..].fill(0);
+
+        // The rest pads the batch to whole blocks. We clear it, because the buffer may still hold an earlier batch.
+        buffer.bytes_mut()[filled_bytes..].fill(0);
 
         // One write for the whole batch, durable when it returns. After an error, any part of it may
         // be on disk. A retry proves nothing: it can succeed although the first write is lost.
@@ -284,11 +302,13 @@ impl SegmentWriter {
         self.segments.insert(segment.number, end);
         self.segment = Some(segment);
         // Only now: the record that drops a segment has to be durable before its file is reused.
-        for number in dropped {
+        for number in dropped_segments {
             self.remove_segment(number);
         }
+
+        // The buffer can serve another batch once the receiver has dropped these bytes.
         let bytes = self.memory.lend(buffer);
-        Ok(DurableBatch { appends: durable, position: self.position, bytes })
+        Ok(DurableBatch { appends: durable_appends, position: self.position, bytes })
     }
 
     fn remove_segment(&mut self, number: SegmentNumber) {

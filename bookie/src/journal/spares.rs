@@ -29,9 +29,10 @@ pub(crate) fn is_spare(name: &str) -> bool {
 /// Takes a spare for the next segment, or creates a file. Its name is [`FRESH`] until the caller
 /// renames it, and until then every call returns this file.
 pub(super) fn take(disk: &dyn Disk) -> io::Result<Arc<dyn DiskFile>> {
+    // An earlier attempt to create a segment may have taken a file already.
     match disk.open(FRESH) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        fresh => return fresh,
+        opened => return opened,
     }
     // The rename fails for a spare that was removed meanwhile.
     for name in list(disk)? {
@@ -70,23 +71,26 @@ pub(super) fn may_have_surplus(disk: &dyn Disk) -> bool {
 /// become a segment meanwhile.
 pub(super) fn free_surplus(disk: &dyn Disk) -> io::Result<bool> {
     let names = list(disk)?;
+    // We keep the first `SPARES_MAX` spares, so the next one is surplus.
     let Some(name) = names.get(SPARES_MAX) else { return Ok(false) };
     // Truncates the spare by one step. Returns false if nothing would remain, so that we remove it instead.
     let shorten = || {
         let file = disk.open(name)?;
-        let rest = file.len_bytes()?.saturating_sub(STEP_BYTES);
-        if rest > 0 {
+        let remaining_bytes = file.len_bytes()?.saturating_sub(STEP_BYTES);
+        if remaining_bytes > 0 {
             // We sync the rename first. Otherwise a power loss could turn the file back into a truncated segment.
             disk.sync_names()?;
-            file.set_len(rest)?;
+            file.set_len(remaining_bytes)?;
         }
-        Ok::<_, io::Error>(rest > 0)
+        Ok::<_, io::Error>(remaining_bytes > 0)
     };
     match shorten() {
         Ok(true) => return Ok(true),
         Ok(false) => {}
         Err(error) => tracing::warn!(%name, %error, "cannot truncate a spare segment, removing it"),
     }
+
+    // A spare may be removed at any moment, so a missing file is not an error.
     match disk.remove(name) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(true),
@@ -96,16 +100,19 @@ pub(super) fn free_surplus(disk: &dyn Disk) -> io::Result<bool> {
 /// Turns the file of a dropped segment into a spare. Removes it if it is longer than the segments of this disk, or
 /// if it is a surplus of only one step.
 pub(super) fn put(disk: &dyn Disk, name: &str) -> io::Result<()> {
-    let is_wanted = || {
+    let should_become_spare = || {
         let bytes = disk.open(name)?.len_bytes()?;
         if bytes > u64::from(segment_bytes(disk.space()?)) {
             return Ok(false);
         }
+
+        // Removing a large file at once can stall syncs. So it becomes a spare even if there are enough, and
+        // `free_surplus` shrinks it by `STEP_BYTES` at a time.
         let needs_several_steps = bytes > STEP_BYTES;
         Ok::<_, io::Error>(needs_several_steps || list(disk)?.len() < SPARES_MAX)
     };
     // A process without free file descriptors cannot open the file, but can still remove it.
-    if is_wanted().unwrap_or(false) {
+    if should_become_spare().unwrap_or(false) {
         disk.rename(name, &format!("{PREFIX}{name}"))
     } else {
         disk.remove(name)

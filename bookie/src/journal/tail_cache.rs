@@ -32,13 +32,15 @@ impl TailCache {
         if bytes.is_empty() || bytes.len() > self.ring.len() {
             return;
         }
-        let mut start = self.batches.back().map_or(0, |newest| newest.in_ring.end);
-        if start + bytes.len() > self.ring.len() {
-            // The batch does not fit before the end of the ring, so we wrap around.
-            self.evict(&(start..self.ring.len()));
-            start = 0;
+        let mut ring_start = self.batches.back().map_or(0, |newest| newest.in_ring.end);
+        if ring_start + bytes.len() > self.ring.len() {
+            // The batch does not fit before the end of the ring, so we wrap around. The batches in the skipped
+            // part are the oldest, and eviction goes in order, so they must go first.
+            self.evict(&(ring_start..self.ring.len()));
+            ring_start = 0;
         }
-        let in_ring = start..start + bytes.len();
+
+        let in_ring = ring_start..ring_start + bytes.len();
         self.evict(&in_ring);
         self.ring[in_ring.clone()].copy_from_slice(bytes);
         let offset = position.offset - record::length(bytes);
@@ -56,8 +58,10 @@ impl TailCache {
         if batch.segment != segment {
             return None;
         }
-        let start = (offset - batch.offset) as usize + HEADER_BYTES;
-        self.ring[batch.in_ring.clone()].get(start..start + payload_bytes as usize)
+
+        // If the record is in a later batch that is not cached, the range is out of bounds, and `get` returns `None`.
+        let payload_start = (offset - batch.offset) as usize + HEADER_BYTES;
+        self.ring[batch.in_ring.clone()].get(payload_start..payload_start + payload_bytes as usize)
     }
 
     /// Removes the batches that begin in the part of the ring behind the newest one.

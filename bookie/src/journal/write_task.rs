@@ -56,6 +56,9 @@ async fn write<T: Send + 'static>(
                 continue;
             }
         }
+
+        // The inner loop retries a batch of which nothing was written. The writer blocks, so it moves into a job of the
+        // executor, which hands it back.
         let Some(mut appends) = queue.next_batch().await else { return };
         let mut backoff = Backoff::from_millis(250, 1000);
         let mut failing_since = None;
@@ -71,15 +74,18 @@ async fn write<T: Send + 'static>(
             let unfinished;
             (writer, unfinished) = executor.run(job).await;
             match unfinished {
+                // The job has written and reported all batches that it took.
                 None => break,
                 Some(CommitOutcome::Durable(batch)) => {
-                    // Completions are full: wait here, without a thread of the executor.
+                    // The channel is full, so we wait here, without a thread of the executor. An error means only
+                    // that the receiver was dropped.
                     let _ = completions.send(batch).await;
                     break;
                 }
                 Some(CommitOutcome::Failed(error)) => return queue.fail(error),
                 Some(CommitOutcome::Unwritten(error, unwritten)) => {
                     let since = failing_since.get_or_insert_with(Instant::now);
+                    // A shortage of disk space, file descriptors or memory may pass, so it has no time limit.
                     let has_timed_out = since.elapsed() >= RETRY_TIMEOUT && !error.is_shortage();
                     // A bookie that stops does not wait for disk space.
                     if has_timed_out || queue.is_closed() {
@@ -103,12 +109,12 @@ fn write_queued<T>(
     queue: &Queue<T>,
     completions: &mpsc::Sender<DurableBatch<T>>,
 ) -> Option<CommitOutcome<T>> {
-    let mut committed = 0;
+    let mut batch_count = 0;
     loop {
         let timer = Timer::start(&writer.write_seconds);
-        let committed_batch = writer.commit(appends);
+        let outcome = writer.commit(appends);
         drop(timer);
-        let batch = match committed_batch {
+        let batch = match outcome {
             CommitOutcome::Durable(batch) => batch,
             unwritten @ (CommitOutcome::Unwritten(..) | CommitOutcome::Failed(_)) => {
                 return Some(unwritten);
@@ -118,8 +124,9 @@ fn write_queued<T>(
         if let Err(TrySendError::Full(batch)) = completions.try_send(batch) {
             return Some(CommitOutcome::Durable(batch));
         }
-        committed += 1;
-        if committed == JOB_BATCHES_MAX || writer.may_have_surplus() {
+        batch_count += 1;
+        // We return so that other jobs get this thread, or so that the write task can free surplus spare files.
+        if batch_count == JOB_BATCHES_MAX || writer.may_have_surplus() {
             return None;
         }
         appends = queue.take_batch()?;

@@ -54,12 +54,15 @@ impl LedgerAccess {
         let current = watch::Sender::new(next_rules(&mut subscription).await);
         let subjects = Arc::new(Subjects::new(catalog.clone()));
         let rules = Arc::new(Rules { catalog, current, subjects });
+        // This value belongs to no peer yet. `of` derives the access of each peer from it.
         let access = Self { rules: Some(Arc::clone(&rules)), client: None, member: None };
-        (access, async move {
+
+        let keep_current = async move {
             loop {
                 rules.set(next_rules(&mut subscription).await);
             }
-        })
+        };
+        (access, keep_current)
     }
 
     /// Returns the access of the process with this name.
@@ -100,9 +103,12 @@ impl LedgerAccess {
 
         // No ACL applies. We only keep clients from storing a ledger that does not exist.
         let Some(rules) = &self.rules else { return Ok(()) };
+        // A peer that is not a client is a bookie or an admin here, and may use all ledgers.
         if self.client.is_none() || is_known.await {
             return Ok(());
         }
+
+        // We look up the ledger's log or namespace only to learn whether the ledger exists.
         match timeout(OPTIONAL_LOOKUP_TIMEOUT, rules.subjects.of(ledger)).await {
             Ok(Err(refusal)) if !refusal.is_temporary() => Err(refusal),
             // The ledger exists, or the metastore is unavailable, which must not stop the writers of new ledgers.

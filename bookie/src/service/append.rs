@@ -3,6 +3,10 @@
 //! Adds stay together on their way, so that many entries cost one hand-over each: consecutive
 //! entries of a session become one request, and all requests for the same store are submitted at
 //! once. No entry waits for others to arrive.
+//!
+//! A *session* carries the adds to one ledger, from its writer or from a recovery or repair, and has a number within
+//! its stream. A *store* holds the ledgers of one data directory. Refusing a session ends only that session, whereas an
+//! error of `receive` ends the stream.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -52,17 +56,17 @@ const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
 
 impl BookieService {
     /// Takes adds and answers them, until the client ends the stream or breaks the protocol.
-    pub(super) async fn serve_adds(&self, open: Frame, stream: Stream) -> Served {
+    pub(super) async fn serve_adds(&self, first_frame: Frame, stream: Stream) -> Served {
         let Stream { mut sender, mut receiver } = stream;
         // The channel needs no bound: until it is received, each outcome holds a permit of its store's memory budget,
         // or of the refusals.
-        let (outcomes, received) = mpsc::unbounded_channel();
-        let mut adds = AddStream::new(self, outcomes);
-        let ended = tokio::select! {
-            ended = adds.receive(open, &mut receiver) => ended,
-            failed = send_outcomes(received, &mut sender) => return failed,
+        let (outcome_sender, outcome_receiver) = mpsc::unbounded_channel();
+        let mut adds = AddStream::new(self, outcome_sender);
+        let receive_result = tokio::select! {
+            receive_result = adds.receive(first_frame, &mut receiver) => receive_result,
+            send_result = send_outcomes(outcome_receiver, &mut sender) => return send_result,
         };
-        finish(&mut sender, ended).await
+        finish(&mut sender, receive_result).await
     }
 }
 
@@ -107,6 +111,7 @@ pub(super) struct AddStream {
 }
 
 impl AddStream {
+    /// Creates a stream without sessions. Acknowledgements and refusals for the client go to `outcomes`.
     pub(super) fn new(bookie: &BookieService, outcomes: Outcomes) -> Self {
         Self {
             directories: bookie.directories.clone(),
@@ -133,20 +138,27 @@ impl AddStream {
         }
     }
 
-    /// Handles frames, beginning with `open`, until the client ends the stream. Submits what has arrived before each
-    /// wait for the next frame or event.
-    async fn receive(&mut self, open: Frame, receiver: &mut FrameReceiver) -> Result<(), Refusal> {
-        let lost = |error: inkfast_wire::Error| bad_request(error.to_string());
-        let mut next = Some(open);
-        let mut rules = self.access.changes();
-        let mut by_operator = self.directories.read_only_by_operator();
+    /// Handles frames, beginning with `first_frame`, until the client ends the stream. Submits what has arrived before
+    /// each wait for the next frame or event.
+    async fn receive(
+        &mut self,
+        first_frame: Frame,
+        receiver: &mut FrameReceiver,
+    ) -> Result<(), Refusal> {
+        let to_refusal = |error: inkfast_wire::Error| bad_request(error.to_string());
+        let mut next_frame = Some(first_frame);
+        let mut acl_changes = self.access.changes();
+        let mut read_only_by_operator = self.directories.read_only_by_operator();
         loop {
-            while let Some(frame) = next {
+            while let Some(frame) = next_frame {
                 self.on_frame(frame).await?;
-                next = receiver.next_buffered().map_err(lost)?;
+                next_frame = receiver.next_buffered().map_err(to_refusal)?;
             }
             self.submit().await?;
-            next = tokio::select! {
+
+            // Only the last branch yields a frame. It is disabled while too many entries wait for their stores, which
+            // bounds their memory.
+            next_frame = tokio::select! {
                 Some((session, store)) = self.opening.next() => {
                     self.on_store_found(session, store).await?;
                     None
@@ -155,11 +167,11 @@ impl AddStream {
                     self.on_slow_lookup()?;
                     None
                 }
-                () = rules.next() => {
+                () = acl_changes.next() => {
                     self.check_sessions();
                     None
                 }
-                Ok(()) = by_operator.changed() => {
+                Ok(()) = read_only_by_operator.changed() => {
                     self.dismiss_writers(self.sessions.keys().copied().collect())?;
                     None
                 }
@@ -170,7 +182,7 @@ impl AddStream {
                     None
                 }
                 frame = receiver.next(), if self.waiting_bytes < WAITING_BYTES_MAX => {
-                    match frame.map_err(lost)? {
+                    match frame.map_err(to_refusal)? {
                         Some(frame) => Some(frame),
                         None => return Ok(()),
                     }
@@ -180,6 +192,8 @@ impl AddStream {
     }
 
     /// Handles one frame. First submits the earlier ones if they have reached the limits of a submission.
+    ///
+    /// Frames for a session that was refused are ignored, because the client may not know of the refusal yet.
     pub(super) async fn on_frame(&mut self, frame: Frame) -> Result<(), Refusal> {
         let bytes = frame.body.len();
         let is_full = self.frames > 0 && self.frame_bytes + bytes > SUBMITTED_BYTES_MAX;
@@ -188,6 +202,7 @@ impl AddStream {
         }
         self.frames += 1;
         self.frame_bytes += bytes;
+        // Entries collect in `self.entries`. Before a session is switched or closed, `gather` makes a request of them.
         match frame.kind {
             kind::ENTRY => {
                 let number = self.current;
@@ -203,7 +218,7 @@ impl AddStream {
                     return Err(bad_request("a last add confirmed is too short"));
                 }
                 if let Some(session) = self.current_session()? {
-                    // It is applied after entries that were sent later. That does no harm: their
+                    // The value is applied after entries that were sent later. That does no harm: their
                     // own last add confirmed is at least as high.
                     session.confirmed = session.confirmed.max(confirmed);
                 }
@@ -247,6 +262,7 @@ impl AddStream {
     /// Opens a session, and begins to admit it and to find its store. Its entries wait until that is done.
     pub(super) async fn open(&mut self, open: &OpenSession) -> Result<(), Refusal> {
         let number = open.session;
+        // `LOOKUP_NOTICE` is a number that is reserved for notices to the client.
         if number < self.next_session || number == LOOKUP_NOTICE {
             return Err(bad_request("add sessions must have ascending numbers"));
         }
@@ -277,19 +293,22 @@ impl AddStream {
         if !self.has_lookups() {
             self.notice_at = Instant::now() + NOTICE_INTERVAL;
         }
-        let lookup = Arc::clone(&self.lookups);
+
+        // `has_lookups` is true for as long as such a clone exists.
+        let lookup_guard = Arc::clone(&self.lookups);
         let directories = self.directories.clone();
         let access = self.access.clone();
         let writers = self.writers.clone();
         let history = self.history.clone();
         let era = open.era;
-        let find = async move {
+        let find_store = async move {
+            // The ledger's era must belong to the history of the catalog that this bookie follows.
             if let Some(history) = history {
                 history.admit(era).await?;
             }
             let is_known = async {
                 // This waits for a disk, so the client must not be told that the session waits for the metastore.
-                drop(lookup);
+                drop(lookup_guard);
                 directories.knows(ledger).await
             };
             access.check_change(ledger, &[Right::Write], is_known).await?;
@@ -303,11 +322,14 @@ impl AddStream {
             Ok(Destination::new(store))
         };
 
-        let mut find = async move { (number, find.await) }.boxed();
-        match (&mut find).now_or_never() {
+        let mut find_store = async move { (number, find_store.await) }.boxed();
+        // We poll once, so that a session whose store is found at once never has waiting entries.
+        match (&mut find_store).now_or_never() {
             Some((session, store)) => self.on_store_found(session, store).await?,
-            None => self.opening.push(find),
+            None => self.opening.push(find_store),
         }
+
+        // This refuses the new session only if it is a writer's, and an operator has made the bookie read-only.
         self.dismiss_writers(vec![number])
     }
 
@@ -317,6 +339,8 @@ impl AddStream {
     }
 
     /// Tells the client that new sessions wait for the metastore. Refuses them if their entries hold up the others.
+    ///
+    /// They do so at `WAITING_BYTES_MAX`, where the stream is no longer read, even for sessions that have a store.
     fn on_slow_lookup(&mut self) -> Result<(), Refusal> {
         self.notice_at = Instant::now() + NOTICE_INTERVAL;
         // The notice has the form of a refusal, with a reserved session number.
@@ -324,7 +348,7 @@ impl AddStream {
         if self.waiting_bytes >= WAITING_BYTES_MAX
             && self.sessions.values().any(|it| it.store.is_some())
         {
-            let waiting = self.sessions.iter().filter(|(_, it)| !it.waiting.is_empty());
+            let waiting = self.sessions.iter().filter(|(_, session)| !session.waiting.is_empty());
             numbers.extend(waiting.map(|(number, _)| number));
         }
         let refusal = Refusal::Unknown("new sessions are waiting for the metastore".to_owned());
@@ -354,6 +378,7 @@ impl AddStream {
             let access = self.access.clone();
             let ledger = session.ledger;
             let check = async move {
+                // Only the ACLs have changed, so we skip the check that the ledger exists.
                 let is_known = ready(true);
                 (number, access.check_change(ledger, &[Right::Write], is_known).await)
             };
@@ -362,29 +387,34 @@ impl AddStream {
     }
 
     /// Submits the requests that have waited for a session's store.
+    ///
+    /// Refuses the session if `destination` is an error, and does nothing if the session was refused meanwhile.
     async fn on_store_found(
         &mut self,
         number: u32,
-        found: Result<Destination, Refusal>,
+        destination: Result<Destination, Refusal>,
     ) -> Result<(), Refusal> {
         // Entries that are in no request yet must stay behind the waiting ones.
         self.gather();
         let Some(session) = self.sessions.get_mut(&number) else { return Ok(()) };
         let waiting = mem::take(&mut session.waiting);
         self.waiting_bytes -= waiting.iter().map(AddRequest::entry_bytes).sum::<usize>();
-        let store = match found {
+        let store_number = match destination {
             Ok(destination) => session.accept(destination, &self.writers),
             Err(refusal) => return self.refuse(number, refusal),
         };
-        let closed = session.closed;
+
+        let is_closed_by_client = session.closed;
         for request in waiting {
             // The request before may have been refused.
             if self.sessions.contains_key(&number) {
-                self.requests.entry(store).or_default().push(request);
+                self.requests.entry(store_number).or_default().push(request);
                 self.submit().await?;
             }
         }
-        if closed {
+
+        // The session was kept only until its waiting requests were submitted.
+        if is_closed_by_client {
             self.sessions.swap_remove(&number);
         }
         Ok(())
@@ -393,6 +423,7 @@ impl AddStream {
     /// Makes one request of the entries that have arrived for the current session. It joins the batch of its
     /// store, or waits until the store is found.
     fn gather(&mut self) {
+        // There is no request to make if the session has ended, or if nothing has arrived for it.
         let Some(session) = self.sessions.get_mut(&self.current) else { return };
         let Some(request) = session.request(self.current, &mut self.entries) else { return };
         match &session.store {
@@ -407,14 +438,16 @@ impl AddStream {
     /// Submits everything that has arrived to the stores.
     async fn submit(&mut self) -> Result<(), Refusal> {
         self.gather();
-        while let Some((store, mut requests)) = self.requests.pop_first() {
-            self.admit(store, &mut requests)?;
+        while let Some((store_number, mut requests)) = self.requests.pop_first() {
+            self.admit(store_number, &mut requests)?;
             if !requests.is_empty()
-                && let Err(refusal) = self.submit_to(store, &mut requests).await
+                && let Err(refusal) = self.submit_to(store_number, &mut requests).await
             {
                 self.refuse_all(requests, &refusal)?;
             }
         }
+
+        // Ended sessions were kept so that their ledgers stayed assigned to their stores until this submission.
         self.ended.clear();
         self.frames = 0;
         self.frame_bytes = 0;
@@ -423,24 +456,30 @@ impl AddStream {
 
     /// Removes and refuses the requests whose entries a directory does not take. All streams share the directory's
     /// lock, so it is asked once for the writers and once for the recoveries.
-    fn admit(&mut self, store: usize, requests: &mut Vec<AddRequest>) -> Result<(), Refusal> {
+    fn admit(
+        &mut self,
+        store_number: usize,
+        requests: &mut Vec<AddRequest>,
+    ) -> Result<(), Refusal> {
         for is_writer in [true, false] {
-            let is_of_kind = |request: &AddRequest| {
+            let is_in_this_pass = |request: &AddRequest| {
                 request.entries.is_some() && request.source.is_writer() == is_writer
             };
-            let of_kind = requests.iter().filter(|request| is_of_kind(request));
-            let Some(first) = of_kind.clone().next() else { continue };
+            let pass_requests = requests.iter().filter(|request| is_in_this_pass(request));
+            let Some(first) = pass_requests.clone().next() else { continue };
 
             let mut bytes = 0;
-            for request in of_kind {
+            for request in pass_requests {
+                // A recovery also writes back entries that the store has already. `new_bytes` leaves these out on a
+                // nearly full disk, so that the ledger can still be recovered.
                 if !is_writer && let Some(session) = self.sessions.get(&request.session) {
                     bytes += session.new_bytes(request);
                 } else {
                     bytes += request.entry_bytes();
                 }
             }
-            if let Err(refusal) = self.directories.store(store).admit(&first.source, bytes) {
-                let refused = requests.extract_if(.., |request| is_of_kind(request)).collect();
+            if let Err(refusal) = self.directories.store(store_number).admit(&first.source, bytes) {
+                let refused = requests.extract_if(.., |request| is_in_this_pass(request)).collect();
                 self.refuse_all(refused, &refusal)?;
             }
         }
@@ -451,25 +490,27 @@ impl AddStream {
     /// long.
     async fn submit_to(
         &mut self,
-        number: usize,
+        store_number: usize,
         requests: &mut Vec<AddRequest>,
     ) -> Result<(), Refusal> {
-        let store = self.directories.store(number);
-        let share = self.shares.entry(number).or_default();
+        let store = self.directories.store(store_number);
+        // The share limits how much this stream may have in flight in the store.
+        let share = self.shares.entry(store_number).or_default();
         let mut adding = pin!(store.add_within(share, requests, &self.outcomes));
+        // We poll once, so that a store with free budget needs no timer.
         let added = match adding.as_mut().now_or_never() {
             Some(added) => added,
             None => {
                 // The deadline stays until the store takes requests again, or each of them would
                 // hold up the stream for that long again.
-                let deadline = self.stalled_until.entry(number);
+                let deadline = self.stalled_until.entry(store_number);
                 let deadline = *deadline.or_insert_with(|| Instant::now() + STALL_TIMEOUT);
                 let why = "the disk cannot keep up with the writes";
                 let timed_out = |_| Refusal::Unknown(why.to_owned());
                 timeout_at(deadline, adding).await.map_err(timed_out)?
             }
         };
-        self.stalled_until.remove(&number);
+        self.stalled_until.remove(&store_number);
         added
     }
 
@@ -494,6 +535,8 @@ impl AddStream {
         if self.current == number {
             self.entries.clear();
         }
+
+        // Each unsent refusal holds a permit. If a client does not read them, the permits run out and the stream ends.
         let permit = Arc::clone(&self.refusals).try_acquire_owned();
         let permit = permit.map_err(|_| bad_request("refusals of add sessions must be read"))?;
         // The sending side may have ended.

@@ -32,7 +32,9 @@ impl Reader {
         headroom: usize,
         map: impl Fn(usize, Result<BytesMut, ReadError>) -> T,
     ) -> Vec<T> {
+        // Each `async move` block below needs its own copy, which a reference allows.
         let map = &map;
+        // An access is one disk read. We note it as the range of indexes into `locations` that it covers.
         let mut accesses = Vec::new();
         let mut first = 0;
         while first < locations.len() {
@@ -40,6 +42,7 @@ impl Reader {
             accesses.push(first..first + count);
             first += count;
         }
+
         let reads = stream::iter(accesses).map(|indexes| async move {
             let results = self.access_urgently(&locations[indexes.clone()], headroom).await;
             indexes.zip(results).map(|(index, result)| map(index, result)).collect::<Vec<_>>()
@@ -53,14 +56,16 @@ impl Reader {
         adjacent: &[RecordLocation],
         headroom: usize,
     ) -> Vec<Result<BytesMut, ReadError>> {
+        // A long access needs a large buffer, so fewer of them may run at once.
         let permits = if is_long(adjacent) { LONG_READ_PERMITS } else { 1 };
-        // The semaphore is never closed.
+        // We need not check the result, because the semaphore is never closed.
         let _permit = self.urgent_reads.acquire_many(permits).await;
+
         let segments = Arc::clone(&self.segments);
-        let read = move |on_disk: Vec<_>| {
+        let read_from_disk = move |on_disk: Vec<_>| {
             self.executor
                 .run(move || segments.read_many(&on_disk, headroom, URGENT_SKIPPED_BYTES_MAX))
         };
-        self.read_cached_or(adjacent, headroom, read).await
+        self.read_cached_or(adjacent, headroom, read_from_disk).await
     }
 }

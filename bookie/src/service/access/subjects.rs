@@ -1,4 +1,4 @@
-//! Looks up the log or the namespace that a ledger belongs to.
+//! Looks up the log or the namespace that a ledger belongs to: its *subject*, to which ACLs apply.
 //!
 //! When a process creates or takes over thousands of logs, their ledgers have adjacent ids. So lookups that wait for
 //! their turn share a scan.
@@ -60,8 +60,9 @@ impl Subjects {
             tokio::spawn(Arc::clone(self).look_up(ledger, reply));
         }
 
-        let found = receiver.wait_for(Option::is_some).await;
-        match found.ok().and_then(|found| found.clone()) {
+        // The channel holds `None` until the lookup responds. The wait fails if the lookup is dropped before that.
+        let response = receiver.wait_for(Option::is_some).await;
+        match response.ok().and_then(|response| response.clone()) {
             Some(Ok(subject)) => Ok(subject),
             Some(Err(CatalogError::LedgerDeleted(_))) => Err(Refusal::Deleted),
             Some(Err(CatalogError::LedgerNotFound(_))) => {
@@ -74,41 +75,45 @@ impl Subjects {
 
     /// Serves a lookup and its neighbours, unless another scan has taken it, or its requests have ended.
     async fn look_up(self: Arc<Self>, ledger: LedgerId, reply: Reply) {
-        let is_own = |other: &Reply| other.same_channel(&reply);
-        let _turn = tokio::select! {
-            turn = self.scans.acquire() => turn,
+        // Another scan may take this lookup, and a newer lookup of the same ledger may then wait in its place.
+        let is_this_lookup = |waiting_reply: &Reply| waiting_reply.same_channel(&reply);
+        let _scan_permit = tokio::select! {
+            permit = self.scans.acquire() => permit,
             () = reply.closed() => {
                 let mut waiting = self.waiting.lock();
-                if waiting.get(&ledger).is_some_and(is_own) {
+                if waiting.get(&ledger).is_some_and(is_this_lookup) {
                     waiting.remove(&ledger);
                 }
                 return;
             }
         };
 
-        let taken: BTreeMap<_, _> = {
+        let lookups: BTreeMap<_, _> = {
             let mut waiting = self.waiting.lock();
-            if !waiting.get(&ledger).is_some_and(is_own) {
+            if !waiting.get(&ledger).is_some_and(is_this_lookup) {
                 return;
             }
-            let from = LedgerId::new(ledger.get().saturating_sub(SCAN_DISTANCE)).unwrap_or(ledger);
-            let to = LedgerId::new(ledger.get() + SCAN_DISTANCE).unwrap_or(ledger);
-            waiting.extract_if(from..=to, |_, _| true).collect()
+
+            // If a bound is not a valid ledger id, the range ends at the ledger itself on that side.
+            let lowest_id =
+                LedgerId::new(ledger.get().saturating_sub(SCAN_DISTANCE)).unwrap_or(ledger);
+            let highest_id = LedgerId::new(ledger.get() + SCAN_DISTANCE).unwrap_or(ledger);
+            waiting.extract_if(lowest_id..=highest_id, |_, _| true).collect()
         };
 
-        let first = taken.keys().next().copied().unwrap_or(ledger);
-        let last = taken.keys().next_back().copied().unwrap_or(ledger);
+        let first = lookups.keys().next().copied().unwrap_or(ledger);
+        let last = lookups.keys().next_back().copied().unwrap_or(ledger);
         let scanned = self.catalog.ledgers_between(first, last).await;
-        for (ledger, reply) in taken {
-            let found = match scanned.as_ref().map(|all| all.get(&ledger)) {
-                Ok(Some(found)) => Ok(Subject::of(found)),
+        for (ledger, reply) in lookups {
+            let result = match scanned.as_ref().map(|ledgers| ledgers.get(&ledger)) {
+                Ok(Some(metadata)) => Ok(Subject::of(metadata)),
                 // If the scan has not found the ledger, a direct read tells whether it was deleted.
                 Ok(None) => {
-                    self.catalog.ledger(ledger).await.map(|found| Subject::of(&found.value))
+                    self.catalog.ledger(ledger).await.map(|metadata| Subject::of(&metadata.value))
                 }
                 Err(error) => Err(error.clone()),
             };
-            reply.send_replace(Some(found.map(|subject| self.remember(ledger, subject))));
+            reply.send_replace(Some(result.map(|subject| self.remember(ledger, subject))));
         }
     }
 
