@@ -1,4 +1,6 @@
 //! An archive: its marker, and the reads and writes of single objects.
+//!
+//! An *object* is a file with consecutive records of a log. The *marker* is the file with the archive's id.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,6 +38,7 @@ impl Archive {
     /// for other servers than Amazon's, `AWS_ENDPOINT_URL`.
     pub fn open(url: &str) -> Result<Self, Error> {
         let mut variables = BTreeMap::new();
+        // Variables that are not Unicode are skipped; `env::vars` would panic at them.
         for (name, value) in env::vars_os() {
             if let Ok(name) = name.into_string()
                 && let Ok(value) = value.into_string()
@@ -43,6 +46,7 @@ impl Archive {
                 variables.insert(name, value);
             }
         }
+
         let url = url.trim();
         Ok(Self::new(open_bucket(url, &variables)?, url))
     }
@@ -100,7 +104,8 @@ impl Archive {
         })
     }
 
-    /// Reads an object. The inner error says why it is unusable, and is retryable if it has disappeared.
+    /// Reads and verifies an object. The outer error means that the request has failed. The inner error means that only
+    /// this object is unusable: it is corrupt, too new or gone. In the last case, that error is retryable.
     pub async fn fetch(
         &self,
         log: LogIdentity,
@@ -112,6 +117,7 @@ impl Archive {
                 format!("the object {path} has disappeared from the archive {self}; try again");
             return Ok(Err(Error::ArchiveUnavailable(why)));
         };
+
         let decoded =
             compute(bytes.len(), move || ObjectRecords::decode(&log, &name, bytes)).await?;
         Ok(decoded.map_err(|why| self.unusable(&path, &why)))

@@ -1,6 +1,8 @@
 //! The archiver. It stores no state of its own: the cursor of each log says how far that is archived.
 //!
 //! A pass finds the logs, and [`copy`] copies one of them.
+//!
+//! A log *stalls* if its bookies do not respond in time. A *probe* then reads the log in the background.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -131,12 +133,14 @@ impl Archiver {
         deadline: Option<Instant>,
         report: &(dyn Fn(Copied<'_>) + Sync),
     ) -> Result<Pass, Error> {
-        let archive = self.archive.id().await?;
+        let archive_id = self.archive.id().await?;
         if self.client.catalog().history().await?.is_rolled_back {
             return Err(Error::Invalid(ROLLED_BACK.to_owned()));
         }
+
         let mut names: BTreeSet<_> = self.client.catalog().log_names().try_collect().await?;
         names.retain(|name| self.patterns.iter().any(|pattern| pattern.matches(name)));
+        // Forget the logs that no longer exist.
         self.written.lock().retain(|name, _| names.contains(name));
         self.probes.retain(&names);
 
@@ -148,7 +152,7 @@ impl Archiver {
         }
 
         let unconfirmed = &Mutex::default();
-        let copy = |(name, probed): (String, Result<Probed, Error>)| async move {
+        let copy_log = |(name, probed): (String, Result<Probed, Error>)| async move {
             let patience = match probed {
                 Ok(Probed::NotNeeded) => Some(STALL_TIMEOUT),
                 // If the log has stalled before and its probe has since succeeded, copy it without the stall timeout.
@@ -157,7 +161,7 @@ impl Archiver {
             };
             let log_copy = LogCopy {
                 archiver: self,
-                archive,
+                archive: archive_id,
                 name: &name,
                 deadline,
                 patience,
@@ -168,15 +172,17 @@ impl Archiver {
             (name, copied)
         };
 
-        let mut logs = Vec::new();
+        let mut logs_to_copy = Vec::new();
         for name in names {
             let probed = self.probes.check(&self.client.log(&name));
-            logs.push((name, probed));
+            logs_to_copy.push((name, probed));
         }
+
         let mut done = 0;
-        while !logs.is_empty() {
-            let mut outcomes =
-                stream::iter(mem::take(&mut logs)).map(copy).buffer_unordered(CHECKS_MAX);
+        while !logs_to_copy.is_empty() {
+            let mut outcomes = stream::iter(mem::take(&mut logs_to_copy))
+                .map(copy_log)
+                .buffer_unordered(CHECKS_MAX);
             while let Some((name, outcome)) = outcomes.next().await {
                 match outcome {
                     Ok(Ending::Finished) => {}
@@ -189,6 +195,7 @@ impl Archiver {
                         }
                         pass.failed.insert(name, error);
                     }
+                    // The log was deleted since the listing, so there is nothing to copy.
                     Err(Error::LogNotFound(_) | Error::LogDeleted(_)) => {}
                     Err(Error::Restoring(_)) => {
                         pass.restoring.insert(name);
@@ -203,7 +210,7 @@ impl Archiver {
 
             // A pass without a deadline waits for the probes of the stalled logs, and copies those logs again.
             if deadline.is_none() {
-                logs = self.probes.finish().await;
+                logs_to_copy = self.probes.finish().await;
             }
         }
         pass.unconfirmed = mem::take(&mut unconfirmed.lock());
@@ -211,21 +218,27 @@ impl Archiver {
     }
 
     /// Waits until these bytes are within the rate limit.
+    ///
+    /// At 1000 bytes per second, 500 bytes cost half a second. Each call adds its cost to `paid_at`, the time at which
+    /// the limit allows all bytes so far.
     async fn pace(&self, bytes: usize) {
         if self.rate == 0 {
             return;
         }
+
         let now = Instant::now();
         let cost = Duration::from_secs_f64(bytes as f64 / self.rate as f64);
-        let until = {
+        let allowed_at = {
             let mut paid_at = self.paid_at.lock();
             // A pause earns credit for at most `CATCH_UP`.
             let earliest = now.checked_sub(CATCH_UP).unwrap_or(now);
             *paid_at = earliest.max(*paid_at) + cost;
             *paid_at
         };
-        if until > now + BURST {
-            sleep_until(until).await;
+
+        // A lead of up to `BURST` is tolerated, so that not every small record causes a sleep.
+        if allowed_at > now + BURST {
+            sleep_until(allowed_at).await;
         }
     }
 }

@@ -89,13 +89,14 @@ pub fn open_bucket(
         let invalid = |error| Error::Invalid(format!("{url}: {error}"));
         return Ok(Arc::new(Directory(std::path::absolute(url).map_err(invalid)?)));
     }
+
     // The URL is not quoted, because it may contain a secret.
     let invalid = || {
         let why = "the archive's URL is not valid: use s3://BUCKET/PREFIX, file:///PATH, or a path that begins with / \
                    or ./; credentials belong in the AWS_* variables";
         Error::Invalid(why.to_owned())
     };
-    let is_plain = |url: &Url| {
+    let has_only_host_and_path = |url: &Url| {
         let has_credentials = !url.username().is_empty() || url.password().is_some();
         !has_credentials
             && url.port().is_none()
@@ -103,7 +104,8 @@ pub fn open_bucket(
             && url.fragment().is_none()
     };
     let parsed = Url::parse(url).map_err(|_| invalid())?;
-    if !url.contains("://") || !is_plain(&parsed) {
+    // The parser also accepts forms without the two slashes, such as `file:archive`.
+    if !url.contains("://") || !has_only_host_and_path(&parsed) {
         return Err(invalid());
     }
 

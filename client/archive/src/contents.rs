@@ -1,4 +1,7 @@
 //! Finds the logs of an archive by their folders.
+//!
+//! A log's folder is `logs/<name>/<id>`. The name is *escaped*, and a long one is also *cut*: truncated, with a hash as
+//! its suffix. Several logs can have had one name.
 
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt};
@@ -37,17 +40,19 @@ impl Contents {
 
     /// Fails if records of a log may be under another name: one that has the log's id, or one that no log can have.
     pub(crate) fn check_not_renamed(&self, log: &LogIdentity) -> Result<(), Error> {
-        let is_renamed = |other: &&LogIdentity| {
-            other.id == log.id && other.cluster == log.cluster && other.name != log.name
+        let is_renamed = |archived: &&LogIdentity| {
+            archived.id == log.id && archived.cluster == log.cluster && archived.name != log.name
         };
         if let Some(renamed) = self.logs.iter().find(is_renamed) {
-            let found = names::folder(renamed);
+            let folder = names::folder(renamed);
             let name = &log.name;
             return Err(Error::Invalid(format!(
-                "the folder {found} has the id of log {name}: if it was renamed, undo that; otherwise move it out \
+                "the folder {folder} has the id of log {name}: if it was renamed, undo that; otherwise move it out \
                  of the archive while you restore {name}"
             )));
         }
+
+        // No log's name escapes to such a folder, so the folder may have been renamed from this log's.
         self.check_readable(|folder| names::unescape(folder).is_none() && !names::is_cut(folder))
     }
 
@@ -75,49 +80,53 @@ impl Archive {
     /// Lists the logs that have had a name, or all logs. In the latter case, a name that cannot be listed is reported
     /// as unreadable, and does not fail the call.
     pub async fn contents(&self, name: Option<&str>) -> Result<Contents, Error> {
+        // Reading the id fails if there is no archive at the URL.
         self.id().await?;
-        let mut all = Contents::default();
+
+        let mut combined = Contents::default();
         if let Some(name) = name {
-            all = self.contents_of(&names::escape(name), Some(name.to_owned())).await?;
+            combined = self.contents_of(&names::escape(name), Some(name.to_owned())).await?;
         } else {
             let list = |escaped: String| {
                 async move {
-                    let found = self.contents_of(&escaped, names::unescape(&escaped)).await;
-                    (found, escaped)
+                    let listed = self.contents_of(&escaped, names::unescape(&escaped)).await;
+                    (listed, escaped)
                 }
                 .boxed()
             };
-            let folders = self.folders(LOGS, &mut all.ignored).await?;
+            let folders = self.folders(LOGS, &mut combined.ignored).await?;
             let mut listings = stream::iter(folders).map(list).buffered(LISTINGS_MAX);
-            while let Some((found, escaped)) = listings.next().await {
-                match found {
+            while let Some((listed, escaped)) = listings.next().await {
+                match listed {
                     Ok(Contents { logs, unreadable, ignored }) => {
-                        all.logs.extend(logs);
-                        all.unreadable.extend(unreadable);
-                        all.ignored.extend(ignored);
+                        combined.logs.extend(logs);
+                        combined.unreadable.extend(unreadable);
+                        combined.ignored.extend(ignored);
                     }
-                    Err(error) => all.unreadable.push((format!("{LOGS}/{escaped}"), error)),
+                    Err(error) => combined.unreadable.push((format!("{LOGS}/{escaped}"), error)),
                 }
             }
         }
-        all.logs.sort();
-        Ok(all)
+        combined.logs.sort();
+        Ok(combined)
     }
 
     /// Lists the logs in the folder `logs/<escaped>`. `name` is their unescaped name, if that is known.
     async fn contents_of(&self, escaped: &str, name: Option<String>) -> Result<Contents, Error> {
         let folder = format!("{LOGS}/{escaped}");
         let mut contents = Contents::default();
+        // No archiver writes a folder name that neither can be unescaped nor was cut.
         if name.is_none() && !names::is_cut(escaped) {
             self.note_unknown(folder, &mut contents).await?;
             return Ok(contents);
         }
-        let ids = self.folders(&folder, &mut contents.ignored).await?;
+        let folder_ids = self.folders(&folder, &mut contents.ignored).await?;
 
         // If a file has the name of a log's folder, and that folder is missing, the log counts as unreadable.
         let replaces_folder = |path: &mut String| {
+            // The path is `<folder>/<id>`.
             let id = &path[folder.len() + 1..];
-            names::parse_folder_id(id).is_some() && !ids.iter().any(|it| it == id)
+            names::parse_folder_id(id).is_some() && !folder_ids.iter().any(|it| it == id)
         };
         for path in contents.ignored.extract_if(.., replaces_folder) {
             let why = format!(
@@ -128,13 +137,14 @@ impl Archive {
 
         let name = match name {
             // The folder's name was truncated, so only the objects have the whole name.
-            None => self.whole_name(escaped, &ids).await?,
+            None => self.whole_name(escaped, &folder_ids).await?,
             Some(name) => Some(name),
         };
-        for id in ids {
+        for id in folder_ids {
             let path = format!("{folder}/{id}");
             match names::parse_folder_id(&id) {
                 Some((cluster, log_id)) => {
+                    // The name is unknown only if the folders have no objects, so no record is left out.
                     if let Some(name) = &name {
                         contents.logs.push(LogIdentity { name: name.clone(), cluster, id: log_id });
                     }
@@ -145,11 +155,11 @@ impl Archive {
         Ok(contents)
     }
 
-    /// Notes a folder that no archiver has named. It was renamed if objects are in it, or up to two levels below.
-    /// Otherwise it belongs to another program, or to the file system.
+    /// Notes a folder that no archiver has named. If a sample finds objects in it, or up to two levels below, it was
+    /// renamed and counts as unreadable. Otherwise it belongs to another program or to the file system, and is ignored.
     async fn note_unknown(&self, path: String, contents: &mut Contents) -> Result<(), Error> {
-        let mut folders = vec![(path.clone(), 0)];
-        while let Some((folder, depth)) = folders.pop() {
+        let mut folders_to_visit = vec![(path.clone(), 0)];
+        while let Some((folder, depth)) = folders_to_visit.pop() {
             let entries = match Pages::new(self, folder.clone(), SAMPLES).next().await {
                 // The bucket refuses to list this folder.
                 Err(Error::Invalid(_)) => continue,
@@ -166,7 +176,7 @@ impl Archive {
                 }
                 let is_folder = bytes.is_none();
                 if is_folder && depth < 2 {
-                    folders.push((format!("{folder}/{name}"), depth + 1));
+                    folders_to_visit.push((format!("{folder}/{name}"), depth + 1));
                 }
             }
         }
@@ -174,10 +184,15 @@ impl Archive {
         Ok(())
     }
 
-    /// Returns the name of a log from one of its objects. Returns none if it has no object.
-    async fn whole_name(&self, escaped: &str, ids: &[String]) -> Result<Option<String>, Error> {
-        let mut corrupt = None;
-        for folder in ids.iter().map(|id| format!("{LOGS}/{escaped}/{id}")) {
+    /// Returns the log name that was cut to `escaped`, from the first objects in its folders. Returns `None` if there
+    /// is no object, and fails if no sampled object has a matching name.
+    async fn whole_name(
+        &self,
+        escaped: &str,
+        folder_ids: &[String],
+    ) -> Result<Option<String>, Error> {
+        let mut last_error = None;
+        for folder in folder_ids.iter().map(|id| format!("{LOGS}/{escaped}/{id}")) {
             let objects = Pages::new(self, folder.clone(), SAMPLES).next_objects().await?;
             for object in objects.unwrap_or_default().into_iter().take(SAMPLES) {
                 let path = format!("{folder}/{object}");
@@ -186,24 +201,29 @@ impl Archive {
                     return Ok(name);
                 }
                 let flaw = object::corrupt("it lacks the name of its log");
-                corrupt = Some(self.unusable(&path, &flaw));
+                last_error = Some(self.unusable(&path, &flaw));
             }
         }
-        match corrupt {
+        match last_error {
             Some(error) => Err(error),
             None => Ok(None),
         }
     }
 
     /// Returns the names of the folders in a folder, and notes the paths of its files.
-    async fn folders(&self, folder: &str, files: &mut Vec<String>) -> Result<Vec<String>, Error> {
+    async fn folders(
+        &self,
+        folder: &str,
+        file_paths: &mut Vec<String>,
+    ) -> Result<Vec<String>, Error> {
         let mut pages = Pages::new(self, folder.to_owned(), LARGE_PAGE);
         let mut folders = Vec::new();
         while let Some(page) = pages.next().await? {
             for Entry { name, bytes } in page.into_iter().filter(|entry| !entry.is_hidden()) {
+                // Only a file has a size.
                 match bytes {
                     None => folders.push(name),
-                    Some(_) => files.push(format!("{folder}/{name}")),
+                    Some(_) => file_paths.push(format!("{folder}/{name}")),
                 }
             }
         }

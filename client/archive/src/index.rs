@@ -1,5 +1,9 @@
 //! The index of an archived log, which is a part or an outline of its folder's listing. It decides which objects a read takes, and does
 //! no I/O. It can also have objects of the log's [origins](crate::lineage).
+//!
+//! After a rollback of the metastore, two epochs can have records at the same positions. If epoch 1 has 0..20 and epoch
+//! 3 begins at 10, then 10..20 is a *divergence*. A *branch* chooses one of the two histories. A *part* is a range of
+//! positions in one object.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -52,19 +56,21 @@ pub(crate) struct Plan {
 }
 
 impl Index {
+    /// Indexes a log's objects, and finds their divergences. `starts` are the marked first positions of epochs, whose
+    /// objects need not be among `objects`.
     pub(crate) fn new(
         log: LogIdentity,
         mut objects: Vec<ObjectName>,
         starts: Vec<EpochStart>,
     ) -> Self {
         objects.sort();
-        let shared = Arc::new(log.clone());
-        let whole = |object: ObjectName| Part {
-            log: Arc::clone(&shared),
+        let shared_log = Arc::new(log.clone());
+        let to_part = |object: ObjectName| Part {
+            log: Arc::clone(&shared_log),
             positions: object.first..object.end,
             object,
         };
-        let parts: Vec<_> = objects.into_iter().map(whole).collect();
+        let parts: Vec<_> = objects.into_iter().map(to_part).collect();
 
         // An epoch diverges if it begins before the end of the lower epoch that reaches furthest.
         let mut divergences = Vec::new();
@@ -88,6 +94,7 @@ impl Index {
     /// Returns the rivals of a branch: the later epochs that do not continue it, or that could continue both histories.
     /// Returns `None` if the branch names an epoch that is not a side of the first divergence.
     fn rivals(&self, branch: Branch) -> Option<BTreeSet<u64>> {
+        // The newest branch has no rivals, because every later epoch wins.
         let Branch::Of(chosen) = branch else { return Some(BTreeSet::new()) };
         let first_divergence = self.divergences.first()?;
         if !first_divergence.epochs.contains(&chosen) {
@@ -118,8 +125,10 @@ impl Index {
 
     /// Resolves all divergences, if a branch was chosen. The rivals of the branch are left out, and each remaining
     /// epoch cuts off the lower epochs at its first position.
+    ///
+    /// If epoch 1 has 0..20 and epoch 3 has 10..15, the newest branch keeps 0..10 of epoch 1, and all of epoch 3.
     pub(crate) fn resolve(mut self, branch: Option<Branch>) -> Self {
-        let Some(rivals) = branch.and_then(|it| self.rivals(it)) else { return self };
+        let Some(rivals) = branch.and_then(|branch| self.rivals(branch)) else { return self };
         self.parts.retain(|part| !rivals.contains(&part.object.epoch));
         self.starts.retain(|start| !rivals.contains(&start.epoch));
 
@@ -156,13 +165,14 @@ impl Index {
     /// Returns the ranges within [`Self::positions`] that no object has, except for the gaps of the log itself.
     pub fn holes(&self) -> Vec<Range<u64>> {
         let mut holes = Vec::new();
-        let mut end = self.positions().start;
+        let mut covered_end = self.positions().start;
         for Part { positions, .. } in &self.parts {
-            let missing = end..positions.start;
+            let missing = covered_end..positions.start;
             if !missing.is_empty() && !is_gap(&missing) {
                 holes.push(missing);
             }
-            end = end.max(positions.end);
+            // A part may lie entirely within an earlier one.
+            covered_end = covered_end.max(positions.end);
         }
         holes
     }
@@ -182,7 +192,8 @@ impl Index {
         lacking
     }
 
-    /// Fills the positions that this index lacks with the records of an origin, up to `end`.
+    /// Fills the positions that this index lacks with the records of an origin, up to `end`. The origin's divergences
+    /// at those positions are inherited too.
     pub(crate) fn inherit(&mut self, origin: &Self, end: u64) {
         for lacking in self.lacking() {
             let wanted = lacking.start..lacking.end.min(end);
@@ -281,12 +292,14 @@ fn epochs(parts: &[Part], starts: &[EpochStart]) -> BTreeMap<u64, Range<u64>> {
     let mut epochs = BTreeMap::new();
     for Part { object, positions, .. } in parts {
         // The parts are sorted, so the first part of an epoch has its lowest position.
-        let known = epochs.entry(object.epoch).or_insert_with(|| positions.clone());
-        known.end = positions.end.max(known.end);
+        let span = epochs.entry(object.epoch).or_insert_with(|| positions.clone());
+        span.end = positions.end.max(span.end);
     }
+
+    // A marked start counts even if the epoch's first object is not among the parts.
     for &EpochStart { epoch, first } in starts {
-        let known = epochs.entry(epoch).or_insert(first..first);
-        known.start = known.start.min(first);
+        let span = epochs.entry(epoch).or_insert(first..first);
+        span.start = span.start.min(first);
     }
     epochs
 }

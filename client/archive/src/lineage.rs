@@ -2,6 +2,9 @@
 //!
 //! A log has the records of its origin only before the end of the link. The origin may have later ones, which the
 //! restore has not copied, and at whose positions the log has a gap or other records.
+//!
+//! A *skim* lists only the beginning of each folder. A *refusal* is a permanent error of the bucket, such as a missing
+//! permission.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;
@@ -64,35 +67,39 @@ impl Lineage {
         Self { is_skimmed: true, ..Self::default() }.with(archive, logs).await
     }
 
-    /// Returns the origins of a log whose own link is known, except one whose listing or objects the bucket refuses.
+    /// Returns the chain of a log's origins, which begins with `origin`. An origin is left out if the bucket refuses
+    /// its listing or its objects.
     pub(crate) async fn origins_of(
         archive: &Archive,
         log: &LogIdentity,
         origin: Option<Origin>,
     ) -> Result<Vec<Origin>, Error> {
         let mut lineage = Self { is_skimmed: true, ..Self::default() };
+        // The caller has supplied the link, so the log's own folder need not be read.
         lineage.folders.insert(log.clone(), Folder::empty(log, origin));
         lineage.read_origins(archive, log).await?;
         if let Err(error) = lineage.check_origins().and_then(|()| lineage.check_links()) {
             tracing::warn!(log = log.name, %error, "the records of the log's origin are left out");
         }
+
+        // `source` omits the origins whose listing was refused, but not those whose objects were.
         let mut origins = lineage.source(log, None).origins;
         origins.retain(|origin| lineage.folders[&origin.log].refusal.is_none());
         Ok(origins)
     }
 
-    /// Reads a log, unless it is known, and its origins. `origin` comes from a backup, and is used only if the log's
-    /// objects name no origin.
+    /// Reads a log, unless it is known, and its origins. `backup_origin` is used only if the log's objects name no
+    /// origin.
     pub(crate) async fn add(
         &mut self,
         archive: &Archive,
         log: &LogIdentity,
-        origin: Option<Origin>,
+        backup_origin: Option<Origin>,
     ) -> Result<(), Error> {
         self.read_folder(archive, log).await?;
         let folder = self.folders.get_mut(log).expect("the log was just read");
         if folder.origin.is_none() {
-            folder.origin = origin;
+            folder.origin = backup_origin;
         }
         self.read_origins(archive, log).await
     }
@@ -108,6 +115,7 @@ impl Lineage {
     /// may have the permission for the log's own folder alone.
     async fn read_origins(&mut self, archive: &Archive, log: &LogIdentity) -> Result<(), Error> {
         let mut descendant = log.clone();
+        // Follow the links until a log has no origin, or its origin was read before.
         while let Some(Origin { log: origin, .. }) = self.folders[&descendant].origin.clone()
             && !self.folders.contains_key(&origin)
         {
@@ -124,8 +132,10 @@ impl Lineage {
         Ok(())
     }
 
-    /// Reads the folder of a log, unless it is known.
+    /// Lists the folder of a log, unless that was done before. The newest usable object of the listing supplies the
+    /// log's origin and time.
     async fn read_folder(&mut self, archive: &Archive, log: &LogIdentity) -> Result<(), Error> {
+        // A folder that could not be listed as an origin has only an empty placeholder in `folders`.
         if let Some(refusal) = self.unlisted.get(log) {
             return Err(refusal.clone());
         }
@@ -138,16 +148,16 @@ impl Lineage {
         } else {
             archive.outline(log).await?
         };
-        let mut last = first_usable(archive, log, outline.last.clone().into()).await?;
+        let mut sample = first_usable(archive, log, outline.last.clone().into()).await?;
         // A skim lists only the oldest objects, which a lifecycle rule moves to cold storage first. If the bucket
         // refuses them, list the whole folder and try the newest objects.
-        if matches!(last, Sample::Refused(_)) && self.is_skimmed {
+        if matches!(sample, Sample::Refused(_)) && self.is_skimmed {
             outline = archive.outline(log).await?;
-            last = first_usable(archive, log, outline.last.clone().into()).await?;
+            sample = first_usable(archive, log, outline.last.clone().into()).await?;
         }
 
         let mut folder = Folder { outline, origin: None, time_ms: 0, refusal: None };
-        match last {
+        match sample {
             Sample::Usable(records) => {
                 folder.origin = records.origin();
                 folder.time_ms = records.last_time_ms();
@@ -177,7 +187,7 @@ impl Lineage {
         }
     }
 
-    /// Says what the folders have that could not be used.
+    /// Returns a warning for each folder with refused objects or stray files, and for each origin that was not listed.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (log, folder) in &self.folders {
@@ -302,6 +312,7 @@ async fn first_usable(
             Ok(Ok(records)) => return Ok(Sample::Usable(Box::new(records))),
             Ok(Err(_unusable)) => {}
             Err(error) if error.is_retryable() => return Err(error),
+            // The bucket may still serve the next object.
             Err(refusal) => outcome = Sample::Refused(refusal),
         }
     }

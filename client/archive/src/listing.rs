@@ -85,7 +85,7 @@ impl Listing {
         self.extend(usize::MAX).await
     }
 
-    /// Lists pages until it has more than this many objects.
+    /// Lists pages until more than `objects_max` objects are listed, or the folder ends.
     async fn extend(&mut self, objects_max: usize) -> Result<(), Error> {
         while let Some(pages) = &mut self.rest
             && self.listed.len() <= objects_max
@@ -95,6 +95,7 @@ impl Listing {
                 break;
             };
             for entry in page {
+                // `classify` notes an entry that is not an object in `starts` or `ignored`, unless it is hidden.
                 if let Some(object) = classify(entry, &mut self.starts, &mut self.ignored) {
                     self.listed.push(object);
                 }
@@ -114,17 +115,19 @@ impl Listing {
 
     /// Returns an index of the objects around a position, and the later position up to which that index is complete.
     pub(crate) async fn window(&self, position: u64) -> Result<(Index, u64), Error> {
-        let index = |objects| Index::new(self.log.clone(), objects, self.starts.clone());
+        let index_of = |objects| Index::new(self.log.clone(), objects, self.starts.clone());
+        // Without remaining pages, the whole folder is listed.
         if self.rest.is_none() {
-            return Ok((index(self.listed.clone()), u64::MAX));
+            return Ok((index_of(self.listed.clone()), u64::MAX));
         }
+        // Names sort by their first position, so no unlisted object begins before the last listed one.
         let listed_end = self.listed.last().map_or(u64::MAX, |object| object.first);
         if position < listed_end {
-            return Ok((index(self.listed.clone()), listed_end));
+            return Ok((index_of(self.listed.clone()), listed_end));
         }
 
-        let (mut objects, end) = self.around(listed_end, position).await?;
-        if !objects.iter().any(|it| (it.first..it.end).contains(&position)) {
+        let (mut objects, complete_end) = self.around(listed_end, position).await?;
+        if !objects.iter().any(|object| (object.first..object.end).contains(&position)) {
             // No nearby object contains the position. Objects may overlap, so a long object that begins much earlier
             // still may. Search as far back as the longest possible object.
             let mut pages = self.pages_from(position.saturating_sub(OBJECT_RECORDS_MAX));
@@ -138,14 +141,18 @@ impl Listing {
                 }
             }
         }
+
         // Add the folder's first object, so that a missing position counts as a hole, and not as being before the start
         // of the archive.
         objects.push(self.listed[0].clone());
-        Ok((index(objects), end))
+        Ok((index_of(objects), complete_end))
     }
 
     /// Returns the objects that begin just before, at and just after `position`, and the position up to which that list
     /// is complete. The caller knows that an object begins at `low`, which is at most `position`.
+    ///
+    /// A bucket lists only forwards, so this searches for a position to list from, the `probe`. With `low` 0 and
+    /// `position` 99999, it tries 99500, then 91500, and then 45750, until an object begins in `probe..=position`.
     async fn around(&self, mut low: u64, position: u64) -> Result<(Vec<ObjectName>, u64), Error> {
         // Invariant: no object begins in `high..=position`. The search goes back in growing steps, and then bisects.
         let mut high = position.saturating_add(1);
@@ -156,30 +163,32 @@ impl Listing {
             let mut objects = pages.next_objects().await?.unwrap_or_default();
             // If no object begins in `probe..=position`, go further back. Stop at `low` in any case, because the object
             // there may have expired.
-            let is_probe_too_late = objects.first().is_none_or(|it| position < it.first);
+            let is_probe_too_late = objects.first().is_none_or(|object| position < object.first);
             if is_probe_too_late && low < probe {
                 high = probe;
                 step = step.saturating_mul(16);
                 continue;
             }
+
             // Keep listing until an object begins after `probe`: whole pages may have objects with the same first
             // position.
-            for page in 0.. {
-                if let Some(last) = objects.last().map(|object| object.first) {
-                    if position < last {
-                        return Ok((objects, last));
+            for extra_pages in 0.. {
+                if let Some(last_start) = objects.last().map(|object| object.first) {
+                    if position < last_start {
+                        return Ok((objects, last_start));
                     }
                     // Two pages have not reached `position`, so search again from the last object.
-                    if page > 0 && last > probe {
-                        low = last;
-                        high = high.max(last + 1);
+                    if extra_pages > 0 && last_start > probe {
+                        low = last_start;
+                        // An object that was stored during the search may begin at or after `high`.
+                        high = high.max(last_start + 1);
                         break;
                     }
                 }
-                let Some(next) = pages.next_objects().await? else {
+                let Some(next_page) = pages.next_objects().await? else {
                     return Ok((objects, u64::MAX));
                 };
-                objects.extend(next);
+                objects.extend(next_page);
             }
         }
     }
@@ -193,13 +202,16 @@ impl Listing {
 impl Archive {
     /// Lists a whole folder, in constant memory.
     pub async fn outline(&self, log: &LogIdentity) -> Result<Outline, Error> {
+        // Read the marker first, so that a missing or hung archive is detected before the long listing.
         self.id().await?;
+
         let mut pages = Pages::of(self, log, LARGE_PAGE);
         let mut starts = Vec::new();
         let mut outline = Outline::of(Index::new(log.clone(), Vec::new(), Vec::new()));
-        // Adjacent objects of an epoch are merged into one range. `open` holds the latest range of each epoch.
+        // Adjacent objects of an epoch are merged: 0..10 and 10..25 become one `ObjectName` for the range 0..25.
+        // `growing_ranges` holds the latest range of each epoch.
         let mut ranges = Vec::new();
-        let mut open = BTreeMap::<u64, ObjectName>::new();
+        let mut growing_ranges = BTreeMap::<u64, ObjectName>::new();
         while let Some(page) = pages.next().await? {
             for entry in page {
                 let bytes = entry.bytes.unwrap_or(0);
@@ -207,19 +219,20 @@ impl Archive {
                     continue;
                 };
                 outline.count(&object, bytes);
-                if let Some(range) = open.get_mut(&object.epoch)
+
+                if let Some(range) = growing_ranges.get_mut(&object.epoch)
                     && object.first <= range.end
                 {
                     range.end = range.end.max(object.end);
                     continue;
                 }
-                let replaced = open.insert(object.epoch, object);
+                let replaced = growing_ranges.insert(object.epoch, object);
                 if let Some(previous) = replaced {
                     ranges.push(previous);
                 }
             }
         }
-        ranges.extend(open.into_values());
+        ranges.extend(growing_ranges.into_values());
         Ok(Outline { index: Index::new(log.clone(), ranges, starts), ..outline })
     }
 
@@ -228,17 +241,18 @@ impl Archive {
         &self,
         log: &LogIdentity,
     ) -> impl Stream<Item = Result<ObjectName, Error>> + use<> {
-        let next = async |mut pages: Pages| {
+        let next_page = async |mut pages: Pages| {
             let page = pages.next_objects().await?;
             let Some(page) = page else { return Ok::<_, Error>(None) };
             let objects = stream::iter(page.into_iter().map(Ok));
             Ok(Some((objects, pages)))
         };
-        stream::try_unfold(Pages::of(self, log, LARGE_PAGE), next).try_flatten()
+        stream::try_unfold(Pages::of(self, log, LARGE_PAGE), next_page).try_flatten()
     }
 }
 
 impl Outline {
+    /// Returns an outline with this index, in which no object is counted yet.
     pub(crate) const fn of(index: Index) -> Self {
         Self {
             index,
@@ -253,9 +267,9 @@ impl Outline {
     /// Fails if the folder has no object left, but a file that was probably one.
     pub fn check_names(&self) -> Result<(), Error> {
         match &self.ignored {
-            Some((_, file)) if self.objects == 0 && names::resembles_object(file) => {
+            Some((_, example)) if self.objects == 0 && names::resembles_object(example) => {
                 Err(Error::Invalid(format!(
-                    "the folder of log {} has no object, but other files such as {file}: undo their renaming",
+                    "the folder of log {} has no object, but other files such as {example}: undo their renaming",
                     self.index.log.name
                 )))
             }
@@ -305,7 +319,7 @@ impl Pages {
 }
 
 /// Classifies an entry of a listing. An object is returned, the start of an epoch is added to `starts`, and any other
-/// entry that is not hidden is counted in `ignored`.
+/// entry that is not hidden is counted in `ignored`. That holds the count, and one name as an example.
 fn classify(
     entry: Entry,
     starts: &mut Vec<EpochStart>,

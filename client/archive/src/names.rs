@@ -41,6 +41,7 @@ pub(crate) struct EpochStart {
 }
 
 impl EpochStart {
+    /// Parses `0-epoch-<epoch>-<first>`. Returns `None` for any other name.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (epoch, first) = text.strip_prefix(EPOCH_START)?.split_once('-')?;
         Some(Self { epoch: epoch.parse().ok()?, first: first.parse().ok()? })
@@ -117,7 +118,8 @@ pub(crate) fn parse_folder_id(text: &str) -> Option<(Uuid, u64)> {
     (folder_id(&log) == text).then_some((log.cluster, log.id))
 }
 
-/// Encodes a log's name as the name of a folder. A long name is truncated, and gets its hash as a suffix.
+/// Encodes a log's name as the name of a folder. A long name is truncated, and gets its hash as a suffix. For example,
+/// `app/orders` becomes `app=2forders`.
 pub(crate) fn escape(name: &str) -> String {
     let mut escaped = String::new();
     for byte in name.bytes() {
@@ -136,11 +138,14 @@ pub(crate) fn escape(name: &str) -> String {
 pub(crate) fn unescape(escaped: &str) -> Option<String> {
     let mut parts = escaped.split('=');
     let mut name = parts.next()?.as_bytes().to_vec();
+    // Each further part follows a `=`, so it begins with the two digits of an escaped byte.
     for part in parts {
         let (digits, rest) = part.split_at_checked(2)?;
         name.push(u8::from_str_radix(digits, 16).ok()?);
         name.extend(rest.bytes());
     }
+
+    // The round trip rejects other spellings, such as `=61` for `a`.
     String::from_utf8(name).ok().filter(|name| escape(name) == escaped)
 }
 

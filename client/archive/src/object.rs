@@ -81,14 +81,18 @@ impl ObjectBuilder {
         self.is_empty() || (is_next && bytes < FULL_BYTES)
     }
 
+    /// Appends a record, which the builder must accept.
     pub(crate) fn push(&mut self, record: &Record) {
         assert!(self.accepts(record), "record {} does not continue its object", record.position);
         if self.is_empty() {
             self.object.first = record.position;
             self.object.epoch = record.epoch;
         }
+
         let time_ms = record.time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let time_ms = u64::try_from(time_ms).unwrap_or(u64::MAX);
+        // A time is stored as the difference from the previous record's. If that is negative it wraps, and the reader's
+        // sum wraps back.
         self.object.time_steps_ms.push(time_ms.wrapping_sub(self.time_ms));
         self.object.lengths.push(record.bytes.len().try_into().expect("a record has a limit"));
         self.payloads.extend_from_slice(&record.bytes);
@@ -113,6 +117,7 @@ impl ObjectBuilder {
         let Range { start: first, end } = self.positions();
         let epoch = self.object.epoch;
         let (codec, payloads) = compress(self.payloads);
+
         let object = Object {
             readable_from: FORMAT_VERSION,
             log: log.name.clone(),
@@ -130,6 +135,7 @@ impl ObjectBuilder {
             }),
             ..self.object
         };
+
         let bytes = object.encode_to_vec();
         (ObjectName { first, end, epoch, hash: hash(&bytes) }, bytes.into())
     }
@@ -155,29 +161,32 @@ impl ObjectRecords {
         }
         let mut object = Object::decode(bytes).map_err(corrupt)?;
         check_version(object.readable_from)?;
-        let count = object.lengths.len();
+
+        let record_count = object.lengths.len();
         let matches_folder = object.log == log.name
             && object.cluster[..] == log.cluster.as_bytes()[..]
             && object.log_id == log.id;
         let matches_name = object.first == name.first
-            && count as u64 == name.end - name.first
+            && record_count as u64 == name.end - name.first
             && object.epoch == name.epoch;
-        if !matches_folder || !matches_name || object.time_steps_ms.len() != count {
+        if !matches_folder || !matches_name || object.time_steps_ms.len() != record_count {
             return Err(corrupt("its header does not match its name and folder"));
         }
 
         let total_length: u64 = object.lengths.iter().copied().map(u64::from).sum();
-        let size = match usize::try_from(total_length) {
-            Ok(size) if size <= OBJECT_BYTES_MAX => size,
+        let payload_bytes = match usize::try_from(total_length) {
+            Ok(payload_bytes) if payload_bytes <= OBJECT_BYTES_MAX => payload_bytes,
             _ => return Err(corrupt("its records exceed the size limit")),
         };
         if Codec::try_from(object.codec).map_err(corrupt)? == Codec::Lz4 {
-            let mut payloads = vec![0; size];
-            let found = lz4_flex::block::decompress_into(&object.payloads, &mut payloads);
-            payloads.truncate(found.map_err(corrupt)?);
+            let mut payloads = vec![0; payload_bytes];
+            let decompressed_bytes =
+                lz4_flex::block::decompress_into(&object.payloads, &mut payloads);
+            // If the output is too short, the check below rejects it.
+            payloads.truncate(decompressed_bytes.map_err(corrupt)?);
             object.payloads = payloads.into();
         }
-        if object.payloads.len() != size {
+        if object.payloads.len() != payload_bytes {
             return Err(corrupt("its payloads do not have the lengths in its header"));
         }
         Ok(Self { object, index: 0, time_ms: 0 })

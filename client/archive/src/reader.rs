@@ -1,4 +1,7 @@
 //! Reads a range of records from the objects of a log and of its origins, one [window](crate::listing) at a time.
+//!
+//! A *part* is a range of positions in one object. A *branch* chooses one history where two epochs have records at the
+//! same positions.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -57,8 +60,10 @@ impl ArchiveSource for Archive {
         positions: Range<u64>,
     ) -> Batches {
         let archive = self.clone();
-        let own = log.clone();
-        let origins = async move { Lineage::origins_of(&archive, &own, origin.await?).await };
+        let descendant = log.clone();
+        // This future runs only if the log's own folder lacks a record.
+        let origins =
+            async move { Lineage::origins_of(&archive, &descendant, origin.await?).await };
         Reader::start(self, log, None, origins.boxed(), positions)
     }
 }
@@ -72,6 +77,7 @@ impl Source {
 }
 
 impl Reader {
+    /// Returns the stream of the records at `positions`. It sends no request until it is polled.
     fn start(
         archive: &Archive,
         log: LogIdentity,
@@ -81,6 +87,7 @@ impl Reader {
     ) -> Batches {
         let reader = Self {
             archive: archive.clone(),
+            // The log itself is searched first, like an origin that shares all positions.
             folders: vec![Folder { origin: Origin { log, end: u64::MAX, branch }, listing: None }],
             origins: Some(origins),
             rest: positions,
@@ -89,9 +96,9 @@ impl Reader {
             parts: Vec::new().into_iter(),
             unusable: Vec::new(),
         };
-        let next =
+        let next_batch =
             |mut reader: Self| async { Ok(reader.next().await?.map(|batch| (batch, reader))) };
-        stream::try_unfold(reader, next).boxed()
+        stream::try_unfold(reader, next_batch).boxed()
     }
 
     /// Returns the next batch of records, or `None` at the end of the range. Takes the next object once the current one
@@ -102,6 +109,7 @@ impl Reader {
             if !batch.is_empty() {
                 return Ok(Some(batch));
             }
+
             self.fetch_ahead();
             let Some((Part { object, positions, .. }, mut fetch)) = self.fetches.pop_front() else {
                 if self.rest.is_empty() {
@@ -114,10 +122,12 @@ impl Reader {
             let Some(Ok(fetched)) = fetch.join_next().await else {
                 return Err(Error::RuntimeEnded { begun: true });
             };
+            // The outer error is a failed request, and ends the read. The inner error concerns only this object.
             match fetched? {
                 Ok(records) => {
-                    self.records =
-                        Box::new(records.filter(move |it| positions.contains(&it.position)));
+                    self.records = Box::new(
+                        records.filter(move |record| positions.contains(&record.position)),
+                    );
                     self.fetch_ahead();
                 }
                 // Plan again without the unusable object, because another object may have the same records.
@@ -133,20 +143,24 @@ impl Reader {
 
     /// Chooses the next parts. Fails if the next position cannot be read.
     async fn plan(&mut self) -> Result<(), Error> {
-        let from = self.rest.start;
-        let (index, known_end) = self.window().await?;
-        let Plan { parts, end, obstacle } = index.plan(from..self.rest.end.min(known_end));
+        let next_position = self.rest.start;
+        let (index, complete_end) = self.window().await?;
+        let Plan { parts, end, obstacle } =
+            index.plan(next_position..self.rest.end.min(complete_end));
+
+        // An obstacle, such as a hole, is reported only once the records before it have been read.
         if let Some(obstacle) = obstacle
             && parts.is_empty()
         {
             // If an unusable object covers the position, return its error. The records are not known to be lost.
             for (object, error) in mem::take(&mut self.unusable) {
-                if (object.first..object.end).contains(&from) {
+                if (object.first..object.end).contains(&next_position) {
                     return Err(error);
                 }
             }
             return Err(obstacle);
         }
+
         self.parts = parts.into_iter();
         self.rest.start = end;
         Ok(())
@@ -155,11 +169,13 @@ impl Reader {
     /// Lists the objects around the next position: in the log's folder, and then in its origins until one has the
     /// record. Returns their index, and the position up to which that index is complete.
     async fn window(&mut self) -> Result<(Index, u64), Error> {
-        let from = self.rest.start;
+        let position = self.rest.start;
         let log = self.folders[0].origin.log.clone();
-        let mut all = Index::new(log, Vec::new(), Vec::new());
-        let mut known_end = u64::MAX;
+        let mut combined = Index::new(log, Vec::new(), Vec::new());
+        let mut complete_end = u64::MAX;
         let mut branch = None;
+
+        // Depth 0 is the log's own folder, 1 that of its origin, and so on.
         for depth in 0.. {
             // Look for the origins only once the log's own folder has turned out to lack the record.
             if depth > 0
@@ -171,10 +187,10 @@ impl Reader {
             }
             let Some(Folder { origin, listing }) = self.folders.get_mut(depth) else { break };
 
-            // An origin that ends at or before `from` cannot have the record. It is still listed if no earlier record
-            // is known yet, to find out whether `from` is in a hole or before the start of the archive.
-            let has_earlier_record = !all.is_empty() && all.positions().start < from;
-            let is_needed = from < origin.end || (!has_earlier_record && origin.end > 0);
+            // An origin that ends at or before `position` cannot have the record. It is still listed if no earlier
+            // record is known yet, to find out whether `position` is in a hole or before the start of the archive.
+            let has_earlier_record = !combined.is_empty() && combined.positions().start < position;
+            let is_needed = position < origin.end || (!has_earlier_record && origin.end > 0);
             if !is_needed {
                 break;
             }
@@ -183,27 +199,29 @@ impl Reader {
                 Some(listing) => listing,
                 None => listing.insert(Listing::open(&self.archive, &origin.log).await?),
             };
+            // A link without a branch inherits the choice of the nearer logs.
             branch = origin.branch.or(branch);
             // If objects are left out, others that overlap them are needed, which a partial listing may omit.
             if branch.is_some() || !self.unusable.is_empty() {
                 listing.complete().await?;
             }
             let last_shared = origin.end - 1;
-            let (index, window_end) = listing.window(from.min(last_shared)).await?;
+            let (index, window_end) = listing.window(position.min(last_shared)).await?;
             let mut index = index.resolve(branch);
             for (object, _) in &self.unusable {
                 index.exclude(object);
             }
 
-            all.inherit(&index, origin.end);
+            combined.inherit(&index, origin.end);
+            // A window that covers all positions shared with this origin omits nothing that the log needs.
             if window_end < origin.end {
-                known_end = known_end.min(window_end);
+                complete_end = complete_end.min(window_end);
             }
-            if all.next_record(from) == Some(from) {
+            if combined.next_record(position) == Some(position) {
                 break;
             }
         }
-        Ok((all, known_end))
+        Ok((combined, complete_end))
     }
 
     /// Starts to fetch the next planned objects, until `FETCHES_MAX` fetches are in flight.
@@ -212,6 +230,7 @@ impl Reader {
             let archive = self.archive.clone();
             let log = LogIdentity::clone(&part.log);
             let object = part.object.clone();
+            // A `Fetch` is a `JoinSet` with one task, so dropping it cancels the request.
             let mut fetch = Fetch::new();
             fetch.spawn(async move { archive.fetch(log, object).await });
             self.fetches.push_back((part, fetch));

@@ -1,4 +1,6 @@
 //! Sends the requests of an archive to its bucket, and repeats those that fail.
+//!
+//! The *marker* is the file with the archive's id. It tells an archive from a directory that is not mounted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -57,6 +59,7 @@ struct Outage {
 }
 
 impl Requests {
+    /// With `on_wait`, an outage is retried for up to `PATIENCE`, and reported to that function. Commands use this.
     pub(crate) fn new(bucket: Arc<dyn Bucket>, url: Arc<str>, on_wait: Option<OnWait>) -> Self {
         Self {
             bucket,
@@ -77,7 +80,8 @@ impl Requests {
             .await
     }
 
-    /// Returns the marker. A command that has found it once waits for it to come back.
+    /// Returns the marker, or `None` if it is missing. For a command that has found it before, a missing marker is an
+    /// outage instead, and the request is retried.
     pub(crate) async fn marker(&self) -> Result<Option<Bytes>, Error> {
         let is_patient = self.on_wait.is_some();
         let get = || async {
@@ -85,23 +89,25 @@ impl Requests {
                 None if is_patient && self.has_found_marker.load(Ordering::Relaxed) => {
                     Err(unmounted())
                 }
-                found => Ok(found),
+                marker => Ok(marker),
             }
         };
-        let found = self.repeat(Kind::Marker, "read its marker", get).await?;
-        if found.is_some() {
+
+        let marker = self.repeat(Kind::Marker, "read its marker", get).await?;
+        if marker.is_some() {
             self.has_found_marker.store(true, Ordering::Relaxed);
         }
-        Ok(found)
+        Ok(marker)
     }
 
+    /// Returns an object, or `None` if it does not exist. An unmounted directory is an error instead.
     pub(crate) async fn get(&self, path: &str) -> Result<Option<Bytes>, Error> {
         let get = || async {
-            let found = self.bucket.get(path, OBJECT_BYTES_MAX).await?;
-            if found.is_none() {
+            let object = self.bucket.get(path, OBJECT_BYTES_MAX).await?;
+            if object.is_none() {
                 self.check_mounted().await?;
             }
-            Ok(found)
+            Ok(object)
         };
         self.repeat(Kind::Get, &format!("read {path}"), get).await
     }
@@ -115,6 +121,7 @@ impl Requests {
     ) -> Result<Vec<Entry>, Error> {
         let list = || async {
             let entries = self.bucket.list(folder, after, limit).await?;
+            // An unmounted directory looks empty too.
             if entries.is_empty() {
                 self.check_mounted().await?;
             }
@@ -143,26 +150,28 @@ impl Requests {
     ) -> Result<T, Error> {
         let began = Instant::now();
         let mut backoff = BACKOFF;
-        let text = |why| format!("the archive {}: cannot {what}: {why}", self.url);
+        let message = |why| format!("the archive {}: cannot {what}: {why}", self.url);
         loop {
             let (why, has_responded) = match self.attempt(kind, request()).await {
                 Ok(response) => {
+                    // A success ends the outage of this kind of request.
                     self.outages.lock()[kind as usize] = None;
                     return Ok(response);
                 }
-                Err(BucketError::Refused(why)) => return Err(Error::Invalid(text(why))),
+                Err(BucketError::Refused(why)) => return Err(Error::Invalid(message(why))),
                 Err(BucketError::Rejected(why)) => {
-                    return Err(Error::ArchiveUnavailable(text(why)));
+                    return Err(Error::ArchiveUnavailable(message(why)));
                 }
                 Err(BucketError::Unavailable(why)) => (why, false),
                 Err(BucketError::Busy(why)) => (why, true),
             };
-            let error = Error::ArchiveUnavailable(text(why));
+            let error = Error::ArchiveUnavailable(message(why));
 
             // A request to a remote bucket is always retried briefly. A longer wait needs a sign that the URL is right.
-            let is_brief = self.bucket.is_remote() && began.elapsed() < BRIEF_PATIENCE;
+            let is_in_brief_retry = self.bucket.is_remote() && began.elapsed() < BRIEF_PATIENCE;
             let is_url_right = has_responded || self.has_found_marker.load(Ordering::Relaxed);
-            let should_retry = is_brief || (is_url_right && self.keeps_waiting(kind, &error));
+            let should_retry =
+                is_in_brief_retry || (is_url_right && self.keeps_waiting(kind, &error));
             if !should_retry {
                 return Err(error);
             }
@@ -179,21 +188,25 @@ impl Requests {
         if self.bucket.is_remote() {
             return request.await;
         }
-        let deadline = match kind {
+        let time_limit = match kind {
             Kind::List => PAGE_TIMEOUT,
             Kind::Marker | Kind::Get | Kind::Put => OBJECT_TIMEOUT,
         };
-        let timed_out = |_| Err(BucketError::Unavailable(format!("timed out after {deadline:?}")));
-        timeout(deadline, request).await.unwrap_or_else(timed_out)
+        let timed_out =
+            |_| Err(BucketError::Unavailable(format!("timed out after {time_limit:?}")));
+        timeout(time_limit, request).await.unwrap_or_else(timed_out)
     }
 
     /// Records a failure, and returns whether the command should keep retrying. Reports the wait at intervals.
     fn keeps_waiting(&self, kind: Kind, error: &Error) -> bool {
+        // Only commands have `on_wait`. Other callers get the error, and decide for themselves.
         let Some(on_wait) = &self.on_wait else { return false };
+
         let now = Instant::now();
         let mut outages = self.outages.lock();
         let outage = outages[kind as usize].get_or_insert(Outage { since: now, reported_at: None });
         let keeps_waiting = now - outage.since < PATIENCE;
+
         if keeps_waiting && outage.reported_at.is_none_or(|at| now - at >= REPORT_INTERVAL) {
             outage.reported_at = Some(now);
             drop(outages);

@@ -8,6 +8,9 @@
 //! 3. One transaction removes the restore state, fixes the end of the link to the origin, and extends the next writer's gap.
 //!
 //! Every change is conditional on the epoch that this process has last seen. Of two restores, one is therefore fenced.
+//!
+//! The *lock* refuses all other writers. The *link* names the origin, and the position up to which the log shares its
+//! records.
 
 use std::ops::Range;
 use std::pin::pin;
@@ -53,7 +56,8 @@ pub struct Restore {
 
 impl Restore {
     /// Creates the log, or finds the unfinished one that the plan continues. Returns `None` if a complete log has the
-    /// name. `client` must be an admin, and `log` its handle with the options for the new log.
+    /// name. `client` must be an admin, and `log` its handle with the options for the new log. `saved` has the log's
+    /// settings from a backup.
     pub async fn begin(
         client: &Client,
         log: Log,
@@ -62,29 +66,34 @@ impl Restore {
     ) -> Result<Option<Self>, Error> {
         let catalog = client.catalog();
         let first = plan.positions().start;
-        let mut is_new = false;
+        let mut has_created_log = false;
         for _ in 0..TRIES_MAX {
             // Each change of the log is followed by another read, which shows whether it has succeeded.
-            let Some(known) = catalog.log(log.name()).await? else {
-                is_new = log.create_for_restore(first, plan.state(), &plan.origin, saved).await?;
+            let Some(current) = catalog.log(log.name()).await? else {
+                has_created_log =
+                    log.create_for_restore(first, plan.state(), &plan.origin, saved).await?;
                 continue;
             };
-            if known.value.deleting {
-                log.finish_deletion(known.value.id).await?;
+            if current.value.deleting {
+                log.finish_deletion(current.value.id).await?;
                 continue;
             }
-            if known.value.restoring.is_none() {
+            if current.value.restoring.is_none() {
                 return Ok(None);
             }
-            plan.check_continues(&log, &known.value).await?;
+
+            plan.check_continues(&log, &current.value).await?;
             if let Some(saved) = saved {
-                match catalog.restore_settings((log.name(), &known), saved, is_new).await {
+                // If this call has created the log, the first settings were stored with it, and are skipped here.
+                match catalog.restore_settings((log.name(), &current), saved, has_created_log).await
+                {
                     Err(error) if Error::from(error.clone()).is_conflict() => continue,
                     restored => restored?,
                 }
             }
+
             let client = client.clone();
-            let LogMetadata { id, epoch, .. } = known.value;
+            let LogMetadata { id, epoch, .. } = current.value;
             return Ok(Some(Self { plan, client, log, id, epoch, writer: None }));
         }
         Err(stalled(&log))
@@ -102,46 +111,52 @@ impl Restore {
     ) -> Result<bool, Error> {
         let mut stop = pin!(stop);
         // `tries` counts the steps since the copied records last reached further.
-        let mut furthest = 0;
+        let mut furthest_end = 0;
         let mut tries = 0;
         while tries < TRIES_MAX {
-            let known = self.read_log().await?;
-            let Some(state) = known.value.restoring else {
+            let current = self.read_log().await?;
+            // Without a restore state, the restore has ended, perhaps by a commit whose outcome was unknown.
+            let Some(state) = current.value.restoring else {
                 self.check_complete().await?;
                 return Ok(true);
             };
-            let Some((last, count)) = self.close_last_ledger(&known).await? else {
+
+            // Only a closed ledger tells how far the copy has got. `None` means that the log must be read again.
+            let Some((last_ledger, entry_count)) = self.close_last_ledger(&current).await? else {
                 tries += 1;
                 continue;
             };
-            let end = known.value.copied_end(count);
-            if !self.plan.reaches(end) {
+            let copied_end = current.value.copied_end(entry_count);
+            // If the records end outside the plan, another process has written them.
+            if !self.plan.reaches(copied_end) {
                 return Err(self.fenced());
             }
-            if end > furthest {
-                furthest = end;
+            if copied_end > furthest_end {
+                furthest_end = copied_end;
                 tries = 0;
             } else {
                 tries += 1;
             }
-            report(self.plan.records_before(end));
+            report(self.plan.records_before(copied_end));
 
-            let Some(range) = self.plan.next_range(end) else {
-                if self.commit_end(&known, &last, end, None).await? {
+            let Some(range) = self.plan.next_range(copied_end) else {
+                if self.commit_end(&current, &last_ledger, copied_end, None).await? {
                     return Ok(true);
                 }
                 continue;
             };
 
             // Unless a writer would begin exactly at the range, under this plan's state, put an empty segment there.
-            let is_ready = known.value.last().first + count == range.start
-                && last.value.forced_end.is_none()
+            // After a ledger whose end an admin has forced, a writer would leave a gap.
+            let is_ready = current.value.last().first + entry_count == range.start
+                && last_ledger.value.forced_end.is_none()
                 && state == self.plan.state();
             if !is_ready {
                 let unfinished =
-                    LogMetadata { restoring: Some(self.plan.state()), ..known.value.clone() };
-                let change = self.continue_at(&known, unfinished, &last, range.start).await?;
-                self.commit(&change, ChangeDetails::based_on(&last)).await?;
+                    LogMetadata { restoring: Some(self.plan.state()), ..current.value.clone() };
+                let change =
+                    self.continue_at(&current, unfinished, &last_ledger, range.start).await?;
+                self.commit(&change, ChangeDetails::based_on(&last_ledger)).await?;
                 continue;
             }
 
@@ -163,26 +178,29 @@ impl Restore {
 
     /// Lifts the lock of an unfinished log. Its next takeover then ends the restore, and leaves a gap.
     pub async fn unlock(&mut self) -> Result<(), Error> {
-        let mut confirmed = 0;
+        let mut confirmed_end = 0;
         if let Some(writer) = self.writer.take() {
             // If the close fails, `close_last_ledger` recovers the ledger below.
             let _ = timeout(CLOSE_TIMEOUT / 2, writer.close()).await;
-            confirmed = writer.confirmed_end();
+            confirmed_end = writer.confirmed_end();
         }
+
         for _ in 0..TRIES_MAX {
-            let known = self.read_log().await?;
-            let Some(state) = known.value.restoring else { return Ok(()) };
-            let unlocked = Some(Restoring { is_locked: false, ..state });
-            let is_unlocked = match timeout(CLOSE_TIMEOUT, self.close_last_ledger(&known)).await {
-                Ok(Ok(Some((last, count)))) => {
-                    let end = known.value.copied_end(count);
-                    self.plan.reaches(end) && self.commit_end(&known, &last, end, unlocked).await?
+            let current = self.read_log().await?;
+            // A restore that has ended holds no lock.
+            let Some(state) = current.value.restoring else { return Ok(()) };
+            let unlocked_state = Some(Restoring { is_locked: false, ..state });
+            let is_unlocked = match timeout(CLOSE_TIMEOUT, self.close_last_ledger(&current)).await {
+                Ok(Ok(Some((last_ledger, entry_count)))) => {
+                    let end = current.value.copied_end(entry_count);
+                    self.plan.reaches(end)
+                        && self.commit_end(&current, &last_ledger, end, unlocked_state).await?
                 }
                 // The log has changed, so read it again.
                 Ok(Ok(None)) => false,
                 // Closing the last ledger has failed or timed out.
                 Ok(Err(_)) | Err(_) => {
-                    self.unlock_without_bookies(known, confirmed, unlocked).await?
+                    self.unlock_without_bookies(current, confirmed_end, unlocked_state).await?
                 }
             };
             if is_unlocked {
@@ -216,24 +234,28 @@ impl Restore {
         self.commit(&change, ChangeDetails { origin, ..ChangeDetails::default() }).await
     }
 
-    /// Ends the restore after the records before `end`. If `restoring` is set, the restore is only interrupted, and can
-    /// be continued. Returns false if the log must be read again.
+    /// Ends the restore after the records before `copied_end`. If `restoring` is set, the restore is only interrupted,
+    /// and can be continued. Returns false if the log must be read again.
     async fn commit_end(
         &self,
-        known: &VersionedLog,
-        last: &VersionedLedger,
-        end: u64,
+        current: &VersionedLog,
+        last_ledger: &VersionedLedger,
+        copied_end: u64,
         restoring: Option<Restoring>,
     ) -> Result<bool, Error> {
         let ending = if restoring.is_some() { Ending::Gap } else { self.plan.ending };
-        let position = self.plan.last_segment_at(end, ending);
-        let log_end = last.value.entry_count().map(|count| known.value.last().first + count);
-        let ends_at_position = log_end == Some(position) && last.value.forced_end.is_none();
-        let log = known.value.clone();
+        let position = self.plan.last_segment_at(copied_end, ending);
+
+        // The log needs an empty segment at `position`, unless it ends there already. An end that an admin has forced
+        // does not count, because a gap follows it.
+        let log_end =
+            last_ledger.value.entry_count().map(|count| current.value.last().first + count);
+        let ends_at_position = log_end == Some(position) && last_ledger.value.forced_end.is_none();
+        let log = current.value.clone();
         let mut change = if ends_at_position {
-            LogTransaction { version: Some(known.version), log: Some(log), ledgers: Vec::new() }
+            LogTransaction { version: Some(current.version), log: Some(log), ledgers: Vec::new() }
         } else {
-            self.continue_at(known, log, last, position).await?
+            self.continue_at(current, log, last_ledger, position).await?
         };
 
         // The next writer leaves a gap only if `restored` stays set.
@@ -242,21 +264,22 @@ impl Restore {
             Ending::NoGap => LogMetadata { restoring, restored: None, ..log },
             Ending::Seal { .. } => LogMetadata { restoring, restored: None, ..log }.with_seal(),
         });
-        let origin = Some(self.plan.link(end).to_stored(self.name()));
-        self.commit(&change, ChangeDetails { origin, ..ChangeDetails::based_on(last) }).await
+        let origin = Some(self.plan.link(copied_end).to_stored(self.name()));
+        self.commit(&change, ChangeDetails { origin, ..ChangeDetails::based_on(last_ledger) }).await
     }
 
-    /// Returns the transaction that gives the log this metadata, and an empty last segment at a position.
+    /// Returns the transaction that gives the log this metadata, and an empty last segment at a position. The
+    /// transaction is conditional on the version of `current`.
     async fn continue_at(
         &self,
-        known: &VersionedLog,
+        current: &VersionedLog,
         log: LogMetadata,
-        last: &VersionedLedger,
+        last_ledger: &VersionedLedger,
         position: u64,
     ) -> Result<LogTransaction, Error> {
-        let next = self.client.catalog().next_ledger_id().await?;
-        let (log, ledgers) = log.continued_at(position, last, next, unix_time_ms());
-        Ok(LogTransaction { version: Some(known.version), log: Some(log), ledgers })
+        let new_ledger_id = self.client.catalog().next_ledger_id().await?;
+        let (log, ledgers) = log.continued_at(position, last_ledger, new_ledger_id, unix_time_ms());
+        Ok(LogTransaction { version: Some(current.version), log: Some(log), ledgers })
     }
 
     /// Returns whether a change is known to have succeeded.
@@ -278,23 +301,26 @@ impl Restore {
     /// the log has changed.
     async fn close_last_ledger(
         &self,
-        known: &VersionedLog,
+        current: &VersionedLog,
     ) -> Result<Option<(VersionedLedger, u64)>, Error> {
         let catalog = self.client.catalog();
-        let ledger = known.value.last().ledger;
-        let mut last = catalog.existing_ledger(ledger).await?;
+        let ledger_id = current.value.last().ledger;
+        let mut last = catalog.existing_ledger(ledger_id).await?;
+        // A ledger has an entry count only once it is closed.
         if last.as_ref().is_some_and(|last| last.value.entry_count().is_none()) {
-            match self.client.recover_ledger(ledger).await {
+            match self.client.recover_ledger(ledger_id).await {
                 // A missing ledger is handled below.
                 Ok(_) | Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_)) => {}
                 Err(error) => return Err(error),
             }
-            last = catalog.existing_ledger(ledger).await?;
+            last = catalog.existing_ledger(ledger_id).await?;
         }
+
         match last {
             Some(last) => Ok(last.value.entry_count().map(|count| (last, count))),
-            None if self.read_log().await?.version != known.version => Ok(None),
-            None => Err(Error::LedgerDeleted(ledger)),
+            // A change of the log since it was read may explain why the ledger is gone.
+            None if self.read_log().await?.version != current.version => Ok(None),
+            None => Err(Error::LedgerDeleted(ledger_id)),
         }
     }
 
@@ -319,11 +345,12 @@ impl RestorePlan {
     pub(crate) async fn check_continues(
         &self,
         log: &Log,
-        known: &LogMetadata,
+        unfinished: &LogMetadata,
     ) -> Result<(), Error> {
-        let origin = log.origin(known.id).await?;
-        let first = known.first();
-        let (Some(origin), Some(state)) = (origin, known.restoring) else {
+        let origin = log.origin(unfinished.id).await?;
+        let first = unfinished.first();
+        // A restore creates the log together with its origin, so a missing origin means that the log was deleted.
+        let (Some(origin), Some(state)) = (origin, unfinished.restoring) else {
             return Err(Error::LogDeleted(log.name().to_owned()));
         };
         if first < self.index.positions().start {
@@ -336,6 +363,8 @@ impl RestorePlan {
         if self.continues(first, state, &origin) {
             return Ok(());
         }
+
+        // The log belongs to another restore. The error shows the command that continues that one.
         let command = CommandLine::new("archive restore")
             .arg("URL")
             .arg(&origin.log.name)
@@ -368,14 +397,14 @@ async fn copy(
     if writer_position == range.start {
         let mut batches = plan.source.read(archive, range);
         while let Some(batch) = batches.try_next().await? {
-            let end = batch.last().map(|last| last.position + 1);
+            let batch_end = batch.last().map(|last| last.position + 1);
             for Record { position, bytes, .. } in batch {
                 // The confirmation need not be awaited: if this append fails, the later appends and the close fail too.
-                let appended = writer.append(bytes).await?.position();
-                assert_eq!(appended, position, "a restored record has got another position");
+                let appended_at = writer.append(bytes).await?.position();
+                assert_eq!(appended_at, position, "a restored record has got another position");
             }
-            if let Some(end) = end {
-                report(plan.records_before(end));
+            if let Some(batch_end) = batch_end {
+                report(plan.records_before(batch_end));
             }
         }
     }

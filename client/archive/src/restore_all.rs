@@ -132,9 +132,9 @@ impl<'a> RestoreAll<'a> {
 
         let planner =
             Planner { client, archive, archive_id: archive.id().await?, backup, selection };
-        let plan =
+        let plan_name =
             |name: String| async move { (planner.plan(&name, contents).await, name) }.boxed();
-        let plans = stream::iter(Vec::from_iter(names.into_iter().map(plan)));
+        let plans = stream::iter(Vec::from_iter(names.into_iter().map(plan_name)));
         let mut plans = plans.buffer_unordered(LOGS_MAX);
         let mut jobs = Vec::new();
         let mut done = 0;
@@ -146,6 +146,7 @@ impl<'a> RestoreAll<'a> {
                         jobs.push(job);
                     }
                 }
+                // All logs with this name are empty, so there is nothing to report.
                 Ok(None) => {}
                 Err(error) => {
                     outcomes.insert(name, Outcome::Failed(error));
@@ -187,6 +188,8 @@ impl<'a> RestoreAll<'a> {
 
         let restores = self.create_logs(jobs).await;
         self.copy_logs(restores, &report).await;
+        // With this note in a later backup, a restore knows that an older archived log that the backup lacks was
+        // deleted.
         if self.is_whole && !self.has_failures() {
             client.catalog().note_all_restored(self.archive.id().await?).await?;
         }
@@ -198,10 +201,11 @@ impl<'a> RestoreAll<'a> {
         let client = self.client;
         let begin =
             |job: Job| async move { (job.log.name().to_owned(), job.begin(client).await) }.boxed();
+
         let mut restores = Vec::new();
-        let begun = stream::iter(Vec::from_iter(jobs.into_iter().map(begin)));
-        let mut begun = begun.buffer_unordered(CREATIONS_MAX);
-        while let Some((name, restore)) = begun.next().await {
+        let creations = stream::iter(Vec::from_iter(jobs.into_iter().map(begin)));
+        let mut creations = creations.buffer_unordered(CREATIONS_MAX);
+        while let Some((name, restore)) = creations.next().await {
             match restore {
                 Ok(Some(restore)) => restores.push(restore),
                 // A complete log has got the name since the plan was made.
@@ -227,14 +231,15 @@ impl<'a> RestoreAll<'a> {
         let copy = |mut restore: Restore| {
             // A restore reports how many records its own log has, so only the increase is added to the sum.
             let mut counted = 0;
-            let count = move |records: u64| {
+            let report_progress = move |records: u64| {
                 let increase = records.saturating_sub(counted);
                 counted += increase;
-                let before = copied_by_all.fetch_add(increase, Ordering::Relaxed);
-                report(before + increase, total);
+                let previous_sum = copied_by_all.fetch_add(increase, Ordering::Relaxed);
+                report(previous_sum + increase, total);
             };
             async move {
-                let copied = restore.run(archive, count, pending::<()>()).await;
+                // The stop signal never arrives, so `Ok` means that the log is complete.
+                let copied = restore.run(archive, report_progress, pending::<()>()).await;
                 (copied, restore.name().to_owned())
             }
             .boxed()

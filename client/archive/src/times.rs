@@ -20,6 +20,7 @@ impl Lineage {
         position: u64,
     ) -> Result<Option<SystemTime>, Error> {
         for origin in self.oldest_first(log, branch) {
+            // The log shares only the origin's records before `origin.end`.
             if position >= origin.end {
                 continue;
             }
@@ -41,7 +42,10 @@ impl Lineage {
         (log, branch): (&LogIdentity, Option<Branch>),
         time: SystemTime,
     ) -> Result<u64, Error> {
+        // If an origin could not be listed, the original times of its records are unknown.
         self.check_origins()?;
+
+        // All records before `low` are older than `time`. That carries over from one origin to the next.
         let mut low = 0;
         for origin in self.oldest_first(log, branch) {
             let index = self.index(&origin.log, origin.branch);
@@ -49,22 +53,23 @@ impl Lineage {
 
             // Bisect the positions that the older origins have not ruled out. Not every position has a record.
             let mut high = index.positions().end.min(origin.end);
-            let mut found = None;
+            let mut earliest_match = None;
             while low < high {
                 let middle = low + (high - low) / 2;
-                let Some(position) = index.next_record(middle).filter(|it| *it < high) else {
+                let Some(position) = index.next_record(middle).filter(|position| *position < high)
+                else {
                     high = middle;
                     continue;
                 };
                 let batch = source.read(archive, position..position + 1).try_next().await?;
                 if batch.iter().flatten().any(|record| record.time >= time) {
-                    found = Some(position);
+                    earliest_match = Some(position);
                     high = middle;
                 } else {
                     low = position + 1;
                 }
             }
-            if let Some(position) = found {
+            if let Some(position) = earliest_match {
                 return Ok(position);
             }
         }
@@ -80,6 +85,7 @@ impl Lineage {
     ) -> impl Iterator<Item = Origin> + use<> {
         let mut chain = vec![Origin { log: log.clone(), branch, end: u64::MAX }];
         for origin in self.origins(log) {
+            // A branch chooses among two histories. A link without one inherits the choice of the nearer logs.
             branch = origin.branch.or(branch);
             chain.push(Origin { branch, ..origin });
         }

@@ -50,17 +50,20 @@ impl Object for Call {
 }
 
 impl Call {
-    /// Starts an operation, which must keep its runtime alive.
+    /// Starts an operation, which must keep its runtime alive. A panic of the operation becomes `Failure::Internal`.
     pub(crate) fn start(runtime: &Handle, work: impl Work) -> Arc<Self> {
         let call = Arc::new(Self::default());
         let work = AssertUnwindSafe(Box::pin(work)).catch_unwind();
-        let finishing = Arc::downgrade(&call);
+
+        let weak_call = Arc::downgrade(&call);
         let task = runtime.spawn(async move {
             let result = work.await.unwrap_or(Err(Failure::Internal));
-            if let Some(call) = finishing.upgrade() {
+            if let Some(call) = weak_call.upgrade() {
                 call.finish(result);
             }
         });
+
+        // Freeing the call aborts the task with this handle.
         call.task.get_or_init(|| task.abort_handle());
         call
     }
@@ -77,6 +80,7 @@ impl Call {
         state.result.get_or_insert(result);
         let queues = std::mem::take(&mut state.queues);
         drop(state);
+
         self.finished.notify_all();
         for (queue, handle) in queues {
             queue.push(handle);
@@ -91,6 +95,8 @@ impl Call {
         }
     }
 
+    /// Waits for the result, and returns `OK` or the error's code. Returns `PENDING` after the timeout. A negative
+    /// timeout waits forever.
     pub(crate) fn wait(&self, timeout_ms: i64) -> i32 {
         let state = wait_while(&self.finished, lock(&self.state), timeout_ms, |state| {
             state.result.is_none()
@@ -103,6 +109,7 @@ impl Call {
     }
 
     /// Returns a numeric field of the result or of the error. `index` selects an item of a list, and is otherwise 0.
+    /// Returns `None` if there is no such field, or no result yet.
     pub(crate) fn number(&self, name: &str, index: u64) -> Option<u64> {
         match lock(&self.state).result.as_mut()? {
             Ok(fields) => {
@@ -118,7 +125,8 @@ impl Call {
         }
     }
 
-    /// Returns a field of the result that has bytes, or the error's `message`.
+    /// Returns a field of the result that has bytes, or the error's `message`. `index` selects an item of a list, and
+    /// is otherwise 0. Returns `None` if there is no such field, or no result yet.
     pub(crate) fn bytes(&self, name: &str, index: u64) -> Option<Bytes> {
         match lock(&self.state).result.as_mut()? {
             Ok(fields) => match field(fields, name, index)? {

@@ -39,8 +39,10 @@ impl Subscriber for Broadcast {
     }
 
     fn event(&self, event: &Event<'_>) {
-        let Some(events) = process().events.get() else { return };
+        // The channel exists only once this process has opened a reader.
+        let Some(sender) = process().events.get() else { return };
         let numbered_level = (1..).zip(LEVELS).find(|(_, level)| level == event.metadata().level());
+
         let mut message = format!("{}:", event.metadata().target());
         event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
             // Writing to a string succeeds.
@@ -50,7 +52,7 @@ impl Subscriber for Broadcast {
             };
         });
         // There may be no reader.
-        let _ = events.send((numbered_level.map_or(WARN, |(number, _)| number), message));
+        let _ = sender.send((numbered_level.map_or(WARN, |(number, _)| number), message));
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -67,9 +69,11 @@ impl Subscriber for Broadcast {
 }
 
 /// Opens a reader of the log messages up to a level. Its stream ends when the `subscription` in the result is freed.
+/// The levels are 1 for errors, 2 for warnings and 3 for information.
 pub(crate) fn open(level: i32) -> Started {
     let level = u64::try_from(level).ok().filter(|level| (1..=LEVELS.len() as u64).contains(level));
     let level_max = level.ok_or_else(|| Failure::invalid("the level must be 1, 2 or 3"))?;
+
     let receiver =
         process().events.get_or_init(|| broadcast::Sender::new(MESSAGES_MAX)).subscribe();
     without_fork(|| {
@@ -79,12 +83,15 @@ pub(crate) fn open(level: i32) -> Started {
             let _ = tracing::subscriber::set_global_default(Broadcast);
         }
     });
+
     let subscription = Freed::default();
-    let items =
-        stream::unfold((receiver, subscription.clone()), move |(mut receiver, ended)| async move {
+    let items = stream::unfold(
+        (receiver, subscription.clone()),
+        move |(mut receiver, subscription)| async move {
             let (level, message) = loop {
-                // A receiver that has used up its task's budget would seem to be empty.
-                match ended.unless(tokio::task::unconstrained(receiver.recv())).await? {
+                // `unless` returns `None` once the subscription is freed. Without `unconstrained`, a receiver that has
+                // used up Tokio's budget for its task would seem to be empty.
+                match subscription.unless(tokio::task::unconstrained(receiver.recv())).await? {
                     Ok((level, _)) if level > level_max => {}
                     Ok(event) => break event,
                     Err(RecvError::Lagged(count)) => {
@@ -100,8 +107,10 @@ pub(crate) fn open(level: i32) -> Started {
                 time_ms: None,
                 bytes: Some(Bytes::from(message)),
             };
-            Some((Ok(item), (receiver, ended)))
-        });
+            Some((Ok(item), (receiver, subscription)))
+        },
+    );
+
     Ok(Call::finished(Ok(vec![
         Reader::field(Source::Stream(items.boxed()), Threads::start(1)?),
         ("subscription", Value::Object(Arc::new(subscription))),

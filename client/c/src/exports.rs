@@ -59,6 +59,7 @@ impl Output {
         let mut written = 0;
         Ok((size, move |bytes: &[u8]| {
             let count = bytes.len().min(size - written);
+            // The pointer of an empty buffer may be NULL.
             if count > 0 {
                 // SAFETY: The caller promises `size` bytes, and has no pointer to ours.
                 unsafe { ptr::copy_nonoverlapping(bytes.as_ptr(), self.0.add(written), count) };

@@ -28,13 +28,13 @@ impl Failure {
 
     /// Returns the error code, as `inkfast.h` defines it.
     pub(crate) fn code(&self) -> i32 {
-        let code = |error: &Error| i32::try_from(error.code()).unwrap_or(i32::MAX);
+        let code_of = |error: &Error| i32::try_from(error.code()).unwrap_or(i32::MAX);
         match self {
-            // The runtime ends only with its client.
+            // The runtime ends only with its client, so both cases mean that something was closed.
             Self::Library(Error::RuntimeEnded { .. }) | Self::ReaderFreed => {
-                code(&Error::Closed(String::new()))
+                code_of(&Error::Closed(String::new()))
             }
-            Self::Library(error) => code(error),
+            Self::Library(error) => code_of(error),
             Self::BadHandle => 101,
             Self::Forked => 102,
             Self::Internal => 103,
@@ -59,17 +59,19 @@ impl Failure {
         }
     }
 
-    /// Returns a numeric field of the error.
+    /// Returns a numeric field of the error, or `None` if the error lacks it. A flag is 0 or 1.
     pub(crate) fn number(&self, name: &str) -> Option<u64> {
         let Self::Library(error) = self else {
             return match name {
                 "kind" if matches!(self, Self::ReaderFreed) => Some(kind(ErrorKind::Ended)),
                 "kind" => Some(kind(ErrorKind::Invalid)),
                 "retryable" => Some(0),
+                // `Internal` stands for a panic, which may have come after the operation took effect.
                 "may_have_happened" => Some(matches!(self, Self::Internal).into()),
                 _ => None,
             };
         };
+
         match (name, error) {
             ("kind", _) => Some(kind(error.kind())),
             ("retryable", _) => Some(error.is_retryable().into()),

@@ -103,10 +103,11 @@ impl Options {
         if handle != 0 {
             options.0.clone_from(&lock(&handles::get::<OptionSet>(handle)?.0));
         }
+
         let value = read(&mut options)?;
         match options.0.keys().next() {
-            Some(name) => Err(Failure::invalid(format!(
-                "the option `{name}` is unknown, or conflicts with another"
+            Some(unread_name) => Err(Failure::invalid(format!(
+                "the option `{unread_name}` is unknown, or conflicts with another"
             ))),
             None => Ok(value),
         }

@@ -54,12 +54,14 @@ fn system_time(unix_time: Duration) -> Result<SystemTime, Failure> {
     time.ok_or_else(|| Failure::invalid(format!("the time {unix_time:?} is out of range")))
 }
 
+/// Returns whether the log has the record that the writer with `epoch` has appended at `position`.
 pub(crate) async fn outcome(log: Log, epoch: u64, position: u64) -> CallResult {
     // These are the numbers in `inkfast.h`.
     let outcome: u64 = match log.outcome(epoch, position).await? {
         Outcome::InLog => 1,
         Outcome::NotInLog => 2,
         Outcome::Trimmed => 4,
+        // This is `INKFAST_OUTCOME_UNDECIDED`.
         _ => 3,
     };
     Ok(vec![("outcome", outcome.into())])
@@ -81,6 +83,7 @@ pub(crate) async fn roll(log: Log) -> CallResult {
     Ok(vec![("position", log.roll().await?.into())])
 }
 
+/// Returns the properties as two lists in the same order, with the `log_id` and `version` that `set_properties` needs.
 pub(crate) async fn properties(log: Log) -> CallResult {
     let properties = log.properties().await?;
     let (log_id, version) = properties.revision();
@@ -92,6 +95,7 @@ pub(crate) async fn properties(log: Log) -> CallResult {
     ])
 }
 
+/// Replaces the properties, and returns their new version. `log_id` and `version` come from an earlier read.
 pub(crate) async fn set_properties(
     log: Log,
     values: BTreeMap<String, Bytes>,
@@ -128,7 +132,8 @@ pub(crate) async fn get_options(log: Log) -> CallResult {
     ])
 }
 
-/// Returns the options of a log; none if none of them is set.
+/// Removes the options of a log from `options`, and fills in defaults for the unset ones. Returns `None` if all are
+/// unset.
 pub(crate) fn read_options(options: &mut Options) -> Result<Option<LogOptions>, Failure> {
     let unread_before = options.len();
     let default = LogOptions::default();
@@ -139,7 +144,7 @@ pub(crate) fn read_options(options: &mut Options) -> Result<Option<LogOptions>, 
     );
     let group: Result<Option<inkfast::Group>, _> =
         options.text("group")?.as_deref().map(str::parse).transpose();
-    let read = default
+    let log_options = default
         .with_replication(replication.map_err(Failure::invalid)?)
         .with_strict_racks(options.flag("strict_racks")?)
         .with_survive_rack_loss(options.flag("survive_rack_loss")?)
@@ -149,7 +154,7 @@ pub(crate) fn read_options(options: &mut Options) -> Result<Option<LogOptions>, 
 
     // Reading an option removes it.
     let is_any_set = options.len() < unread_before;
-    Ok(is_any_set.then_some(read))
+    Ok(is_any_set.then_some(log_options))
 }
 
 pub(crate) async fn set_options(log: Log, options: Option<LogOptions>) -> CallResult {

@@ -26,7 +26,8 @@ impl Metrics {
     pub(crate) fn render(&self) -> String {
         let mut text = self.summaries.handle().render();
         for line in self.histograms.handle().render().split_inclusive('\n') {
-            // The summary has the name, the sum and the count, so the buckets are a family of their own.
+            // Both recorders have each latency. The summary has supplied its name, sum and count, so only the
+            // histogram's buckets are kept, as a metric `<name>_bucket` with its own heading.
             match line.strip_prefix("# TYPE ").and_then(|it| it.strip_suffix(" histogram\n")) {
                 Some(name) => text += &format!("# HELP {name}_bucket The buckets of {name}\n"),
                 None if line.contains("_bucket{") => text += line,

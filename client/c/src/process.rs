@@ -48,14 +48,17 @@ pub(crate) fn process() -> &'static Process {
 /// Delays `fork` while a function runs that may initialize or lock a process-wide value. A child would otherwise wait
 /// for a thread that it does not have. Calls must not be nested.
 pub(crate) fn without_fork<T>(function: impl FnOnce() -> T) -> T {
-    struct Held;
-    impl Drop for Held {
+    // `GATE` is a lock that `fork` takes too. This guard releases it, even after a panic.
+    struct GateGuard;
+    impl Drop for GateGuard {
         fn drop(&mut self) {
             GATE.store(false, Ordering::SeqCst);
         }
     }
+
+    // A waiting `fork` goes first. After `GATE_TIMEOUT`, the function runs even without the gate.
     wait_until(|| !IS_FORKING.load(Ordering::SeqCst) && try_take_gate());
-    let _held = Held;
+    let _guard = GateGuard;
     function()
 }
 

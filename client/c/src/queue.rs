@@ -1,4 +1,6 @@
 //! Queues of finished calls.
+//!
+//! A queue has a file descriptor, `signal`, for the caller's event loop. It has one byte to read while there are calls.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -30,6 +32,7 @@ impl Object for Queue {
 impl Queue {
     pub(crate) fn new() -> io::Result<Self> {
         let (signal, sender) = UnixStream::pair()?;
+        // `next` must not block if the caller has read the byte itself.
         signal.set_nonblocking(true)?;
         Ok(Self {
             calls: Mutex::new(Some(VecDeque::new())),
@@ -47,7 +50,7 @@ impl Queue {
     pub(crate) fn push(&self, call: u64) {
         if let Some(calls) = &mut *lock(&self.calls) {
             if calls.is_empty() {
-                // The socket has room for one byte.
+                // The socket never holds more than this byte, so the write finds room.
                 let _ = (&self.sender).write_all(&[0]);
             }
             calls.push_back(call);
@@ -55,12 +58,14 @@ impl Queue {
         self.changed.notify_one();
     }
 
-    /// Returns the next call, or 0 after the timeout.
+    /// Returns the handle of the next finished call, or 0 after the timeout. Fails if the queue is freed, which sets
+    /// `calls` to `None`.
     pub(crate) fn next(&self, timeout_ms: i64) -> Result<u64, Failure> {
         let is_empty =
             |calls: &mut Option<VecDeque<u64>>| calls.as_ref().is_some_and(VecDeque::is_empty);
         let mut calls = wait_while(&self.changed, lock(&self.calls), timeout_ms, is_empty);
         let calls = calls.as_mut().ok_or(Failure::BadHandle)?;
+
         let Some(call) = calls.pop_front() else { return Ok(0) };
         if calls.is_empty() {
             // Make the descriptor unreadable again. This fails only if the caller has read the byte itself.
@@ -70,7 +75,7 @@ impl Queue {
     }
 }
 
-/// Waits while a condition holds, without a timeout if that is negative.
+/// Waits while a condition holds, for at most `timeout_ms`, or forever if that is negative. Ignores a poisoned mutex.
 pub(crate) fn wait_while<'a, T>(
     changed: &Condvar,
     state: MutexGuard<'a, T>,

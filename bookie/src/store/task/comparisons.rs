@@ -71,6 +71,7 @@ impl Comparisons {
     pub(super) async fn next(&mut self) -> (LedgerId, Queue) {
         match self.running.join_next().await {
             Some(Ok((ledger, mut queue))) => {
+                // The requests that have arrived during the comparison go behind the compared ones.
                 queue.extend(self.later.remove(&ledger).into_iter().flatten());
                 (ledger, queue)
             }
@@ -111,16 +112,17 @@ impl PendingAdd {
 }
 
 /// Compares all entries in a queue that have a copy, and notes the results in their adds.
-async fn compare_all(reader: &Reader, mut queue: Queue, found: &Found) -> Queue {
-    let location = |entry: &Entry| found.get(&entry.id()).copied();
+async fn compare_all(reader: &Reader, mut queue: Queue, stored_locations: &Found) -> Queue {
+    let location_of = |entry: &Entry| stored_locations.get(&entry.id()).copied();
     let entries = queue.iter().flat_map(Queued::entries);
-    let copies: Vec<_> = entries.filter_map(|entry| Some((entry, location(entry)?))).collect();
+    let copies: Vec<_> = entries.filter_map(|entry| Some((entry, location_of(entry)?))).collect();
     let mut results = compare(reader, &copies).await.into_iter();
+
     // `results` has an element only for the entries with a copy, in the order of the queue.
     for queued in &mut queue {
         if let Queued::Add(add) = queued {
-            let result = |entry| Some((location(entry)?, results.next()?));
-            add.compared = add.entries.iter().map(result).collect();
+            let next_result = |entry| Some((location_of(entry)?, results.next()?));
+            add.compared = add.entries.iter().map(next_result).collect();
         }
     }
     queue

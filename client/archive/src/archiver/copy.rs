@@ -127,10 +127,10 @@ impl LogCopy<'_> {
         let log = self.archiver.client.log(self.name);
         let reader = log.reader();
         let mut progress = self.read_cursor(&reader).await?;
-        let Some(found) = self.unless_stalled(log.end_and_unconfirmed()).await else {
+        let Some(end_result) = self.unless_stalled(log.end_and_unconfirmed()).await else {
             return Ok(Ending::Stalled(progress.position));
         };
-        let (end, has_unconfirmed) = found?;
+        let (end, has_unconfirmed) = end_result?;
         if has_unconfirmed {
             self.unconfirmed.lock().insert(self.name.to_owned());
         }
@@ -147,33 +147,36 @@ impl LogCopy<'_> {
         }
         let _slot = self.archiver.copies.acquire().await;
 
-        let known = reader.pin().await?;
-        let identity = log.identity(known.value.id)?;
+        // `pin` reads the log's metadata again, now after the cursor (step 3).
+        let metadata = reader.pin().await?;
+        let identity = log.identity(metadata.value.id)?;
         self.check_archive(&identity, &mut progress).await?;
-        let header = Header { log: identity, origin: log.origin(known.value.id).await? };
+        let header = Header { log: identity, origin: log.origin(metadata.value.id).await? };
+
         // After a restore from a backup alone, a recovery may still replace the last segment, so that is not copied.
-        let is_provisional = match known.value.restored {
+        let is_provisional = match metadata.value.restored {
             Some(RestoreCause::Unknown) => {
-                self.archiver.client.catalog().history().await?.is_provisional(&known.value)
+                self.archiver.client.catalog().history().await?.is_provisional(&metadata.value)
             }
             cause => cause == Some(RestoreCause::BackupAlone),
         };
-        let certain_end = if is_provisional { end.min(known.value.last().first) } else { end };
+        let certain_end = if is_provisional { end.min(metadata.value.last().first) } else { end };
         while progress.position < certain_end {
             let error = match self.copy(&reader, &header, &mut progress, certain_end).await {
                 Ok(Ending::Finished) => break,
                 Ok(ending) => return Ok(ending),
                 Err(error) => error,
             };
-            match after_error(&known.value, is_provisional, progress.position, &error) {
+            match after_error(&metadata.value, is_provisional, progress.position, &error) {
                 AfterError::SkipTo(position) => {
-                    let inherited = header.origin.as_ref().map_or(0, |origin| origin.end);
-                    let skipped = progress.position.max(inherited)..position;
+                    // The positions before `origin_end` belong to the origin, so they do not count as skipped.
+                    let origin_end = header.origin.as_ref().map_or(0, |origin| origin.end);
+                    let skipped = progress.position.max(origin_end)..position;
                     self.move_cursor(&mut progress, position).await?;
                     // A restored log begins after its origin's records, and a gap follows the restore. Neither is a
                     // loss, so neither is reported as skipped.
-                    let is_of_restore = header.origin.is_some() && skipped.start == inherited;
-                    let is_expected = skipped.is_empty() || (is_of_restore && is_gap(&skipped));
+                    let follows_origin = header.origin.is_some() && skipped.start == origin_end;
+                    let is_expected = skipped.is_empty() || (follows_origin && is_gap(&skipped));
                     if !is_expected {
                         (self.report)(Copied::Skipped(self.name, skipped));
                     }
@@ -182,6 +185,7 @@ impl LogCopy<'_> {
                 AfterError::Fail => return Err(error),
             }
         }
+
         if is_provisional && progress.position < end {
             return Err(Error::Invalid(format!(
                 "the records from position {} are provisional, because the metastore was restored from a backup \
@@ -201,7 +205,7 @@ impl LogCopy<'_> {
     }
 
     /// Reads the cursor, or creates it at 0. The log's first position would not do, because a trim may change it at any
-    /// moment.
+    /// moment. Fails if the cursor is not this client's, because it then does not prove that the records were archived.
     async fn read_cursor(&self, reader: &LogReader) -> Result<Progress, Error> {
         let client = &self.archiver.client;
         let cursor = archive_cursor(self.archive);
@@ -211,15 +215,17 @@ impl LogCopy<'_> {
         if log.value.restoring.is_some() {
             return Err(Error::Restoring(self.name.to_owned()));
         }
+
         let id = log.value.id;
-        let found = client.catalog().cursor(log.value.id, &cursor).await?;
-        let (version, position) = found.unzip();
+        let stored_cursor = client.catalog().cursor(log.value.id, &cursor).await?;
+        let (version, position) = stored_cursor.unzip();
         let written = self.archiver.written.lock().get(self.name).copied();
         // Unless this process has written this version of the cursor, assume that objects may lie beyond it.
         let has_later = match written {
             Some(written) if Some(written.version) == version => written.has_later,
             _ => true,
         };
+
         let position = position.unwrap_or_default();
         let mut progress = Progress { log, version, position, has_later, compared: None };
         if version.is_none() {
@@ -243,6 +249,8 @@ impl LogCopy<'_> {
         if written_version == progress.version {
             return Ok(());
         }
+
+        // The archive should have the record just before the cursor, so list the objects around that.
         let listing = Listing::open(&self.archiver.archive, log).await?;
         let (index, _) = listing.window(progress.position.saturating_sub(1)).await?;
         progress.has_later = progress.position < index.positions().end;
@@ -255,7 +263,7 @@ impl LogCopy<'_> {
         Ok(())
     }
 
-    /// Copies records until `end`, or until the deadline. It stores the records before an error too.
+    /// Copies records until `end`, or until the deadline. If a read fails, the records before it are still stored.
     async fn copy(
         &self,
         reader: &LogReader,
@@ -277,6 +285,7 @@ impl LogCopy<'_> {
         self.store(&header.log, progress, filled.object).await?;
 
         match filled.stream {
+            // Only the deadline ends the loop while records remain.
             StreamState::Continues => Ok(Ending::Deadline),
             StreamState::Ended => Ok(Ending::Finished),
             StreamState::Stalled => Ok(Ending::Stalled(progress.position)),
@@ -312,6 +321,7 @@ impl LogCopy<'_> {
                 None => break StreamState::Ended,
             }
         };
+
         if object.is_empty() {
             return Ok(Filled { object: None, stream });
         }
@@ -322,7 +332,8 @@ impl LogCopy<'_> {
         Ok(Filled { object: Some(Encoded { name, bytes, payload_bytes }), stream })
     }
 
-    /// Stores the object, if there is one, and then moves the cursor to its end.
+    /// Stores the object, if there is one, and then moves the cursor to its end. If the object's epoch overlaps
+    /// archived records of a lower epoch, that divergence is marked first.
     async fn store(
         &self,
         log: &LogIdentity,
@@ -368,6 +379,7 @@ impl LogCopy<'_> {
         let cursor = archive_cursor(self.archive);
         let log = (self.name, &progress.log);
         let version = catalog.change_cursor(log, &cursor, progress.version, Some(position)).await?;
+
         let written = Written { version, has_later: progress.has_later };
         self.archiver.written.lock().insert(self.name.to_owned(), written);
         progress.version = Some(version);
@@ -376,7 +388,9 @@ impl LogCopy<'_> {
     }
 }
 
-/// Decides whether the cursor may pass positions that could not be read. `log` was read after the cursor.
+/// Decides whether the cursor may pass positions that could not be read. `log` was read after the cursor. `position` is
+/// the cursor's. `is_provisional` means that a recovery of the metastore may still replace the log's last segment, and
+/// find the records that seem lost.
 fn after_error(
     log: &LogMetadata,
     is_provisional: bool,

@@ -1,4 +1,6 @@
 //! Waits for the logs whose bookies do not respond, so that no pass waits for them.
+//!
+//! A *probe* is a background read of the record at which the copy of a log has stalled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -42,7 +44,10 @@ impl Probes {
         let position = probe.position;
         let Some(outcome) = probe.task.try_join_next() else { return Err(stalled(position)) };
         probes.remove(log.name());
+        // `start` takes the lock again.
         drop(probes);
+
+        // The task has no result if it was cancelled or has panicked.
         let outcome = outcome.unwrap_or(Err(Error::RuntimeEnded { begun: true }));
         if let Err(error) = outcome {
             self.start(log.clone(), position);
@@ -51,17 +56,18 @@ impl Probes {
         Ok(Probed::Succeeded)
     }
 
-    /// Waits for all reads, and returns their outcomes.
+    /// Removes all probes, waits for them, and returns each outcome with the name of its log.
     pub(super) async fn finish(&self) -> Vec<(String, Result<Probed, Error>)> {
-        let finish = async |(name, mut probe): (String, Probe)| {
+        let wait_for_probe = async |(name, mut probe): (String, Probe)| {
             let outcome = match probe.task.join_next().await {
                 Some(Ok(read)) => read.map(|()| Probed::Succeeded),
+                // The task was cancelled or has panicked.
                 Some(Err(_)) | None => Err(Error::RuntimeEnded { begun: true }),
             };
             (name, outcome)
         };
         let probes = mem::take(&mut *self.0.lock());
-        join_all(probes.into_iter().map(finish)).await
+        join_all(probes.into_iter().map(wait_for_probe)).await
     }
 
     pub(super) fn retain(&self, names: &BTreeSet<String>) {

@@ -36,6 +36,8 @@ impl Bucket for Directory {
                 folder.push(part);
                 create_folder(&folder)?;
             }
+
+            // Write a hidden file and rename it, so that no reader sees a part of the object.
             let partial = folder.join(format!(".{}.part", Uuid::new_v4()));
             let written =
                 write(&partial, &bytes).and_then(|()| fs::rename(&partial, root.join(path)));
@@ -44,6 +46,8 @@ impl Bucket for Directory {
                 let _ = fs::remove_file(&partial);
                 return Err(error);
             }
+
+            // The fsync of the folder makes the rename durable.
             File::open(folder)?.sync_all()
         })
         .await
@@ -78,6 +82,8 @@ impl Bucket for Directory {
                            its records up";
                 return Err(io::Error::new(ErrorKind::NotADirectory, why));
             }
+
+            // Both tests are false for a dangling link, so it counts as a file only in `logs/<name>`.
             let is_folder = |link: &Path| if is_name_folder { link.is_dir() } else { !link.is_file() };
             page(&path, &after, limit, is_folder)
         })
@@ -85,7 +91,8 @@ impl Bucket for Directory {
     }
 }
 
-/// Reads a whole directory, and keeps the first entries that follow a key. `is_folder` decides about symbolic links.
+/// Reads a whole directory, and returns the first `limit` entries whose keys follow `after`. A key is the entry's name,
+/// with a final `/` for a folder. `is_folder` decides about symbolic links. A missing directory is empty.
 fn page(
     folder: &Path,
     after: &str,
@@ -93,7 +100,7 @@ fn page(
     is_folder: impl Fn(&Path) -> bool,
 ) -> io::Result<Vec<Entry>> {
     // The heap keeps the `limit` lowest keys: `pop` removes the highest one.
-    let mut first = BinaryHeap::new();
+    let mut lowest_keys = BinaryHeap::new();
     for entry in unless_missing(fs::read_dir(folder))?.into_iter().flatten() {
         let entry = entry?;
         let name = entry.file_name();
@@ -107,10 +114,10 @@ fn page(
             key.push('/');
         }
         if key.as_str() > after {
-            first.push((key, name));
+            lowest_keys.push((key, name));
         }
-        if first.len() > limit {
-            first.pop();
+        if lowest_keys.len() > limit {
+            lowest_keys.pop();
         }
     }
 
@@ -122,11 +129,12 @@ fn page(
             Ok(Entry { name: key, bytes: Some(size) })
         }
     };
-    first.into_sorted_vec().into_iter().map(to_entry).collect()
+    lowest_keys.into_sorted_vec().into_iter().map(to_entry).collect()
 }
 
 impl Directory {
-    /// Runs a function on the root and on a path in it, in a thread that may block.
+    /// Runs a function on the root and on a path in it, in a thread that may block. An error that needs an admin, such
+    /// as a full disk, becomes `Refused`. Any other becomes `Unavailable`, which may be retried.
     async fn run<T: Send + 'static>(
         &self,
         path: &str,
@@ -134,8 +142,8 @@ impl Directory {
     ) -> Result<T, BucketError> {
         let root = self.0.clone();
         let path = PathBuf::from(path);
-        let done = spawn_blocking(move || work(&root, &path)).await;
-        done.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| {
+        let joined = spawn_blocking(move || work(&root, &path)).await;
+        joined.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| {
             match error.kind() {
                 ErrorKind::PermissionDenied
                 | ErrorKind::NotADirectory

@@ -63,20 +63,23 @@ struct Upload {
 
 impl Https {
     /// Trusts the CAs in a PEM file, or else the public ones.
-    pub(super) fn new(bundle: Option<&str>) -> Result<Self, Box<dyn std::error::Error>> {
+    pub(super) fn new(ca_file: Option<&str>) -> Result<Self, Box<dyn std::error::Error>> {
         let mut roots = RootCertStore::empty();
-        match bundle {
+        match ca_file {
             Some(file) => {
                 let pem = normalise_pem(file.as_ref(), &read_bytes(file.as_ref())?);
-                let found: Result<Vec<_>, _> =
+                let certificates: Result<Vec<_>, _> =
                     CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-                roots.add_parsable_certificates(found.map_err(|_| "the file is not valid PEM")?);
+                roots.add_parsable_certificates(
+                    certificates.map_err(|_| "the file is not valid PEM")?,
+                );
             }
             None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
         }
         if roots.is_empty() {
             return Err("the file has no certificate in PEM format (BEGIN CERTIFICATE)".into());
         }
+
         let config = ClientConfig::builder_with_provider(Arc::new(inkfast_wire::crypto_provider()));
         let config = config.with_safe_default_protocol_versions()?;
         Ok(Self(config.with_root_certificates(roots).with_no_client_auth()))
@@ -86,9 +89,11 @@ impl Https {
 impl HttpConnector for Https {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let mut tcp = TcpConnector::new();
+        // The TCP connector would otherwise refuse `https` URLs. The TLS connector checks the scheme instead.
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+
         let tls = HttpsConnectorBuilder::new().with_tls_config(self.0.clone());
         let tls = match options.get_config_value(&ClientConfigKey::AllowHttp).as_deref() {
             Some("true") => tls.https_or_http(),
@@ -107,47 +112,55 @@ impl HttpConnector for SharedClient {
 
 #[async_trait]
 impl HttpService for Service {
+    /// Sends a request, and receives the whole response. A status other than success is an error.
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (head, body) = request.into_parts();
-        let rest = body.collect().await?.to_bytes();
+        let request_body = body.collect().await?.to_bytes();
         let session_token = head.headers.get("x-amz-security-token").cloned();
         let query = head.uri.query().unwrap_or_default();
         let is_listing = query.contains("list-type=");
         let has_offset = query.contains("start-after=");
 
-        let extra_seconds = rest.len().min(BUFFERED_BYTES_MAX) / BUFFERED_RATE;
-        let limit = if is_listing { LISTING_TIMEOUT } else { STALL_TIMEOUT };
-        let limit = limit + Duration::from_secs(extra_seconds as u64);
+        // Socket buffers hide the progress of an upload, so allow extra time for them to drain.
+        let extra_seconds = request_body.len().min(BUFFERED_BYTES_MAX) / BUFFERED_RATE;
+        let stall_timeout = if is_listing { LISTING_TIMEOUT } else { STALL_TIMEOUT };
+        let stall_timeout = stall_timeout + Duration::from_secs(extra_seconds as u64);
+
+        // The upload updates `moved_at` whenever the connection takes a part of the body.
         let moved_at = Arc::new(Mutex::new(Instant::now()));
-        let upload = Upload { rest, moved_at: Arc::clone(&moved_at) };
+        let upload = Upload { rest: request_body, moved_at: Arc::clone(&moved_at) };
+        // The empty body is a placeholder, which `map` replaces.
         let request = HttpRequest::from_parts(head, Bytes::new().into()).map(|_| upload);
         let mut response = pin!(self.0.request(request));
         let (mut head, body) = loop {
-            let deadline = *moved_at.lock() + limit;
+            let deadline = *moved_at.lock() + stall_timeout;
             match timeout_at(deadline, &mut response).await {
                 Ok(response) => break response.map_err(failure)?.into_parts(),
                 // The upload has made progress meanwhile, which extends the deadline.
-                Err(_) if *moved_at.lock() + limit > deadline => {}
-                Err(_) => return Err(stalled(limit)),
+                Err(_) if *moved_at.lock() + stall_timeout > deadline => {}
+                Err(_) => return Err(stalled(stall_timeout)),
             }
         };
         let body = download(body).await?;
 
         // Check that a listing is one: `object_store` would parse any other XML or HTML page as an empty listing.
-        let has = |text: &str| body.windows(text.len()).any(|it| it == text.as_bytes());
-        let is_false_listing = is_listing && !has("<ListBucketResult");
+        let body_contains = |text: &str| body.windows(text.len()).any(|it| it == text.as_bytes());
+        let is_false_listing = is_listing && !body_contains("<ListBucketResult");
         if !head.status.is_success() || is_false_listing {
             let token = session_token.as_ref().and_then(|token| token.to_str().ok());
             return Err(failure(Rejection::new(head.status.as_u16(), &body, token)));
         }
+
         // Without a token, a listing can continue only after its last key, and only if the server supports that.
-        let has_token = has("<NextContinuationToken>") && !has("<NextContinuationToken></");
-        let has_last_key = has("<Contents>") || has("<CommonPrefixes>");
-        let ignores_offset = has_offset && !has("<StartAfter>");
-        let continues = has_token || (has_last_key && !ignores_offset);
-        if is_listing && has("<IsTruncated>true") && !continues {
+        let has_continuation_token =
+            body_contains("<NextContinuationToken>") && !body_contains("<NextContinuationToken></");
+        let has_last_key = body_contains("<Contents>") || body_contains("<CommonPrefixes>");
+        let ignores_offset = has_offset && !body_contains("<StartAfter>");
+        let can_continue = has_continuation_token || (has_last_key && !ignores_offset);
+        if is_listing && body_contains("<IsTruncated>true") && !can_continue {
             return Err(failure(Rejection::cut_short()));
         }
+
         // Set the length, because the header is missing if a proxy has sent the body in chunks.
         head.headers.insert("content-length", body.len().into());
         Ok(HttpResponse::from_parts(head, body.into()))
@@ -159,11 +172,12 @@ async fn download<B>(mut body: B) -> Result<Vec<u8>, HttpError>
 where
     B: Body<Data = Bytes, Error: std::error::Error + Send + Sync + 'static> + Unpin,
 {
-    let size = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    let mut bytes = Vec::with_capacity(size.min(OBJECT_BYTES_MAX));
+    let announced_bytes = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    let mut bytes = Vec::with_capacity(announced_bytes.min(OBJECT_BYTES_MAX));
     while bytes.len() <= OBJECT_BYTES_MAX {
         let received = timeout(STALL_TIMEOUT, body.frame()).await;
         let Some(frame) = received.map_err(|_| stalled(STALL_TIMEOUT))? else { break };
+        // A frame without data holds HTTP trailers, which are not needed.
         if let Ok(data) = frame.map_err(failure)?.into_data() {
             bytes.extend_from_slice(&data);
         }

@@ -31,7 +31,7 @@ impl Rejection {
     /// Extracts the code and the message from an XML response, and redacts the session token in them.
     pub(super) fn new(status: u16, body: &[u8], token: Option<&str>) -> Self {
         let body = String::from_utf8_lossy(body);
-        let element = |name: &str| {
+        let text_of_element = |name: &str| {
             let (_, rest) = body.split_once(&format!("<{name}>"))?;
             let (text, _) = rest.split_once(&format!("</{name}>"))?;
             let text = token.map_or_else(|| text.to_owned(), |token| text.replace(token, "..."));
@@ -43,8 +43,9 @@ impl Rejection {
                 .replace(char::is_control, " ");
             Some(text.chars().take(MESSAGE_CHARS_MAX).collect())
         };
-        let code = element("Code").unwrap_or_default();
-        let message = element("Message").unwrap_or_default();
+
+        let code = text_of_element("Code").unwrap_or_default();
+        let message = text_of_element("Message").unwrap_or_default();
         Self { status, code, message }
     }
 
@@ -64,8 +65,9 @@ impl Rejection {
         if self.is_temporary() {
             return BucketError::Busy(self.to_string());
         }
+
         let message = self.message.to_lowercase();
-        let says = |words: &[&str]| words.iter().any(|it| message.contains(it));
+        let mentions_any = |phrases: &[&str]| phrases.iter().any(|phrase| message.contains(phrase));
         let advice = match (self.status, self.code.as_str()) {
             // The response has no error code of S3.
             (200..=299 | 404, "") => {
@@ -81,25 +83,29 @@ impl Rejection {
             (_, "InvalidObjectState") => {
                 "the object is in a storage class that must be thawed first"
             }
-            (_, code) if code == "RequestTimeTooSkewed" || says(&["date is too old"]) => {
+            (_, code) if code == "RequestTimeTooSkewed" || mentions_any(&["date is too old"]) => {
                 "the clocks of this machine and the server differ: synchronize them"
             }
             (_, code)
                 if ["InvalidAccessKeyId", "SignatureDoesNotMatch"].contains(&code)
-                    || says(&["invalid signature", "no such key"]) =>
+                    || mentions_any(&["invalid signature", "no such key"]) =>
             {
                 "the credentials were rejected: check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
             }
-            (401 | 403, _) if message.is_empty() || says(&["access denied", "not allowed"]) => {
+            (401 | 403, _)
+                if message.is_empty() || mentions_any(&["access denied", "not allowed"]) =>
+            {
                 "the credentials were rejected: check their permissions for the bucket"
             }
             _ => "the server has refused the request",
         };
+
+        // A wrong region, bucket or credential fails every time. After `Rejected`, a program may still retry.
         let is_permanent = matches!(self.status, 301 | 401 | 403)
             || ["NoSuchBucket", "AuthorizationHeaderMalformed", "ExpiredToken", "InvalidToken"]
                 .contains(&self.code.as_str());
-        let kind = if is_permanent { BucketError::Refused } else { BucketError::Rejected };
-        kind(format!("{advice} ({self})"))
+        let to_error = if is_permanent { BucketError::Refused } else { BucketError::Rejected };
+        to_error(format!("{advice} ({self})"))
     }
 
     fn is_full(&self) -> bool {

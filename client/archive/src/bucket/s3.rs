@@ -45,12 +45,17 @@ impl S3 {
         prefix: &str,
         variables: &BTreeMap<String, String>,
     ) -> Result<Self, String> {
-        let get = |name: &str| variables.get(name).map(|it| it.trim()).filter(|it| !it.is_empty());
-        let is_on = |name| {
-            get(name).is_some_and(|it| matches!(it.to_lowercase().as_str(), "1" | "true" | "yes"))
+        // A blank variable counts as unset.
+        let variable = |name: &str| {
+            variables.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
         };
+        let is_on = |name| {
+            variable(name)
+                .is_some_and(|value| matches!(value.to_lowercase().as_str(), "1" | "true" | "yes"))
+        };
+
         let has_credentials =
-            CREDENTIALS.iter().any(|names| names.iter().all(|name| get(name).is_some()));
+            CREDENTIALS.iter().any(|names| names.iter().all(|name| variable(name).is_some()));
         if !has_credentials && !is_on(INSTANCE_VARIABLE) {
             return Err(format!(
                 "no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or {INSTANCE_VARIABLE}=1 to use \
@@ -64,7 +69,7 @@ impl S3 {
         let mut builder = AmazonS3Builder::new();
         let mut options = ClientOptions::new();
         for name in variables.keys().filter(|name| name.starts_with("AWS_")) {
-            if let (Ok(key), Some(value)) = (name.to_lowercase().parse(), get(name)) {
+            if let (Ok(key), Some(value)) = (name.to_lowercase().parse(), variable(name)) {
                 check_variable(name, value, allows_http)?;
                 match key {
                     AmazonS3ConfigKey::Client(key) => options = options.with_config(key, value),
@@ -73,7 +78,7 @@ impl S3 {
             }
         }
 
-        let bundle = get("AWS_CA_BUNDLE");
+        let bundle = variable("AWS_CA_BUNDLE");
         let https = Https::new(bundle)
             .map_err(|error| format!("AWS_CA_BUNDLE={}: {error}", bundle.unwrap_or_default()))?;
         let options = options.with_allow_http(allows_http);
@@ -83,6 +88,8 @@ impl S3 {
             .with_client_options(options.clone())
             .with_http_connector(https);
         let store = builder.clone().build().map_err(|error| error.to_string())?;
+
+        // Each upload builds a store of its own, to send its checksum. These stores share credentials and connections.
         let uploads = builder
             .with_credentials(store.credentials().clone())
             .with_http_connector(SharedClient(upload_client));
@@ -123,8 +130,8 @@ impl Bucket for S3 {
     async fn get(&self, path: &str, bytes_max: usize) -> Result<Option<Bytes>, BucketError> {
         match self.store.get(&self.path(path)?).await {
             Err(error) if rejection(&error).is_some_and(|it| it.code == "NoSuchKey") => Ok(None),
-            found => {
-                let mut bytes = found?.bytes().await?;
+            response => {
+                let mut bytes = response?.bytes().await?;
                 bytes.truncate(bytes_max);
                 Ok(Some(bytes))
             }
@@ -145,6 +152,7 @@ impl Bucket for S3 {
             max_keys: Some(limit.min(PAGE_MAX)),
             ..PaginatedListOptions::default()
         };
+        // A page may have no new entry, so one call can take several pages.
         let mut entries = Vec::new();
         let mut is_sorted = true;
         for _ in 0..PAGES_MAX {
@@ -165,6 +173,7 @@ impl Bucket for S3 {
                 // A server that ignores the offset repeats the earlier entries.
                 entries.extend(page.into_iter().filter(|entry| entry.key().as_str() > after));
             }
+
             // If the server does not sort, any later page may have the first entries.
             if page_token.is_none() || (is_sorted && !entries.is_empty()) {
                 entries.sort_by_cached_key(Entry::key);
@@ -197,12 +206,14 @@ fn check_variable(name: &str, value: &str, allows_http: bool) -> Result<(), Stri
     if name.ends_with("_REGION") {
         return check_label(name, value);
     }
+    // A path may contain any character.
     if name.ends_with("_FILE") {
         return Ok(());
     }
     if value.contains(|character: char| character.is_control() || !character.is_ascii()) {
         return Err(format!("{name} contains a line break, or a character outside ASCII"));
     }
+
     let is_url = name.contains("_ENDPOINT") || name.ends_with("_FULL_URI");
     if !is_url {
         return Ok(());
@@ -236,14 +247,17 @@ fn check_label(what: &str, text: &str) -> Result<(), String> {
 }
 
 impl From<object_store::Error> for BucketError {
+    /// Classifies an error by the server's response if it has one, and otherwise by its innermost cause.
     fn from(error: object_store::Error) -> Self {
-        let cause = causes(&error).last().map(ToString::to_string).unwrap_or_default();
+        let root_cause = causes(&error).last().map(ToString::to_string).unwrap_or_default();
         match (rejection(&error), &error) {
             (Some(rejection), _) => rejection.classify(),
             (None, object_store::Error::InvalidPath { .. }) => Self::Refused(format!(
-                "the bucket has a key that no archiver writes: {cause}; delete it"
+                "the bucket has a key that no archiver writes: {root_cause}; delete it"
             )),
-            (None, _) => Self::Unavailable(format!("{cause}; {}", connection_advice(&cause))),
+            (None, _) => {
+                Self::Unavailable(format!("{root_cause}; {}", connection_advice(&root_cause)))
+            }
         }
     }
 }
@@ -256,7 +270,7 @@ fn rejection(error: &object_store::Error) -> Option<&Rejection> {
     causes(error).find_map(|cause| cause.downcast_ref())
 }
 
-/// Returns what to do about an error without a response.
+/// Returns what to do about an error without a response. It looks for the names of `rustls` errors in the text.
 fn connection_advice(error: &str) -> &'static str {
     if error.contains("UnknownIssuer") {
         "set AWS_CA_BUNDLE to a PEM file with the CA of the server's certificate"

@@ -43,6 +43,9 @@ pub(crate) enum Ending {
 impl RestorePlan {
     /// Plans the restore of a log: from a position or the first one in its own folder, up to a position, the end or the
     /// first hole. The next writer avoids the positions of all logs of the lineage.
+    ///
+    /// If the archive has 0..10 and 15..20, a restore from 0 copies 0..10, and `hole_end` is 15. If a gap of the
+    /// original log separated the two ranges instead, it would copy both.
     pub fn new(
         lineage: &Lineage,
         log: &LogIdentity,
@@ -50,30 +53,31 @@ impl RestorePlan {
         (from, before): (Option<u64>, Option<u64>),
     ) -> Result<Self, Error> {
         let index = lineage.index(log, branch);
-        let all = index.positions();
+        let archived = index.positions();
         let first = from.unwrap_or_else(|| lineage.outline(log).index.positions().start);
-        let before = before.unwrap_or(all.end).min(all.end);
-        if before <= first || all.end > POSITION_MAX {
+        let before = before.unwrap_or(archived.end).min(archived.end);
+        if before <= first || archived.end > POSITION_MAX {
             return Err(Error::Invalid(format!(
                 "cannot restore these positions: the archive has log {} from position {} and before {}",
-                log.name, all.start, all.end
+                log.name, archived.start, archived.end
             )));
         }
 
         // The restore continues after each gap of the original log, and ends at the first hole.
         let mut ranges = Vec::new();
-        let mut next = first;
+        let mut range_start = first;
         let hole_end = loop {
-            let Plan { end, obstacle, .. } = index.plan(next..before);
-            ranges.push(next..end);
-            let has_records = next < end;
+            let Plan { end, obstacle, .. } = index.plan(range_start..before);
+            ranges.push(range_start..end);
+            let has_records = range_start < end;
             match obstacle {
+                // `Lost` stands for both gaps and holes. A restore that would begin in one fails below.
                 Some(Error::Lost { to, .. }) if has_records => {
                     let continues_after_gap = to < before && is_gap(&(end..to));
                     if !continues_after_gap {
                         break Some(to);
                     }
-                    next = to;
+                    range_start = to;
                 }
                 Some(error) => return Err(error),
                 None => break None,
@@ -97,15 +101,18 @@ impl RestorePlan {
             }
             _ => Origin { log: log.clone(), end: first, branch },
         };
+
         let mut plan = Self {
             index: lineage.index(log, branch),
             source: lineage.source(log, branch),
             origin,
+            // A plan always has a range, even if that is empty.
             ranges: Vec::from_iter(Some(first..first)),
             hole_end: None,
             used_end: first,
             ending: Ending::Gap,
         };
+        // The next writer must not reuse a position that any log of the lineage has archived.
         plan.avoid(lineage.used_end());
         plan
     }
@@ -175,6 +182,9 @@ impl RestorePlan {
     }
 
     /// Returns the position of the last segment of a log whose records end at a position.
+    ///
+    /// Suppose that `GAP` were 100, the records ended at 10, and the original log had used the positions up to 130.
+    /// With `Ending::Gap`, the empty last segment would be at 110, and the next writer would begin at 210.
     pub(crate) fn last_segment_at(&self, end: u64, ending: Ending) -> u64 {
         // The next writer skips one gap, but the original log may have had gaps too, and used positions beyond that. So
         // skip enough whole gaps that the writer starts at least half a gap after `used_end`, which leaves room for
@@ -183,6 +193,7 @@ impl RestorePlan {
         assert!(end + skipped + GAP > self.used_end, "the next writer would reuse a position");
         match ending {
             Ending::Gap => end + skipped,
+            // A sealed log has no next writer to leave the final gap.
             Ending::Seal { has_gap: true } => end + skipped + GAP,
             Ending::NoGap | Ending::Seal { has_gap: false } => end,
         }

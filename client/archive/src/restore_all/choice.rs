@@ -28,21 +28,23 @@ pub(super) struct Candidates<'a> {
 impl Candidates<'_> {
     /// Returns the newest log, or the one with an id. Returns `None` if that was deleted before the backup.
     pub(super) fn choose(&self, id: Option<&str>) -> Result<Option<LogIdentity>, Error> {
-        let saved = self.saved.as_ref().map(|(log, _)| log);
-        let all: BTreeSet<_> = self.archived.iter().chain(saved).cloned().collect();
-        let mut newest = match id {
-            Some(id) => Vec::from_iter(all.iter().filter(|log| has_id(log, id))),
-            None => self.lineage.newest(&all),
+        let log_in_backup = self.saved.as_ref().map(|(log, _)| log);
+        let candidates: BTreeSet<_> = self.archived.iter().chain(log_in_backup).cloned().collect();
+        let mut matching = match id {
+            Some(id) => Vec::from_iter(candidates.iter().filter(|log| has_id(log, id))),
+            None => self.lineage.newest(&candidates),
         };
         if id.is_none() {
             // Leave out the logs that were deleted before the backup. If none remains, take the backup's log, if any.
-            newest.retain(|log| Some(*log) == saved || !self.precedes_backup(log));
-            if newest.is_empty() {
-                return Ok(saved.cloned());
+            matching.retain(|log| Some(*log) == log_in_backup || !self.precedes_backup(log));
+            if matching.is_empty() {
+                return Ok(log_in_backup.cloned());
             }
         }
-        let [log] = newest[..] else {
-            let ids = Vec::from_iter(all.iter().map(folder_id));
+
+        // Unless exactly one log remains, the user has to choose.
+        let [log] = matching[..] else {
+            let ids = Vec::from_iter(candidates.iter().map(folder_id));
             return Err(Error::Invalid(format!(
                 "the backup may be of the wrong cluster, or several logs have had this name: repeat the command with \
                  the name and one of these as --id: {}",
@@ -85,7 +87,8 @@ impl Candidates<'_> {
         !descends_from_backups_cluster && is_time_known && time_ms < backup.time_ms
     }
 
-    /// Plans the restore of one of the logs. Returns the settings too, if the backup's apply to it.
+    /// Plans the restore of one of the logs. Returns the settings too, if the backup's apply to it. `before` is the
+    /// first position not to restore, and `branch` chooses among two histories.
     pub(super) fn plan(
         &self,
         log: &LogIdentity,
@@ -93,9 +96,11 @@ impl Candidates<'_> {
         branch: Option<Branch>,
     ) -> Result<(RestorePlan, Option<SavedLog>), Error> {
         let lineage = self.lineage;
+        // The settings come with `shared_end`, up to which this log and the backup's log have the same records.
         let settings = self.settings_of(log);
         let index = lineage.index(log, branch);
         let end = index.positions().end.min(before.unwrap_or(u64::MAX));
+
         // Begin where the backup or the folder begins, but after the last hole.
         let wanted_first = match settings {
             Some((saved, shared_end)) => saved.metadata.first().min(shared_end),
@@ -112,6 +117,7 @@ impl Candidates<'_> {
             None => RestorePlan::empty(lineage, log, branch, end),
         };
 
+        // The next writer must not reuse positions that the backup shows as written or consumed.
         if let Some((_, saved)) = self.saved {
             // If the saved log was itself restored, its next writer began after a gap. Avoid those positions too.
             let gap = if saved.metadata.restored.is_some() { GAP } else { 0 };
@@ -121,6 +127,7 @@ impl Candidates<'_> {
 
         let Some((saved, shared_end)) = settings else { return Ok((plan, None)) };
         let mut saved = saved.clone();
+        // Beyond `shared_end`, a consumer has read other records than this log has, so its cursor moves back.
         for position in saved.cursors.values_mut() {
             *position = shared_end.min(*position);
         }
