@@ -79,7 +79,7 @@ pub async fn confirmed_ends(
 }
 
 /// Probes the bookies, and asks them about the replicas that the metastore has no verdict on. `observe` sees every
-/// ledger.
+/// ledger. A verdict says whether the replica of a closed ledger is complete. The results are recorded in `bookies`.
 pub(crate) async fn run(
     client: &Client,
     bookies: &mut Bookies,
@@ -87,23 +87,27 @@ pub(crate) async fn run(
 ) -> Result<Findings, Error> {
     let connections = client.bookies().connections();
     join_all(bookies.iter_mut().map(|bookie| probe(connections, bookie))).await;
+
     let mut unverified = Vec::new();
-    let mut visit = |known: VersionedLedger| {
-        observe(&known.value);
+    let mut visit = |versioned: VersionedLedger| {
+        observe(&versioned.value);
         // All bookies of an open ledger are asked, because together they tell how far it has got.
-        let mut asked = known.value.bookies();
-        let is_closed = known.value.entry_count().is_some();
+        let mut to_ask = versioned.value.bookies();
+        let is_closed = versioned.value.entry_count().is_some();
         if is_closed {
-            asked.retain(|id| !bookies.get(*id).is_some_and(|it| it.has_verdict_on(&known)));
+            to_ask.retain(|id| {
+                !bookies.get(*id).is_some_and(|bookie| bookie.has_verdict_on(&versioned))
+            });
         }
-        if !asked.is_empty() {
-            unverified.push((known.value, asked));
+        if !to_ask.is_empty() {
+            unverified.push((versioned.value, to_ask));
         }
     };
     let undecodable = client.catalog().for_each_ledger(&mut visit).await?.undecodable;
 
-    let running = bookies.iter().filter(|bookie| !bookie.is_down()).map(|it| it.id).collect();
-    let replicas = unverified.iter().map(|(ledger, asked)| (ledger, asked.clone())).collect();
+    let running =
+        bookies.iter().filter(|bookie| !bookie.is_down()).map(|bookie| bookie.id).collect();
+    let replicas = unverified.iter().map(|(ledger, to_ask)| (ledger, to_ask.clone())).collect();
     let mut audit = Audit::run(connections, &running, replicas).await;
 
     let mut open_ends = BTreeMap::new();
@@ -111,14 +115,18 @@ pub(crate) async fn run(
         if metadata.entry_count().is_none() {
             open_ends.insert(metadata.ledger, end);
         }
+
+        // A replica that is still pending has not shown that it reaches the end, and one in limbo cannot.
         for bookie in pending.union(&in_limbo) {
             bookies.note_incomplete(*bookie, metadata);
         }
     }
+
     for bookie in bookies.iter_mut() {
         match audit.bookies.remove(&bookie.id) {
             Some(Response::Checked { is_refilling }) => bookie.is_refilling = is_refilling,
             Some(Response::Failed(refusal)) => bookie.unresponsive = Some(refusal),
+            // The bookie was not asked, because it is down.
             None => {}
         }
     }
@@ -130,6 +138,8 @@ pub(crate) async fn run(
 async fn probe(connections: &Connections, bookie: &mut Bookie) {
     let began = Instant::now();
     let mut backoff = RECHECK_BACKOFF;
+
+    // The registration does not change here, so the loop either never starts, or ends with a return.
     while let Some(registration) = bookie.registration() {
         match crate::probe::run(connections, bookie.id, registration).await {
             Ok(result) => {
@@ -149,7 +159,9 @@ async fn probe(connections: &Connections, bookie: &mut Bookie) {
 }
 
 impl<'a> Audit<'a> {
-    /// Sends a request to each of `bookies`, and checks the given replicas of ledgers on them.
+    /// Sends a request to each of `bookies`, and checks the given replicas of ledgers on them. Bookies that fail or lag
+    /// are asked again until the time limit. The replicas that are still `pending` in the result are not known to be
+    /// complete.
     async fn run(
         connections: &'a Connections,
         bookies: &BTreeSet<BookieId>,
@@ -158,6 +170,7 @@ impl<'a> Audit<'a> {
         let ledgers = replicas.into_iter().map(|(metadata, pending)| {
             let audited = AuditedLedger {
                 metadata,
+                // The end is unknown until `ask` has seen the first responses.
                 end: EntryId::MAX,
                 progress: BTreeMap::new(),
                 pending,
@@ -169,23 +182,27 @@ impl<'a> Audit<'a> {
 
         let began = Instant::now();
         let mut backoff = RECHECK_BACKOFF;
-        let mut asked = bookies.clone();
+        let mut to_ask = bookies.clone();
         loop {
-            audit.ask(&asked).await;
-            asked = bookies.intersection(&audit.unsettled()).copied().collect();
-            let patience = if audit.is_comparing() { COMPARISON_TIME_MAX } else { LAG_MAX };
-            if asked.is_empty() || began.elapsed() >= patience {
+            audit.ask(&to_ask).await;
+            to_ask = bookies.intersection(&audit.unsettled()).copied().collect();
+
+            // A bookie that is still comparing a large replica has found nothing missing, so it gets more time.
+            let time_limit = if audit.is_comparing() { COMPARISON_TIME_MAX } else { LAG_MAX };
+            if to_ask.is_empty() || began.elapsed() >= time_limit {
                 return audit;
             }
             backoff.wait().await;
         }
     }
 
-    /// Asks bookies for the progress of their pending replicas.
+    /// Asks bookies for the progress of their pending replicas. Then updates the end of each ledger, and which replicas
+    /// fall short of it.
     async fn ask(&mut self, bookies: &BTreeSet<BookieId>) {
         let responses = join_all(bookies.iter().map(|bookie| self.ask_bookie(*bookie))).await;
+
         // The ledgers on which some bookie reports for the first time.
-        let mut joined = BTreeSet::new();
+        let mut with_first_report = BTreeSet::new();
         for (bookie, (response, reports)) in bookies.iter().zip(responses) {
             for reported in reports {
                 let Some((ledger, progress)) = reported.parse() else { continue };
@@ -195,7 +212,7 @@ impl<'a> Audit<'a> {
                 }
                 let previous = audited.progress.insert(*bookie, progress);
                 if previous.is_none() {
-                    joined.insert(ledger);
+                    with_first_report.insert(ledger);
                 }
             }
             self.bookies.insert(*bookie, response);
@@ -205,8 +222,14 @@ impl<'a> Audit<'a> {
             // The writer keeps appending, and the audit must not chase its new entries, so a repeated response can only
             // lower the end. But a bookie's first response may raise it, with entries that no other bookie has
             // reported.
-            let newest = metadata.confirmed_end_max(progress);
-            *end = if joined.contains(&metadata.ledger) { newest } else { newest.min(*end) };
+            let reported_end = metadata.confirmed_end_max(progress);
+            *end = if with_first_report.contains(&metadata.ledger) {
+                reported_end
+            } else {
+                reported_end.min(*end)
+            };
+
+            // A replica that had reached the old end becomes pending again if the end has risen beyond it.
             pending.extend(progress.keys());
             pending.retain(|bookie| {
                 progress.get(bookie).is_none_or(|replica| replica.complete_below < *end)
@@ -219,19 +242,23 @@ impl<'a> Audit<'a> {
     async fn ask_bookie(&self, bookie: BookieId) -> (Response, Vec<ReplicaProgress>) {
         let pending = self.ledgers.values().filter(|audited| audited.pending.contains(&bookie));
         let replicas: Vec<_> = pending
-            .map(|it| ReplicaSpans::new(&it.metadata.replica(bookie), it.metadata.writer))
+            .map(|audited| {
+                ReplicaSpans::new(&audited.metadata.replica(bookie), audited.metadata.writer)
+            })
             .collect();
         let mut replicas = replicas.into_iter().peekable();
+
         let mut progress = Vec::new();
         loop {
             let mut request = CheckReplicas::default();
-            let mut spans = 0;
-            while spans < REQUEST_SPANS_MAX
+            let mut span_count = 0;
+            while span_count < REQUEST_SPANS_MAX
                 && let Some(replica) = replicas.next()
             {
-                spans += replica.spans.len();
+                span_count += replica.spans.len();
                 request.replicas.push(replica);
             }
+
             let request = Frame::message(kind::CHECK_REPLICAS, &request);
             match self.connections.call(bookie, request, kind::REPLICAS_PROGRESS).await {
                 Ok(ReplicasProgress { replicas: reported, is_refilling }) => {

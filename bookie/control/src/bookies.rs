@@ -73,11 +73,13 @@ impl Bookies {
 
     /// Notes that a bookie has not shown that its replica of a ledger is complete.
     pub(crate) fn note_incomplete(&mut self, id: BookieId, ledger: &LedgerMetadata) {
-        let unknown = || Bookie::new(id, RosterEntry::default(), BTreeMap::new());
-        let bookie = self.all.entry(id).or_insert_with(unknown);
+        // The ledger may name a bookie that the roster lacked when we read it. Such a bookie counts as down.
+        let unlisted_bookie = || Bookie::new(id, RosterEntry::default(), BTreeMap::new());
+        let bookie = self.all.entry(id).or_insert_with(unlisted_bookie);
         if let Err(index) = bookie.ledgers.binary_search(&ledger.ledger) {
             bookie.ledgers.insert(index, ledger.ledger);
         }
+
         // All replicas of a bookie that is down count as unavailable anyway.
         if !bookie.is_down() {
             let missing = MissingEntries { bytes_max: replica_bytes(ledger, id) };
@@ -109,6 +111,9 @@ impl Bookies {
     pub fn roster(&self) -> Roster {
         let corrected = |bookie: &Bookie| {
             let mut entry = RosterEntry { is_running: !bookie.is_down(), ..bookie.entry.clone() };
+
+            // A bookie whose only fault is corrupt entries still accepts writes. For the others, the first fault, if
+            // any, becomes the reason for being read-only.
             if entry.registration.read_only.is_none() && !bookie.is_only_corrupt {
                 entry.registration.read_only = bookie.faults.first().cloned();
             }
@@ -151,6 +156,7 @@ impl Bookies {
 }
 
 impl Bookie {
+    /// Creates a bookie from what the metastore knows. The fields for its responses stay empty until it is asked.
     pub(crate) fn new(
         id: BookieId,
         entry: RosterEntry,
@@ -160,7 +166,10 @@ impl Bookie {
             id,
             entry,
             ledgers: records.keys().copied().collect(),
-            incomplete: records.iter().filter_map(|(id, it)| Some((*id, it.missing?))).collect(),
+            incomplete: records
+                .iter()
+                .filter_map(|(ledger, record)| Some((*ledger, record.missing?)))
+                .collect(),
             unresponsive: None,
             faults: Vec::new(),
             is_only_corrupt: false,

@@ -31,8 +31,11 @@ pub(crate) fn readings(
 ) -> BTreeMap<BookieId, ClockReading> {
     let reading = |(bookie, entry): (&BookieId, &RosterEntry)| {
         let host = entry.registration.addresses.first().and_then(|address| host_of(address));
+
+        // A bookie without an address counts as a host of its own.
         let host = host.map_or_else(|| bookie.to_string(), str::to_owned);
-        (*bookie, ClockReading { host, time_ms: loads.get(bookie).and_then(|load| load.time_ms) })
+        let time_ms = loads.get(bookie).and_then(|load| load.time_ms);
+        (*bookie, ClockReading { host, time_ms })
     };
     roster.bookies.iter().map(reading).collect()
 }

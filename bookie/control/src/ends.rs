@@ -65,17 +65,25 @@ impl OpenLedger {
 
     /// Merges what the bookies have reported about this ledger. Returns none unless one has reported a length.
     fn end(&self, responses: &Responses) -> Option<End> {
-        let of_place =
+        let end_at_place =
             |place: usize| responses.get(&(self.id.get(), self.fragment.ensemble[place]));
-        let responded = places(&self.fragment, |it| responses.contains_key(&(self.id.get(), it)));
-        let ends = || responded.iter().filter_map(of_place);
+        let responded =
+            places(&self.fragment, |bookie| responses.contains_key(&(self.id.get(), bookie)));
+        let ends = || responded.iter().filter_map(end_at_place);
+
         // The size is that of the longest replica whose length is known.
         let (entries, bytes) = ends().filter_map(|end| Some((end.stored, end.length?))).max()?;
+
+        // A bookie may know of confirmed entries beyond that replica, but the size does not include them.
         let confirmed = ends().map(|end| end.confirmed.min(entries)).max()?;
 
         let is_all_confirmed = confirmed == entries;
+
+        // Entries before the last fragment exist even if none of its bookies has them.
         let reaches_fragment = entries >= self.fragment.first.get();
         let is_highest = ends().all(|end| end.stored <= entries && end.confirmed <= entries);
+
+        // If every ack quorum includes a bookie that has responded, no confirmed entry can be hidden.
         let covers_ack_quorums = self.rule.replication.is_fenced_by(responded);
         let is_exact = is_all_confirmed && reaches_fragment && is_highest && covers_ack_quorums;
         Some(End { size: Size { entries, bytes, confirmed }, is_exact })
@@ -93,23 +101,28 @@ impl<'a> EndQuery<'a> {
         // The first round asks as few bookies of each ledger as possible. The second round asks the rest, but only for
         // ledgers whose size is not yet exact.
         for is_first_round in [true, false] {
-            let mut asked = BTreeMap::<_, Vec<_>>::new();
+            let mut ledgers_by_bookie = BTreeMap::<_, Vec<_>>::new();
             for ledger in ledgers {
                 if ledger.end(&responses).is_some_and(|end| end.is_exact) {
                     continue;
                 }
-                let (first, others) =
-                    ledger.fragment.ensemble.split_at(fewest_places(ledger.rule.replication));
-                let bookies = if is_first_round { first } else { others };
+                let first_count = fewest_places(ledger.rule.replication);
+                let (first_bookies, other_bookies) = ledger.fragment.ensemble.split_at(first_count);
+                let bookies = if is_first_round { first_bookies } else { other_bookies };
                 for bookie in bookies {
-                    asked.entry(*bookie).or_default().push(ledger);
+                    ledgers_by_bookie.entry(*bookie).or_default().push(ledger);
                 }
             }
-            let asking: Vec<_> = asked.iter().map(|(bookie, ids)| self.ask(*bookie, ids)).collect();
-            for (bookie, ends) in asked.keys().zip(join_all(asking).await) {
+
+            let asking: Vec<_> = ledgers_by_bookie
+                .iter()
+                .map(|(bookie, of_bookie)| self.ask(*bookie, of_bookie))
+                .collect();
+            for (bookie, ends) in ledgers_by_bookie.keys().zip(join_all(asking).await) {
                 responses.extend(ends.into_iter().map(|end| ((end.ledger, *bookie), end)));
             }
         }
+
         ledgers.iter().filter_map(|ledger| Some((ledger.id, ledger.end(&responses)?))).collect()
     }
 
@@ -121,12 +134,17 @@ impl<'a> EndQuery<'a> {
             if self.skipped.lock().contains(&bookie) {
                 break;
             }
-            let (ids, creations) =
-                batch.iter().map(|it| (it.id.get(), it.writer.0.as_bytes().to_vec())).unzip();
+
+            // A creation is the id of a ledger's writer. It tells the ledger from another one with the same id.
+            let (ids, creations) = batch
+                .iter()
+                .map(|ledger| (ledger.id.get(), ledger.writer.0.as_bytes().to_vec()))
+                .unzip();
             let request = Frame::message(kind::GET_ENDS, &GetEnds { ledgers: ids, creations });
             match connections.call::<Ends>(bookie, request, kind::ENDS).await {
-                Ok(found) => ends.extend(found.ends),
+                Ok(response) => ends.extend(response.ends),
                 Err(_) => {
+                    // Other bookies may report these ledgers, so we only avoid waiting for this one again.
                     self.skipped.lock().insert(bookie);
                 }
             }

@@ -84,12 +84,13 @@ impl Failover {
             return Some(Obstacle::Full);
         }
 
+        // Whether a new ensemble exists depends only on the rule, so the result is cached for other logs.
         let ensemble_obstacle = self.ensembles.entry(rule).or_insert_with(|| {
             // This is the function that a writer chooses its bookies with.
             match placement::first_ensemble(&self.candidates, &self.roster, rule) {
                 Ok(_) => None,
                 Err(inkfast::Error::NotEnoughBookies(why)) => Some(Obstacle::Ensemble(why.into())),
-                Err(other) => Some(Obstacle::Ensemble(other.to_string().into())),
+                Err(error) => Some(Obstacle::Ensemble(error.to_string().into())),
             }
         });
         if let Some(obstacle) = ensemble_obstacle {
@@ -114,21 +115,28 @@ impl Failover {
             && self.has_ack_quorum(open, running, Purpose::Repair)
     }
 
-    /// Returns whether every write set has an ack quorum among the `kept` places and the spare bookies.
+    /// Returns whether every write set has an ack quorum among the `kept` places and the spare bookies. The bookies at
+    /// the other places are replaced as far as possible. `purpose` says whether a writer or a repair chooses the
+    /// replacements.
     fn has_ack_quorum(&self, open: &OpenLedger, kept: Places, purpose: Purpose) -> bool {
         let replication = open.rule.replication;
         if replication.is_writable_on(kept) {
             return true;
         }
+
         let ensemble = &open.fragment.ensemble;
         let mut spares = self.candidates.clone();
         spares.retain(|spare| !ensemble.contains(&spare.bookie));
-        let site = |id: &BookieId| Some(Site::of(&self.roster.bookies.get(id)?.registration));
-        let sites: Vec<_> = ensemble.iter().map(site).collect();
+
+        let site_of = |id: &BookieId| Some(Site::of(&self.roster.bookies.get(id)?.registration));
+        let sites: Vec<_> = ensemble.iter().map(site_of).collect();
         let vacant = (0..ensemble.len()).filter(|place| !kept.contains(*place)).collect();
         let vacancies = Vacancies { ensemble, sites: &sites, places: vacant };
-        let filled = placement::replacements(&spares, open.rule, &vacancies, purpose);
-        replication.is_writable_on(kept.iter().chain(filled.into_keys()).collect())
+        let replacements_by_place =
+            placement::replacements(&spares, open.rule, &vacancies, purpose);
+
+        let usable_places = kept.iter().chain(replacements_by_place.into_keys()).collect();
+        replication.is_writable_on(usable_places)
     }
 
     fn places(&self, open: &OpenLedger, is_included: fn(&RosterEntry) -> bool) -> Places {

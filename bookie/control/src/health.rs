@@ -145,17 +145,19 @@ impl Health {
         let (mut bookies, mut logs) = try_join(Bookies::read(catalog), Logs::read(catalog)).await?;
         let roster = bookies.roster();
 
+        // The audit scans all ledgers once. The other checks, and the caller's `observe`, share that scan.
         let mut misplaced = misplaced::Search::new(Topology::expected(&roster));
-        let candidates = losses::candidates(&bookies);
-        let mut suspects = Vec::new();
+        let loss_candidates = losses::candidates(&bookies);
+        let mut possibly_lost = Vec::new();
         let mut observe_all = |ledger: &LedgerMetadata| {
-            if candidates.contains(&ledger.ledger) {
-                suspects.push(ledger.clone());
+            if loss_candidates.contains(&ledger.ledger) {
+                possibly_lost.push(ledger.clone());
             }
             misplaced.observe(ledger);
             logs.observe(ledger);
             observe(ledger);
         };
+
         let (members, audited, loads, mut why_unregistered) = tokio::join!(
             Members::read(store),
             audit::run(client, &mut bookies, &mut observe_all),
@@ -172,12 +174,14 @@ impl Health {
         let (causes, blocked_logs) = causes::find(&members, &bookies, &logs, unix_time_ms());
         let mut findings = Vec::from_iter(recovery::of_missing(&missing_since_restore));
         findings.extend(causes);
-        let losses = losses::find(&suspects, &bookies);
+
+        let losses = losses::find(&possibly_lost, &bookies);
         findings.extend(losses::findings(&losses, &logs));
         findings.extend(of_incomplete(catalog, &bookies, &losses).await);
         findings.extend(misplaced.findings());
         findings.extend(warnings::of_logs(&logs));
         findings.extend(warnings::of_restores(&logs, &open_ends));
+
         let archived_logs = logs.archived(&open_ends);
         let archive_lag = ArchiveLag::read(client, &logs, &archived_logs).await;
         findings.extend(archive_lag.iter().filter_map(ArchiveLag::warning));
@@ -189,8 +193,10 @@ impl Health {
         // We read the history last, because a probe makes a bookie report a rollback to the metastore.
         let history = catalog.history().await?;
         if let Some(rollback) = recovery::of_rollback(&history) {
+            // The other findings rest on outdated metadata, so their advice could be wrong.
             findings = vec![rollback];
         }
+
         let rebalances = catalog.rebalances().await?;
         findings.sort_by_key(|finding| finding.severity);
         let health = Self {
@@ -223,27 +229,33 @@ async fn ask_unregistered(client: &Client, roster: &Roster) -> BTreeMap<BookieId
     join_all(absent.map(ask)).await.into_iter().flatten().collect()
 }
 
-/// Describes the ledgers that running bookies are missing entries of, and names the first ones with their logs.
+/// Describes the ledgers that running bookies are missing entries of, and names the first ones with their logs. Returns
+/// `None` if there are none.
 async fn of_incomplete(catalog: &Catalog, bookies: &Bookies, losses: &Losses) -> Option<Finding> {
     let mut incomplete = bookies.incomplete(|bookie| !bookie.is_down());
+
+    // The ledgers without any complete replica have findings of their own.
     incomplete.retain(|ledger, _| !losses.contains_key(ledger));
-    let mut ledgers = Sample::default();
+
+    let mut sample = Sample::default();
     let mut has_open = false;
     for ledger in incomplete.keys() {
         let mut metadata = None;
         // We read only the ledgers that the message names. We scan for each, because a direct read needs a grant.
-        if ledgers.count < NAMED_MAX
-            && let Ok(mut found) = catalog.ledgers_between(*ledger, *ledger).await
+        // After an error, the message names the ledger without its log.
+        if sample.count < NAMED_MAX
+            && let Ok(mut scanned) = catalog.ledgers_between(*ledger, *ledger).await
         {
-            metadata = found.remove(ledger);
+            metadata = scanned.remove(ledger);
         }
-        has_open |= metadata.as_ref().is_some_and(|it| it.entry_count().is_none());
-        ledgers.add_ledger(*ledger, metadata.and_then(|it| it.log).as_deref());
+        has_open |= metadata.as_ref().is_some_and(|metadata| metadata.entry_count().is_none());
+        sample.add_ledger(*ledger, metadata.and_then(|metadata| metadata.log).as_deref());
     }
+
     let mut text = format!(
         "bookies are missing entries of {}{}: wait until they have caught up, and do not stop any \
          other bookie meanwhile",
-        ledgers.describe("ledger")?,
+        sample.describe("ledger")?,
         up_to(incomplete.values().sum()),
     );
     if has_open {
@@ -252,5 +264,5 @@ async fn of_incomplete(catalog: &Catalog, bookies: &Bookies, losses: &Losses) ->
              if it has none (with --accept-loss if several disks were lost at once)",
         );
     }
-    Some(Finding::unhealthy(text).about(&ledgers))
+    Some(Finding::unhealthy(text).about(&sample))
 }

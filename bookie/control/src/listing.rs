@@ -29,6 +29,7 @@ pub async fn scan_logs(
     let catalog = client.catalog();
     let permissions = Permissions::read(client).await?;
     let may_read = |name: &String| permissions.may_read(&Subject::Log(name.clone()));
+
     let announcements =
         if with_announcements { catalog.scan_announcements() } else { stream::empty().boxed() };
     let (logs, announcements, with_policy, all_ledgers) = try_join4(
@@ -40,6 +41,7 @@ pub async fn scan_logs(
     .await?;
 
     let has_policy = |name: &String, log: &LogMetadata| {
+        // The first test only saves the copy of the name.
         !with_policy.is_empty() && with_policy.contains(&(name.clone(), log.id))
     };
     let info_of = |name: &String, log: Option<&LogMetadata>| {
@@ -47,6 +49,7 @@ pub async fn scan_logs(
         if !may_read(name) || has_policy(name, log) {
             return None;
         }
+
         let ledgers = segments(log, &all_ledgers)?;
         let last_ledger = ledgers.last().copied().flatten()?;
         let end = log.last().first + last_ledger.count;
@@ -60,33 +63,44 @@ pub async fn scan_logs(
     Ok(summaries)
 }
 
-/// Summarizes the ledgers of logs while they are scanned.
+/// Summarizes the ledgers of logs while they are scanned. Omits the ledgers of logs that the client may not read, and
+/// open ledgers whose exact size is not known.
 async fn summarize(
     client: &Client,
     may_read: &impl Fn(&String) -> bool,
 ) -> Result<Summaries, CatalogError> {
-    let query = &EndQuery::new(client, BTreeSet::new());
+    let skipped_bookies = BTreeSet::new();
+    let query = &EndQuery::new(client, skipped_bookies);
     let summarize_page = |(mut page, _): (Vec<VersionedLedger>, _)| async move {
-        page.retain(|known| known.value.log.as_ref().is_some_and(may_read));
-        let open: Vec<_> = page.iter().filter_map(|known| OpenLedger::of(&known.value)).collect();
+        page.retain(|versioned| versioned.value.log.as_ref().is_some_and(may_read));
+        let open: Vec<_> =
+            page.iter().filter_map(|versioned| OpenLedger::of(&versioned.value)).collect();
         let ends = query.ends(&open).await;
+
         let summary = |VersionedLedger { value: ledger, .. }: &VersionedLedger| {
-            let exact = ends.get(&ledger.ledger).filter(|end| end.is_exact);
-            let size = exact.map(|end| (end.size.entries, end.size.bytes));
-            Some((ledger.ledger, LedgerSummary::new(ledger, size)?))
+            let exact_end = ends.get(&ledger.ledger).filter(|end| end.is_exact);
+            let open_size = exact_end.map(|end| (end.size.entries, end.size.bytes));
+            Some((ledger.ledger, LedgerSummary::new(ledger, open_size)?))
         };
         Ok(page.iter().filter_map(summary).collect::<Summaries>())
     };
+
     let pages = client.catalog().scan_ledgers().map_ok(summarize_page);
     pages.try_buffered(PAGES_MAX).try_concat().await
 }
 
-/// Returns the ledger of each segment, unless one is unknown, or the log was rolled or sealed between the scans.
-fn segments<'a>(log: &LogMetadata, all: &'a Summaries) -> Option<Vec<Option<&'a LedgerSummary>>> {
+/// Returns the ledger of each segment, unless one is unknown, or the log was rolled or sealed between the scans. Every
+/// element is `Some`: the options exist only because `LogInfo::new` takes them.
+fn segments<'a>(
+    log: &LogMetadata,
+    summaries: &'a Summaries,
+) -> Option<Vec<Option<&'a LedgerSummary>>> {
     let mut ledgers = Vec::new();
     for segment in &log.segments {
-        let index = all.binary_search_by_key(&segment.ledger, |(id, _)| *id).ok()?;
-        let (_, ledger) = &all[index];
+        let index = summaries.binary_search_by_key(&segment.ledger, |(id, _)| *id).ok()?;
+        let (_, ledger) = &summaries[index];
+
+        // Logs and ledgers are scanned separately. If any other segment is open, its summary is outdated.
         let may_be_open = !log.sealed && segment.ledger == log.last().ledger;
         if !ledger.is_closed() && !may_be_open {
             return None;

@@ -65,25 +65,27 @@ impl ArchivedLog {
 }
 
 impl Logs {
-    /// Scans the logs, their options and their cursors. Afterwards, [`observe`](Self::observe) must see all ledgers in the order of
-    /// their ids.
+    /// Scans the logs, their options and their cursors. Afterwards, [`observe`](Self::observe) must see all ledgers in
+    /// the order of their ids.
     pub(crate) async fn read(catalog: &Catalog) -> Result<Self, Error> {
         let logs = catalog.scan_logs().try_collect::<Vec<_>>();
         let options = catalog.scan_options().try_collect::<HashMap<LedgerId, StoredOptions>>();
         let (logs, options, mut all_cursors) =
             try_join3(logs, options, catalog.all_cursors()).await?;
-        let mut all = Self::default();
+
+        let mut live_logs = Self::default();
         for (name, log) in logs {
             let Some(log) = log else { continue };
-            let own_options = options.get(&log.id).filter(|it| it.log == name);
-            let stored = own_options.and_then(Rule::of_stored);
+            let log_options = options.get(&log.id).filter(|it| it.log == name);
+            let stored_rule = log_options.and_then(Rule::of_stored);
             let cursors = all_cursors.remove(&log.id).unwrap_or_default();
-            all.insert(name, log, stored, cursors);
+            live_logs.insert(name, log, stored_rule, cursors);
         }
-        Ok(all)
+        Ok(live_logs)
     }
 
-    /// Adds a log, with the rule of its stored options and its cursors.
+    /// Adds a log, with the rule of its stored options and its cursors. What depends on its ledgers stays `None` until
+    /// `observe` sees them.
     pub(crate) fn insert(
         &mut self,
         name: String,
@@ -100,14 +102,20 @@ impl Logs {
     /// Records what a scanned ledger says about its log. The ledger may be a segment that began after the log was read.
     pub(crate) fn observe(&mut self, ledger: &LedgerMetadata) {
         let Some(log) = ledger.log.as_ref().and_then(|name| self.0.get_mut(name)) else { return };
+
+        // An open ledger has no entry count, and is noted with 0.
         if let Ok(index) =
             log.metadata.segments.binary_search_by_key(&ledger.ledger, |it| it.ledger)
         {
             log.counts[index] = Some(ledger.entry_count().unwrap_or(0));
         }
+
+        // Ledgers arrive in the order of their ids, so the newest one decides what a takeover needs.
         if ledger.ledger >= log.metadata.last().ledger {
             log.last = Some(Rule::of(ledger));
             log.open = OpenLedger::of(ledger);
+
+            // Positions are computed from the log as we read it, so a newer segment must not set the count.
             if ledger.ledger == log.metadata.last().ledger {
                 log.last_count = ledger.entry_count();
             }
@@ -126,6 +134,8 @@ impl Logs {
         if ledger.entry_count().is_none() || group == ledger.placement().group {
             return None;
         }
+
+        // A ledger's placement is stored in its custom metadata.
         let custom = Placement { group, ..ledger.placement() }.added_to(ledger.custom.clone());
         let regrouped = LedgerMetadata { custom, ..ledger.clone() };
         if topology.can_follow(&regrouped) { Some(regrouped) } else { None }
@@ -169,11 +179,15 @@ impl Logs {
     pub(crate) fn archived(&self, open_ends: &BTreeMap<LedgerId, EntryId>) -> Vec<ArchivedLog> {
         let archived = |(name, log): (&String, &LiveLog)| {
             let archived_before = self.archived_before(name)?;
-            let count = log.last_segment_count(open_ends);
-            let positions = count.and_then(|count| self.positions(name, count));
-            let lag =
-                positions.as_ref().map(|it| it.end.saturating_sub(archived_before.max(it.first)));
-            let unarchived_records = positions.map(|it| it.records_from(archived_before));
+            let last_count = log.last_segment_count(open_ends);
+            let positions = last_count.and_then(|last_count| self.positions(name, last_count));
+
+            // If the log was trimmed beyond the cursor, the lag counts from the first position that is left.
+            let lag = positions.as_ref().map(|positions| {
+                positions.end.saturating_sub(archived_before.max(positions.first))
+            });
+            let unarchived_records =
+                positions.map(|positions| positions.records_from(archived_before));
             Some(ArchivedLog { log: name.clone(), archived_before, lag, unarchived_records })
         };
         self.0.iter().filter_map(archived).collect()
@@ -186,7 +200,9 @@ impl Logs {
     ) -> impl Iterator<Item = (&'a str, Restoring, u64)> {
         self.0.iter().filter_map(|(name, log)| {
             let state = log.metadata.restoring?;
-            let end = log.metadata.last().first + log.last_segment_count(open_ends).unwrap_or(0);
+            // A last segment of unknown size counts as empty.
+            let last_count = log.last_segment_count(open_ends).unwrap_or(0);
+            let end = log.metadata.last().first + last_count;
             Some((name.as_str(), state, log.metadata.copied(end)))
         })
     }

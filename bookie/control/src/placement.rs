@@ -57,21 +57,26 @@ pub(crate) struct Due {
 pub async fn run(planner: Planner, bookie: BookieId) {
     let mut corrections = Corrections { planner, bookie, rolls: BTreeMap::new() };
     let mut sites = Vec::new();
-    let mut next_at = Instant::now();
+    let mut next_scan_at = Instant::now();
     loop {
         sleep(INTERVAL).await;
+
+        // If the roster cannot be read, the next iteration tries again.
         let Ok(roster) = corrections.planner.roster.current().await else { continue };
         let topology = Topology::running(&roster);
-        let before = std::mem::replace(&mut sites, topology.useful_sites());
-        let has_new_site = sites.iter().any(|site| !before.contains(site));
-        let is_scan_due = || !sites.is_empty() && Instant::now() >= next_at;
+
+        // A site is a rack and a group. It is useful if replicas could move there from another site, so without one a
+        // scan could correct nothing.
+        let previous_sites = std::mem::replace(&mut sites, topology.useful_sites());
+        let has_new_site = sites.iter().any(|site| !previous_sites.contains(site));
+        let is_scan_due = || !sites.is_empty() && Instant::now() >= next_scan_at;
         if has_new_site || is_scan_due() {
             let running = roster.select(|entry| entry.is_running).collect();
             let delay = corrections.round(&topology, &running).await.unwrap_or_else(|error| {
                 tracing::debug!(%error, "cannot determine the misplaced ledgers, retrying");
                 SCAN_INTERVAL_MIN
             });
-            next_at = Instant::now() + delay;
+            next_scan_at = Instant::now() + delay;
         }
     }
 }
@@ -86,11 +91,16 @@ impl Due {
     ) {
         self.ledger_count = self.ledger_count.saturating_add(1);
         let Some(misplacement) = topology.misplacement(ledger) else { return };
-        let can_move = ledger.fixed_fragments().any(|(it, _)| topology.can_improve(ledger, it));
+
+        // A fragment is fixed once it cannot grow any more.
+        let can_move =
+            ledger.fixed_fragments().any(|(fragment, _)| topology.can_improve(ledger, fragment));
         if can_move && is_own(ledger.ledger) {
             self.moves.push(ledger.ledger);
         }
+
         // The fragment that is being written cannot move, so its log should roll, if a new segment is possible.
+        // The owner of a log follows from its name, so that it stays the same after a roll.
         if let Some(log) = &ledger.log
             && ledger.entry_count().is_none()
             && topology.can_improve(ledger, ledger.last_fragment())
@@ -112,12 +122,15 @@ impl Corrections {
     ) -> Result<Duration, Error> {
         let mut due = Due::default();
         let is_own = |ledger| owner(ledger, running) == Some(self.bookie);
-        let mut observe = |known: VersionedLedger| due.observe(topology, &known.value, is_own);
+        let mut observe =
+            |versioned: VersionedLedger| due.observe(topology, &versioned.value, is_own);
         self.planner.client.catalog().for_each_ledger(&mut observe).await?;
         let Due { ledger_count, moves, rolls } = due;
         let rolled = self.roll_all(rolls).await;
 
         let targets = &self.planner.targets().await?;
+
+        // Each future below gets a copy of this shared reference.
         let this = &*self;
         let planning = stream::iter(moves).map(|ledger| async move {
             this.plan(targets, ledger).await.inspect_err(
@@ -125,16 +138,20 @@ impl Corrections {
             )
         });
         let outcomes: Vec<_> = planning.buffer_unordered(LEDGERS_MAX).collect().await;
-        let planned = outcomes.iter().filter(|it| matches!(it, Ok(true))).count();
+        let planned = outcomes.iter().filter(|outcome| matches!(outcome, Ok(true))).count();
         if planned + rolled > 0 {
             tracing::info!(planned, rolled, "correcting the placement of ledgers");
         }
+
         // The segments that have just ended can move now, so we scan again at once.
         if rolled > 0 {
             return Ok(Duration::ZERO);
         }
-        let scans = ledger_count.saturating_mul(u32::try_from(running.len()).unwrap_or(u32::MAX));
-        Ok(SCAN_INTERVAL_MIN.max(SCAN_INTERVAL_PER_LEDGER * scans))
+
+        // Every running bookie scans all ledgers, so the interval grows with both, to bound the metastore's load.
+        let ledger_reads =
+            ledger_count.saturating_mul(u32::try_from(running.len()).unwrap_or(u32::MAX));
+        Ok(SCAN_INTERVAL_MIN.max(SCAN_INTERVAL_PER_LEDGER * ledger_reads))
     }
 
     /// Writes the intent of a ledger, unless it has one. Returns whether it has written one.
@@ -143,41 +160,50 @@ impl Corrections {
         if self.planner.intents.borrow().all.contains_key(&ledger) {
             return Ok(false);
         }
-        let Some(known) = catalog.existing_ledger(ledger).await? else { return Ok(false) };
-        let intent = Intent { moves: plans::improve(targets, &known.value), ..Intent::default() };
-        let mut possible = intent.clone();
-        possible.prune(&known.value);
+
+        let Some(versioned) = catalog.existing_ledger(ledger).await? else { return Ok(false) };
+        let intent =
+            Intent { moves: plans::improve(targets, &versioned.value), ..Intent::default() };
+
+        let mut pruned_intent = intent.clone();
+        pruned_intent.prune(&versioned.value);
         // We write the plan only if all its moves are still possible, because a part of it may not improve the
         // placement.
-        if intent.moves.is_empty() || possible != intent {
+        if intent.moves.is_empty() || pruned_intent != intent {
             return Ok(false);
         }
+
         let replaced_intent = None;
-        let written = catalog.plan_moves(&known, replaced_intent, &intent, &targets.roster).await?;
+        let written =
+            catalog.plan_moves(&versioned, replaced_intent, &intent, &targets.roster).await?;
         Ok(written.is_some())
     }
 
-    /// Asks the logs to roll whose backoff has elapsed. Returns how many have rolled.
+    /// Asks the logs to roll whose backoff has elapsed. Returns how many have rolled. `due` has the open segment of
+    /// each misplaced log, by the log's name.
     async fn roll_all(&mut self, mut due: BTreeMap<String, (LedgerId, Misplacement)>) -> usize {
         let now = Instant::now();
+
+        // A log that no longer needs to roll loses its backoff.
         self.rolls.retain(|log, _| due.contains_key(log));
-        due.retain(|log, _| self.rolls.get(log).is_none_or(|(next_at, _)| *next_at <= now));
+        due.retain(|log, _| self.rolls.get(log).is_none_or(|(retry_at, _)| *retry_at <= now));
 
         // Logs that were never asked come first, and then those that have been due the longest.
         let mut due = Vec::from_iter(due);
-        due.sort_by_key(|(log, _)| self.rolls.get(log).map(|(next_at, _)| *next_at));
+        due.sort_by_key(|(log, _)| self.rolls.get(log).map(|(retry_at, _)| *retry_at));
         due.truncate(ROLLS_MAX);
         for (log, _) in &due {
-            let (next_at, backoff) = self.rolls.entry(log.clone()).or_insert((now, ROLL_BACKOFF));
-            *next_at = now + backoff.next_delay();
+            let (retry_at, backoff) = self.rolls.entry(log.clone()).or_insert((now, ROLL_BACKOFF));
+            *retry_at = now + backoff.next_delay();
         }
+
         let catalog = self.planner.client.catalog();
         let rolling = stream::iter(due).map(|(log, (ledger, misplacement))| async move {
             let rolled = roll(catalog, &log, ledger, misplacement).await;
             rolled.inspect_err(|error| tracing::debug!(log, %error, "cannot roll a misplaced log"))
         });
         let outcomes: Vec<_> = rolling.buffer_unordered(LEDGERS_MAX).collect().await;
-        outcomes.iter().filter(|it| matches!(it, Ok(true))).count()
+        outcomes.iter().filter(|outcome| matches!(outcome, Ok(true))).count()
     }
 }
 
@@ -192,6 +218,9 @@ async fn roll(
     misplacement: Misplacement,
 ) -> Result<bool, CatalogError> {
     let Some(log) = catalog.log(name).await? else { return Ok(false) };
+
+    // The log may have rolled since the scan. We also leave it alone if it awaits a takeover after a restore, is being
+    // deleted, or has too many segments already.
     let may_roll = log.value.last().ledger == ledger
         && log.value.restored.is_none()
         && !log.value.deleting
@@ -199,6 +228,8 @@ async fn roll(
     if !may_roll {
         return Ok(false);
     }
+
+    // An existing request may be somebody else's, which we must not replace and then remove.
     let pending = catalog.roll_request(log.value.id).await?;
     if pending.is_some_and(|(_, request)| request.ledger == ledger.get()) {
         return Ok(false);

@@ -34,6 +34,7 @@ impl Planner {
                         Ok(update) => sender.send_modify(|intents| intents.update(update)),
                         Err(error) => tracing::warn!(%error, "cannot read the planned moves, retrying"),
                     },
+                    // The last receiver of the intents was dropped.
                     () = sender.closed() => return,
                 }
             }

@@ -29,9 +29,11 @@ async fn ask(
     connection: Connection,
     probe: Probe,
 ) -> Result<ProbeResult, Refusal> {
+    // The bookie gets the time for its disk test, plus that of an ordinary write request.
     let deadline = DISK_PROBE_TIMEOUT + connections.deadlines().add;
     let response = connection.request(Frame::message(kind::PROBE, &probe), deadline).await;
     connection.close("the probe has ended");
+
     let response = response.map_err(unreachable)?;
     match response.kind {
         kind::PROBE_RESULT => response.decode().map_err(unreachable),
@@ -52,10 +54,12 @@ pub(crate) async fn registered(
 pub(crate) async fn unregistered(
     connections: &Connections,
     bookie: BookieId,
-    last: &Registration,
+    last_registration: &Registration,
 ) -> Option<String> {
-    let connecting = timeout(CONNECT_TIMEOUT, connections.connect_anew(bookie, last));
+    let connecting = timeout(CONNECT_TIMEOUT, connections.connect_anew(bookie, last_registration));
     let Ok(Ok(connection)) = connecting.await else { return None };
+
+    // The field `metastore` has the outcomes of the bookie's last requests to the metastore.
     Some(match ask(connections, connection, Probe::default()).await {
         Ok(result) => result.metastore,
         Err(refusal) => refusal.to_string(),

@@ -29,15 +29,20 @@ const TRIES_MAX: usize = 16;
 pub async fn prepare(client: &Client) -> Result<(Plan, Bookies), Error> {
     let mut bookies = Bookies::read(client.catalog()).await?;
     let intents = client.catalog().intents().await?;
+
     let mut ledgers = Vec::new();
     // We record each ledger as it will be after all its planned moves.
     let mut observe = |ledger: &LedgerMetadata| {
         let mut intent =
             intents.all.get(&ledger.ledger).map(|it| it.value.clone()).unwrap_or_default();
+
+        // Pruning drops the moves that are no longer possible.
         intent.prune(ledger);
         ledgers.push(intent.apply(ledger, |_| true));
     };
     audit::run(client, &mut bookies, &mut observe).await?;
+
+    // Pinned ledgers count towards the usage of their bookies, but the plan does not move them.
     let pinned =
         bookies.under_replicated().into_keys().chain(intents.all.keys().copied()).collect();
     let targets = Targets::new(bookies.roster().into(), &intents);
@@ -47,6 +52,7 @@ pub async fn prepare(client: &Client) -> Result<(Plan, Bookies), Error> {
         let Some(registration) = bookie.registration() else { continue };
         let capacity_bytes = registration.capacity_bytes;
         if bookie.is_available() && !bookie.entry.is_drained && capacity_bytes > 0 {
+            // A bookie that cannot be a target gets no room, but replicas may still leave it.
             let room_bytes = targets.room(bookie.id).unwrap_or(0);
             let disk = Disk { site: Site::of(registration), capacity_bytes, room_bytes };
             disks.insert(bookie.id, disk);
@@ -57,7 +63,8 @@ pub async fn prepare(client: &Client) -> Result<(Plan, Bookies), Error> {
 
 impl Planner {
     /// Moves the replicas of a closed ledger from some bookies to others, and waits for that. Fails if it would harm
-    /// the ledger's placement, if one of the bookies is unavailable, or if a target gives up.
+    /// the ledger's placement, if one of the bookies is unavailable, or if a target gives up. `targets` maps each
+    /// source bookie to its target.
     pub async fn transfer(
         &self,
         ledger: LedgerId,
@@ -65,38 +72,48 @@ impl Planner {
     ) -> Result<(), Error> {
         let catalog = self.client.catalog();
         let mut intents = self.intents.clone();
-        let Some(written) = self.begin_transfer(ledger, targets, 0).await? else { return Ok(()) };
+
+        // Without a revision, nothing was left to move.
+        let Some(written_revision) = self.begin_transfer(ledger, targets, 0).await? else {
+            return Ok(());
+        };
 
         // The intent of a single transfer is marked as a rebalance of 0 bytes.
         let is_ours = |intent: &Intent| intent.rebalance_bytes == Some(0);
-        let has_ended = |seen: &Intents| {
-            let intent = seen.all.get(&ledger).map(|it| &it.value);
-            seen.revision >= written
+        let has_ended = |watched: &Intents| {
+            let intent = watched.all.get(&ledger).map(|it| &it.value);
+
+            // Until the watch has reached our write, the absence of the intent means nothing.
+            watched.revision >= written_revision
                 && intent.is_none_or(|it| !is_ours(it) || it.failure().is_some())
         };
 
         // Wait until the intent is gone, and cancel it if a target has given up or is down.
-        let mut why = "the move was cancelled".to_owned();
+        let mut failure_reason = "the move was cancelled".to_owned();
         loop {
+            // The watch only shortens the wait. The read below decides, so a timeout is no error.
             let _ = timeout(CHECK_INTERVAL, intents.wait_for(has_ended)).await;
             let Some(intent) = catalog.intent(ledger).await?.filter(|it| is_ours(&it.value)) else {
                 break;
             };
+
             let roster = self.roster.current().await?;
-            let down = intent.value.moves.iter().find(|it| !roster.is_running(it.target));
-            let down = down.map(|it| format!("bookie {} is down", it.target));
+            let stalled_move = intent.value.moves.iter().find(|it| !roster.is_running(it.target));
+            let target_down = stalled_move.map(|it| format!("bookie {} is down", it.target));
             let failure = intent.value.failure().map(str::to_owned);
-            if let Some(obstacle) = failure.or(down) {
-                why = obstacle;
+            if let Some(obstacle) = failure.or(target_down) {
+                failure_reason = obstacle;
+                // An empty intent cancels the moves.
                 catalog.replace_intent(ledger, intent.version, &Intent::default()).await?;
             }
         }
 
-        let Some(known) = catalog.existing_ledger(ledger).await? else { return Ok(()) };
+        // Only the metadata tells whether the moves were made. A deleted ledger has nothing left to move.
+        let Some(versioned) = catalog.existing_ledger(ledger).await? else { return Ok(()) };
         let still_names_a_source =
-            known.value.bookies().iter().any(|bookie| targets.contains_key(bookie));
+            versioned.value.bookies().iter().any(|bookie| targets.contains_key(bookie));
         if still_names_a_source {
-            return Err(not_moved(ledger, &why));
+            return Err(not_moved(ledger, &failure_reason));
         }
         Ok(())
     }
@@ -111,17 +128,20 @@ impl Planner {
     ) -> Result<Option<u64>, Error> {
         let catalog = self.client.catalog();
         for _ in 0..TRIES_MAX {
-            let Some(known) = catalog.existing_ledger(ledger).await? else { return Ok(None) };
+            let Some(versioned) = catalog.existing_ledger(ledger).await? else { return Ok(None) };
             // We pass no intents, because the plan has already allowed for the room that they take.
             let bookies = Targets::new(self.roster.current().await?, &Intents::default());
-            let moves = plans::transfer(&bookies, &known.value, targets);
+            let moves = plans::transfer(&bookies, &versioned.value, targets);
             let moves = moves.map_err(|why| not_moved(ledger, &why))?;
             if moves.is_empty() {
                 return Ok(None);
             }
+
             let intent = Intent { moves, urgency: 0, rebalance_bytes: Some(rebalance_bytes) };
+            let replaced_intent = None;
+            // Nothing is written after a conflict, such as a change of the ledger. Then we plan again.
             if let Some(version) =
-                catalog.plan_moves(&known, None, &intent, &bookies.roster).await?
+                catalog.plan_moves(&versioned, replaced_intent, &intent, &bookies.roster).await?
             {
                 return Ok(Some(version.0));
             }

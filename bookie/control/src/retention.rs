@@ -52,8 +52,12 @@ pub async fn run(
         let roster = roster.current().await;
         roster.is_ok_and(|roster| roster.select(|entry| entry.is_running).min() == Some(bookie))
     };
+
     loop {
         sleep(INTERVAL).await;
+
+        // The enforcer watches the logs, so it exists only while this bookie has the role. Each of its rounds begins
+        // with a wait.
         let mut enforcer = None;
         while is_enforcer().await {
             let enforcer =
@@ -66,6 +70,8 @@ pub async fn run(
             }
             unenforced.send_replace(enforcer.unenforced());
         }
+
+        // This bookie is not the enforcer, so it must not keep reporting what it has found earlier.
         held_logs.set(0.0);
         unenforced.send_replace(Vec::new());
     }

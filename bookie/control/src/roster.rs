@@ -19,17 +19,19 @@ pub struct RosterWatch {
 impl RosterWatch {
     /// Begins to watch the roster.
     pub fn start(catalog: &Catalog) -> Self {
+        // The channel holds `None` until the first roster arrives.
         let (sender, latest) = watch::channel(None);
-        let mut feed = catalog.subscribe_to_roster();
+        let mut updates = catalog.subscribe_to_roster();
         tokio::spawn(async move {
             loop {
                 tokio::select! {
-                    next = feed.next() => match next {
+                    next = updates.next() => match next {
                         Ok(roster) => {
                             sender.send_replace(Some(Arc::new(roster)));
                         }
                         Err(error) => tracing::warn!(%error, "cannot read the roster of bookies, retrying"),
                     },
+                    // The last clone of the `RosterWatch` was dropped.
                     () = sender.closed() => return,
                 }
             }

@@ -63,12 +63,15 @@ impl Census {
         let mut open = Vec::new();
         let mut observe = |ledger: &LedgerMetadata| {
             ledgers.insert(ledger.ledger, Ledger::new(ledger));
+
+            // `complete` asks the bookies for the sizes of the `open` ledgers, which needs permission to read them.
             if let Some(open_ledger) = OpenLedger::of(ledger)
                 && permissions.may_read(&Subject::of(ledger))
             {
                 open.push(open_ledger);
             }
         };
+
         let (health, logs) = Health::read_observing(client, store, &mut observe).await?;
         Ok(Self { health, ledgers, open, logs })
     }
@@ -82,22 +85,23 @@ impl Census {
         let Self { health, mut ledgers, open, logs } = self;
         let taken_at = Instant::now();
         let time_ms = unix_time_ms();
-        let before = previous.as_ref().map(|previous| &previous.ledgers);
-        sizes::read(client, &health, open, &mut ledgers, before).await;
+        let previous_ledgers = previous.as_ref().map(|previous| &previous.ledgers);
+        sizes::read(client, &health, open, &mut ledgers, previous_ledgers).await;
+
         // Summarizing 100,000 logs takes long, so it runs on a blocking thread: a daemon may have only one worker
         // thread.
         let summarize = move || {
-            let rate = previous.and_then(|previous| {
+            let total_rate = previous.and_then(|previous| {
                 let elapsed = taken_at - previous.taken_at;
                 ledgers::set_rates(&mut ledgers, &previous.ledgers, elapsed, &health)
             });
             let cursors = logs::cursors(&logs, &ledgers);
             let stats = logs::summarize(&logs, &ledgers, &health);
-            let totals = Totals::new(&health, &ledgers, &stats, rate);
+            let totals = Totals::new(&health, &ledgers, &stats, total_rate);
             Survey { health, taken_at, time_ms, ledgers, logs: stats, cursors, totals }
         };
-        let ended = |error| Error::Invalid(format!("the survey was interrupted: {error}"));
-        spawn_blocking(summarize).await.map_err(ended)
+        let interrupted = |error| Error::Invalid(format!("the survey was interrupted: {error}"));
+        spawn_blocking(summarize).await.map_err(interrupted)
     }
 }
 

@@ -63,13 +63,13 @@ impl Topology {
     pub(crate) fn has_no_target(&self, metadata: &LedgerMetadata, leaving: &[BookieId]) -> bool {
         let rule = Rule::of(metadata);
         metadata.fragments.iter().any(|Fragment { ensemble, .. }| {
-            let admitted = self
+            let allowed_targets = self
                 .targets
                 .iter()
                 .filter(|(site, _)| rule.admits(site))
                 .flat_map(|(_, bookies)| bookies);
-            let spares =
-                admitted.filter(|bookie| !ensemble.contains(bookie) && !leaving.contains(bookie));
+            let spares = allowed_targets
+                .filter(|bookie| !ensemble.contains(bookie) && !leaving.contains(bookie));
             let to_replace = ensemble.iter().filter(|bookie| leaving.contains(bookie));
             spares.count() < to_replace.count()
         })
@@ -94,10 +94,14 @@ impl Topology {
         if sites.iter().any(Option::is_none) {
             return false;
         }
+
         if self.has_move(rule, fragment) {
             return true;
         }
-        // No move to a spare helps, but a striped fragment may need moves between its own bookies.
+
+        // No move to a spare helps, but a striped fragment may need moves between its own bookies. Its write
+        // sets are smaller than its ensemble, so the order of the bookies matters. If a new ledger could satisfy the
+        // rule, a better ensemble exists.
         rule.replication.is_striped()
             && rule.cost(&sites).violations > 0
             && self.can_follow(metadata)
@@ -108,6 +112,8 @@ impl Topology {
         let rule = Rule::of(metadata);
         let mut candidates = Vec::new();
         for (site, bookies) in &self.targets {
+            // No ensemble needs more bookies of one site than it has places. We only ask whether one exists, so all
+            // candidates get the same free space of 1 byte.
             for bookie in bookies.iter().take(rule.replication.ensemble()) {
                 candidates.push(Candidate::new(*bookie, site.clone(), 1));
             }
@@ -123,23 +129,32 @@ impl Topology {
     ) -> Option<Misplacement> {
         let rule = Rule::of(metadata);
         let harm = |fragment: &Fragment| {
-            let place = fragment.ensemble.iter().position(|it| *it == bookie)?;
+            let place = fragment.ensemble.iter().position(|member| *member == bookie)?;
             let sites = self.sites_of(fragment);
-            let spares = self.spares(fragment).filter(|site| rule.admits(site));
-            let before = rule.cost(&sites);
-            let Some(after) = spares.map(|site| rule.cost_with(&sites, place, site)).min() else {
+            let spare_sites = self.spares(fragment).filter(|site| rule.admits(site));
+
+            // A lower cost is a better placement, so the replica would move to the spare with the lowest.
+            let cost_before = rule.cost(&sites);
+            let Some(cost_after) =
+                spare_sites.map(|site| rule.cost_with(&sites, place, site)).min()
+            else {
                 // The lack of a spare counts as harm only if the ledger is restricted to a group.
                 return rule.placement.group.is_some().then_some(Misplacement::Violation);
             };
 
-            if after.violations > before.violations && rule.placement != Placement::default() {
+            // Nobody has requested the default rule, so breaking it does not count as a violation.
+            if cost_after.violations > cost_before.violations
+                && rule.placement != Placement::default()
+            {
                 Some(Misplacement::Violation)
-            } else if after > before {
+            } else if cost_after > cost_before {
                 Some(Misplacement::Improvable)
             } else {
                 None
             }
         };
+
+        // The worst misplacement sorts first.
         metadata.fragments.iter().filter_map(harm).min()
     }
 

@@ -52,14 +52,18 @@ impl Withdrawal {
         bookie: BookieId,
         leaving: &[BookieId],
     ) -> Result<Self, Error> {
-        let mut assessment = Assessment::new(roster, bookie, leaving, Logs::read(catalog).await?);
-        let mut observe = |known: VersionedLedger| assessment.observe(&known.value);
+        let logs = Logs::read(catalog).await?;
+        let mut assessment = Assessment::new(roster, bookie, leaving, logs);
+
+        let mut observe = |versioned: VersionedLedger| assessment.observe(&versioned.value);
         catalog.for_each_ledger(&mut observe).await?;
         Ok(assessment.finish())
     }
 }
 
 impl<'a> Assessment<'a> {
+    /// Begins to judge the withdrawal of `bookie`. `leaving` has all bookies that are drained together, including this
+    /// one. Call `observe` with every ledger, and then `finish`.
     pub(crate) fn new(
         roster: &'a Roster,
         bookie: BookieId,
@@ -80,9 +84,12 @@ impl<'a> Assessment<'a> {
     /// Notes whether a drain could move the replicas of a ledger, and whether that would harm its placement.
     pub(crate) fn observe(&mut self, ledger: &LedgerMetadata) {
         self.logs.observe(ledger);
+
+        // If the log's options now name another group, a closed segment is judged as part of that group.
         let regrouped = self.logs.regrouped(ledger, &self.topology);
         let ledger = regrouped.as_ref().unwrap_or(ledger);
         self.found.has_no_target |= self.topology.has_no_target(ledger, self.leaving);
+
         let Some(harm) = self.topology.without(ledger, self.bookie) else { return };
         let placement = ledger.placement();
         if harm == Misplacement::Violation {
@@ -96,6 +103,8 @@ impl<'a> Assessment<'a> {
     /// Describes the worst harm to the ledgers, and judges the takeovers unless the bookie is already withdrawn.
     pub(crate) fn finish(mut self) -> Withdrawal {
         let bookie = self.bookie;
+
+        // The worst harm sorts first.
         self.found.misplaced = self.misplaced.pop_first().and_then(|(harm, ledgers)| {
             let effect = match harm {
                 Misplacement::Violation => "violate the placement rule",
@@ -104,6 +113,7 @@ impl<'a> Assessment<'a> {
             let ledgers = ledgers.describe("ledger")?;
             Some(format!("draining bookie {bookie} would {effect} of {ledgers}"))
         });
+
         if let Some(entry) = self.roster.bookies.get(&bookie).filter(|it| !it.is_withdrawn()) {
             self.judge_takeovers(&Site::of(&entry.registration));
         }
@@ -118,26 +128,31 @@ impl<'a> Assessment<'a> {
                 entry.is_read_only = true;
             }
         };
+
+        // Each `Failover` judges takeovers with an imagined roster. `restart` brings back the bookies that are down,
+        // and `reinstate` also undoes all withdrawals.
         let all_up = self.roster.with(restart);
-        let mut after = Failover::new(self.roster.with(withdraw));
-        let mut ideal = Failover::new(self.roster.with(reinstate));
+        let mut after_withdrawal = Failover::new(self.roster.with(withdraw));
+        let mut at_best = Failover::new(self.roster.with(reinstate));
         let mut all_up_after = Failover::new(all_up.with(withdraw));
         let mut all_up_before = Failover::new(all_up);
 
         // Options that the cluster could not meet even at its best are no reason against this bookie's withdrawal.
-        let mut harm = |takeover: Takeover<'_>| {
+        let mut obstacle_of = |takeover: Takeover<'_>| {
+            // A withdrawn bookie still takes part in recoveries, so the open segment does not matter.
             let new_segment = Takeover { open: None, ..takeover };
-            let is_possible = takeover.rule.admits(site) && ideal.obstacle(new_segment).is_none();
-            let obstacle = after.obstacle(new_segment);
+            let is_possible = takeover.rule.admits(site) && at_best.obstacle(new_segment).is_none();
+            let obstacle = after_withdrawal.obstacle(new_segment);
             if is_possible { obstacle } else { None }
         };
-        let for_new_logs = harm(Takeover::of_default_log());
+        let new_log_obstacle = obstacle_of(Takeover::of_default_log());
+
         let mut logs = Sample::default();
-        let mut reason = None;
+        let mut first_obstacle = None;
         for (name, takeover) in self.logs.takeovers() {
-            let Some(obstacle) = harm(takeover) else { continue };
+            let Some(obstacle) = obstacle_of(takeover) else { continue };
             logs.add_log(name);
-            reason.get_or_insert(obstacle);
+            first_obstacle.get_or_insert(obstacle);
             self.found.is_needed_for_its_rack |= takeover.rule.placement.survive_rack_loss
                 && all_up_before.obstacle(takeover).is_none()
                 && all_up_after.obstacle(takeover).is_some();
@@ -147,12 +162,12 @@ impl<'a> Assessment<'a> {
         if let Some(logs) = logs.describe("log") {
             effects.push(format!("{logs} could not be taken over"));
         }
-        if for_new_logs.is_some() {
+        if new_log_obstacle.is_some() {
             effects.push("new logs could not be created".to_owned());
         }
         let effects = effects.join(", and ");
-        self.found.blocked = reason
-            .or(for_new_logs)
+        self.found.blocked = first_obstacle
+            .or(new_log_obstacle)
             .map(|why| format!("without bookie {bookie}, {effects} ({why})"));
     }
 }

@@ -23,13 +23,16 @@ pub(crate) async fn find(
     let connections = client.bookies().connections();
     let deadline = connections.deadlines().add;
     let ensemble = ledger.last_fragment().ensemble.iter().copied();
+
+    // Nobody is asked about a ledger that is not open, because `judge` then needs no response.
     let observers =
         ensemble.filter(|bookie| ledger.state == LedgerState::Open && is_observer(*bookie));
-    let fences = false;
-    let asking: Vec<_> = observers
-        .map(|bookie| connections.status(bookie, ledger.into(), fences, deadline))
+
+    let should_fence = false;
+    let requests: Vec<_> = observers
+        .map(|bookie| connections.status(bookie, ledger.into(), should_fence, deadline))
         .collect();
-    judge(ledger, &join_all(asking).await)
+    judge(ledger, &join_all(requests).await)
 }
 
 /// Decides whether a ledger's writer is gone. An error or a timeout is no evidence, so every observer must state that
@@ -45,6 +48,8 @@ pub(crate) fn judge(ledger: &LedgerMetadata, responses: &[Result<FenceStatus, Re
     if responses.is_empty() || !responses.iter().all(has_no_writer) {
         return Writer::MayBeAlive;
     }
+
+    // Only bookies of the last fragment were asked, so an earlier fragment may have entries that they lack.
     let has_entry = responses.iter().flatten().any(|status| status.last_entry.is_some());
     Writer::Gone { may_have_entries: has_entry || ledger.fragments.len() > 1 }
 }

@@ -61,18 +61,20 @@ impl Fetcher {
     /// be among them: such a copy is like a late add of the writer.
     pub(super) async fn fetch(
         &self,
-        known: &VersionedLedger,
+        ledger: &VersionedLedger,
         place: usize,
         range: RangeInclusive<EntryId>,
     ) -> Result<(), Error> {
-        let session = self.session(&known.value, *range.start()).await?;
-        let slots = if range_bytes(&known.value, &range) > SMALL_BYTES { RANGES_MAX } else { 1 };
+        let session = self.session(&ledger.value, *range.start()).await?;
+
+        // A large range takes all slots, so that it is fetched alone.
+        let slots = if range_bytes(&ledger.value, &range) > SMALL_BYTES { RANGES_MAX } else { 1 };
         // The semaphore is never closed, so this cannot fail.
         let _slots = self.slots.acquire_many(slots).await;
 
         // The reader must fail quickly if an entry has no readable replica, so that it does not hold up other ledgers.
         let reader =
-            self.client.reader(known.clone()).without_patience().for_replica(place, self.bookie);
+            self.client.reader(ledger.clone()).without_patience().for_replica(place, self.bookie);
         // We declare the whole range confirmed, or the reader would stop at the last add confirmed that the bookies
         // know.
         reader.note_confirmed(Some(*range.end()));
@@ -80,9 +82,10 @@ impl Fetcher {
         let mut transfer = Transfer::new(self.client.bookies(), self.bookie, session);
         let mut has_read_all = false;
 
+        // The pace limits the rate of copying, and lowers it while the writes are slow.
         while !has_read_all || !transfer.are_written() {
             tokio::select! {
-                took = transfer.written() => self.pace.on_written(took?),
+                write_time = transfer.written() => self.pace.on_written(write_time?),
                 entry = entries.next(), if !has_read_all && transfer.has_room() => match entry {
                     Some(entry) => {
                         let bytes = transfer.send(entry?);
@@ -98,7 +101,7 @@ impl Fetcher {
     /// Returns the request for a session that stores the ledger's description with an entry, as its writer does. A
     /// restore of the metastore needs that.
     async fn session(&self, ledger: &LedgerMetadata, entry: EntryId) -> Result<OpenSession, Error> {
-        let plain = OpenSession::of_recovery(ledger.into());
+        let without_description = OpenSession::of_recovery(ledger.into());
         // A bookie keeps only the first fragment description that it gets for a ledger. For an open ledger we therefore
         // send the last fragment or none: an older one would keep the bookie from storing the description of a later
         // fragment.
@@ -108,43 +111,49 @@ impl Fetcher {
         } else if ledger.last_fragment().ensemble.contains(&self.bookie) {
             ledger.last_fragment()
         } else {
-            return Ok(plain);
+            return Ok(without_description);
         };
 
+        // The link says where a segment belongs in its log.
         let link = match &ledger.log {
             Some(log) => self.link(log, ledger.ledger).await?,
             None => None,
         };
         let is_deleted_segment = ledger.log.is_some() && link.is_none();
         if is_deleted_segment {
-            return Ok(plain);
+            return Ok(without_description);
         }
 
         let label = Some(LedgerLabel::new(ledger, link));
         let descriptor =
             FragmentDescriptor { label, ..FragmentDescriptor::new(ledger.replication, fragment) };
-        Ok(OpenSession { fragment: Some(descriptor), ..plain })
+        Ok(OpenSession { fragment: Some(descriptor), ..without_description })
     }
 
-    /// Returns the link of a segment, unless it was deleted.
-    async fn link(&self, name: &str, ledger: LedgerId) -> Result<Option<Link>, Error> {
-        if let Some(link) = self.logs.lock().get(name).and_then(|log| log.link_of(ledger)) {
+    /// Returns the link of a segment, which says where it belongs in its log, unless the segment was deleted.
+    async fn link(&self, log_name: &str, ledger: LedgerId) -> Result<Option<Link>, Error> {
+        if let Some(link) = self.logs.lock().get(log_name).and_then(|log| log.link_of(ledger)) {
             return Ok(Some(link));
         }
-        let Some(log) = self.client.catalog().log(name).await? else { return Ok(None) };
+
+        // The log is not cached, or the cached metadata may be older than the segment.
+        let Some(log) = self.client.catalog().log(log_name).await? else { return Ok(None) };
         let link = log.value.link_of(ledger);
 
-        let mut logs = self.logs.lock();
-        if logs.len() == LOGS_MAX {
-            logs.clear();
+        let mut cached_logs = self.logs.lock();
+
+        // Clearing bounds the cache, and costs only another read of each log.
+        if cached_logs.len() == LOGS_MAX {
+            cached_logs.clear();
         }
-        logs.insert(name.to_owned(), log.value);
+        cached_logs.insert(log_name.to_owned(), log.value);
         Ok(link)
     }
 }
 
 /// Returns the next range of a span that a store has to fetch, and moves the span's beginning past it. Only entries
-/// whose loss an admin has accepted are left out.
+/// whose loss an admin has accepted are left out. Returns `None` if nothing is missing. A range may include entries
+/// that the store has: if 3, 10 and 500 are missing, it is `3..=10`, and the span then begins at 500.
 pub(super) async fn next_missing(
     store: &Store,
     ledger: &LedgerMetadata,
@@ -153,14 +162,15 @@ pub(super) async fn next_missing(
     let lost = ledger.lost_entries();
     let entry_bytes = range_bytes(ledger, &(span.first..=span.first)).max(1);
     let entries_max = RANGE_BYTES / entry_bytes;
-    let due = span.entries(ledger.replication, span.first);
-    let mut due = due.filter(|entry| !lost.contains(*entry)).peekable();
+    let expected = span.entries(ledger.replication, span.first);
+    let mut expected = expected.filter(|entry| !lost.contains(*entry)).peekable();
 
     let mut range: Option<RangeInclusive<EntryId>> = None;
-    while due.peek().is_some() {
-        let step = due.by_ref().take(STEP_ENTRIES).collect();
-        let missing = store.missing(ledger.ledger, step).await;
+    while expected.peek().is_some() {
+        let batch = expected.by_ref().take(STEP_ENTRIES).collect();
+        let missing = store.missing(ledger.ledger, batch).await;
         for entry in missing.map_err(|refusal| not_examined(ledger.ledger, &refusal))? {
+            // The first missing entry begins the range.
             let (first, last) = range.clone().map_or((entry, entry), RangeInclusive::into_inner);
             let is_far_ahead = entry.get() - last.get() > SKIPPED_ENTRIES_MAX;
             let is_range_full = entry.get() - first.get() > entries_max;
@@ -171,6 +181,7 @@ pub(super) async fn next_missing(
             range = Some(first..=entry);
         }
     }
+
     span.first = span.end;
     Ok(range)
 }
@@ -178,6 +189,8 @@ pub(super) async fn next_missing(
 /// Returns about how many bytes a range within one fragment has.
 pub(super) fn range_bytes(ledger: &LedgerMetadata, range: &RangeInclusive<EntryId>) -> u64 {
     let fragment = ledger.fragment_of(*range.start());
+
+    // The mean size of an entry is known only for a fragment that has entries, and cannot grow any more.
     let fixed = ledger.fixed_fragments().find(|(fixed, _)| fixed.first == fragment.first);
     let entry_bytes = match fixed {
         Some((_, Some(last))) => {
@@ -187,6 +200,7 @@ pub(super) fn range_bytes(ledger: &LedgerMetadata, range: &RangeInclusive<EntryI
         _ => ENTRY_BYTES_GUESS,
     };
 
+    // The mean may have been rounded down to 0, but even an empty entry has to be copied.
     let range_entries = range.end().get() - range.start().get() + 1;
     range_entries.saturating_mul(entry_bytes.max(1))
 }

@@ -43,7 +43,9 @@ impl ArchiveLag {
         if behind.is_empty() {
             return None;
         }
+
         // A client does not try the reads if the cluster denies by default, because the bookies would log each denial.
+        // If that setting cannot be read, we assume that it is on.
         let is_client = client.certificate_name().role == Role::Client;
         if is_client && client.catalog().denies_by_default().await.unwrap_or(true) {
             return None;
@@ -51,9 +53,12 @@ impl ArchiveLag {
 
         behind.sort_by_key(|(segment, _)| segment.created_at_ms);
         let reads = behind.into_iter().take(READS_MAX).map(|(segment, log)| {
+            // The log may have been trimmed beyond the archive's cursor.
             let first_unarchived = log.archived_before.max(segment.first);
             timeout(READ_TIMEOUT, Self::of_log(client, &log.log, first_unarchived))
         });
+
+        // A read that fails or times out is left out, so the result is a lower bound.
         let lags = join_all(reads).await.into_iter().filter_map(|read| read.ok().flatten());
         lags.max_by_key(|lag| lag.age)
     }
@@ -62,9 +67,10 @@ impl ArchiveLag {
     async fn of_log(client: &Client, name: &str, position: u64) -> Option<Self> {
         let read = async |position: u64| client.log(name).read(position..=position).next().await;
         let record = match read(position).await? {
-            Err(Error::Lost { to, .. }) => read(to).await?,
+            Err(Error::Lost { to: gap_end, .. }) => read(gap_end).await?,
             record => record,
         };
+
         let written_at = record.ok()?.time.duration_since(std::time::UNIX_EPOCH).ok()?;
         let now = Duration::from_millis(inkfast::internal::unix_time_ms());
         Some(Self { log: name.to_owned(), age: now.saturating_sub(written_at) })

@@ -37,32 +37,35 @@ pub(super) struct Affected {
 
 impl Blocked {
     /// Judges each takeover with the roster as it is. If it fails, tries it with all bookies up, and then also with
-    /// none withdrawn, to find the cause.
+    /// none withdrawn, to find the cause. A bookie is withdrawn if an operator drains it, or has made it read-only.
     pub(super) fn find(bookies: &Bookies, roster: &Roster, logs: &Logs) -> Self {
         let mut now = Failover::new(roster.clone());
         let mut all_up = Failover::new(roster.with(restart));
-        let mut ideal = Failover::new(roster.with(reinstate));
+        let mut none_withdrawn = Failover::new(roster.with(reinstate));
 
-        // The creation of a new log is judged last, as a takeover without a name.
+        // The creation of a new log is judged last, as a takeover without a name. It has the default options, so
+        // only the bookies without a group count for it.
         let ungrouped = bookies.in_use().filter(|it| it.entry.registration.group.is_none());
         let new_log = Takeover::of_new_log(ungrouped.count()).map(|takeover| (None, takeover));
         let mut blocked = Self::default();
-        let existing = logs.takeovers().map(|(name, takeover)| (Some(name), takeover));
-        for (name, takeover) in existing.chain(new_log) {
+        let existing_logs = logs.takeovers().map(|(name, takeover)| (Some(name), takeover));
+        for (name, takeover) in existing_logs.chain(new_log) {
             let Some(obstacle) = now.obstacle(takeover) else { continue };
             if let Some(name) = name {
                 blocked.logs.insert(name.to_owned(), obstacle.clone());
             }
+
             let affected = if all_up.obstacle(takeover).is_none() {
                 &mut blocked.by_outage
-            } else if ideal.obstacle(takeover).is_none() {
+            } else if none_withdrawn.obstacle(takeover).is_none() {
                 &mut blocked.by_withdrawal
             } else if name.is_some() {
                 blocked.others.entry(obstacle).or_default()
             } else {
-                // Only faults are left as a cause, and these have findings of their own.
+                // For a new log, only faults of bookies are left as a cause. They have findings of their own.
                 continue;
             };
+
             match name {
                 Some(name) => affected.logs.add_log(name),
                 None => affected.includes_new_logs = true,
@@ -72,43 +75,54 @@ impl Blocked {
         blocked
     }
 
-    /// Returns a finding for each cause, except for an outage.
+    /// Returns a finding for each cause, except for an outage. The finding about an outage names the logs that it
+    /// blocks.
     pub(super) fn findings(&self, bookies: &Bookies) -> impl Iterator<Item = Finding> {
-        let others = self.others.iter().take(FINDINGS_MAX).filter_map(|(obstacle, affected)| {
-            let advice = match obstacle {
-                Obstacle::Full => "run `inkfast log trim`",
-                Obstacle::Ensemble(_) => {
-                    "add bookies, or change the options with `inkfast log options`"
-                }
-                Obstacle::Recovery => "see \"Unrecoverable ledger\" in the manual",
-            };
-            let text = format!("{}: {obstacle}; {advice}", affected.describe()?);
-            Some(Finding::unhealthy(text).about(&affected.logs))
-        });
-        self.of_withdrawal(bookies).into_iter().chain(others)
+        let of_other_causes =
+            self.others.iter().take(FINDINGS_MAX).filter_map(|(obstacle, affected)| {
+                let advice = match obstacle {
+                    Obstacle::Full => "run `inkfast log trim`",
+                    Obstacle::Ensemble(_) => {
+                        "add bookies, or change the options with `inkfast log options`"
+                    }
+                    Obstacle::Recovery => "see \"Unrecoverable ledger\" in the manual",
+                };
+                let text = format!("{}: {obstacle}; {advice}", affected.describe()?);
+                Some(Finding::unhealthy(text).about(&affected.logs))
+            });
+        self.of_withdrawal(bookies).into_iter().chain(of_other_causes)
     }
 
     /// Names the drained and read-only bookies that keep logs from being taken over or created, and how to undo that.
     fn of_withdrawal(&self, bookies: &Bookies) -> Option<Finding> {
         let affected = &self.by_withdrawal;
         let effects = affected.describe()?;
-        let needed =
-            || bookies.iter().filter(|it| affected.groups.contains(&it.entry.registration.group));
-        let drained = Vec::from_iter(needed().filter(|it| it.entry.is_drained).map(Bookie::name));
-        let read_only =
-            Vec::from_iter(needed().filter(|it| it.entry.is_read_only).map(Bookie::name));
+        let in_needed_groups = || {
+            bookies
+                .iter()
+                .filter(|bookie| affected.groups.contains(&bookie.entry.registration.group))
+        };
+        let drained = Vec::from_iter(
+            in_needed_groups().filter(|bookie| bookie.entry.is_drained).map(Bookie::name),
+        );
+        let read_only = Vec::from_iter(
+            in_needed_groups().filter(|bookie| bookie.entry.is_read_only).map(Bookie::name),
+        );
+
+        // A cause is about all such bookies, but its remedy shows the command only for the first.
         let mut causes = Vec::new();
         let mut remedies = Vec::new();
-        if let Some(first) = drained.first() {
+        if let Some(first_name) = drained.first() {
             causes.push(format!("{} being drained", subject("bookie", &drained)));
-            let command = CommandLine::new("bookie stop-drain").arg(first);
+            let command = CommandLine::new("bookie stop-drain").arg(first_name);
             remedies.push(format!("`{command}`"));
         }
-        if let Some(first) = read_only.first() {
+        if let Some(first_name) = read_only.first() {
             causes.push(format!("{} read-only", subject("bookie", &read_only)));
-            let command = CommandLine::new("bookie read-only").arg(first).arg("off");
+            let command = CommandLine::new("bookie read-only").arg(first_name).arg("off");
             remedies.push(format!("`{command}`"));
         }
+
         let text = format!(
             "{}, so {effects}: start another bookie with the same rack and group, or run {}",
             causes.join(" and "),

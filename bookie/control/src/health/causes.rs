@@ -25,14 +25,18 @@ pub(crate) fn find(
     let roster = bookies.roster();
     let blocked = Blocked::find(bookies, &roster, logs);
     let outage = Outage::find(members, bookies, &blocked.by_outage);
+
+    // The members that are down together with a rack are named in the finding about the outage.
     let mut findings = members.findings_except(&outage.members);
     findings.extend(outage.findings(roster.repair.delay()));
+
     for bookie in bookies.iter() {
         findings.extend(problems(bookie).into_iter().map(Finding::unhealthy));
         findings.extend(of_certificate(bookie, now_ms));
         findings.extend(of_replacement(bookie));
         if let Some(why) = &bookie.why_unregistered {
             let text = format!("bookie {} is running, but is not registered: {why}", bookie.name());
+            // An unregistered bookie counts as down. That is harmless only if no ledger or takeover needs it.
             let outage_blocks_logs = blocked.by_outage.describe().is_some();
             if bookie.ledgers.is_empty() && !outage_blocks_logs {
                 findings.push(Finding::warning(text));
@@ -41,6 +45,7 @@ pub(crate) fn find(
             }
         }
     }
+
     findings.extend(blocked.findings(bookies));
     if bookies.iter().len() == 0 {
         let text = "the cluster has no bookies: run `inkfast start bookie`; if it had some, check that this is \
@@ -60,8 +65,12 @@ fn problems(bookie: &Bookie) -> Vec<String> {
 
     let registration = &bookie.entry.registration;
     let name = bookie.name();
+
+    // The registration and the probe may report the same problem, which the set lists once.
     let reported: BTreeSet<_> = registration.warnings.iter().chain(&bookie.faults).collect();
-    let mut problems: Vec<_> = reported.iter().map(|it| format!("bookie {name}: {it}")).collect();
+    let mut problems: Vec<_> =
+        reported.iter().map(|problem| format!("bookie {name}: {problem}")).collect();
+
     // We report the read-only state only if neither another problem nor an operator explains it.
     if let Some(reason) = &registration.read_only
         && problems.is_empty()
@@ -69,6 +78,8 @@ fn problems(bookie: &Bookie) -> Vec<String> {
     {
         problems.push(format!("bookie {name} is read-only: {reason}"));
     }
+
+    // If the bookie has incomplete replicas, the finding about those already covers the refill.
     if bookie.is_refilling && bookie.incomplete.is_empty() {
         problems.push(format!(
             "bookie {name} is still refilling a data directory: wait for it to finish"
@@ -77,6 +88,7 @@ fn problems(bookie: &Bookie) -> Vec<String> {
     problems
 }
 
+/// Returns what is wrong with a bookie's certificate, such as its expiry. Only a current registration tells that.
 fn of_certificate(bookie: &Bookie, now_ms: u64) -> Vec<Finding> {
     let Some(registration) = bookie.registration() else { return Vec::new() };
     let Some(ends_at_ms) = registration.certificate_ends_at_ms else { return Vec::new() };
@@ -111,8 +123,10 @@ fn of_replacement(bookie: &Bookie) -> Option<Finding> {
 
 /// Warns of the running bookies without a rack, if others of their group have one. They may have lost their `--rack`.
 fn of_missing_racks(bookies: &Bookies) -> Option<Finding> {
-    let labelled = bookies.in_use().map(|it| &it.entry.registration).filter(|it| it.rack.is_some());
-    let groups_with_racks = BTreeSet::from_iter(labelled.map(|it| &it.group));
+    let registrations_with_rack =
+        bookies.in_use().map(|it| &it.entry.registration).filter(|it| it.rack.is_some());
+    let groups_with_racks = BTreeSet::from_iter(registrations_with_rack.map(|it| &it.group));
+
     let lacks_rack = |bookie: &&Bookie| {
         let Some(registration) = bookie.registration() else { return false };
         registration.rack.is_none() && groups_with_racks.contains(&registration.group)
@@ -129,12 +143,16 @@ fn of_missing_racks(bookies: &Bookies) -> Option<Finding> {
 /// Warns of labels that differ only in case, because replicas in these racks may fail together.
 fn of_rack_labels(members: &Members, bookies: &Bookies) -> impl Iterator<Item = Finding> {
     let reports = members.all.iter().filter_map(|member| member.report.as_ref().ok());
-    let of_members = reports.filter_map(|report| rack_label(report.rack.as_ref()?));
-    let of_bookies = bookies.in_use().filter_map(|bookie| bookie.entry.registration.rack.clone());
+    let member_labels = reports.filter_map(|report| rack_label(report.rack.as_ref()?));
+    let bookie_labels =
+        bookies.in_use().filter_map(|bookie| bookie.entry.registration.rack.clone());
+
+    // For example, the key `east` may have the spellings `East` and `east`.
     let mut spellings = BTreeMap::<_, BTreeSet<_>>::new();
-    for label in of_bookies.chain(of_members) {
+    for label in bookie_labels.chain(member_labels) {
         spellings.entry(label.to_lowercase()).or_default().insert(label);
     }
+
     spellings.into_values().filter(|labels| labels.len() > 1).map(|labels| {
         Finding::warning(format!(
             "the rack labels {} differ only in case, and count as different racks: if they are one rack, \

@@ -20,7 +20,8 @@ pub(crate) struct Loss {
     entries: RangeInclusive<u64>,
 }
 
-/// Returns the ledgers that [`find`] needs to see.
+/// Returns the ledgers that [`find`] needs to see. Each has a suspect replica: one that is incomplete, or on a bookie
+/// that is down and not expected back.
 pub(crate) fn candidates(bookies: &Bookies) -> BTreeSet<LedgerId> {
     let mut candidates = BTreeSet::new();
     for bookie in bookies.iter() {
@@ -37,11 +38,20 @@ pub(crate) fn candidates(bookies: &Bookies) -> BTreeSet<LedgerId> {
 pub(crate) fn find(ledgers: &[LedgerMetadata], bookies: &Bookies) -> Losses {
     let mut losses = Losses::new();
     for ledger in ledgers.iter().filter(|ledger| ledger.entry_count().is_some()) {
-        let may_have = |id| bookies.get(id).is_none_or(|bookie| !is_suspect(bookie, ledger.ledger));
+        // A bookie that we know nothing about is no evidence of a loss.
+        let may_be_complete =
+            |id| bookies.get(id).is_none_or(|bookie| !is_suspect(bookie, ledger.ledger));
+
+        // A fragment is affected if one of its places needs an entry that no bookie can supply. The default of `Places`
+        // is the empty set.
         let affected: Vec<_> = ledger
             .fixed_fragments()
-            .filter(|fixed| ledger.places_without_source(*fixed, may_have) != Places::default())
+            .filter(|fixed| {
+                ledger.places_without_source(*fixed, may_be_complete) != Places::default()
+            })
             .collect();
+
+        // One range spans all affected fragments, so it may include intact ones between them.
         if let Some((first_fragment, _)) = affected.first()
             && let Some((_, Some(last_entry))) = affected.last()
         {
@@ -58,26 +68,31 @@ pub(crate) fn findings(losses: &Losses, logs: &Logs) -> Vec<Finding> {
     for (ledger, Loss { log, entries }) in losses.iter().take(NAMED_MAX) {
         let first = entries.start();
         let last = entries.end();
-        let place = log.as_ref().and_then(|log| Some((log, logs.first_position(log, *ledger)?)));
-        let what = match place {
-            Some((log, offset)) => {
-                let first = offset + first;
-                let last = offset + last;
+
+        // Entry 5 of a segment that starts at position 100 is position 105 of its log.
+        let log_and_start =
+            log.as_ref().and_then(|log| Some((log, logs.first_position(log, *ledger)?)));
+        let lost_range = match log_and_start {
+            Some((log, segment_start)) => {
+                let first = segment_start + first;
+                let last = segment_start + last;
                 format!("positions {first} to {last} of log {log} (ledger {ledger})")
             }
             None => format!("entries {first} to {last} of ledger {ledger}"),
         };
-        let is_archived = place.is_some_and(|(log, offset)| {
-            logs.archived_before(log).is_some_and(|before| offset + last < before)
+
+        let is_archived = log_and_start.is_some_and(|(log, segment_start)| {
+            logs.archived_before(log).is_some_and(|before| segment_start + last < before)
         });
-        let archive = if is_archived {
+        let archive_hint = if is_archived {
             "; if `inkfast archive read` returns them, readers with the archive then get them from there"
         } else {
             ""
         };
+
         let text = format!(
-            "{what} have no complete replica: if this persists and no lost disk can return, run `{command}`, which \
-             shows the entries that no bookie has, and gives them up with --yes{archive}",
+            "{lost_range} have no complete replica: if this persists and no lost disk can return, run `{command}`, \
+             which shows the entries that no bookie has, and gives them up with --yes{archive_hint}",
             command = CommandLine::new("ledger recover").arg(ledger).flag("--accept-loss")
         );
         findings.push(Finding { logs: log.iter().cloned().collect(), ..Finding::unhealthy(text) });

@@ -76,7 +76,8 @@ impl Members {
             }
 
             let members = Self::new(store.cluster().await?, &responses);
-            let is_lagging = members.all.iter().any(|it| it.report.is_ok() && !it.is_ready());
+            let is_lagging =
+                members.all.iter().any(|member| member.report.is_ok() && !member.is_ready());
             if !is_lagging || began.elapsed() >= LAG_MAX {
                 return Ok(members);
             }
@@ -88,21 +89,25 @@ impl Members {
     fn new(cluster: Uuid, responses: &[(String, Result<MemberReport, String>)]) -> Self {
         let reports = || responses.iter().filter_map(|(_, response)| response.as_ref().ok());
         let statuses = || reports().map(|report| &report.status);
+
         // After an election, the old leader may still claim to lead, in an older term.
         let term = statuses().map(|status| status.term).max().unwrap_or_default();
-        let leader = statuses().find(|it| it.term == term && it.leader == Some(it.id));
+        let leader =
+            statuses().find(|status| status.term == term && status.leader == Some(status.id));
         // Without a leader, the list of members comes from the most up-to-date member.
-        let latest = statuses().max_by_key(|it| (it.term, it.leader.is_some(), it.applied));
+        let latest =
+            statuses().max_by_key(|status| (status.term, status.leader.is_some(), status.applied));
         let listed = leader.or(latest).into_iter().flat_map(|status| &status.members);
 
         let mut all: Vec<_> = listed.map(|info| Member::from_responses(info, responses)).collect();
-        all.sort_by(|one, other| one.address.cmp(&other.address));
-        let revision = leader.map(|it| it.revision);
+        all.sort_by(|left, right| left.address.cmp(&right.address));
+
+        let leader_revision = leader.map(|status| status.revision);
         Self {
             cluster,
             leader: leader.map(|leader| leader.id),
             term,
-            revision: revision.or_else(|| statuses().map(|it| it.revision).max()),
+            revision: leader_revision.or_else(|| statuses().map(|status| status.revision).max()),
             all,
             problems: statuses().flat_map(|status| status.warnings.clone()).collect(),
         }
@@ -119,10 +124,12 @@ impl Members {
         if self.leader.is_none() {
             findings.push(Finding::unhealthy(Self::NO_LEADER.to_owned()));
         }
+
         for member in &self.all {
-            if omitted.iter().any(|other| other.id == member.id) {
+            if omitted.iter().any(|omitted_member| omitted_member.id == member.id) {
                 continue;
             }
+
             let name = format!("metastore member {}", member.address);
             let fault = match &member.report {
                 // Without a leader we do not suggest `remove-member`, because that command needs a majority.
@@ -141,6 +148,7 @@ impl Members {
             if let Some(fault) = fault {
                 findings.push(Finding::unhealthy(fault));
             }
+
             if let Ok(MemberReport { backup_failure: Some(why), .. }) = &member.report {
                 let text = format!("the backups of {name} fail: {why}; check its --backup-dir");
                 findings.push(Finding::warning(text));
@@ -149,6 +157,7 @@ impl Members {
                 findings.extend(Finding::of_certificate(&name, state, unix_time_ms()));
             }
         }
+
         findings.extend(self.problems.iter().cloned().map(Finding::unhealthy));
         if self.all.iter().filter(|member| member.is_voter).count() == 2 {
             let text = "the metastore has two voters, and fails with either: start a third with \
@@ -167,19 +176,23 @@ impl Member {
     ) -> Self {
         let reports = || responses.iter().filter_map(|(_, response)| response.as_ref().ok());
         let report = if let Some(report) = reports().find(|report| report.status.id == info.id) {
+            // If two members advertise the same address, we blame the one that is listed at a different address.
             let advertised = &report.status.address;
-            let is_taken = reports()
-                .any(|other| other.status.id != info.id && other.status.address == *advertised);
+            let is_address_taken = reports().any(|other_report| {
+                other_report.status.id != info.id && other_report.status.address == *advertised
+            });
             let has_moved = *advertised != info.address;
-            if has_moved && is_taken {
+            if has_moved && is_address_taken {
                 Err(format!("it advertises {advertised}, the address of another member"))
             } else {
                 Ok(report.clone())
             }
         } else {
             // The member has not responded anywhere, so we report what happened at its listed address.
-            match responses.iter().find(|(asked, _)| *asked == info.address) {
-                Some((_, Ok(other))) => Err(format!("member {} has its address", other.status.id)),
+            match responses.iter().find(|(asked_address, _)| *asked_address == info.address) {
+                Some((_, Ok(other_report))) => {
+                    Err(format!("member {} has its address", other_report.status.id))
+                }
                 Some((_, Err(error))) => Err(error.clone()),
                 None => Err("no response".to_owned()),
             }

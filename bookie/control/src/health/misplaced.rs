@@ -34,18 +34,22 @@ impl Search {
         found.sample.add_ledger(ledger.ledger, ledger.log.as_deref());
     }
 
+    /// Returns one finding for each kind of misplacement that was seen.
     pub(super) fn findings(&self) -> impl Iterator<Item = Finding> {
         self.found.iter().filter_map(|(kind, Found { sample, has_open })| {
             let ledgers = sample.describe("ledger")?;
-            let open = if *has_open {
+
+            // The fragment that is being written cannot move, so an open ledger may have to end first.
+            let open_advice = if *has_open {
                 "; if an open ledger stays listed, run `inkfast log roll LOG`, or close the ledger"
             } else {
                 ""
             };
             let advice = format!(
                 "the bookies move the replicas once the missing rack or group has a writable bookie, see \
-                 `inkfast ledger list --state misplaced`{open}"
+                 `inkfast ledger list --state misplaced`{open_advice}"
             );
+
             let finding = match kind {
                 Misplacement::Violation => Finding::unhealthy(format!("the placement rule is violated for {ledgers}: {advice}")),
                 Misplacement::Improvable => Finding::warning(format!("a better placement exists for {ledgers}: {advice}")),

@@ -27,11 +27,17 @@ pub(super) struct Outage<'a> {
 
 impl<'a> Outage<'a> {
     /// Sorts the bookies that do not respond into those whose absence has an effect and idle ones, and finds the racks
-    /// and members that are down with them.
-    pub(super) fn find(members: &'a Members, all: &'a Bookies, blocked: &'a Affected) -> Self {
-        let is_silent = |it: &&Bookie| it.is_down() && it.why_unregistered.is_none();
-        let up = || all.iter().filter(move |bookie| !is_silent(bookie));
-        let down = || all.iter().filter(is_silent).filter(|bookie| !bookie.entry.is_replaced);
+    /// and members that are down with them. `blocked` has the takeovers that would succeed if all bookies were up.
+    pub(super) fn find(
+        members: &'a Members,
+        all_bookies: &'a Bookies,
+        blocked: &'a Affected,
+    ) -> Self {
+        // A bookie that has said why it is not registered, or that was replaced, gets a finding of its own.
+        let is_silent = |bookie: &&Bookie| bookie.is_down() && bookie.why_unregistered.is_none();
+        let up = || all_bookies.iter().filter(move |bookie| !is_silent(bookie));
+        let down =
+            || all_bookies.iter().filter(is_silent).filter(|bookie| !bookie.entry.is_replaced);
 
         // A rack is down if none of its bookies is up. It counts as lost if one of them is also in use.
         let mut racks = BTreeSet::new();
@@ -49,9 +55,10 @@ impl<'a> Outage<'a> {
         let is_in_lost_rack =
             |bookie: &Bookie| rack(bookie).is_some_and(|label| lost_racks.contains(label));
 
+        // If takeovers are blocked, even a bookie without ledgers may be the one that they need.
         let blocks_logs = blocked.describe().is_some();
         let (bookies, idle) =
-            down().partition(|it| it.is_in_use() || is_in_lost_rack(it) || blocks_logs);
+            down().partition(|bookie| bookie.is_in_use() || is_in_lost_rack(bookie) || blocks_logs);
 
         let is_in_outage = |member: &&Member| {
             let shares_host = |bookie: &Bookie| host_of(&bookie.name()) == host_of(&member.address);
@@ -78,6 +85,7 @@ impl<'a> Outage<'a> {
         let mut advice =
             "restart each bookie that is down, with `--rejoin-empty` if its disk is lost"
                 .to_owned();
+
         if !ledgers.is_empty() {
             symptoms.push(counted(ledgers.len(), "under-replicated ledger"));
             advice += &format!(
@@ -86,6 +94,7 @@ impl<'a> Outage<'a> {
             );
         }
         symptoms.extend(self.blocked.describe());
+
         let unresponsive = Vec::from_iter(self.bookies.iter().filter_map(|bookie| {
             let why = bookie.unresponsive.as_ref()?;
             Some(format!("bookie {} is registered but does not respond ({why})", bookie.name()))
@@ -94,12 +103,14 @@ impl<'a> Outage<'a> {
             advice += "; if one is running, check its certificate and that it is reachable at its address";
         }
         symptoms.extend(unresponsive.into_iter().take(NAMED_MAX));
+
         for Member { id, address, .. } in &self.members {
             advice += &format!(
                 "; if member {address} will not return, run `{command}`",
                 command = CommandLine::new("metastore remove-member").arg(id)
             );
         }
+
         let text = format!("{cause}: {}; {advice}", symptoms.join("; "));
         Some(Finding::unhealthy(text).about(&self.blocked.logs))
     }
@@ -108,37 +119,41 @@ impl<'a> Outage<'a> {
     fn of_idle_bookies(&self) -> Option<Finding> {
         let cause = self.describe(&self.idle, &[])?;
         let is_rack_down = self.idle.iter().any(|bookie| self.is_in_a_rack_that_is_down(bookie));
-        let replace = if is_rack_down { "replace the rack and " } else { "" };
+        let rack_advice = if is_rack_down { "replace the rack and " } else { "" };
+
         let ids: Vec<_> = self.idle.iter().map(|bookie| bookie.id.to_string()).collect();
         Some(Finding::warning(match &ids[..] {
             [id] => format!(
-                "{cause}, and has no ledgers: start it, or {replace}run `{command}`",
+                "{cause}, and has no ledgers: start it, or {rack_advice}run `{command}`",
                 command = CommandLine::new("bookie decommission").arg(id)
             ),
             ids => format!(
-                "{cause}, without any ledgers: start the bookies, or {replace}run `inkfast bookie \
+                "{cause}, without any ledgers: start the bookies, or {rack_advice}run `inkfast bookie \
                  decommission ID` for {}",
                 ids.join(", ")
             ),
         }))
     }
 
-    /// Names some daemons, as in `rack c is down (c1:7001, c2:7001), and bookie a1:7001 is down`.
+    /// Names some daemons, as in `rack c is down (c1:7001, c2:7001), and bookie a1:7001 is down`. `members` are listed
+    /// with the racks. Returns `None` if `bookies` is empty.
     fn describe(&self, bookies: &[&Bookie], members: &[&Member]) -> Option<String> {
-        let (in_racks, others): (Vec<&Bookie>, Vec<_>) =
+        let (in_down_racks, single_bookies): (Vec<&Bookie>, Vec<_>) =
             bookies.iter().partition(|bookie| self.is_in_a_rack_that_is_down(bookie));
         let racks: BTreeSet<_> =
-            in_racks.iter().filter_map(|it| rack(it)).map(str::to_owned).collect();
+            in_down_racks.iter().filter_map(|bookie| rack(bookie)).map(str::to_owned).collect();
+
         let mut causes = Vec::new();
         if !racks.is_empty() {
             let member_names =
                 members.iter().map(|member| format!("metastore member {}", member.address));
-            let bookie_names = in_racks.iter().map(|bookie| format!("bookie {}", bookie.name()));
+            let bookie_names =
+                in_down_racks.iter().map(|bookie| format!("bookie {}", bookie.name()));
             let daemons = Vec::from_iter(bookie_names.chain(member_names)).join(", ");
             causes.push(format!("{} down ({daemons})", subject("rack", &Vec::from_iter(racks))));
         }
-        if !others.is_empty() {
-            let names: Vec<_> = others.into_iter().map(Bookie::name).collect();
+        if !single_bookies.is_empty() {
+            let names: Vec<_> = single_bookies.into_iter().map(Bookie::name).collect();
             causes.push(format!("{} down", subject("bookie", &names)));
         }
         (!causes.is_empty()).then(|| causes.join(", and "))

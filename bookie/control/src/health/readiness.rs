@@ -49,6 +49,7 @@ impl Readiness {
                 if !faults.is_empty() {
                     return Err(faults.join("; "));
                 }
+                // The audit needs the metastore and scans all ledgers, so it is not repeated once it has passed.
                 if !*has_caught_up {
                     check_replicas(client, *id).await?;
                     *has_caught_up = true;
@@ -62,20 +63,23 @@ impl Readiness {
 /// Fails with the reason unless a bookie has caught up: an audit finds all its replicas complete.
 async fn check_replicas(client: &Client, bookie: BookieId) -> Result<(), String> {
     let bookies = audited_bookies(client).await.map_err(|error| error.to_string())?;
-    let under_replicated = bookies.under_replicated().len();
-    let Some(own) = bookies.get(bookie).filter(|own| own.is_available()) else {
+    let under_replicated_count = bookies.under_replicated().len();
+    let Some(this_bookie) = bookies.get(bookie).filter(|this_bookie| this_bookie.is_available())
+    else {
         return Err("the bookie's replicas could not be checked".to_owned());
     };
-    if !own.incomplete.is_empty() {
-        let ledgers = counted(own.incomplete.len(), "ledger");
+
+    if !this_bookie.incomplete.is_empty() {
+        let ledgers = counted(this_bookie.incomplete.len(), "ledger");
         return Err(format!("fetching the missing entries of {ledgers}"));
     }
-    if own.is_refilling {
+    if this_bookie.is_refilling {
         return Err("refilling a data directory".to_owned());
     }
+
     // A new bookie may stand in for one that was lost, whose replicas it has yet to get.
-    if under_replicated > 0 && is_new(client, bookie).await? {
-        let ledgers = counted(under_replicated, "under-replicated ledger");
+    if under_replicated_count > 0 && is_new(client, bookie).await? {
+        let ledgers = counted(under_replicated_count, "under-replicated ledger");
         return Err(format!("the bookie is new, and the cluster has {ledgers}"));
     }
     Ok(())

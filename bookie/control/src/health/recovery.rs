@@ -40,42 +40,55 @@ pub(super) fn of_missing(missing: &BTreeSet<BookieId>) -> Option<Finding> {
     })
 }
 
-/// Says what a recovery can bring back after a restore from a backup alone, until all logs are taken over.
+/// Says what a recovery can bring back after a restore from a backup alone, until all logs are taken over. Such a
+/// restore has not asked the bookies.
 pub(super) fn of_backup(bookies: &Bookies, logs: &Logs) -> Option<Finding> {
+    // A recovery needs a mirror that is newer than the backup, which a bookie sets aside after the restore.
     if !bookies.iter().any(|bookie| bookie.has_set_aside) {
         return None;
     }
 
-    let mut waiting = Sample::default();
+    let mut awaiting_takeover = Sample::default();
     for (name, log) in logs.iter() {
+        // A log stays marked as restored until its next takeover.
         if matches!(log.restored, Some(RestoreCause::BackupAlone | RestoreCause::Unknown)) {
-            waiting.add_log(name);
+            awaiting_takeover.add_log(name);
         }
     }
+
     let has_logs = logs.iter().next().is_some();
-    let later_records = match waiting.describe("log") {
+    let later_records = match awaiting_takeover.describe("log") {
         Some(names) => format!(", and the later records of {names} until each is taken over"),
         // All logs have been taken over since the restore.
         None if has_logs => return None,
+        // The backup had no log that still exists, but the logs that were created after it can return.
         None => String::new(),
     };
+
     let text = format!(
         "the metastore was restored from a backup alone, and the bookies can still recover the logs that were \
          created after it{later_records}: before you follow other advice, {RECOVER}"
     );
-    Some(Finding::warning(text).about(&waiting))
+    Some(Finding::warning(text).about(&awaiting_takeover))
 }
 
 /// Warns of the logs that would get a gap if the metastore were lost now.
 pub(super) fn of_doubt(bookies: &Bookies, logs: &Logs) -> Option<Finding> {
-    let unsure = || bookies.iter().filter(|it| it.is_down() || it.is_refilling);
-    let describe = |bookie: &Bookie| Unsure {
+    // A bookie that is down or refilling could not tell a recovery all that it has stored.
+    let unsure_bookies = || bookies.iter().filter(|bookie| bookie.is_down() || bookie.is_refilling);
+    let to_unsure = |bookie: &Bookie| Unsure {
         site: Some(Site::of(&bookie.entry.registration)),
         was_registered: bookie.entry.is_running,
         has_ledgers: !bookie.ledgers.is_empty(),
         is_replaced: bookie.entry.is_replaced,
     };
-    let doubt = Doubt { bookies: unsure().map(|it| (it.id, describe(it))).collect(), unknown: 0 };
+    let doubt = Doubt {
+        bookies: unsure_bookies().map(|bookie| (bookie.id, to_unsure(bookie))).collect(),
+        unknown: 0,
+    };
+
+    // These bookies may hide records of a log's open segment, or a whole new segment. The ensemble of a new segment is
+    // not known, so we pass an empty one.
     let mut affected = Sample::default();
     for (name, takeover) in logs.takeovers() {
         let is_open_hidden =
@@ -84,7 +97,9 @@ pub(super) fn of_doubt(bookies: &Bookies, logs: &Logs) -> Option<Finding> {
             affected.add_log(name);
         }
     }
-    let names = Vec::from_iter(unsure().filter(|it| it.is_in_use()).map(Bookie::name));
+
+    let names =
+        Vec::from_iter(unsure_bookies().filter(|bookie| bookie.is_in_use()).map(Bookie::name));
     let text = format!(
         "a recovery of the metastore would leave a gap in {} while {} down or refilling",
         affected.describe("log")?,

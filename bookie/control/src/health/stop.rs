@@ -99,10 +99,13 @@ impl StopCheck {
         let mut objections = Objections::default();
         if !stopped.bookies.is_empty() {
             objections = of_bookies(bookies, &self.logs, &self.ledgers, &stopped.bookies);
+
+            // A ledger whose metadata cannot be decoded may depend on the stopped bookies.
             if let Some(error) = undecodable {
                 objections.reasons.push(format!("cannot check a ledger: {error}"));
             }
         }
+
         if let Some(reason) = of_members(members, &stopped.members) {
             objections.reasons.insert(0, reason);
         }
@@ -124,9 +127,12 @@ pub(crate) fn of_bookies(
         }
     };
     let after = Failover::new(roster.with(stop));
+
+    // At best, all other bookies that are down have returned before the stop.
     let at_best = Failover::new(roster.with(restart).with(stop));
     let mut remaining =
         Remaining { bookies, stopped, before: Failover::new(roster), after, at_best };
+
     let mut risks = BTreeMap::new();
     for ledger in ledgers {
         remaining.note_risk(ledger, &mut risks);
@@ -134,6 +140,7 @@ pub(crate) fn of_bookies(
     if risks.is_empty() {
         return remaining.of_takeovers(logs);
     }
+
     let reasons = risks.iter().filter_map(|(risk, ledgers)| describe(*risk, ledgers)).collect();
     Objections { reasons, warnings: Vec::new() }
 }
@@ -147,10 +154,11 @@ fn of_members(members: &Members, stopped: &BTreeSet<Uuid>) -> Option<String> {
     if stopped.is_empty() || ready * 2 > total {
         return None;
     }
-    let waiting: Vec<_> = others().filter(|it| !it.is_ready()).map(|it| &*it.address).collect();
+
+    let not_ready: Vec<_> = others().filter(|it| !it.is_ready()).map(|it| &*it.address).collect();
     let would_waiting_help = others().count() * 2 > total;
     let advice = if would_waiting_help {
-        format!("wait for {}, see `inkfast status`", waiting.join(", "))
+        format!("wait for {}, see `inkfast status`", not_ready.join(", "))
     } else {
         "stop fewer members at once, or add members first".to_owned()
     };
@@ -170,11 +178,11 @@ impl Remaining<'_> {
         let Some(risk) = self.risk(ledger) else { return };
         let at_risk = risks.entry(risk).or_default();
         at_risk.ledgers.add_ledger(ledger.ledger, ledger.log.as_deref());
+
         for id in ledger.bookies().difference(self.stopped) {
             if !self.has_complete_replica(*id, ledger.ledger) {
-                at_risk
-                    .waited_for
-                    .insert(self.bookies.get(*id).map_or_else(|| id.to_string(), Bookie::name));
+                let name = self.bookies.get(*id).map_or_else(|| id.to_string(), Bookie::name);
+                at_risk.waited_for.insert(name);
             }
         }
     }
@@ -188,18 +196,25 @@ impl Remaining<'_> {
         }
 
         let replication = ledger.replication;
-        let is_affected = |it: &&Fragment| it.ensemble.iter().any(|id| self.stopped.contains(id));
-        let left = |fragment| places(fragment, |id| self.has_complete_replica(id, ledger.ledger));
+        let is_affected =
+            |fragment: &&Fragment| fragment.ensemble.iter().any(|id| self.stopped.contains(id));
+        let complete_places =
+            |fragment| places(fragment, |id| self.has_complete_replica(id, ledger.ledger));
         let mut affected = ledger.fragments.iter().filter(is_affected);
-        if affected.any(|it| replication.replicas_on(left(it)) < replicas_needed(replication)) {
+        if affected.any(|fragment| {
+            replication.replicas_on(complete_places(fragment)) < replicas_needed(replication)
+        }) {
             return Some(Risk::Replicas);
         }
 
+        // The other risks concern only the fragment that is being written.
         let open = OpenLedger::of(ledger)?;
         if !is_affected(&ledger.last_fragment()) {
             return None;
         }
-        if !replication.is_fenced_by(left(ledger.last_fragment())) {
+
+        // A recovery must be able to fence the writer with the bookies that remain.
+        if !replication.is_fenced_by(complete_places(ledger.last_fragment())) {
             return Some(Risk::Recovery);
         }
         if self.before.can_write(&open) && !self.after.can_write(&open) {
@@ -210,7 +225,7 @@ impl Remaining<'_> {
 
     /// Objects to each takeover that would succeed now, and fail after the stop.
     fn of_takeovers(&mut self, logs: &Logs) -> Objections {
-        let mut harm = |takeover| {
+        let mut new_obstacle = |takeover| {
             let obstacle = self.after.obstacle(takeover)?;
             let is_already_blocked = self.before.obstacle(takeover).is_some();
             if is_already_blocked { None } else { Some(obstacle) }
@@ -218,7 +233,7 @@ impl Remaining<'_> {
 
         let mut blocked = BTreeMap::<_, Sample>::new();
         for (name, takeover) in logs.takeovers() {
-            if let Some(obstacle) = harm(takeover) {
+            if let Some(obstacle) = new_obstacle(takeover) {
                 // If a log with the default placement would be blocked even with all other bookies running, we only
                 // warn. Otherwise its cluster could never be restarted one bookie at a time.
                 let is_warning = takeover.rule.placement == Placement::default()
@@ -226,26 +241,28 @@ impl Remaining<'_> {
                 blocked.entry((is_warning, obstacle)).or_default().add_log(name);
             }
         }
+
         let advice = "stop fewer bookies at once, or add a bookie with the same rack and group";
-        let mut found = Objections::default();
+        let mut objections = Objections::default();
         for ((is_warning, why), logs) in &blocked {
             let Some(logs) = logs.describe("log") else { continue };
             let text = format!("{logs} could not be taken over ({why}): {advice}");
             if *is_warning {
-                found.warnings.push(text);
+                objections.warnings.push(text);
             } else {
-                found.reasons.push(text);
+                objections.reasons.push(text);
             }
         }
 
-        if let Some(why) = harm(Takeover::of_default_log()) {
+        // The creation of a log is judged like a takeover. We omit it if a reason above has the same obstacle.
+        if let Some(why) = new_obstacle(Takeover::of_default_log()) {
             let is_reported =
-                blocked.keys().any(|(is_warning, known)| !is_warning && *known == why);
+                blocked.keys().any(|(is_warning, obstacle)| !is_warning && *obstacle == why);
             if !is_reported {
-                found.reasons.push(format!("new logs could not be created ({why}): {advice}"));
+                objections.reasons.push(format!("new logs could not be created ({why}): {advice}"));
             }
         }
-        found
+        objections
     }
 
     /// Returns the bookie if it had a replica of the ledger at the evaluation.

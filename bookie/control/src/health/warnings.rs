@@ -26,11 +26,13 @@ pub(super) fn of_logs(logs: &Logs) -> impl Iterator<Item = Finding> {
     })
 }
 
-/// Returns a warning for the unfinished restores that refuse writers, and one for those that were interrupted.
+/// Returns a warning for the unfinished restores that refuse writers, and one for those that were interrupted. These
+/// are restores of logs from an archive. `open_ends` has the number of entries in each open ledger.
 pub(super) fn of_restores(logs: &Logs, open_ends: &BTreeMap<LedgerId, EntryId>) -> Vec<Finding> {
     let mut running = Restores::default();
     let mut interrupted = Restores::default();
     for (name, state, copied) in logs.restoring(open_ends) {
+        // A running restore locks its log against takeovers.
         let restores = if state.is_locked { &mut running } else { &mut interrupted };
         restores.logs.add_log(name);
         restores.copied += copied;
@@ -66,20 +68,25 @@ impl Restores {
     }
 }
 
-/// Returns a warning while retention is paused, or else one for each reason why policies are not enforced.
+/// Returns a warning while retention is paused, or else one for each reason why policies are not enforced. The bookie
+/// that enforces retention reports these reasons with its load.
 pub(super) fn of_retention(is_paused: bool, loads: &BTreeMap<BookieId, Load>) -> Vec<Finding> {
     if is_paused {
         return vec![Finding::warning(format!("retention is paused since a restore: {REVIEW}"))];
     }
+
     let mut by_reason = BTreeMap::<_, Vec<_>>::new();
     for policy in loads.values().flat_map(|load| &load.unenforced_policies) {
         by_reason.entry(&policy.why).or_default().push(policy.log.clone());
     }
+
     let warning = |(why, mut logs): (&String, Vec<String>)| {
-        let more = if logs.len() > NAMED_MAX { ", ..." } else { "" };
+        let ellipsis = if logs.len() > NAMED_MAX { ", ..." } else { "" };
         logs.truncate(NAMED_MAX);
-        let text =
-            format!("the retention policy of log {}{more} is not enforced: {why}", logs.join(", "));
+        let text = format!(
+            "the retention policy of log {}{ellipsis} is not enforced: {why}",
+            logs.join(", ")
+        );
         Finding { logs, ..Finding::warning(text) }
     };
     by_reason.into_iter().map(warning).collect()
@@ -87,14 +94,15 @@ pub(super) fn of_retention(is_paused: bool, loads: &BTreeMap<BookieId, Load>) ->
 
 /// Returns a warning if the clocks of the bookies disagree.
 pub(super) fn of_clocks(clocks: &BTreeMap<BookieId, ClockReading>) -> Option<Finding> {
+    // The tuples compare by their time first. Bookies that have not reported a time are left out.
     let times =
         || clocks.iter().filter_map(|(bookie, clock)| Some((clock.time_ms?, bookie, &clock.host)));
-    let (slow_ms, slow, slow_host) = times().min()?;
-    let (fast_ms, fast, fast_host) = times().max()?;
+    let (slow_ms, slow_bookie, slow_host) = times().min()?;
+    let (fast_ms, fast_bookie, fast_host) = times().max()?;
     (fast_ms - slow_ms > SKEW_MS_MAX).then(|| {
         Finding::warning(format!(
-            "the clock of bookie {fast} at {fast_host} is {} s ahead of that of bookie {slow} at {slow_host}, so \
-             records expire that much later: synchronize the clocks",
+            "the clock of bookie {fast_bookie} at {fast_host} is {} s ahead of that of bookie {slow_bookie} at \
+             {slow_host}, so records expire that much later: synchronize the clocks",
             (fast_ms - slow_ms) / 1000
         ))
     })

@@ -35,9 +35,12 @@ impl Targets {
     pub(crate) fn new(roster: Arc<Roster>, intents: &Intents) -> Self {
         let writable = roster.bookies.iter().filter(|(_, entry)| entry.is_writable());
         // A bookie registers a change of its room only when that exceeds an eighth, so we count on seven eighths.
-        let room = writable.filter_map(|(id, it)| Some((*id, it.registration.room_bytes? / 8 * 7)));
+        let room =
+            writable.filter_map(|(id, entry)| Some((*id, entry.registration.room_bytes? / 8 * 7)));
         let mut targets =
             Self { room: Mutex::new(room.collect()), roster, failures: BTreeMap::new() };
+
+        // A move that its target has given up needs no room, but counts against that target.
         for planned in intents.all.values().flat_map(|intent| &intent.value.moves) {
             match planned.failure() {
                 Some(_) => *targets.failures.entry(planned.target).or_default() += 1,
@@ -63,11 +66,13 @@ impl Targets {
         let (fragment, _) = fixed;
         let mut candidates = Vec::new();
         for (&bookie, RosterEntry { registration, .. }) in &self.roster.bookies {
+            // A bookie that cannot be a target has no room at all.
             let Some(room) = self.room(bookie) else { continue };
             if room < bytes {
                 continue;
             }
 
+            // The predecessor is the bookie of the ensemble whose address this one has taken.
             let predecessor = fragment.ensemble.iter().copied().find(|member| {
                 let Some(entry) = self.roster.bookies.get(member) else { return false };
                 entry.is_replaced && entry.registration.addresses == registration.addresses
@@ -92,12 +97,12 @@ impl Targets {
         &self,
         ledger: &LedgerMetadata,
         fixed: Fixed<'_>,
-        new: BTreeMap<usize, BookieId>,
+        targets_by_place: BTreeMap<usize, BookieId>,
     ) -> Vec<Move> {
         let (fragment, _) = fixed;
         let bytes = replica_bytes(ledger, fixed);
         let mut moves = Vec::new();
-        for (place, target) in new {
+        for (place, target) in targets_by_place {
             let source = fragment.ensemble[place];
             let planned =
                 Move { fragment: fragment.first, place, source, target, bytes, outcome: None };
@@ -117,17 +122,19 @@ pub(crate) fn replace(
     failed: &BTreeSet<BookieId>,
 ) -> Result<Vec<Move>, Error> {
     let rule = Rule::of(ledger);
-    let mut is_needed = false;
+    let mut names_leaving_bookie = false;
     let mut lacks_source = false;
     let mut moves = Vec::new();
     let mut planned_fragments = 0;
+
     for fixed @ (fragment, _) in ledger.fixed_fragments() {
         let ensemble = &fragment.ensemble;
         if !ensemble.iter().any(|bookie| leaving.contains(bookie)) {
             continue;
         }
-        is_needed = true;
+        names_leaving_bookie = true;
 
+        // A place cannot move if it needs an entry whose bookies are all down.
         let without_source =
             ledger.places_without_source(fixed, |bookie| bookies.roster.is_running(bookie));
         lacks_source |= without_source != Places::default();
@@ -144,19 +151,23 @@ pub(crate) fn replace(
         }
 
         let vacancies = Vacancies { ensemble, sites: &bookies.sites(ensemble), places };
-        let new = placement::replacements(&candidates, rule, &vacancies, Purpose::Repair);
-        if !new.is_empty() {
-            moves.extend(bookies.moves(ledger, fixed, new));
+        let targets_by_place =
+            placement::replacements(&candidates, rule, &vacancies, Purpose::Repair);
+        if !targets_by_place.is_empty() {
+            moves.extend(bookies.moves(ledger, fixed, targets_by_place));
             planned_fragments += 1;
         }
+
+        // The moves must fit into one transaction. The next plan has the other fragments.
         if planned_fragments == FRAGMENTS_MAX {
             break;
         }
     }
-    if !is_needed || !moves.is_empty() {
+    if !names_leaving_bookie || !moves.is_empty() {
         return Ok(moves);
     }
 
+    // A replica must move, but none can, so the rest only finds the reason.
     let id = ledger.ledger;
     if lacks_source {
         return Err(Error::Invalid(format!(
@@ -166,8 +177,11 @@ pub(crate) fn replace(
                 CommandLine::new("ledger recover").arg(id).flag("--accept-loss").flag("--yes")
         )));
     }
+
     let group = rule.placement.group.map(|group| format!(" in group {group}")).unwrap_or_default();
     let mut writable = bookies.roster.bookies.values().filter(|entry| entry.is_writable());
+
+    // A bookie of an earlier release registers no room, and is never a target.
     let has_earlier_release = writable.any(|entry| entry.registration.room_bytes.is_none());
     let upgrade = if has_earlier_release { ", or must be upgraded first" } else { "" };
     Err(Error::NotEnoughBookies(format!(
@@ -188,11 +202,14 @@ pub(crate) fn improve(bookies: &Targets, ledger: &LedgerMetadata) -> Vec<Move> {
 
         let candidates = bookies.candidates(ledger, fixed);
         let sites = bookies.sites(ensemble);
-        let new = placement::improvement(&candidates, Rule::of(ledger), (ensemble, &sites));
-        if !new.is_empty() {
-            moves.extend(bookies.moves(ledger, fixed, new));
+        let targets_by_place =
+            placement::improvement(&candidates, Rule::of(ledger), (ensemble, &sites));
+        if !targets_by_place.is_empty() {
+            moves.extend(bookies.moves(ledger, fixed, targets_by_place));
             planned_fragments += 1;
         }
+
+        // The moves must fit into one transaction. The next plan has the other fragments.
         if planned_fragments == FRAGMENTS_MAX {
             break;
         }
@@ -201,7 +218,8 @@ pub(crate) fn improve(bookies: &Targets, ledger: &LedgerMetadata) -> Vec<Move> {
 }
 
 /// Returns the moves of a rebalance that are still to be made. `targets` maps each source bookie to its target. The
-/// plan was made earlier, so this fails if it is no longer possible or harmless.
+/// plan was made earlier, so this fails if it is no longer possible or harmless. A move is harmless if it keeps the
+/// fragment at least as well placed.
 pub(crate) fn transfer(
     bookies: &Targets,
     ledger: &LedgerMetadata,
@@ -209,26 +227,33 @@ pub(crate) fn transfer(
 ) -> Result<Vec<Move>, String> {
     let involved = Vec::from_iter(ledger.bookies().into_iter().chain(targets.values().copied()));
     let sites: BTreeMap<_, _> = involved.iter().zip(bookies.sites(&involved)).collect();
+
     let mut moves = Vec::new();
     for fixed @ (fragment, _) in ledger.fixed_fragments() {
         let places = fragment.ensemble.iter().enumerate();
-        let new: BTreeMap<_, _> =
-            places.filter_map(|(place, it)| Some((place, *targets.get(it)?))).collect();
-        if new.is_empty() {
+        let targets_by_place: BTreeMap<_, _> =
+            places.filter_map(|(place, source)| Some((place, *targets.get(source)?))).collect();
+        if targets_by_place.is_empty() {
             continue;
         }
-        let mut needed = fragment.ensemble.iter().chain(new.values());
-        if let Some(bookie) = needed.find(|bookie| !bookies.roster.is_running(**bookie)) {
+
+        let mut needed_bookies = fragment.ensemble.iter().chain(targets_by_place.values());
+        if let Some(bookie) = needed_bookies.find(|bookie| !bookies.roster.is_running(**bookie)) {
             return Err(format!("bookie {bookie} is down"));
         }
-        if let Some(bookie) = new.values().find(|bookie| bookies.room(**bookie).is_none()) {
+
+        // Room is recorded only for writable bookies.
+        if let Some(bookie) =
+            targets_by_place.values().find(|bookie| bookies.room(**bookie).is_none())
+        {
             return Err(format!("bookie {bookie} is read-only"));
         }
         let site_of = |bookie: &BookieId| sites.get(bookie)?.as_ref();
         if !is_harmless(Rule::of(ledger), fragment, targets, site_of) {
             return Err("its bookies have changed since the rebalance was planned".to_owned());
         }
-        moves.extend(bookies.moves(ledger, fixed, new));
+
+        moves.extend(bookies.moves(ledger, fixed, targets_by_place));
     }
     Ok(moves)
 }

@@ -56,41 +56,44 @@ pub(crate) fn plan(
     disks: &BTreeMap<BookieId, Disk>,
 ) -> Plan {
     let mut before: BTreeMap<_, _> = disks.keys().map(|bookie| (*bookie, 0)).collect();
-    let mut replicas = BTreeMap::<BookieId, Vec<(u64, &LedgerMetadata)>>::new();
+    let mut movable_replicas = BTreeMap::<BookieId, Vec<(u64, &LedgerMetadata)>>::new();
     for ledger in ledgers {
         let is_movable = ledger.entry_count().is_some() && !pinned.contains(&ledger.ledger);
         for (bookie, bytes) in replica_bytes(ledger) {
-            let Some(total) = before.get_mut(&bookie) else { continue };
-            *total += bytes;
+            // A bookie that is not in `disks` takes no part in the rebalance.
+            let Some(used_bytes) = before.get_mut(&bookie) else { continue };
+            *used_bytes += bytes;
             if is_movable && bytes > 0 {
-                replicas.entry(bookie).or_default().push((bytes, ledger));
+                movable_replicas.entry(bookie).or_default().push((bytes, ledger));
             }
         }
     }
+
     // Replicas are popped from the end, so the largest move first, and the small ones even out the rest.
-    for of_bookie in replicas.values_mut() {
+    for of_bookie in movable_replicas.values_mut() {
         of_bookie.sort_by_key(|(bytes, _)| *bytes);
     }
 
     // Each step considers the largest replica of the fullest bookie that has any left.
     let mut plan = Plan { after: before.clone(), before, ..Plan::default() };
     let tolerances = plan.tolerances(disks);
-    while let Some(source) = replicas
+    while let Some(source) = movable_replicas
         .keys()
         .copied()
         .max_by(|a, b| plan.usage(disks, a).total_cmp(&plan.usage(disks, b)))
     {
-        let Some((bytes, ledger)) = replicas.get_mut(&source).and_then(Vec::pop) else {
-            replicas.remove(&source);
+        let Some((bytes, ledger)) = movable_replicas.get_mut(&source).and_then(Vec::pop) else {
+            movable_replicas.remove(&source);
             continue;
         };
+
         let tolerance = tolerances[&disks[&source].site.group];
         if let Some(target) = plan.target(disks, ledger, source, bytes, tolerance) {
             let planned = plan.moves.entry(ledger.ledger).or_default();
             planned.targets.insert(source, target);
             planned.bytes += bytes;
-            plan.after.entry(source).and_modify(|total| *total -= bytes);
-            plan.after.entry(target).and_modify(|total| *total += bytes);
+            plan.after.entry(source).and_modify(|used_bytes| *used_bytes -= bytes);
+            plan.after.entry(target).and_modify(|used_bytes| *used_bytes += bytes);
             *plan.received.entry(target).or_default() += bytes;
         }
     }
@@ -102,19 +105,23 @@ impl Plan {
         self.after[bookie] as f64 / disks[bookie].capacity_bytes as f64
     }
 
-    /// Returns the difference in usage that each group tolerates.
+    /// Returns the difference in usage that each group tolerates. That is a share of the group's mean usage: at a mean
+    /// of 50%, it is one percentage point. The key `None` stands for the bookies without a group.
     fn tolerances<'a>(
         &self,
         disks: &'a BTreeMap<BookieId, Disk>,
     ) -> BTreeMap<&'a Option<String>, f64> {
-        let mut sums = BTreeMap::<_, (f64, f64)>::new();
+        let mut sums_by_group = BTreeMap::<_, (f64, f64)>::new();
         for (bookie, disk) in disks {
-            let (bytes, capacity) = sums.entry(&disk.site.group).or_default();
-            *bytes += self.before[bookie] as f64;
-            *capacity += disk.capacity_bytes as f64;
+            let (used_bytes, capacity_bytes) = sums_by_group.entry(&disk.site.group).or_default();
+            *used_bytes += self.before[bookie] as f64;
+            *capacity_bytes += disk.capacity_bytes as f64;
         }
-        sums.into_iter()
-            .map(|(group, (bytes, capacity))| (group, TOLERANCE * bytes / capacity))
+        sums_by_group
+            .into_iter()
+            .map(|(group, (used_bytes, capacity_bytes))| {
+                (group, TOLERANCE * used_bytes / capacity_bytes)
+            })
             .collect()
     }
 
@@ -128,10 +135,10 @@ impl Plan {
         bytes: u64,
         tolerance: f64,
     ) -> Option<BookieId> {
-        let planned =
+        let planned_targets =
             self.moves.get(&ledger.ledger).map(|it| it.targets.clone()).unwrap_or_default();
-        let taken: BTreeSet<_> =
-            ledger.bookies().into_iter().chain(planned.values().copied()).collect();
+        let replica_holders: BTreeSet<_> =
+            ledger.bookies().into_iter().chain(planned_targets.values().copied()).collect();
         let rule = Rule::of(ledger);
         let site_of = |bookie: &BookieId| disks.get(bookie).map(|disk| &disk.site);
         let source_usage = self.usage(disks, &source);
@@ -141,17 +148,17 @@ impl Plan {
         // `disks` and `after` have the same keys, so the zip pairs each disk with its own bytes.
         for ((bookie, disk), used_bytes) in disks.iter().zip(self.after.values()) {
             let received_bytes = self.received.get(bookie).copied().unwrap_or(0);
-            if received_bytes + bytes > disk.room_bytes || taken.contains(bookie) {
+            if received_bytes + bytes > disk.room_bytes || replica_holders.contains(bookie) {
                 continue;
             }
 
             let imbalance = source_usage - *used_bytes as f64 / disk.capacity_bytes as f64;
             let target_increase = bytes as f64 / disk.capacity_bytes as f64;
             // We skip a replica that is so large that the move would reverse the imbalance, and leave more than half of
-            // it.
+            // it. With usages of 60% and 40%, a move may lead to 45% and 55%, but no further.
             let narrows =
                 imbalance > tolerance && source_decrease + target_increase <= 1.5 * imbalance;
-            let is_emptiest = best.is_none_or(|(widest, _)| imbalance > widest);
+            let is_emptiest = best.is_none_or(|(best_imbalance, _)| imbalance > best_imbalance);
             if !narrows || !is_emptiest {
                 continue;
             }
@@ -159,7 +166,7 @@ impl Plan {
             // Each target publishes its own move, and the ledger's other moves may fail. So this move must be
             // harmless both alone and together with them.
             let alone = BTreeMap::from([(source, *bookie)]);
-            let mut together = planned.clone();
+            let mut together = planned_targets.clone();
             together.insert(source, *bookie);
             let keeps_placement = ledger.fragments.iter().all(|fragment| {
                 is_harmless(rule, fragment, &alone, site_of)
@@ -173,14 +180,15 @@ impl Plan {
     }
 }
 
-/// Returns about how many bytes of a ledger each of its bookies stores.
+/// Returns about how many bytes of a ledger each of its bookies stores. A fragment that is still being written does not
+/// count.
 fn replica_bytes(ledger: &LedgerMetadata) -> BTreeMap<BookieId, u64> {
-    let mut bytes = BTreeMap::<_, u64>::new();
+    let mut bytes_by_bookie = BTreeMap::<_, u64>::new();
     for fixed @ (fragment, _) in ledger.fixed_fragments() {
-        let share = plans::replica_bytes(ledger, fixed);
+        let bytes_per_bookie = plans::replica_bytes(ledger, fixed);
         for bookie in &fragment.ensemble {
-            *bytes.entry(*bookie).or_default() += share;
+            *bytes_by_bookie.entry(*bookie).or_default() += bytes_per_bookie;
         }
     }
-    bytes
+    bytes_by_bookie
 }

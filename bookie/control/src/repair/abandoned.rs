@@ -33,22 +33,25 @@ impl Repairs {
             failed_at.retain(|ledger, _| awaiting.contains(ledger));
 
             // The grace period of a ledger starts again unless every round finds the ledger abandoned.
-            let asked = stream::iter(awaiting).map(|ledger| async move {
+            let checks = stream::iter(awaiting).map(|ledger| async move {
                 matches!(self.is_abandoned(ledger).await, Ok(true)).then_some(ledger)
             });
-            let found: Vec<_> =
-                asked.buffer_unordered(LEDGERS_MAX).filter_map(ready).collect().await;
+            let abandoned: Vec<_> =
+                checks.buffer_unordered(LEDGERS_MAX).filter_map(ready).collect().await;
             let now = Instant::now();
-            let since = |ledger| (ledger, abandoned_since.get(&ledger).copied().unwrap_or(now));
-            abandoned_since = found.into_iter().map(since).collect();
+            let with_since =
+                |ledger| (ledger, abandoned_since.get(&ledger).copied().unwrap_or(now));
+            abandoned_since = abandoned.into_iter().map(with_since).collect();
 
             let due = abandoned_since.iter().filter(|(_, since)| now - **since >= GRACE);
             let mut due: Vec<_> = due.map(|(ledger, _)| *ledger).collect();
-            // Recoveries that have failed take turns behind the others, a few in each round.
+            // Recoveries that have failed take turns behind the others, a few in each round. A ledger that has
+            // never failed has the key `None`, which sorts first.
             due.sort_by_key(|ledger| failed_at.get(ledger));
             let untried_count = due.partition_point(|ledger| !failed_at.contains_key(ledger));
             due.truncate(untried_count + LEDGERS_MAX);
 
+            // Each recovery yields `None` if it succeeds, and otherwise its ledger and the time of the failure.
             let recoveries = stream::iter(due).map(|ledger| async move {
                 tracing::info!(%ledger, "recovering an under-replicated ledger that has no writer");
                 let recovered = self.planner.client.recover_ledger(ledger).await;
@@ -71,10 +74,13 @@ impl Repairs {
         let metadata = client.catalog().ledger(ledger).await?.value;
         let roster = self.planner.roster.current().await?;
         let is_running = |bookie| roster.is_running(bookie);
-        let running = places(metadata.last_fragment(), is_running);
-        if !metadata.replication.is_fenced_by(running) {
+
+        // A recovery must fence enough bookies of the last fragment to leave the writer no ack quorum.
+        let running_places = places(metadata.last_fragment(), is_running);
+        if !metadata.replication.is_fenced_by(running_places) {
             return Ok(false);
         }
+
         let writer = writers::find(client, &metadata, is_running).await;
         Ok(matches!(writer, Writer::Gone { .. }))
     }

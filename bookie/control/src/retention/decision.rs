@@ -59,12 +59,14 @@ pub(crate) fn decide(state: LogState<'_>) -> Vec<Action> {
     let trims = delete_before > log.first() && !is_paused;
     // We ignore a roll request for a ledger beyond the last segment: it was made after we read the log.
     let roll = roll.filter(|ledger| *ledger <= log.last().ledger.get());
-    let must_end = last.is_some_and(|last| roll == Some(last.ledger.get()));
+    let is_end_requested = last.is_some_and(|last| roll == Some(last.ledger.get()));
 
     let mut actions = Vec::new();
+
+    // A log always keeps a segment, so an empty one must follow the last before that can be trimmed.
     let trims_last_segment = trims && delete_before > log.last().first;
     let is_closed_with_records = last_count.is_some_and(|count| count > 0);
-    if trims_last_segment || (must_end && is_closed_with_records) {
+    if trims_last_segment || (is_end_requested && is_closed_with_records) {
         actions.push(Action::EndSegment);
     }
     if trims {
@@ -73,13 +75,16 @@ pub(crate) fn decide(state: LogState<'_>) -> Vec<Action> {
         assert!(delete_before <= closed_end, "a trim would delete records of an open segment");
         actions.push(Action::Trim { before: delete_before });
     }
+
     // A request is obsolete if it is not for the last segment, or if that was closed without records.
-    if roll.is_some() && (!must_end || last_count == Some(0)) {
+    if roll.is_some() && (!is_end_requested || last_count == Some(0)) {
         actions.push(Action::RemoveRollRequest);
     }
 
+    // If its writer is gone, only a recovery closes a segment, so that it can end or expire. `grace` is how long the
+    // writer must stay gone.
     let is_open = last.is_some() && last_count.is_none();
-    if is_open && must_end {
+    if is_open && is_end_requested {
         actions.push(Action::Recover { grace: GRACE_MIN, even_if_empty: true });
     } else if is_open && let Some(policy) = policy {
         let grace = policy.segment_limits().age.unwrap_or(GRACE_MAX).clamp(GRACE_MIN, GRACE_MAX);

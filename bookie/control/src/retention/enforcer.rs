@@ -73,7 +73,8 @@ struct Abandoned {
 }
 
 impl Enforcer {
-    /// Creates an enforcer. The client must have the role of a bookie.
+    /// Creates an enforcer. The client must have the role of a bookie. The first round is a full sweep, which also
+    /// visits logs without a policy.
     pub(super) fn new(client: Client, roster: RosterWatch) -> Self {
         Self {
             changes: client.catalog().subscribe_to_log_changes(),
@@ -104,28 +105,36 @@ impl Enforcer {
         report.take(REPORTED_MAX).collect()
     }
 
-    /// Waits for a second, and visits the logs that are due. A failure on one log does not affect the others.
+    /// Waits for a second, and visits the logs that are due. A failure on one log does not affect the others. Some
+    /// rounds are sweeps, in which all logs with a policy are due.
     pub(super) async fn round(&mut self) -> Result<(), Error> {
         self.collect_changes().await;
+
         let begun_at = Instant::now();
         let is_sweep = begun_at >= self.sweep_at;
         if is_sweep {
+            // If the planning fails, these two values remain: the sweep is retried soon, and what we know counts as
+            // outdated until then.
             self.sweep_at = begun_at + SWEEP_INTERVAL_MIN;
             self.is_current = false;
             self.plan_sweep().await?;
             self.is_current = true;
         }
+
         let roster = self.roster.current().await?;
         let due: Vec<_> = mem::take(&mut self.due).into_iter().collect();
         for names in due.chunks(BATCH_LOGS_MAX) {
             self.visit(names, &roster).await;
         }
+
         // Remove the cleanups that have finished, and start others in their place.
         while self.tasks.try_join_next().is_some() {}
-        for (log, cleanup) in take_turns(&mut self.abandoned, TASKS_MAX - self.tasks.len()) {
+        let free_slots = TASKS_MAX - self.tasks.len();
+        for (log, cleanup) in take_turns(&mut self.abandoned, free_slots) {
             self.tasks.spawn(cleanup.run(self.client.clone(), log));
         }
         if is_sweep {
+            // Slow sweeps run less often: one that took 1 s is repeated after 20 s.
             let interval = begun_at.elapsed() * SWEEP_SHARE;
             self.sweep_at = begun_at + interval.clamp(SWEEP_INTERVAL_MIN, SWEEP_INTERVAL_MAX);
         }
@@ -134,31 +143,35 @@ impl Enforcer {
 
     /// Waits for the interval of a round, and marks the logs that change meanwhile as due.
     async fn collect_changes(&mut self) {
-        let until = Instant::now() + ROUND_INTERVAL;
-        while let Ok(update) = timeout_at(until, self.changes.next()).await {
+        let deadline = Instant::now() + ROUND_INTERVAL;
+        while let Ok(update) = timeout_at(deadline, self.changes.next()).await {
             match update {
                 Ok(Update::Snapshot(())) => {
                     // Changes may have been missed, so this round visits all logs.
-                    self.sweep_at = until;
-                    self.full_at = until;
+                    self.sweep_at = deadline;
+                    self.full_at = deadline;
                 }
                 Ok(Update::Changes(names)) => self.due.extend(names),
                 Err(error) => tracing::warn!(%error, "failed to watch logs, retrying"),
             }
-            if Instant::now() >= until {
+
+            // The timeout does not fire while updates are ready, so a steady stream of them needs this check.
+            if Instant::now() >= deadline {
                 return;
             }
         }
     }
 
     /// Marks as due the logs that have a policy, unfinished work or a holding cursor. Once per `FULL_INTERVAL`, adds
-    /// all others that need a visit, and removes the keys of deleted logs.
+    /// all others that need a visit, and removes the keys of deleted logs. A cursor holds a log if it keeps expired
+    /// records from being trimmed.
     async fn plan_sweep(&mut self) -> Result<(), Error> {
         let catalog = self.client.catalog();
         let policies = catalog.logs_with(Kind::Retention).await?;
         self.due.extend(policies.into_iter().map(|(name, _)| name));
         self.due.extend(mem::take(&mut self.unfinished));
         self.due.extend(self.held.keys().cloned());
+
         if Instant::now() >= self.full_at {
             self.due.append(&mut catalog.logs_to_visit().await?);
             self.full_at = Instant::now() + FULL_INTERVAL;
@@ -173,6 +186,7 @@ impl Enforcer {
         let reads = names.iter().map(|name| Visit::read(client, name));
         let visits: Vec<_> =
             stream::iter(reads.collect::<Vec<_>>()).buffered(VISITS_MAX).collect().await;
+
         // The clocks are read after the logs, so that the segments were closed before these times.
         let needs_clocks =
             visits.iter().any(|read| matches!(read, Ok(Some(visit)) if visit.needs_clocks()));
@@ -181,11 +195,13 @@ impl Enforcer {
         let act = |visit: Result<Option<Visit>, Error>| async move {
             match visit? {
                 Some(visit) => visit.act(roster, clocks).await,
+                // The log no longer exists. Empty findings clear what we remember of it.
                 None => Ok(Findings::default()),
             }
         };
         let acts: Vec<_> = visits.into_iter().map(act).collect();
         let outcomes: Vec<_> = stream::iter(acts).buffered(VISITS_MAX).collect().await;
+
         for (log, outcome) in names.iter().zip(outcomes) {
             match outcome {
                 Ok(findings) => self.note_findings(log, findings),
@@ -194,8 +210,12 @@ impl Enforcer {
         }
     }
 
+    /// Remembers that the visit of a log has failed, so that the next sweep visits it again.
     fn note_error(&mut self, log: &str, error: &Error) {
+        // The visit has not confirmed that the log still needs a cleanup, so that grace period starts again.
         self.abandoned.remove(log);
+
+        // The visit has already retried a trim that conflicts, so we name the likely cause of repeated conflicts.
         let why = if error.is_conflict() {
             tracing::debug!(log, %error, "log changed during its housekeeping");
             "cursors are created or moved back into closed segments all the time; see `inkfast log cursors`".to_owned()
@@ -249,7 +269,11 @@ impl Enforcer {
 }
 
 /// Returns some of the due cleanups, those with the fewest tries first. So cleanups that keep failing delay no other.
-fn take_turns(abandoned: &mut BTreeMap<String, Abandoned>, count: usize) -> Vec<(String, Cleanup)> {
+fn take_turns(
+    abandoned: &mut BTreeMap<String, Abandoned>,
+    count_max: usize,
+) -> Vec<(String, Cleanup)> {
+    // A cleanup that is not chosen becomes due again at the next visit of its log.
     let mut due = Vec::new();
     for (log, state) in abandoned {
         if let Some(cleanup) = state.due.take() {
@@ -259,7 +283,8 @@ fn take_turns(abandoned: &mut BTreeMap<String, Abandoned>, count: usize) -> Vec<
     due.sort_by_key(|(_, _, state)| state.tries);
 
     let mut chosen = Vec::new();
-    for (log, cleanup, state) in due.into_iter().take(count) {
+    for (log, cleanup, state) in due.into_iter().take(count_max) {
+        // The grace period starts again, which gives this try time before the next one.
         state.since = Instant::now();
         state.tries = state.tries.saturating_add(1);
         chosen.push((log.clone(), cleanup));

@@ -75,10 +75,10 @@ impl Visit {
         roster: &Roster,
         clocks: Option<Clocks>,
     ) -> Result<Findings, Error> {
-        let known = &self.segments.log.value;
-        let id = known.id;
-        let is_active = !known.deleting && known.restored.is_none();
-        let obstacle = if self.policy.is_some() && known.restored.is_some() {
+        let metadata = &self.segments.log.value;
+        let log_id = metadata.id;
+        let is_active = !metadata.deleting && metadata.restored.is_none();
+        let obstacle = if self.policy.is_some() && metadata.restored.is_some() {
             Some("the log has not been taken over since it or the metastore was restored")
         } else if self.has_age_limit() && self.needs_clocks() && clocks.is_none() {
             Some("too few bookies report their clocks; restart those that are down")
@@ -87,22 +87,26 @@ impl Visit {
         };
 
         // A failure to record the close times does not prevent the actions. It is returned after them.
-        let recorded = match clocks {
+        let recording_result = match clocks {
             Some(clocks) if is_active && self.segments.needs_times() => {
                 self.record_close_times(clocks).await
             }
             _ => Ok(()),
         };
+
         let mut tries = 1;
         let mut findings = loop {
             match self.decide_and_act(roster, clocks).await {
                 Err(error) if error.is_conflict() && tries < TRIM_TRIES_MAX => tries += 1,
                 outcome => break outcome?,
             }
-            self.policy = self.client.catalog().retention(self.log.name(), id).await?;
-        };
-        recorded?;
 
+            // A trim is conditional on the policy's version, so the next try needs the current one.
+            self.policy = self.client.catalog().retention(self.log.name(), log_id).await?;
+        };
+        recording_result?;
+
+        // An unfinished log is visited again in the next sweep, even if it has no policy.
         findings.is_unfinished = is_active && (self.segments.needs_times() || self.roll.is_some());
         if let Some(obstacle) = obstacle {
             findings.obstacle = Some(obstacle.to_owned());
@@ -128,6 +132,8 @@ impl Visit {
         let log = &self.segments.log.value;
         let policy = self.policy.as_ref().map(|stored| &stored.policy);
         let mut findings = Findings::default();
+
+        // The log's first position means that nothing is deleted.
         let mut delete_before = log.first();
         if let Some(policy) = policy
             && !log.deleting
@@ -142,6 +148,7 @@ impl Visit {
             findings.held_by = expiry.held_by;
         }
 
+        // The pause of retention after a restore only prevents trims, so we read it only if one is due.
         let is_paused =
             delete_before > log.first() && self.client.catalog().is_retention_paused().await?;
         let last = self.segments.last.as_ref().map(|last| &last.value);
@@ -153,32 +160,36 @@ impl Visit {
         Ok(findings)
     }
 
-    /// Takes an action, or returns it as a cleanup if it has a grace period.
+    /// Takes an action, or returns it as a cleanup if it has a grace period. The enforcer runs a cleanup once it has
+    /// been needed for that period. `None` means that none is needed.
     async fn take(
         &mut self,
         action: Action,
         roster: &Roster,
     ) -> Result<Option<(Cleanup, Duration)>, Error> {
-        let Segments { log: known, last, .. } = &self.segments;
-        let id = known.value.id;
+        let Segments { log: versioned_log, last, .. } = &self.segments;
+        let log_id = versioned_log.value.id;
         match action {
             // An earlier attempt of this visit has ended the segment.
             Action::EndSegment if self.has_ended => {}
             Action::EndSegment => {
                 let last = last.as_ref().expect("only a closed segment is ended");
-                self.log.end_closed_segment(known, last).await?;
+                self.log.end_closed_segment(versioned_log, last).await?;
                 self.has_ended = true;
             }
             Action::Trim { before } => {
-                let premise = self.policy.as_ref().expect("only a policy trims").unchanged.clone();
-                if let Some(first) = self.log.trim_provided(id, before, premise).await? {
+                let if_policy_unchanged =
+                    self.policy.as_ref().expect("only a policy trims").unchanged.clone();
+                if let Some(first) =
+                    self.log.trim_provided(log_id, before, if_policy_unchanged).await?
+                {
                     tracing::info!(log = %self.log.name(), first, "log trimmed by its retention policy");
                 }
             }
             Action::RemoveRollRequest => {
                 let (version, _) =
                     self.roll.as_ref().expect("only a request that exists is removed");
-                self.client.catalog().remove_roll_request(id, *version).await?;
+                self.client.catalog().remove_roll_request(log_id, *version).await?;
             }
             Action::Recover { grace, even_if_empty } => {
                 let last = &last.as_ref().expect("only an open segment is recovered").value;
@@ -188,7 +199,7 @@ impl Visit {
                     roster
                         .bookies
                         .get(&bookie)
-                        .is_some_and(|it| it.is_running && !it.is_withdrawn())
+                        .is_some_and(|entry| entry.is_running && !entry.is_withdrawn())
                 };
                 if let Writer::Gone { may_have_entries } =
                     writers::find(&self.client, last, is_observer).await
@@ -199,7 +210,10 @@ impl Visit {
             }
             Action::FinishDeletion { grace } => {
                 return Ok(Some((
-                    Cleanup::FinishDeletion { log: id, last: known.value.last().ledger },
+                    Cleanup::FinishDeletion {
+                        log: log_id,
+                        last: versioned_log.value.last().ledger,
+                    },
                     grace,
                 )));
             }
@@ -209,7 +223,7 @@ impl Visit {
 }
 
 /// Says why expired records wait for an archive, if they do. `archiver` is the archiver that the policy names, if it
-/// has not copied these records yet.
+/// has not copied these records yet. `held_by` is the cursor that keeps them from being trimmed.
 fn archive_obstacle(held_by: Option<&str>, archiver: Option<&str>) -> Option<String> {
     if let Some(cursor) = held_by
         && is_archive_cursor(cursor)
@@ -230,18 +244,19 @@ fn archive_obstacle(held_by: Option<&str>, archiver: Option<&str>) -> Option<Str
 }
 
 impl Cleanup {
+    /// Carries out the cleanup of a log. A failure is only logged, because a later visit finds the same work again.
     pub(super) async fn run(self, client: Client, log: String) {
-        let done = match self {
+        let outcome = match self {
             Self::Recover(ledger) => {
                 tracing::info!(log, %ledger, "recovering a segment that has no writer");
                 client.recover_ledger(ledger).await.map(drop)
             }
-            Self::FinishDeletion { log: id, .. } => {
+            Self::FinishDeletion { log: log_id, .. } => {
                 tracing::info!(log, "finishing an interrupted deletion");
-                client.log(&log).finish_deletion(id).await
+                client.log(&log).finish_deletion(log_id).await
             }
         };
-        if let Err(error) = done {
+        if let Err(error) = outcome {
             tracing::warn!(log, %error, "log housekeeping failed, retrying later");
         }
     }

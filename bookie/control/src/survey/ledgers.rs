@@ -49,6 +49,7 @@ struct Replica {
 }
 
 impl Ledger {
+    /// Keeps what the metadata says about a ledger. The survey adds the rate, and the size of an open ledger, later.
     pub(super) fn new(metadata: &LedgerMetadata) -> Self {
         let size = match metadata.state {
             LedgerState::Closed { length, .. } => metadata.entry_count().map(|entries| Size {
@@ -58,15 +59,19 @@ impl Ledger {
             }),
             LedgerState::Open | LedgerState::InRecovery => None,
         };
-        let last = metadata.last_fragment();
+
+        let last_fragment = metadata.last_fragment();
         let replica = |bookie| {
-            let named = metadata.fragments.iter().filter(|it| it.ensemble.contains(&bookie));
-            let ended_bytes =
-                named.map(|it| metadata.payload_bytes(it)).fold(0, u64::saturating_add);
+            let fragments_on_bookie =
+                metadata.fragments.iter().filter(|fragment| fragment.ensemble.contains(&bookie));
+            let ended_bytes = fragments_on_bookie
+                .map(|fragment| metadata.payload_bytes(fragment))
+                .fold(0, u64::saturating_add);
             Replica {
                 bookie,
                 ended_bytes,
-                is_current: size.is_none() && last.ensemble.contains(&bookie),
+                // A ledger has no size here exactly if it is not closed, so its last fragment may still grow.
+                is_current: size.is_none() && last_fragment.ensemble.contains(&bookie),
             }
         };
         Self {
@@ -77,7 +82,7 @@ impl Ledger {
             rate: None,
             earlier_bytes: 0,
             replication: metadata.replication,
-            length_before: last.length_before,
+            length_before: last_fragment.length_before,
             replicas: metadata.bookies().into_iter().map(replica).collect(),
         }
     }
@@ -134,17 +139,19 @@ pub(super) fn set_rates(
     health: &Health,
 ) -> Option<Rate> {
     for (id, ledger) in ledgers.iter_mut() {
-        let before = match previous.get(id) {
+        let size_before = match previous.get(id) {
             Some(earlier) => earlier.size,
             // The ledger is new, so it has grown from nothing.
             None => Some(Size::default()),
         };
-        ledger.rate =
-            before.zip(ledger.size).map(|(before, now)| Rate::between(before, now, elapsed));
+        ledger.rate = size_before
+            .zip(ledger.size)
+            .map(|(size_before, size_now)| Rate::between(size_before, size_now, elapsed));
     }
+
     // One unknown rate makes the sum unknown, unless the bookies of that ledger are all down: then nobody writes to it.
-    let is_up = |bookie| health.bookies.get(bookie).is_some_and(|it| !it.is_down());
-    let is_summed = |it: &&Ledger| it.rate.is_some() || it.current_bookies().any(is_up);
+    let is_up = |bookie| health.bookies.get(bookie).is_some_and(|bookie| !bookie.is_down());
+    let is_summed = |ledger: &&Ledger| ledger.rate.is_some() || ledger.current_bookies().any(is_up);
     Rate::sum(ledgers.values().filter(is_summed).map(|ledger| ledger.rate))
 }
 

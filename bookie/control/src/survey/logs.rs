@@ -77,19 +77,21 @@ pub struct CursorStats {
 
 /// Returns the cursors of all logs, with the largest lag first.
 pub(super) fn cursors(logs: &Logs, ledgers: &Ledgers) -> Vec<CursorStats> {
-    let mut all = Vec::new();
+    let mut stats = Vec::new();
     for (name, log) in logs.iter().filter(|(name, _)| !logs.cursors(name).is_empty()) {
         let positions = positions(logs, name, log, ledgers);
-        all.extend(logs.cursors(name).iter().map(|(cursor, position)| CursorStats {
+        stats.extend(logs.cursors(name).iter().map(|(cursor, position)| CursorStats {
             log: name.to_owned(),
             cursor: cursor.clone(),
             position: *position,
-            lag: positions.as_ref().map(|it| it.end.saturating_sub(*position)),
-            records_behind: positions.as_ref().map(|it| it.records_from(*position)),
+            lag: positions.as_ref().map(|positions| positions.end.saturating_sub(*position)),
+            records_behind: positions.as_ref().map(|positions| positions.records_from(*position)),
         }));
     }
-    all.sort_by_key(|cursor| Reverse(cursor.records_behind));
-    all
+
+    // The order is by records, so gaps do not count. Cursors whose lag is unknown come last.
+    stats.sort_by_key(|cursor| Reverse(cursor.records_behind));
+    stats
 }
 
 /// Returns the positions of a log, unless no bookie has reported its end.
@@ -102,57 +104,63 @@ fn positions(logs: &Logs, name: &str, log: &LogMetadata, ledgers: &Ledgers) -> O
 pub(super) fn summarize(logs: &Logs, ledgers: &Ledgers, health: &Health) -> Vec<LogStats> {
     // We sum the rates over the ledgers, not over each log's segments, to include a segment that began after its log
     // was read.
-    let mut rates = HashMap::new();
+    let mut rates_by_log = HashMap::new();
     for ledger in ledgers.values() {
         let Some(log) = ledger.log.as_deref() else { continue };
-        let sum = rates.entry(log).or_insert_with(|| Some(Rate::default()));
+        let sum = rates_by_log.entry(log).or_insert_with(|| Some(Rate::default()));
         *sum = Rate::sum([*sum, ledger.rate].into_iter());
     }
-    let down: HashSet<_> =
+
+    let down_bookies: HashSet<_> =
         health.bookies.iter().filter(|it| it.is_down()).map(|it| it.id).collect();
     let is_unavailable = |id: &LedgerId| {
-        ledgers.get(id).is_some_and(|it| it.bookies().all(|bookie| down.contains(&bookie)))
+        ledgers.get(id).is_some_and(|it| it.bookies().all(|bookie| down_bookies.contains(&bookie)))
     };
 
     let stats = |(name, log): (&str, &LogMetadata)| {
-        let ids = || log.segments.iter().map(|segment| segment.ledger);
+        let segment_ids = || log.segments.iter().map(|segment| segment.ledger);
         // The total is unknown if the size of one segment is.
-        let bytes = ids()
+        let bytes = segment_ids()
             .filter_map(|id| ledgers.get(&id))
             .try_fold(0, |sum: u64, ledger: &Ledger| Some(sum.saturating_add(ledger.size?.bytes)));
-        let under_replicated = || ids().filter(|id| health.under_replicated.contains_key(id));
+        let under_replicated =
+            || segment_ids().filter(|id| health.under_replicated.contains_key(id));
         let last = ledgers.get(&log.last().ledger);
-        let rate = rates.get(name).copied().flatten();
+        let rate = rates_by_log.get(name).copied().flatten();
 
+        // Each of these figures is `None` if the log's end is unknown, or if the log has no such cursor.
         let positions = positions(logs, name, log, ledgers);
         let next = positions.as_ref().map(|it| it.end);
         let lag = |position: Option<u64>| Some(next?.saturating_sub(position?));
         let records_from =
             |position: Option<u64>| Some(positions.as_ref()?.records_from(position?));
-        let cursor = logs.cursors(name).iter().map(|(_, position)| *position).min();
-        let archived = logs.archived_before(name);
+        let slowest_position = logs.cursors(name).iter().map(|(_, position)| *position).min();
+        let archived_position = logs.archived_before(name);
 
         LogStats {
             first: log.first(),
             next,
             records: records_from(Some(0)),
-            records_behind: records_from(cursor),
-            unarchived_records: records_from(archived),
+            records_behind: records_from(slowest_position),
+            unarchived_records: records_from(archived_position),
             bytes,
             segments: log.segments.len(),
             records_per_second: rate.map(|rate| rate.records),
             bytes_per_second: rate.map(|rate| rate.bytes),
-            slowest_cursor: cursor,
-            lag: lag(cursor),
-            archived_before: archived,
-            archive_lag: lag(archived.map(|position| position.max(log.first()))),
+            slowest_cursor: slowest_position,
+            lag: lag(slowest_position),
+            archived_before: archived_position,
+            // Positions that were trimmed cannot be archived any more, so they do not count.
+            archive_lag: lag(archived_position.map(|position| position.max(log.first()))),
             epoch: log.epoch.get(),
             writer: last.map(|last| last.owner.to_string()),
             open: last.is_some_and(|last| last.state == LedgerState::Open),
             sealed: log.sealed,
             unavailable_segments: under_replicated().filter(is_unavailable).count(),
             under_replicated_segments: under_replicated().count(),
-            misplaced_segments: ids().filter(|id| health.misplaced.contains_key(id)).count(),
+            misplaced_segments: segment_ids()
+                .filter(|id| health.misplaced.contains_key(id))
+                .count(),
             takeover_obstacle: health.blocked_logs.get(name).map(ToString::to_string),
             log: name.to_owned(),
         }

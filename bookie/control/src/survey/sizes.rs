@@ -25,15 +25,21 @@ pub(super) async fn read(
 ) {
     let is_up = |bookie: &_| health.bookies.get(*bookie).is_some_and(|it| !it.is_down());
     // Set the sizes that are known without a request, and keep the other ledgers in `open`.
-    open.retain(|candidate| {
-        let Some(ledger) = ledgers.get_mut(&candidate.id) else { return false };
-        let Some(end) = health.open_ends.get(&candidate.id) else { return false };
-        let before = previous.and_then(|it| it.get(&candidate.id));
-        ledger.earlier_bytes = before.map_or(0, Ledger::bytes_min);
-        let is_current = |size: &Size| size.entries == end.get() && size.confirmed == end.get();
-        let is_empty = *end == EntryId::FIRST && candidate.fragment.ensemble.iter().any(is_up);
-        ledger.size = match before.and_then(|before| before.size) {
-            Some(size) if is_current(&size) => Some(size),
+    open.retain(|open_ledger| {
+        let Some(ledger) = ledgers.get_mut(&open_ledger.id) else { return false };
+        let Some(audited_end) = health.open_ends.get(&open_ledger.id) else { return false };
+        let earlier = previous.and_then(|it| it.get(&open_ledger.id));
+        ledger.earlier_bytes = earlier.map_or(0, Ledger::bytes_min);
+
+        // The previous survey's size still holds if it was all confirmed, and the ledger still ends there.
+        let is_unchanged =
+            |size: &Size| size.entries == audited_end.get() && size.confirmed == audited_end.get();
+
+        // An end of 0 shows that the ledger is empty only if a bookie was up to report it.
+        let is_empty =
+            *audited_end == EntryId::FIRST && open_ledger.fragment.ensemble.iter().any(is_up);
+        ledger.size = match earlier.and_then(|earlier| earlier.size) {
+            Some(size) if is_unchanged(&size) => Some(size),
             _ if is_empty => Some(Size::default()),
             _ => None,
         };

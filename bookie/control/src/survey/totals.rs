@@ -31,6 +31,7 @@ pub struct Totals {
 }
 
 impl Totals {
+    /// Sums up a survey. `rate` is the write rate of all ledgers together, if it is known.
     pub(super) fn new(
         health: &Health,
         ledgers: &Ledgers,
@@ -49,13 +50,15 @@ impl Totals {
                 has_unknown_size |= ledger.size.is_none();
             }
         }
+
+        // With an unknown size, the sum is a lower bound. A bound of 0 would suggest that nothing is missing.
         let under_replicated_bytes =
             if has_unknown_size && missing_bytes == 0 { None } else { Some(missing_bytes) };
 
         // Logs with an unknown rate sort last, after the idle ones.
-        let speed = |log: &LogStats| log.records_per_second.unwrap_or(-1.0);
+        let rate_of = |log: &LogStats| log.records_per_second.unwrap_or(-1.0);
         let mut busiest = Vec::from_iter(logs);
-        busiest.sort_by(|one, other| speed(other).total_cmp(&speed(one)));
+        busiest.sort_by(|left, right| rate_of(right).total_cmp(&rate_of(left)));
         busiest.truncate(BUSIEST_MAX);
         Self {
             logs: logs.len(),

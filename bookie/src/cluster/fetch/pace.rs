@@ -37,6 +37,8 @@ struct State {
 }
 
 impl Pace {
+    /// Starts with all parts of the budget in use. The fastest times begin at the maximum, so that the first write
+    /// replaces them.
     pub(super) fn new(bytes_per_second: u64) -> Self {
         Self(Arc::new(Mutex::new(State {
             bytes_per_second,
@@ -54,14 +56,17 @@ impl Pace {
 
     /// Notes how long a bookie has taken to write a copy. Once per interval, halves the rate if even the fastest write
     /// of the interval was slow, and otherwise raises it by one step.
-    pub(super) fn on_written(&self, took: Duration) {
+    pub(super) fn on_written(&self, write_time: Duration) {
         let mut state = self.0.lock();
-        state.fastest = state.fastest.min(took);
-        state.fastest_lately = state.fastest_lately.min(took);
+        state.fastest = state.fastest.min(write_time);
+        state.fastest_lately = state.fastest_lately.min(write_time);
+
         if state.adapted_at.elapsed() >= ADAPT_INTERVAL {
             let is_slow = state.fastest_lately > (state.fastest * SLOWNESS).max(SLOW_MIN);
             let parts = if is_slow { state.parts / 2 } else { state.parts + 1 };
             state.parts = parts.clamp(1, PARTS);
+
+            // The best time rises slowly, or one unusually fast write would make all later ones look slow forever.
             state.fastest = state.fastest + state.fastest / 64;
             state.fastest_lately = Duration::MAX;
             state.adapted_at = Instant::now();
@@ -73,12 +78,18 @@ impl Pace {
         let now = Instant::now();
         let free_at = {
             let mut state = self.0.lock();
-            let at_full_rate =
+
+            // At 1 MB/s, 1,000 bytes take 1 ms. With 4 of the 16 parts of the budget in use, they take 4 ms.
+            let full_rate_ns =
                 (bytes as u64).saturating_mul(1_000_000_000) / state.bytes_per_second;
-            let nanoseconds = at_full_rate.saturating_mul(PARTS) / state.parts;
-            state.free_at = state.free_at.max(now) + Duration::from_nanos(nanoseconds);
+            let current_rate_ns = full_rate_ns.saturating_mul(PARTS) / state.parts;
+
+            // Budget that was not used in the past is not saved up for a burst.
+            state.free_at = state.free_at.max(now) + Duration::from_nanos(current_rate_ns);
             state.free_at
         };
+
+        // A timer is too coarse for shorter waits, so they add up in `free_at`.
         if free_at >= now + DELAY_MIN {
             sleep_until(free_at).await;
         }

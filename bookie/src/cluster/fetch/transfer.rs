@@ -64,14 +64,16 @@ impl Unwritten {
         loop {
             match self.events.recv().await {
                 Some((AddEvent::Added { first, last, .. }, written_at)) => {
-                    let mut took = None;
+                    let mut first_write_time = None;
                     for (_, (bytes, sent_at)) in self.entries.extract_if(first..=last, |_, _| true)
                     {
-                        took.get_or_insert_with(|| written_at.saturating_duration_since(sent_at));
+                        first_write_time
+                            .get_or_insert_with(|| written_at.saturating_duration_since(sent_at));
                         self.bytes -= bytes;
                     }
-                    if let Some(took) = took {
-                        return Ok(took);
+                    // If the event covers no entry that we still wait for, we wait for the next event.
+                    if let Some(first_write_time) = first_write_time {
+                        return Ok(first_write_time);
                     }
                 }
                 Some((AddEvent::Ended(refusal), _)) => {
