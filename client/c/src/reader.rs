@@ -121,7 +121,7 @@ impl Source {
 }
 
 impl Reader {
-    /// Returns the field of a result that has a new reader.
+    /// Creates a reader of `source`, and returns it as the field `reader` of a call's result.
     pub(crate) fn field(source: Source, threads: Arc<Threads>) -> (&'static str, Value) {
         let source = match source {
             // `ready` may poll the stream again after its end.
@@ -143,32 +143,34 @@ impl Reader {
     /// Waits for an item, and buffers it with those that follow at once. Returns the size of the buffer, which is 0 at
     /// the end of the stream.
     async fn ready(&self) -> CallResult {
-        let mut queued = self.queued.subscribe();
-        let (mut source, mut next) = loop {
+        let mut queued_calls = self.queued.subscribe();
+        let (mut source, mut next_item) = loop {
+            // Commits, seeks and other queued calls get the source first.
             // The wait cannot fail, because `self` owns the sender.
-            drop(queued.wait_for(|count| *count == 0).await);
+            drop(queued_calls.wait_for(|count| *count == 0).await);
             let mut source = self.source.lock().await;
             if let Some(result) = lock(&self.buffer).result() {
                 return result;
             }
             tokio::select! {
                 biased;
-                next = source.next() => break (source, next),
+                next_item = source.next() => break (source, next_item),
                 // Another call waits for the source: release it, and try again afterwards.
-                () = queued.wait_for(|count| *count > 0).map(drop) => {}
+                () = queued_calls.wait_for(|count| *count > 0).map(drop) => {}
             }
         };
 
         // The lock is held until the result is known. If a `take` emptied the buffer before that, the size 0 would
         // signal the end of the stream.
         let mut buffer = lock(&self.buffer);
-        while let Some(item) = next {
+        while let Some(item) = next_item {
             let has_room = buffer.push(item);
             if !has_room {
                 break;
             }
-            next = source.next().now_or_never().flatten();
+            next_item = source.next().now_or_never().flatten();
         }
+        // The buffer has neither an item nor an error only if the stream has ended.
         buffer.result().unwrap_or_else(|| Ok(vec![("size", 0_u64.into())]))
     }
 
@@ -207,6 +209,8 @@ impl Buffer {
     }
 }
 
+/// Returns a finished call with a reader of a log: a tail with the option `only_new` or `follow`, and otherwise a
+/// reader of a range. `client` and `options` are handles.
 pub(crate) fn read(client: u64, log: &str, options: u64) -> Started {
     let session = handles::get::<Session>(client)?;
     let log = session.client.log(log);
@@ -216,7 +220,8 @@ pub(crate) fn read(client: u64, log: &str, options: u64) -> Started {
         }
         if options.flag("follow")? {
             let missing = || Failure::invalid("the option `follow` needs `from`");
-            return Ok(log.tail(options.number("from")?.ok_or_else(missing)?));
+            let start = options.number("from")?.ok_or_else(missing)?;
+            return Ok(log.tail(start));
         }
         Ok(log.read(read_range(options)?))
     })?;
@@ -242,6 +247,8 @@ pub(crate) fn leaders(client: u64, log: &str) -> Started {
     Ok(open(session.client.log(log).leaders(), &session.threads))
 }
 
+/// Starts a call that opens a consumer at the named cursor, and returns its position and a reader. The option `at_end`
+/// applies only if the cursor does not exist yet.
 pub(crate) fn consumer(client: u64, log: &str, cursor: String, options: u64) -> Started {
     let at_end = Options::read(options, |options| options.flag("at_end"))?;
     let start = if at_end { Start::End } else { Start::Beginning };
@@ -261,32 +268,33 @@ pub(crate) fn ready(reader: u64) -> Started {
     on_reader(reader, |reader| async move { reader.ready().await })
 }
 
-/// Passes as many whole items to `write` as have at most `size` bytes. Returns their size.
+/// Moves as many whole items from the buffer to `write` as fit into `capacity` bytes. Returns their total size.
 pub(crate) fn take(
     reader: u64,
-    size: usize,
+    capacity: usize,
     mut write: impl FnMut(&[u8]),
 ) -> Result<usize, Failure> {
     let reader = handles::get::<Reader>(reader)?;
     let mut buffer = lock(&reader.buffer);
-    let mut taken = 0;
-    while let Some(item) = buffer.items.pop_front_if(|item| taken + item.size() <= size) {
+    let mut taken_bytes = 0;
+    while let Some(item) = buffer.items.pop_front_if(|item| taken_bytes + item.size() <= capacity) {
         item.write(&mut write);
-        taken += item.size();
+        taken_bytes += item.size();
     }
-    buffer.size -= taken;
-    Ok(taken)
+    buffer.size -= taken_bytes;
+    Ok(taken_bytes)
 }
 
+/// Starts a call that stores `position` in a consumer's cursor. Commits are numbered from 1 in the order of the calls.
 pub(crate) fn commit(consumer: u64, position: u64) -> Started {
     on_reader(consumer, |reader| {
-        let number = reader.commits_begun.fetch_add(1, Ordering::SeqCst) + 1;
+        let commit_number = reader.commits_begun.fetch_add(1, Ordering::SeqCst) + 1;
         async move {
             let mut source = reader.interrupt().await;
             // The tasks of two calls can start in any order, so skip this commit if a later one has succeeded.
-            if number > reader.last_commit.load(Ordering::SeqCst) {
+            if commit_number > reader.last_commit.load(Ordering::SeqCst) {
                 source.consumer()?.commit_at(position).await?;
-                reader.last_commit.store(number, Ordering::SeqCst);
+                reader.last_commit.store(commit_number, Ordering::SeqCst);
             }
             Ok(Vec::new())
         }

@@ -42,10 +42,13 @@ pub(crate) struct Session {
 impl Object for Session {}
 
 impl Threads {
+    /// Starts a runtime with `count` worker threads.
     pub(crate) fn start(count: usize) -> Result<Arc<Self>, Failure> {
         if !(1..=THREADS_MAX).contains(&count) {
             return Err(Failure::invalid(format!("`threads` must be between 1 and {THREADS_MAX}")));
         }
+
+        // A fork in another thread waits for this, so that its child inherits no half-initialized state.
         let runtime = without_fork(|| {
             Builder::new_multi_thread()
                 .worker_threads(count)
@@ -117,7 +120,8 @@ pub(crate) fn connect(options: u64) -> Started {
     let ConnectOptions { source, rack, archive, threads, has_metrics, limits } =
         Options::read(options, ConnectOptions::read)?;
     let threads = Threads::start(threads.unwrap_or(1))?;
-    // The first connection initializes the process-wide values of the dependencies.
+    // The first connection initializes the process-wide values of the dependencies. A fork waits for each poll, so that
+    // its child does not inherit them half-initialized.
     Ok(Arc::clone(&threads).call(polled_without_fork(async move {
         if has_metrics {
             tokio::spawn(recorder::enable().keep_up());
@@ -128,7 +132,7 @@ pub(crate) fn connect(options: u64) -> Started {
         let budgets = config.budgets;
 
         let archive = match archive.as_deref() {
-            // An empty option turns the archive off, even if the variable is set.
+            // An empty option turns the archive off, even if its environment variable is set.
             Some("") => None,
             Some(url) => Some(Archive::open(url)?),
             None => Archive::from_env()?,
@@ -141,6 +145,7 @@ pub(crate) fn connect(options: u64) -> Started {
             client = client.with_archive(archive);
         }
 
+        // The runtime keeps a clone of the client, to close it before shutting down.
         threads.client.get_or_init(|| client.clone());
         let session = Session { client, deadlines, budgets, threads };
         Ok(vec![("client", Value::Object(Arc::new(session)))])
@@ -181,6 +186,8 @@ enum Source {
 }
 
 impl Source {
+    /// Reads from the options where the configuration is. Without the metastore's addresses, it is in a file. With
+    /// them, the certificates are either in the directory `certs` or in the options themselves.
     fn of(options: &mut Options) -> Result<Self, Failure> {
         let Some(addresses) = options.text("metastore")? else {
             return Ok(Self::File(options.text("config")?));
@@ -198,11 +205,12 @@ impl Source {
         }
     }
 
+    /// Builds the configuration, and reads the files that it needs. Without a path, the environment supplies it.
     fn load(self) -> Result<Config, Failure> {
         let (addresses, identity) = match self {
             Self::File(path) => return Ok(path.map_or_else(Config::from_env, Config::from_file)?),
-            Self::Directory { addresses, certs, identity } => {
-                (addresses, Identity::load(Path::new(&certs), Role::Client, identity.as_deref()))
+            Self::Directory { addresses, certs, identity: name } => {
+                (addresses, Identity::load(Path::new(&certs), Role::Client, name.as_deref()))
             }
             Self::Memory { addresses, parts: [authority, certificate, key] } => {
                 (addresses, Identity::from_bytes(&authority, &certificate, &key))
@@ -241,6 +249,7 @@ impl Limits {
         })
     }
 
+    /// Overrides each deadline and budget for which an option was given.
     fn apply(&self, deadlines: &mut Deadlines, budgets: &mut Budgets) {
         deadlines.add = self.add.unwrap_or(deadlines.add);
         deadlines.read = self.read.unwrap_or(deadlines.read);
@@ -249,6 +258,7 @@ impl Limits {
         deadlines.close = self.close.unwrap_or(deadlines.close);
         deadlines.recovery = self.recovery.unwrap_or(deadlines.recovery);
 
+        // The budgets are capped. The unconfirmed bytes are the permits of a semaphore, which has a maximum.
         budgets.unconfirmed_bytes =
             self.unconfirmed_bytes.unwrap_or(budgets.unconfirmed_bytes).min(BUDGET_BYTES_MAX);
         budgets.backlog_bytes =

@@ -44,19 +44,19 @@ impl Object for Reservation {}
 
 /// Starts a takeover or a campaign. The result of the call has the new writer.
 pub(crate) fn take_over(client: u64, log: &str, options: u64, is_campaign: bool) -> Started {
-    let begin = Options::read(options, |options| read_takeover(options, is_campaign))?;
+    let begin_takeover = Options::read(options, |options| read_takeover(options, is_campaign))?;
     on_client(client, |session| {
-        let taken = begin(session.client.log(log));
+        let takeover = begin_takeover(session.client.log(log));
         async move {
-            let writer = taken.await?;
+            let writer = takeover.await?;
             let epoch = writer.epoch();
-            let next = writer.status().end;
+            let next_position = writer.status().end;
             let writer =
                 Arc::new(Writer { writer, freed: Freed::default(), threads: session.threads });
             Ok(vec![
                 ("writer", Value::Object(writer)),
                 ("epoch", epoch.into()),
-                ("next", next.into()),
+                ("next", next_position.into()),
                 ("close_deadline", session.deadlines.close.into()),
                 ("unconfirmed_bytes", session.budgets.unconfirmed_bytes.into()),
             ])
@@ -77,7 +77,7 @@ fn read_takeover(
     }
     // An option that does not apply is left unread, so that `Options::read` rejects it.
     let is_only_new = !is_campaign && options.flag("only_new")?;
-    let after = if is_campaign || is_only_new { None } else { options.number("after")? };
+    let expected_epoch = if is_campaign || is_only_new { None } else { options.number("after")? };
 
     Ok(move |mut log: Log| {
         if let Some(log_options) = log_options {
@@ -93,8 +93,9 @@ fn read_takeover(
 
         let mut take_over = log.take_over();
         if is_only_new {
+            // With no previous epoch, the takeover succeeds only if the log does not exist.
             take_over = take_over.after(None);
-        } else if let Some(epoch) = after {
+        } else if let Some(epoch) = expected_epoch {
             take_over = take_over.after(epoch);
         }
         if let Some(announcement) = announcement {
@@ -113,27 +114,33 @@ pub(crate) fn append(writer: u64, reservation: u64, record: &[u8]) -> Result<u64
     if record.len() > PAYLOAD_BYTES_MAX {
         return Err(Error::EntryTooLarge(record.len()).into());
     }
+
     let appended = match reservation {
         0 => writer.writer.try_append(Bytes::copy_from_slice(record)),
         call => writer
             .take_reservation(&*handles::get(call)?, record.len())?
             .append(Bytes::copy_from_slice(record)),
     };
+
     match appended {
         Ok(append) => Ok(append.position()),
         Err(Error::BudgetFull) => Err(Error::BudgetFull.into()),
-        // The texts can be empty, because only the error code reaches the caller.
+        // Any other error is reported as the writer's end. The texts are empty, because the caller gets only the code.
         Err(_) => Err(Error::WriterEnded { writer: String::new(), why: String::new() }.into()),
     }
 }
 
+/// Starts a call that waits until the writer's budget has room for a record of `length` bytes, and reserves it.
 pub(crate) fn reserve(writer: u64, length: u64) -> Started {
     let length = usize::try_from(length).unwrap_or(usize::MAX);
     if length > PAYLOAD_BYTES_MAX {
         return Err(Error::EntryTooLarge(length).into());
     }
+
     on_writer(writer, None, move |writer| async move {
-        let reserved = Mutex::new(Some(writer.writer.reserve(length).await?.detach()));
+        // The reservation outlives this task, so it must not borrow the writer. `append` takes it out of the mutex.
+        let detached = writer.writer.reserve(length).await?.detach();
+        let reserved = Mutex::new(Some(detached));
         let reservation = Reservation { writer: Arc::downgrade(&writer), length, reserved };
         Ok(vec![("reservation", Value::Object(Arc::new(reservation)))])
     })
@@ -172,6 +179,7 @@ pub(crate) fn close(writer: u64, options: u64) -> Started {
     })
 }
 
+/// Returns a finished call whose fields are the writer's current status.
 pub(crate) fn status(writer: u64) -> Started {
     let writer = &handles::get::<Writer>(writer)?.writer;
     let status = writer.status();
@@ -200,16 +208,23 @@ fn end(end: Result<u64, Error>) -> CallResult {
     Ok(vec![("end", end?.into())])
 }
 
-/// Starts a call that ends when the writer is freed. `awaits` is the first position whose outcome it waits for.
+/// Starts a call that runs `work`, and fails if the writer is freed first.
+///
+/// `awaited_position` is the first record that the call waits for, whose outcome the error then reports as unknown.
+/// With `None`, the error says only that the writer is closed.
 fn on_writer<F: Work>(
     writer: u64,
-    awaits: Option<u64>,
+    awaited_position: Option<u64>,
     work: impl FnOnce(Arc<Writer>) -> F,
 ) -> Started {
     let writer = handles::get::<Writer>(writer)?;
     let work = work(Arc::clone(&writer));
     Ok(Arc::clone(&writer.threads).call(async move {
-        writer.freed.unless(work).await.unwrap_or_else(|| Err(writer.freed_error(awaits).into()))
+        writer
+            .freed
+            .unless(work)
+            .await
+            .unwrap_or_else(|| Err(writer.freed_error(awaited_position).into()))
     }))
 }
 
@@ -222,7 +237,9 @@ impl Writer {
         }
     }
 
-    /// Takes the reservation out of a call.
+    /// Takes the reservation out of a finished call of `reserve`, for a record of `length` bytes.
+    ///
+    /// Fails if the reservation is another writer's, is too small, or was used already.
     fn take_reservation(
         self: &Arc<Self>,
         call: &Call,

@@ -134,24 +134,24 @@ impl Grant {
             Subject::Log(name) => (name, false),
             Subject::Namespace(name) => (name, true),
         };
-        let matches = match self.pattern.strip_suffix('*') {
-            Some(start) => name.starts_with(start),
+        let name_matches = match self.pattern.strip_suffix('*') {
+            Some(prefix) => name.starts_with(prefix),
             None => *name == self.pattern,
         };
-        self.has(right) && matches && is_namespace == self.is_namespace
+        self.has(right) && name_matches && is_namespace == self.is_namespace
     }
 }
 
 impl AccessRules {
-    /// Reads the rules for one client.
+    /// Reads the rules that apply to one client: its own ACL, and that of all clients.
     pub(crate) fn for_client<E>(
         client: &str,
-        read: impl Fn(&str) -> Result<Option<KeyValue>, E>,
+        read_key: impl Fn(&str) -> Result<Option<KeyValue>, E>,
     ) -> Result<Self, E> {
         let mut rules = Self::default();
         for name in [ALL_CLIENTS, client] {
-            if let Some(found) = read(&Key::Access(name.to_owned()).to_string())? {
-                rules.set(name, &found.value);
+            if let Some(acl) = read_key(&Key::Access(name.to_owned()).to_string())? {
+                rules.set(name, &acl.value);
             }
         }
         Ok(rules)
@@ -222,10 +222,12 @@ impl AccessRules {
             Subject::Log(name) => (name, false),
             Subject::Namespace(name) => (name, true),
         };
-        let own = self.clients.get(client).into_iter().flat_map(|access| &access.grants);
-        let replaced = own.filter(|it| it.pattern == *name && it.is_namespace == is_namespace);
+        let client_grants = self.clients.get(client).into_iter().flat_map(|access| &access.grants);
+        let replaced = client_grants
+            .filter(|grant| grant.pattern == *name && grant.is_namespace == is_namespace);
         let rights: BTreeSet<_> =
             replaced.flat_map(Grant::rights).chain(added.iter().copied()).collect();
+
         let mut command = CommandLine::new("access grant").arg(client).pattern(name);
         if is_namespace {
             command = command.flag("--namespace");
@@ -280,7 +282,9 @@ impl Catalog {
         self.subscribe(vec![Kind::Access.prefix().to_owned()], read, |_| None)
     }
 
-    /// Changes what the clients of one name may do, and returns it.
+    /// Changes the ACL of the clients with this name, and returns the new ACL.
+    ///
+    /// After a concurrent update, this reads the ACL again and calls `change` again.
     pub async fn change_access(
         &self,
         client: &str,
@@ -291,6 +295,7 @@ impl Catalog {
             let (version, before) = self.get_versioned::<ClientAccess>(key()).await?.unzip();
             let mut access = before.unwrap_or_default();
             change(&mut access);
+
             let transaction = provided([at(key(), version)]);
             let value = access.encode_to_vec();
             // The default ACL encodes to no bytes, and is not stored.
@@ -307,9 +312,9 @@ impl Catalog {
 
     /// Returns the ACLs of all clients, and the revision to watch them from.
     async fn access_rules_at(&self) -> Result<(AccessRules, Version), CatalogError> {
-        let (found, revision) = self.all_under(Kind::Access.prefix()).await?;
+        let (acls, revision) = self.all_under(Kind::Access.prefix()).await?;
         let mut rules = AccessRules::default();
-        for KeyValue { key, value, .. } in &found {
+        for KeyValue { key, value, .. } in &acls {
             if let Some(Key::Access(client)) = Key::parse(key) {
                 rules.set(&client, value);
             }

@@ -76,6 +76,7 @@ impl Backup {
             }
         }
 
+        // The latest format of a bookie or creation of a segment shows until when the cluster was in use.
         let cookies =
             snapshot.of_kind(Kind::Cookie).filter_map(|(_, value)| decode::<Cookie>(value));
         let format_times = cookies.map(|cookie| cookie.formatted_at_ms);
@@ -96,7 +97,7 @@ impl SavedLog {
     fn new(name: &str, metadata: LogMetadata, snapshot: &Snapshot) -> Self {
         let id = metadata.id;
         // A setting counts only if its value names this log.
-        let own = |key: Key| {
+        let setting = |key: Key| {
             snapshot.get(&key).filter(|value| log_of(&key, value).as_deref() == Some(name))
         };
         // The keys of cursors and of their owners end with the cursor's name.
@@ -106,21 +107,26 @@ impl SavedLog {
             keys.map_while(move |(key, value)| Some((key.strip_prefix(&prefix)?.to_owned(), value)))
         };
 
-        let mut cursors: BTreeMap<_, u64> =
-            by_cursor(Kind::Cursor).filter_map(|(name, it)| Some((name, decode(it)?))).collect();
+        // The cursors of archives count towards `consumed_end`, but are not restored: the restored log's folder in an
+        // archive lacks the records that they have passed. Only the names of those beyond position 0 are kept.
+        let mut cursors: BTreeMap<_, u64> = by_cursor(Kind::Cursor)
+            .filter_map(|(name, value)| Some((name, decode(value)?)))
+            .collect();
         let consumed_end = cursors.values().copied().max().unwrap_or(0);
         let archives = cursors.extract_if(.., |name, _| is_archive_cursor(name));
         let archives = archives.filter(|(_, at)| *at > 0).map(|(name, _)| name).collect();
         Self {
             last: snapshot.get(&Key::Ledger(metadata.last().ledger)).and_then(decode),
-            options: own(Key::Options(id)).and_then(decode),
-            origin: own(Key::Origin(id)).and_then(decode),
+            options: setting(Key::Options(id)).and_then(decode),
+            origin: setting(Key::Origin(id)).and_then(decode),
             cursors,
             consumed_end,
             archives,
-            owners: by_cursor(Kind::CursorOwner).map(|(name, it)| (name, it.clone())).collect(),
-            properties: own(Key::Properties(id)).cloned(),
-            policy: own(Key::Retention(id)).cloned(),
+            owners: by_cursor(Kind::CursorOwner)
+                .map(|(name, value)| (name, value.clone()))
+                .collect(),
+            properties: setting(Key::Properties(id)).cloned(),
+            policy: setting(Key::Retention(id)).cloned(),
             metadata,
         }
     }
@@ -151,7 +157,7 @@ impl SavedLog {
 
     /// Returns the keys of each setting for a log with a new id. A cursor has its owner as a second key.
     fn settings(&self, id: LedgerId) -> impl Iterator<Item = Vec<(Key, Bytes)>> {
-        let cursor = move |(name, position): (&String, &u64)| {
+        let cursor_keys = move |(name, position): (&String, &u64)| {
             let mut keys = vec![(Key::Cursor(id, name.clone()), encode_number(*position).into())];
             let owner = self.owners.get(name).cloned();
             if let Some(owner) = owner {
@@ -159,9 +165,10 @@ impl SavedLog {
             }
             keys
         };
-        let properties = self.properties.clone().map(|it| vec![(Key::Properties(id), it)]);
-        let policy = self.policy.clone().map(|it| vec![(Key::Retention(id), it)]);
-        properties.into_iter().chain(policy).chain(self.cursors.iter().map(cursor))
+
+        let properties = self.properties.clone().map(|value| vec![(Key::Properties(id), value)]);
+        let policy = self.policy.clone().map(|value| vec![(Key::Retention(id), value)]);
+        properties.into_iter().chain(policy).chain(self.cursors.iter().map(cursor_keys))
     }
 
     /// Returns whether the log was copied to archives, but not to the one with this id.
@@ -178,10 +185,11 @@ impl SavedLog {
 impl Catalog {
     /// Adds the grants, blocks and default of another cluster, once: a repeated restore must not undo a later revocation.
     pub async fn restore_access(&self, backup: &Backup) -> Result<(), CatalogError> {
-        let done = Key::AccessRestored(backup.cluster);
-        if self.get::<()>(done.clone()).await?.is_some() {
+        let done_marker = Key::AccessRestored(backup.cluster);
+        if self.get::<()>(done_marker.clone()).await?.is_some() {
             return Ok(());
         }
+
         for (client, saved) in &backup.access {
             let merge = |access: &mut ClientAccess| {
                 access.is_blocked |= saved.is_blocked;
@@ -190,14 +198,18 @@ impl Catalog {
                 // backup.
                 let is_new = |grant: &&Grant| {
                     let subject = (&grant.pattern, grant.is_namespace);
-                    access.grants.iter().all(|it| (&it.pattern, it.is_namespace) != subject)
+                    access
+                        .grants
+                        .iter()
+                        .all(|existing| (&existing.pattern, existing.is_namespace) != subject)
                 };
                 let added = Vec::from_iter(saved.grants.iter().filter(is_new).cloned());
                 access.grants.extend(added);
             };
             self.change_access(client, merge).await?;
         }
-        self.commit(Transaction::new().put(done, Bytes::new())).await.map(drop)
+
+        self.commit(Transaction::new().put(done_marker, Bytes::new())).await.map(drop)
     }
 
     /// Records that the cluster has got all logs of an archive. Those that a later backup lacks were deleted.
@@ -217,25 +229,27 @@ impl Catalog {
     }
 
     /// Gives a log the cursors, properties and policy of a saved one, except the [first](SavedLog::first_keys) if
-    /// `has_first`. Fails with a conflict if the log has changed.
+    /// `has_first_keys`: those were written with the log. Fails with a conflict if the log has changed.
     pub async fn restore_settings(
         &self,
         (name, log): (&str, &VersionedLog),
         saved: &SavedLog,
-        has_first: bool,
+        has_first_keys: bool,
     ) -> Result<(), CatalogError> {
-        let skipped = if has_first { FIRST_SETTINGS_MAX } else { 0 };
+        let skipped = if has_first_keys { FIRST_SETTINGS_MAX } else { 0 };
         for keys in Vec::from_iter(saved.settings(log.value.id).skip(skipped)) {
+            // The first key is the setting itself, which must still be absent. A second key is a cursor's owner.
             let (first_key, _) = &keys[0];
-            let setting = first_key.clone();
-            let mut transaction = provided([unchanged(name, log), at(setting.clone(), None)]);
+            let setting_key = first_key.clone();
+            let mut transaction = provided([unchanged(name, log), at(setting_key.clone(), None)]);
             for (key, value) in keys {
                 transaction = transaction.put(key, value);
             }
+
             match self.commit(transaction).await {
                 Ok(_) => {}
                 // The log already has this setting, and keeps it.
-                Err(error) if error.conflict() == Some(setting) => {}
+                Err(error) if error.conflict() == Some(setting_key) => {}
                 Err(error) => return Err(error),
             }
         }

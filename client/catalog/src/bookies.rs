@@ -73,7 +73,7 @@ impl Catalog {
     /// Like [`registrations`](Self::registrations), without a copy for each of many concurrent callers.
     pub async fn shared_registrations(&self) -> Result<Registrations, CatalogError> {
         let catalog = self.clone();
-        let read = |count: usize| async move {
+        let read = |caller_count: usize| async move {
             let (oldest_first, _) = catalog.registrations_at().await?;
             // A later registration replaces an earlier one with the same addresses.
             let mut by_address = BTreeMap::new();
@@ -81,8 +81,8 @@ impl Catalog {
                 by_address.insert(registration.addresses.clone(), (bookie, registration));
             }
             let latest: Registrations = by_address.into_values().collect();
-            // Each of the `count` waiting callers gets the same result.
-            Ok(vec![latest; count])
+            // Each of the waiting callers gets the same result.
+            Ok(vec![latest; caller_count])
         };
         self.registrations.call(read).await
     }

@@ -25,6 +25,8 @@ impl<T> Default for Coalescer<T> {
 
 impl<T: Send + 'static> Coalescer<T> {
     /// Returns this call's result. `request` gets a number of calls, and returns a result for each.
+    ///
+    /// Only one `request` runs for the calls that are served together, so all callers must pass equivalent ones.
     pub(crate) async fn call<F>(
         self: &Arc<Self>,
         request: impl FnOnce(usize) -> F + Send + 'static,
@@ -34,7 +36,7 @@ impl<T: Send + 'static> Coalescer<T> {
     {
         let (sender, receiver) = oneshot::channel();
         self.waiting.lock().push(sender);
-        // In a task of its own: if this future is dropped or not polled, the other calls continue.
+        // The request has its own task, so that the other calls continue if this future is dropped or not polled.
         tokio::spawn(Arc::clone(self).serve(request));
         receiver
             .await
@@ -52,6 +54,8 @@ impl<T: Send + 'static> Coalescer<T> {
         if calls.is_empty() {
             return;
         }
+
+        // A send fails only if its caller has stopped waiting, so such errors are ignored.
         match request(calls.len()).await {
             Ok(results) => {
                 for (call, result) in calls.into_iter().zip(results) {
@@ -59,7 +63,7 @@ impl<T: Send + 'static> Coalescer<T> {
                 }
             }
             Err(error) => {
-                // The later calls would otherwise wait for a second timeout.
+                // The calls that have arrived meanwhile fail too, or they would wait for a second timeout.
                 if error.is_metastore_unavailable() {
                     calls.append(&mut self.waiting.lock());
                 }

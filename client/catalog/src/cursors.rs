@@ -102,14 +102,21 @@ impl Catalog {
         self.commit(transaction).await
     }
 
-    /// Moves the cursors of a log's archives back to `to`. A cursor that is before `to` keeps its position, but gets a
+    /// Moves the cursors of a log's archives back to `position_max`. An earlier cursor keeps its position, but gets a
     /// new version too, so that its archiver cannot advance it on the basis of an earlier read.
-    pub async fn rewind_archives(&self, log: LedgerId, to: u64) -> Result<(), CatalogError> {
+    pub async fn rewind_archives(
+        &self,
+        log: LedgerId,
+        position_max: u64,
+    ) -> Result<(), CatalogError> {
         for name in self.cursors(log).await?.into_keys().filter(|name| is_archive_cursor(name)) {
             while let Some((version, position)) = self.cursor(log, &name).await? {
                 let key = Key::Cursor(log, name.clone());
-                let rewind =
-                    Transaction::new().replace(key, version, encode_number(position.min(to)));
+                let rewind = Transaction::new().replace(
+                    key,
+                    version,
+                    encode_number(position.min(position_max)),
+                );
                 match self.commit(rewind).await {
                     // Read the cursor again, and retry.
                     Err(CatalogError::Conflict { .. }) => {}
@@ -129,7 +136,8 @@ impl Catalog {
             .await
     }
 
-    /// Returns the cursors of a log. Their owners are read only if a policy waits for an archiver.
+    /// Returns the cursors of a log. Their owners are read only if `archiver` is set. That is the client whose archive
+    /// the log's retention policy waits for, and the owners tell which cursors are really that client's.
     pub async fn cursors_for(
         &self,
         log: LedgerId,
@@ -148,18 +156,18 @@ impl Catalog {
     pub async fn all_cursors(
         &self,
     ) -> Result<BTreeMap<LedgerId, Vec<(String, u64)>>, CatalogError> {
-        let mut all = BTreeMap::<_, Vec<_>>::new();
-        let mut visit = |found: &KeyValue| {
+        let mut by_log = BTreeMap::<_, Vec<_>>::new();
+        let mut visit = |entry: &KeyValue| {
             // Skip a corrupt cursor instead of failing, so that the cluster's health can still be reported.
             if let (Some(Key::Cursor(log, name)), Ok(position)) =
-                (Key::parse(&found.key), u64::of(found))
+                (Key::parse(&entry.key), u64::of(entry))
             {
-                all.entry(log).or_default().push((name, position));
+                by_log.entry(log).or_default().push((name, position));
             }
             Ok(())
         };
         self.for_each_under(Kind::Cursor.prefix(), &mut visit).await?;
-        Ok(all)
+        Ok(by_log)
     }
 
     /// Returns the clients that own the cursors of a log, by the names of the cursors. A cursor has no owner until

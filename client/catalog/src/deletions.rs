@@ -21,16 +21,20 @@ impl Catalog {
 
     /// Removes the deletion records of all ledgers that every bookie has collected, running or not.
     /// Returns how many.
+    ///
+    /// A bookie has *collected* a deleted ledger once it stores nothing of it. If two bookies have collected up to the
+    /// versions 40 and 55, the records with versions up to 40 are removed.
     pub async fn remove_collected_deletions(&self) -> Result<usize, CatalogError> {
         let mut collected_versions = Vec::new();
         for bookie in self.bookies().await? {
+            // A bookie that has reported no progress may still need every record.
             let Some(collected) = self.get(Key::Collected(bookie)).await? else { return Ok(0) };
             collected_versions.push(Version::new(collected));
         }
         let collected_by_all = collected_versions.into_iter().min();
 
         let mut pages = self.pages(Kind::Deleted.prefix());
-        let mut count = 0;
+        let mut removed_count = 0;
         while let Some(mut page) = pages.try_next().await? {
             page.entries
                 .retain(|deleted| collected_by_all.is_some_and(|upto| deleted.version <= upto));
@@ -40,10 +44,10 @@ impl Catalog {
                     transaction = transaction.delete(record.key.clone());
                 }
                 self.commit(transaction).await?;
-                count += records.len();
+                removed_count += records.len();
             }
         }
-        Ok(count)
+        Ok(removed_count)
     }
 }
 

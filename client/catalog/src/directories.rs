@@ -30,17 +30,17 @@ impl Catalog {
         self.get_versioned(Key::Directory(bookie, log)).await
     }
 
-    /// Returns the logs of all data directories that a bookie has had, and what is known of each.
+    /// Returns the record of each data directory that a bookie has had: its journal's id, its version and its state.
     pub async fn directories_of(
         &self,
         bookie: BookieId,
     ) -> Result<Vec<(Uuid, Version, DirectoryState)>, CatalogError> {
-        let (all, _) = self.all_under(&Kind::Directory.within(&bookie)).await?;
-        let parse = |found: &KeyValue| match Key::of(found)? {
-            Key::Directory(_, log) => Ok((log, found.version, DirectoryState::of(found)?)),
-            _ => Err(CatalogError::corrupt(&found.key, "expected the key of a directory")),
+        let (entries, _) = self.all_under(&Kind::Directory.within(&bookie)).await?;
+        let parse = |entry: &KeyValue| match Key::of(entry)? {
+            Key::Directory(_, journal) => Ok((journal, entry.version, DirectoryState::of(entry)?)),
+            _ => Err(CatalogError::corrupt(&entry.key, "expected the key of a directory")),
         };
-        all.iter().map(parse).collect()
+        entries.iter().map(parse).collect()
     }
 
     /// Replaces what is known of a data directory, if it still has the version `expected`: none if
@@ -48,19 +48,21 @@ impl Catalog {
     pub async fn replace_directory(
         &self,
         bookie: BookieId,
-        log: Uuid,
+        journal: Uuid,
         expected: Option<Version>,
         state: &DirectoryState,
     ) -> Result<(), CatalogError> {
-        let key = Key::Directory(bookie, log);
+        let key = Key::Directory(bookie, journal);
         self.commit(provided([at(key.clone(), expected)]).put(key, state.encode_to_vec())).await?;
         Ok(())
     }
 
     /// Replaces lost data directories of a bookie by new, empty ones.
     ///
-    /// This raises the recorded incarnation of the directories with the `new` logs, and of all that are not `kept`, as
+    /// This raises the recorded incarnation of the directories that are `new`, and of all that are not `kept`, as
     /// if they had missed a start. So the bookie finds them incomplete, also if a lost one comes back.
+    ///
+    /// An *incarnation* counts the starts with a directory. `kept` and `new` hold the ids of the directories' journals.
     pub async fn replace_lost_directories(
         &self,
         bookie: BookieId,
@@ -68,20 +70,22 @@ impl Catalog {
         new: &[Uuid],
     ) -> Result<(), CatalogError> {
         let mut unrecorded: BTreeSet<_> = new.iter().copied().collect();
-        for (log, version, mut state) in self.directories_of(bookie).await? {
-            if kept.contains(&log) {
+        for (journal, version, mut state) in self.directories_of(bookie).await? {
+            if kept.contains(&journal) {
                 continue;
             }
             // If an earlier attempt has recorded a new directory, that record stays as it is.
-            let is_new = unrecorded.remove(&log);
+            let is_new = unrecorded.remove(&journal);
             if !is_new {
                 state.incarnation += 1;
-                self.replace_directory(bookie, log, Some(version), &state).await?;
+                self.replace_directory(bookie, journal, Some(version), &state).await?;
             }
         }
+
+        // A new directory has had no start, so incarnation 1 is already ahead of it.
         let state = DirectoryState { incarnation: 1, ..DirectoryState::default() };
-        for log in unrecorded {
-            self.replace_directory(bookie, log, None, &state).await?;
+        for journal in unrecorded {
+            self.replace_directory(bookie, journal, None, &state).await?;
         }
         Ok(())
     }

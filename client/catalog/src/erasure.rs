@@ -39,30 +39,34 @@ impl Catalog {
         bookie: BookieId,
         id: LedgerId,
     ) -> Result<Verdict, CatalogError> {
-        let (known, intent) = try_join(self.existing_ledger(id), self.intent(id)).await?;
-        let Some(known) = known else { return Ok(Verdict::Keep) };
-        if known.value.bookies().contains(&bookie) {
+        let (ledger, intent) = try_join(self.existing_ledger(id), self.intent(id)).await?;
+        let Some(ledger) = ledger else { return Ok(Verdict::Keep) };
+        if ledger.value.bookies().contains(&bookie) {
             return Ok(Verdict::Keep);
         }
-        if !known.value.lost_entries().is_empty() {
+        // This bookie may have the only replica of entries that count as lost.
+        if !ledger.value.lost_entries().is_empty() {
             return Ok(Verdict::Keep);
         }
-        let holders = known.value.bookies();
-        let records = try_join_all(holders.iter().map(|it| self.replica_record(*it, id))).await?;
-        if !is_spare(bookie, &known, intent.as_ref().map(|it| &it.value), &records) {
+
+        let holders = ledger.value.bookies();
+        let records =
+            try_join_all(holders.iter().map(|holder| self.replica_record(*holder, id))).await?;
+        if !is_spare(bookie, &ledger, intent.as_ref().map(|it| &it.value), &records) {
             return Ok(Verdict::Wait);
         }
+
         // The ledger gets a new version for the sake of release 0.1.3, whose bookies and commands copy entries without
         // an intent. They name a bookie only if the ledger has not changed since they began.
-        let mut confirmation = replacement(&known, &known.value, &BTreeSet::new())?;
-        let verified = holders.into_iter().zip(records).map(|(holder, record)| {
+        let mut confirmation = replacement(&ledger, &ledger.value, &BTreeSet::new())?;
+        let records_unchanged = holders.into_iter().zip(records).map(|(holder, record)| {
             at(Key::Replica(holder, id), record.map(|it| store_version(it.version)))
         });
-        confirmation.conditions.extend(verified);
+        confirmation.conditions.extend(records_unchanged);
         confirmation
             .conditions
             .push(at(Key::Intent(id), intent.map(|it| store_version(it.version))));
-        Ok(Verdict::Erase(Erasure { ledger: Box::new(known.value), confirmation }))
+        Ok(Verdict::Erase(Erasure { ledger: Box::new(ledger.value), confirmation }))
     }
 
     /// Returns whether all reads of an erasure still hold at one revision. From before this call until the entries
@@ -74,6 +78,9 @@ impl Catalog {
 
 /// Returns whether the entries on a bookie outside a ledger's ensembles are spare: no move has it as its target, and
 /// every bookie of the ledger has verified its replica.
+///
+/// `known` is the ledger, and `records` has the record of the replica on each of its bookies, or `None` if it is
+/// absent.
 fn is_spare(
     bookie: BookieId,
     known: &VersionedLedger,

@@ -69,23 +69,24 @@ impl GroupCommit {
         match self.0.store.commit(merged).await {
             // One transaction is at fault, and the metastore has written nothing of the others
             // either.
-            Err(Error::Conflict { key, found }) if group.len() > 1 => {
-                let fails = |condition: &Condition| {
+            Err(Error::Conflict { key, found: actual_version }) if group.len() > 1 => {
+                let is_violated = |condition: &Condition| {
                     if condition.key() != key {
                         return false;
                     }
                     match condition {
-                        Condition::Absent { .. } => found.is_some(),
-                        Condition::At { version, .. } => found != Some(*version),
+                        Condition::Absent { .. } => actual_version.is_some(),
+                        Condition::At { version, .. } => actual_version != Some(*version),
                     }
                 };
                 // Callers infer from a conflict that the conditions before it hold. So a transaction gets this
                 // conflict only if it concerns its first condition.
-                let (failed, mut undecided): (Vec<_>, Vec<_>) = group
-                    .into_iter()
-                    .partition(|pending| pending.transaction.conditions.first().is_some_and(fails));
+                let (failed, mut undecided): (Vec<_>, Vec<_>) =
+                    group.into_iter().partition(|pending| {
+                        pending.transaction.conditions.first().is_some_and(is_violated)
+                    });
                 for pending in failed {
-                    pending.end(Err(Error::Conflict { key: key.clone(), found }));
+                    pending.end(Err(Error::Conflict { key: key.clone(), found: actual_version }));
                 }
 
                 // The metastore names only the first conflict. Bisecting the group finds the others in few rounds.
@@ -98,6 +99,7 @@ impl GroupCommit {
                 self.commit_singly(group).await;
             }
             outcome => {
+                // The queued transactions fail too, or each later group would wait for a deadline of its own.
                 if let Err(Error::Unavailable { why } | Error::TimedOut { why, .. }) = &outcome {
                     self.fail_queued(why);
                 }

@@ -52,6 +52,7 @@ enum Objection {
 }
 
 impl Guard for CatalogGuard {
+    /// Decides whether the caller may commit a transaction. An allowed one is notable if the audit log describes it.
     fn judge(
         &self,
         caller: &PeerName,
@@ -66,6 +67,8 @@ impl Guard for CatalogGuard {
         }
     }
 
+    /// Returns why a transaction has to wait: the metastore was rolled back, or a log is being restored. Returns `None`
+    /// if it may proceed.
     fn defer(
         &self,
         caller: &PeerName,
@@ -109,28 +112,33 @@ impl Guard for CatalogGuard {
         crate::history::begin_era(era, read)
     }
 
+    /// Decides whether the caller may see an entry that it has asked for. Only clients are restricted.
     fn judge_read(
         &self,
         caller: &PeerName,
-        found: &KeyValue,
+        entry: &KeyValue,
         read: &ReadKey<'_>,
     ) -> Result<Verdict, StateError> {
         if caller.role != Role::Client {
             return Ok(Verdict::Allowed);
         }
         let rules = AccessRules::for_client(&caller.name, read)?;
-        let Some(key) = Key::parse(&found.key) else {
-            let what = format!("read the unknown key '{}'", found.key);
+        let Some(key) = Key::parse(&entry.key) else {
+            let what = format!("read the unknown key '{}'", entry.key);
             return Ok(Verdict::Refused(not_allowed(caller, &what, "admin")));
         };
+
         // Only the metadata of logs and ledgers needs a grant.
         let subject = if key.kind().rule().readers == Readers::All {
             None
         } else if let Key::Log(name) = key {
             Some(Subject::Log(name))
         } else {
-            LedgerMetadata::of(found).ok().map(|ledger| Subject::of(&ledger))
+            // The key is a ledger's. If its value is corrupt, there is no log or namespace to check a grant for.
+            LedgerMetadata::of(entry).ok().map(|ledger| Subject::of(&ledger))
         };
+
+        // Any permission is enough, because the one to write includes reading.
         let checked = match subject {
             Some(subject) => rules.check_any(&caller.name, &[Right::Read, Right::Delete], &subject),
             None => rules.check_unblocked(&caller.name),
@@ -174,6 +182,8 @@ struct Change<'a> {
 }
 
 impl<'a> Change<'a> {
+    /// Parses the keys of a transaction, and loads the caller's ACLs if it is a client. Only the first write of an
+    /// unknown key is kept, because one is enough for a refusal.
     fn new(
         caller: &'a PeerName,
         transaction: &'a Transaction,
@@ -208,13 +218,17 @@ impl<'a> Change<'a> {
         if let Some(write) = self.unknown {
             return Err(Objection::Refused(not_allowed(self.caller, &action(write), "admin")));
         }
+
         let ledgers = LedgerChanges::read(self)?;
         for (key, write) in &self.writes {
+            // A new value must be decodable. A deletion has no value.
             let is_valid = value(write).is_none_or(key.kind().rule().is_valid);
             if !is_valid || !self.may_write(key, write, &ledgers)? {
                 return Err(self.refusal(key, write));
             }
         }
+
+        // Each write is allowed, but the transaction may still omit a key that must change with a ledger.
         ledgers.check_complete(self)
     }
 
@@ -229,6 +243,8 @@ impl<'a> Change<'a> {
         let is_deletion = value(write).is_none();
         // Most keys must not have a lease, because its expiry would delete them without a check by the guard.
         let is_leased = matches!(write, Write::Put { lease: Some(_), .. });
+
+        // The key table gives the rule for this key and role. Only the rules before the `is_leased` arm allow a lease.
         Ok(match (access(key, self.caller.role), key) {
             (Access::OwnLeased, _) => self.check_own(key, write)?,
             (Access::Leader, Key::Leader(name)) => {
@@ -253,6 +269,7 @@ impl<'a> Change<'a> {
                 self.check_dependent(key, write, &[Right::Write])?
                     || self.is_of_new_log(key, write)?
             }
+            // Only bookies have this rule, and they need no permissions.
             (Access::Observation, _) => self.check_dependent(key, write, &[])?,
             (Access::Conditional, _) => self.conditions.contains(key),
             (Access::Once, _) => !is_deletion && self.replaced(key)?.is_none(),
@@ -270,24 +287,27 @@ impl<'a> Change<'a> {
         if self.entry(&Key::Decommissioned(id))?.is_some() {
             return Err(Objection::Refused(decommissioned(id)));
         }
-        let own = &self.caller.name;
+
+        let caller_name = &self.caller.name;
+        // A cookie that a restore has created may have only a placeholder name, which any certificate matches.
         let cookie = self.stored::<Cookie>(&Key::Cookie(id))?.filter(Cookie::has_name);
-        if let Some(Cookie { name, .. }) = cookie.filter(|cookie| cookie.name != *own) {
+        if let Some(Cookie { name, .. }) = cookie.filter(|cookie| cookie.name != *caller_name) {
             return Err(Objection::Refused(format!(
-                "bookie {id} has the certificate '{name}', but the caller has '{own}': if it was renamed, \
+                "bookie {id} has the certificate '{name}', but the caller has '{caller_name}': if it was renamed, \
                  accept it with `{command}`",
-                command = CommandLine::new("bookie accept").arg(id).arg(own)
+                command = CommandLine::new("bookie accept").arg(id).arg(caller_name)
             )));
         }
+
         // A new cookie or a registration contains a certificate name, which must be the caller's.
         let name = match key {
             Key::Cookie(_) => written::<Cookie>(write).map(|cookie| cookie.name),
             Key::Registration(_) | Key::LastRegistration(_) => {
-                written::<Registration>(write).and_then(|found| found.certificate)
+                written::<Registration>(write).and_then(|registration| registration.certificate)
             }
             _ => None,
         };
-        Ok(name.is_none_or(|name| name == *own))
+        Ok(name.is_none_or(|name| name == *caller_name))
     }
 
     /// Fails if the caller is a client that has none of these permissions for a log.
@@ -353,13 +373,14 @@ impl<'a> Change<'a> {
     /// Returns the objection to a write that is not allowed. It names the roles that may make the write.
     fn refusal(&self, key: &Key, write: &Write) -> Objection {
         let what = action(write);
-        let may = |role| access(key, role) != Access::No;
-        let why = if may(self.caller.role) {
+        let has_access = |role| access(key, role) != Access::No;
+        let why = if has_access(self.caller.role) {
+            // The caller's role may write such keys, but not in this way.
             let what = format!("{what} outside the catalog's standard transactions");
             not_allowed(self.caller, &what, "admin")
-        } else if may(Role::Client) {
+        } else if has_access(Role::Client) {
             not_allowed(self.caller, &what, "client or admin")
-        } else if may(Role::Bookie) {
+        } else if has_access(Role::Bookie) {
             not_allowed(self.caller, &what, "bookie or admin")
         } else {
             not_allowed(self.caller, &what, "admin")

@@ -52,6 +52,8 @@ pub struct History {
 
 impl History {
     /// Notes the value of a key, or its deletion. Ignores the keys that are no part of a history.
+    ///
+    /// `value` is none for a deletion. A number or a list of eras that cannot be decoded counts as absent.
     pub fn set(&mut self, key: &str, value: Option<&[u8]>) {
         if !key.starts_with(PREFIX) {
             return;
@@ -62,7 +64,8 @@ impl History {
             Some(Key::BackupRevision) => self.backup_revision = number(),
             Some(Key::RolledBack) => self.is_rolled_back = value.is_some(),
             Some(Key::Eras) => {
-                self.eras = value.and_then(|it| Eras::decode(it).ok()).unwrap_or_default().eras;
+                self.eras =
+                    value.and_then(|bytes| Eras::decode(bytes).ok()).unwrap_or_default().eras;
             }
             _ => {}
         }
@@ -75,15 +78,19 @@ impl History {
     }
 
     /// Returns whether a state is part of this history, or an admin has restored the metastore since.
+    ///
+    /// For example, if era A starts at revision 10 and era B at 20, revision 19 of A is included. Revision 25 of A is
+    /// not: whoever has seen it has seen changes that this history lacks.
     pub fn includes(&self, seen: HistoryPoint) -> bool {
         // Each restore raises the first ledger id.
         if self.first_ledger != seen.first_ledger {
             return self.first_ledger > seen.first_ledger;
         }
+        // Earlier releases record no era, so only the revisions of their states can be compared.
         let is_reached = seen.revision <= self.revision;
         let Some(era) = seen.era else { return is_reached };
 
-        let Some(index) = self.eras.iter().position(|known| known.id == era) else {
+        let Some(index) = self.eras.iter().position(|recorded| recorded.id == era) else {
             // An unknown era is accepted only if it may be one of the old eras that were dropped from the record.
             return self.has_forgotten_eras() && seen.revision < self.eras[0].start;
         };
@@ -103,7 +110,8 @@ impl History {
     /// recovery of the metastore may then still replace its last segment, and find its lost records.
     pub fn is_provisional(&self, log: &LogMetadata) -> bool {
         match log.restored {
-            // The log does not record the cause, so infer it from the last restore.
+            // The log does not record the cause, so infer it: the last restore has used only a backup, and the log's
+            // last ledger is older than that restore.
             Some(RestoreCause::Unknown) => {
                 self.backup_revision.is_some() && log.last().ledger.get() < self.first_ledger
             }
@@ -137,18 +145,19 @@ impl Catalog {
         }
     }
 
-    /// Records that the metastore was rolled back, if its history lacks a state. Then no bookie follows it, not even
+    /// Records that the metastore was rolled back, if its history lacks `seen`. Then no bookie follows it, not even
     /// one that has seen less.
     pub async fn report_rollback(&self, seen: HistoryPoint) -> Result<(), CatalogError> {
         // Try twice. If this is the leader's first change, it records a new era first, which fails the condition on the
         // eras.
         for _ in 0..2 {
-            let (history, eras) = self.history_at().await?;
+            let (history, eras_version) = self.history_at().await?;
             if history.is_rolled_back || history.includes(seen) {
                 break;
             }
-            let unchanged = provided([at(Key::Eras, eras), at(Key::RolledBack, None)]);
-            unless_conflict(self.commit(unchanged.put(Key::RolledBack, Vec::new())).await)?;
+            let unchanged = provided([at(Key::Eras, eras_version), at(Key::RolledBack, None)]);
+            let report = unchanged.put(Key::RolledBack, Vec::new());
+            unless_conflict(self.commit(report).await)?;
         }
         Ok(())
     }
@@ -180,17 +189,19 @@ pub(crate) fn begin_era(id: u64, read: &ReadKey<'_>) -> Result<Transaction, Stat
     Ok(unchanged.put(Key::Eras, Eras { eras }.encode_to_vec()))
 }
 
-/// If `found` is the record of the eras, fills in the start of the last era, which is the record's own version. Returns
+/// If `entry` is the record of the eras, fills in the start of the last era, which is the record's own version. Returns
 /// other keys as they are.
-pub(crate) fn with_start(mut found: KeyValue) -> KeyValue {
-    if is_eras(&found)
-        && let Ok(mut record) = Eras::of(&found)
+///
+/// The stored value lacks that start, because a leader does not know the revision of its write in advance.
+pub(crate) fn with_start(mut entry: KeyValue) -> KeyValue {
+    if is_eras(&entry)
+        && let Ok(mut record) = Eras::of(&entry)
         && let Some(last) = record.eras.last_mut()
     {
-        last.start = found.version.get();
-        found.value = record.encode_to_vec().into();
+        last.start = entry.version.get();
+        entry.value = record.encode_to_vec().into();
     }
-    found
+    entry
 }
 
 fn is_eras(found: &KeyValue) -> bool {

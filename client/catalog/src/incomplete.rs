@@ -77,15 +77,18 @@ impl Catalog {
 
     /// Subscribes to the replicas that a bookie has to check. Other processes set marks only together with a
     /// ledger's metadata, so the ledgers are the only keys to watch.
+    ///
+    /// A snapshot lists the bookie's unverified replicas. The changes cover all ledgers, and have no metadata for one
+    /// that was deleted or cannot be decoded.
     pub fn subscribe_to_replicas(&self, bookie: BookieId) -> Subscription<ReplicaUpdate> {
-        let read = move |catalog: Self| async move {
+        let read_snapshot = move |catalog: Self| async move {
             let (unverified, revision) = catalog.unverified_replicas(bookie).await?;
             Ok((Update::Snapshot(unverified), revision))
         };
-        self.subscribe(vec![Kind::Ledger.prefix().to_owned()], read, |changes| {
+        self.subscribe(vec![Kind::Ledger.prefix().to_owned()], read_snapshot, |changes| {
             let parse = |Change { key, now, .. }: Change| {
                 let ledger = ledger_in(&key).ok()?;
-                let metadata = now.and_then(|found| LedgerMetadata::of(&found).ok());
+                let metadata = now.and_then(|entry| LedgerMetadata::of(&entry).ok());
                 Some((ledger, metadata))
             };
             Some(Update::Changes(changes.into_iter().filter_map(parse).collect()))
@@ -100,12 +103,12 @@ impl Catalog {
     ) -> Result<(Vec<LedgerId>, Version), CatalogError> {
         let records = self.replica_records(bookie).await?;
         let mut unverified = Vec::new();
-        let mut visit = |known: VersionedLedger| {
-            let record = records.get(&known.value.ledger);
-            if known.value.bookies().contains(&bookie)
-                && !record.is_some_and(|it| it.proves(&known))
+        let mut visit = |ledger: VersionedLedger| {
+            let record = records.get(&ledger.value.ledger);
+            if ledger.value.bookies().contains(&bookie)
+                && !record.is_some_and(|record| record.proves(&ledger))
             {
-                unverified.push(known.value.ledger);
+                unverified.push(ledger.value.ledger);
             }
         };
         let revision = self.for_each_ledger(&mut visit).await?.revision;
@@ -127,25 +130,30 @@ impl Catalog {
         self.try_commit(transaction).await
     }
 
-    /// Records that a replica is complete for this metadata, and clears its mark.
+    /// Records that a replica is complete for the metadata that it was `compared` with, and clears its mark.
     ///
-    /// Returns false if the metadata has changed, if the record no longer has `version`, or if `process` is not
-    /// the registered one of the bookie. Another one may have other data directories.
+    /// Returns false if the metadata has changed, if the record no longer has `record_version`, or if `process` is not
+    /// the registered one of the bookie. Another process may have other data directories.
     pub async fn record_complete(
         &self,
         bookie: BookieId,
         process: Uuid,
-        known: &VersionedLedger,
-        version: MetadataVersion,
+        compared: &VersionedLedger,
+        record_version: MetadataVersion,
     ) -> Result<bool, CatalogError> {
-        let Some(registered) = self.registered(bookie, process).await? else { return Ok(false) };
-        let ledger = known.value.ledger;
+        let Some(still_registered) = self.registered(bookie, process).await? else {
+            return Ok(false);
+        };
+
+        let ledger = compared.value.ledger;
         let key = Key::Replica(bookie, ledger);
-        let mut transaction = Transaction::new().replace(key, store_version(version), Vec::new());
-        let unchanged = at(Key::Ledger(ledger), Some(store_version(known.version)));
-        // All transactions of a group commit share this condition. If it comes first, one conflict fails them all.
-        transaction.conditions.insert(0, registered);
-        transaction.conditions.push(unchanged);
+        let mut transaction =
+            Transaction::new().replace(key, store_version(record_version), Vec::new());
+        let ledger_unchanged = at(Key::Ledger(ledger), Some(store_version(compared.version)));
+        // All transactions of a group commit share the condition on the registration. It comes first, so that one
+        // conflict fails them all at once, without retries in smaller groups.
+        transaction.conditions.insert(0, still_registered);
+        transaction.conditions.push(ledger_unchanged);
         Ok(unless_conflict(self.replica_commits.commit(transaction).await)?.is_some())
     }
 
@@ -156,20 +164,24 @@ impl Catalog {
         bookie: BookieId,
         process: Uuid,
     ) -> Result<(), CatalogError> {
-        let known = self.directories_of(bookie).await?.into_iter();
+        let directories = self.directories_of(bookie).await?.into_iter();
         let mut transaction = Transaction::new();
-        for (log, version, state) in known.filter(|(.., state)| state.incomplete_below.is_some()) {
+        for (journal, version, state) in
+            directories.filter(|(.., state)| state.incomplete_below.is_some())
+        {
             let complete = DirectoryState { incomplete_below: None, ..state };
-            let key = Key::Directory(bookie, log);
+            let key = Key::Directory(bookie, journal);
             transaction = transaction.replace(key, version, complete.encode_to_vec());
         }
         if transaction.writes.is_empty() {
             return Ok(());
         }
-        let registered = self.registered(bookie, process).await?.ok_or_else(|| {
+
+        // A newer process of the bookie may have other disks, for which the caller cannot vouch.
+        let still_registered = self.registered(bookie, process).await?.ok_or_else(|| {
             CatalogError::Invalid(format!("bookie {bookie} is not registered by process {process}"))
         })?;
-        transaction.conditions.push(registered);
+        transaction.conditions.push(still_registered);
         self.store.commit(transaction).await?;
         Ok(())
     }
@@ -182,12 +194,12 @@ impl Catalog {
     ) -> Result<Option<Condition>, CatalogError> {
         let catalog = self.clone();
         // Concurrent calls for one bookie share a read of its registration.
-        let reads = Arc::clone(self.own_registrations.lock().entry(bookie).or_default());
-        let read = move |count| async move {
-            Ok(vec![catalog.versioned_registration(bookie).await?; count])
+        let coalescer = Arc::clone(self.own_registrations.lock().entry(bookie).or_default());
+        let read = move |caller_count| async move {
+            Ok(vec![catalog.versioned_registration(bookie).await?; caller_count])
         };
 
-        let Some((version, registration)) = reads.call(read).await? else { return Ok(None) };
+        let Some((version, registration)) = coalescer.call(read).await? else { return Ok(None) };
         if registration.process != process.to_string() {
             return Ok(None);
         }
@@ -201,28 +213,29 @@ impl Catalog {
         bookie: BookieId,
         ledger: LedgerId,
     ) -> Result<(), CatalogError> {
-        let Some(known) = self.existing_ledger(ledger).await? else { return Ok(()) };
+        let Some(metadata) = self.existing_ledger(ledger).await? else { return Ok(()) };
         if let Some(ReplicaRecord { version, missing: None }) =
             self.replica_record(bookie, ledger).await?
         {
-            let missing = MissingEntries { bytes_max: replica_bytes(&known.value, bookie) };
+            // It is unknown which entries are missing, so the size of the whole replica is the upper bound.
+            let missing = MissingEntries { bytes_max: replica_bytes(&metadata.value, bookie) };
             // After a conflict the ledger has left the bookie, or another mark is there.
             self.replace_mark(bookie, ledger, version, missing).await?;
         }
         Ok(())
     }
 
-    /// Marks all of a bookie's replicas of ledgers below this id as incomplete: its disk was replaced or rolled
+    /// Marks all of a bookie's replicas of ledgers below the id `end` as incomplete: its disk was replaced or rolled
     /// back.
     pub async fn mark_replicas_below(
         &self,
         bookie: BookieId,
         end: LedgerId,
     ) -> Result<(), CatalogError> {
-        let lost =
+        let ledgers =
             self.replica_records(bookie).await?.into_keys().take_while(|ledger| *ledger < end);
-        let marked = stream::iter(lost).map(|ledger| self.mark_replica(bookie, ledger));
-        marked.buffer_unordered(MARKS_IN_FLIGHT_MAX).try_collect().await
+        let markings = stream::iter(ledgers).map(|ledger| self.mark_replica(bookie, ledger));
+        markings.buffer_unordered(MARKS_IN_FLIGHT_MAX).try_collect().await
     }
 }
 
@@ -246,6 +259,7 @@ pub fn mark_incomplete(
     bookies: &BTreeSet<BookieId>,
 ) -> Transaction {
     for bookie in metadata.bookies().intersection(bookies) {
+        // At worst, the whole replica is missing.
         let missing = MissingEntries { bytes_max: replica_bytes(metadata, *bookie) };
         let key = Key::Replica(*bookie, metadata.ledger);
         transaction = transaction.put(key, missing.encode_to_vec());

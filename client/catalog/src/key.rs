@@ -51,6 +51,7 @@ macro_rules! keys {
                 }
             }
 
+            /// Returns who may read and write the keys of this kind, and how their values are validated.
             pub(crate) const fn rule(self) -> Rule {
                 match self {
                     $(Self::$name => Rule {
@@ -83,6 +84,7 @@ macro_rules! keys {
         }
 
         impl Display for Key {
+            /// Writes the prefix, then any parts with slashes between them, then any suffix, as in `logs/orders:`.
             fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
                 match self {
                     $(Self::$name $(($($part),+))? => {
@@ -266,6 +268,8 @@ impl Key {
     }
 
     /// Returns the id of the log that the key belongs to.
+    ///
+    /// A log's id is that of its first ledger. Returns `None` for keys without one, even if they have a log's name.
     pub const fn log_id(&self) -> Option<LedgerId> {
         match self {
             Self::Cursor(log, _)

@@ -51,8 +51,8 @@ impl Catalog {
         (name, log): (&str, &VersionedLog),
         announcement: &Announcement,
     ) -> Result<CasOutcome, CatalogError> {
-        let transaction =
-            announcement.add_to(provided([unchanged(name, log)]), name, log.value.epoch);
+        let if_log_unchanged = provided([unchanged(name, log)]);
+        let transaction = announcement.add_to(if_log_unchanged, name, log.value.epoch);
         let committed = self.group_commit.commit(transaction).await.map_err(Into::into);
         cas_outcome(committed, &leader_key(name))
     }
@@ -62,6 +62,7 @@ impl Catalog {
         let read_announcement = self.get_versioned::<AnnouncedLeader>(leader_key(name));
         let (announced, log) = try_join(read_announcement, self.log(name)).await?;
         let Some((version, leader)) = announced else { return Ok(()) };
+        // The announcement of another writer must stay.
         if leader.epoch != epoch.get() {
             return Ok(());
         }
@@ -110,7 +111,8 @@ impl Catalog {
     }
 
     /// Subscribes to whether a log may be without an announced writer. The end of an announcement causes no read,
-    /// because thousands end at once. A takeover needs the [`vacancy`](Self::vacancy).
+    /// because thousands end at once. So `true` is only a hint, and a takeover must still get the condition from
+    /// [`vacancy`](Self::vacancy).
     pub fn subscribe_to_vacancy(&self, log: &str) -> Subscription<bool> {
         let keys = leader_keys(log);
         let log = log.to_owned();
@@ -124,7 +126,7 @@ impl Catalog {
             }
         };
         self.subscribe(keys, read, |changes| {
-            // A deletion is reported as a vacancy at once. Any other change needs a read.
+            // A deletion is reported as a vacancy at once. Any other change returns `None`, which causes a read.
             let is_deletion = changes.last()?.now.is_none();
             if is_deletion { Some(true) } else { None }
         })
@@ -136,14 +138,16 @@ impl Catalog {
         log: &str,
         epoch: LedgerId,
     ) -> Result<Option<Condition>, CatalogError> {
-        let found = self.get_versioned::<AnnouncedLeader>(leader_key(log)).await?;
+        let stored = self.get_versioned::<AnnouncedLeader>(leader_key(log)).await?;
         // The announcement of an earlier writer stays until its lease expires.
-        if let Some((_, announced)) = &found
+        if let Some((_, announced)) = &stored
             && announced.epoch == epoch.get()
         {
             return Ok(None);
         }
-        let version = found.map(|(version, _)| version);
+
+        // The key is absent, or has another writer's announcement. The condition fails once that changes.
+        let version = stored.map(|(version, _)| version);
         Ok(Some(at(leader_key(log), version)))
     }
 
@@ -153,6 +157,8 @@ impl Catalog {
     /// them. If takeovers keep interfering, this fails as if the metastore were unavailable, so that the
     /// subscription backs off and reads again. A mixed result could show a live leader without its
     /// announcement, and make a standby take over.
+    ///
+    /// `read_announcement` is a parameter so that tests can put a takeover between the reads.
     async fn leader_at<
         F: Future<Output = Result<(Option<AnnouncedLeader>, Version), CatalogError>>,
     >(
@@ -160,18 +166,18 @@ impl Catalog {
         log: &str,
         read_announcement: impl Fn() -> F,
     ) -> Result<(LogLeader, Version), CatalogError> {
-        let mut before = self.epoch(log).await?;
+        let mut epoch_before = self.epoch(log).await?;
         for _ in 0..READ_TRIES_MAX {
             let (announced, revision) = read_announcement().await?;
             let epoch = self.epoch(log).await?;
-            if epoch == before {
+            if epoch == epoch_before {
                 let Some(epoch) = epoch else { return Ok((None, revision)) };
                 // The announcement of an earlier writer stays until its lease expires.
                 let announced = announced.filter(|it| it.epoch == epoch.get());
                 let announcement = announced.map(|announced| announced.announcement);
                 return Ok((Some((epoch, announcement)), revision));
             }
-            before = epoch;
+            epoch_before = epoch;
         }
         Err(StoreError::unavailable(format!("the writer of log {log} keeps changing")).into())
     }

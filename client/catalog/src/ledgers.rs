@@ -29,8 +29,9 @@ impl Catalog {
     /// Returns an id that was never given to a ledger.
     pub async fn next_ledger_id(&self) -> Result<LedgerId, CatalogError> {
         let store = Arc::clone(&self.store);
-        let allocate = |count: usize| async move {
-            let block = store.next_sequence(LEDGER_IDS, count as u64).await?;
+        // Concurrent calls share one request, which allocates an id for each of them.
+        let allocate = |caller_count: usize| async move {
+            let block = store.next_sequence(LEDGER_IDS, caller_count as u64).await?;
             let ids: Option<_> = block.map(LedgerId::new).collect();
             ids.ok_or_else(|| {
                 CatalogError::Invalid("the cluster has run out of ledger ids".to_owned())
@@ -55,8 +56,10 @@ impl Catalog {
         unwritable: &[UnwritableBookie],
         metadata: &LedgerMetadata,
     ) -> Result<Option<MetadataVersion>, CatalogError> {
-        let transaction =
-            unwritable::require(with_new_ledger(Transaction::new(), metadata)?, unwritable);
+        let creation = with_new_ledger(Transaction::new(), metadata)?;
+        // These bookies must still exist and not be drained. `explain` turns a conflict on that into `BookieLeaving`.
+        let transaction = unwritable::require(creation, unwritable);
+
         match self.commit(transaction).await.map_err(unwritable::explain) {
             Ok(version) => Ok(Some(metadata_version(version))),
             // The conflict is on the request id or on the deletion record. Either shows an earlier creation.
@@ -89,7 +92,10 @@ impl Catalog {
         found.as_ref().map(Value::versioned).transpose()
     }
 
-    /// Returns the readable ledgers from `first` to `last`, as far as one page has them, and perhaps some more.
+    /// Returns the ledgers from `first` to `last` inclusive that fit into one page, and skips undecodable ones.
+    ///
+    /// The scan is limited by a count, so later ledgers take the place of absent ones: for 5 to 7 without a ledger 6,
+    /// the result may be 5, 7 and 8.
     pub async fn ledgers_between(
         &self,
         first: LedgerId,
@@ -100,10 +106,11 @@ impl Catalog {
         let after = predecessor.map(|id| Key::Ledger(id).into());
         let count = usize::try_from(last.get() - first.get() + 1).unwrap_or(usize::MAX);
         let limit = count.min(PAGE_ENTRIES_MAX);
+
         let page =
             self.store.scan(Scan { after, limit, ..Scan::new(Kind::Ledger.prefix()) }).await?;
-        let readable = page.entries.iter().filter_map(|found| LedgerMetadata::of(found).ok());
-        Ok(readable.map(|it| (it.ledger, it)).collect())
+        let readable = page.entries.iter().filter_map(|entry| LedgerMetadata::of(entry).ok());
+        Ok(readable.map(|metadata| (metadata.ledger, metadata)).collect())
     }
 
     /// Returns the error for a ledger without metadata: it was deleted, or never existed.
@@ -134,6 +141,9 @@ impl Catalog {
 
     /// Like [`replace_and_mark`](Self::replace_and_mark), but fails with [`CatalogError::Conflict`] unless a premise
     /// holds too.
+    ///
+    /// The premise is a condition on another key. `known` is the newest metadata that the caller has read, and a
+    /// success updates it. `version` is the version from which the new `metadata` was derived.
     pub async fn replace_provided(
         &self,
         premise: Option<&Condition>,
@@ -141,13 +151,17 @@ impl Catalog {
         (version, metadata): (MetadataVersion, LedgerMetadata),
         incomplete: &BTreeSet<BookieId>,
     ) -> Result<CasOutcome, CatalogError> {
+        // The ledger has already changed since `version`, so the compare-and-swap cannot win.
         if known.version != version {
             return Ok(CasOutcome::Lost);
         }
+
         let id = metadata.ledger;
         let mut transaction = replacement(known, &metadata, incomplete)?;
         transaction.conditions.extend(premise.cloned());
         let committed = self.group_commit.commit(transaction).await.map_err(Into::into);
+
+        // A conflict on the premise is an error, whereas one on the ledger is the outcome `Lost`.
         let committed = unless_premise_failed(committed, premise)?;
         let outcome = cas_outcome(committed, &Key::Ledger(id))?;
         if let CasOutcome::Won(version) = outcome {
@@ -157,6 +171,8 @@ impl Catalog {
     }
 
     /// Deletes a ledger, and records that it was deleted.
+    ///
+    /// Refuses a segment of a log. Retries if the metadata changes between the read and the commit.
     pub async fn delete(&self, id: LedgerId) -> Result<(), CatalogError> {
         for _ in 0..DELETE_TRIES_MAX {
             let VersionedLedger { version, value: metadata } = self.ledger(id).await?;
@@ -180,37 +196,42 @@ impl Catalog {
     ///
     /// A ledger that cannot be decoded is an item with [`CatalogError::Corrupt`], after which the list continues.
     pub fn ledgers(&self, namespace: Option<&str>) -> Listing<LedgerMetadata> {
-        let decode = |found: KeyValue| {
-            LedgerMetadata::decode(&found.value)
-                .map_err(|why| CatalogError::corrupt(&found.key, why))
+        let decode = |entry: KeyValue| {
+            LedgerMetadata::decode(&entry.value)
+                .map_err(|why| CatalogError::corrupt(&entry.key, why))
         };
         let Some(namespace) = namespace else {
-            return self.entries(Kind::Ledger.prefix()).map(move |found| decode(found?)).boxed();
+            return self.entries(Kind::Ledger.prefix()).map(move |entry| decode(entry?)).boxed();
         };
+
+        // The keys of a namespace hold only ids, so each ledger takes a read of its own.
         let listed = self.entries(Kind::Namespace.within(&namespace.to_owned()));
         let catalog = self.clone();
-        let read = move |found: KeyValue| {
+        let read_ledger = move |entry: KeyValue| {
             let catalog = catalog.clone();
             async move {
-                let key = Key::Ledger(ledger_in(&found.key)?).to_string();
+                let key = Key::Ledger(ledger_in(&entry.key)?).to_string();
                 match catalog.store.get(&key).await {
                     Err(error) if error.denial().is_some() => {
                         // Skip a ledger that the caller may not read. But a blocked caller should get an error instead
                         // of an empty list, so read the namespace key, which every other client may read.
-                        catalog.store.get(&found.key).await?;
+                        catalog.store.get(&entry.key).await?;
                         Ok(None)
                     }
                     Err(error) => Err(error.into()),
                     Ok(Some(ledger)) => decode(ledger).map(Some),
+                    // The ledger was deleted after it was listed.
                     Ok(None) => Ok(None),
                 }
             }
         };
-        listed.try_filter_map(read).boxed()
+        listed.try_filter_map(read_ledger).boxed()
     }
 }
 
 /// Returns the transaction that replaces a ledger's metadata, and marks the replicas on the `incomplete` bookies.
+///
+/// `known` is the stored metadata, whose version must still be current, and `metadata` is the new one.
 pub(crate) fn replacement(
     known: &VersionedLedger,
     metadata: &LedgerMetadata,
@@ -223,6 +244,8 @@ pub(crate) fn replacement(
 
     let mut transaction = Transaction::new().replace(Key::Ledger(id), version, metadata.encode()?);
     transaction = mark_incomplete(transaction, metadata, incomplete);
+
+    // Each bookie of the ledger has a replica key. An incomplete bookie has just got its key, with the mark.
     for bookie in after.difference(&before).filter(|added| !incomplete.contains(added)) {
         transaction = transaction.put(Key::Replica(*bookie, id), Vec::new());
     }
@@ -233,6 +256,9 @@ pub(crate) fn replacement(
 }
 
 /// Adds the creation of a ledger to a transaction.
+///
+/// The keys with empty values list the ledger by namespace and by bookie. The key of the request id makes a second
+/// creation with that id conflict.
 pub(crate) fn with_new_ledger(
     transaction: Transaction,
     metadata: &LedgerMetadata,
@@ -253,6 +279,9 @@ pub(crate) fn with_new_ledger(
 }
 
 /// Adds the deletion of a ledger to a transaction.
+///
+/// The ledger must still have `version`. Its metadata moves to a deletion record, which tells the bookies to delete the
+/// entries.
 pub(crate) fn without_ledger(
     transaction: Transaction,
     version: MetadataVersion,

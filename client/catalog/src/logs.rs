@@ -100,12 +100,13 @@ impl Catalog {
         details: &ChangeDetails,
     ) -> Result<CasOutcome, CatalogError> {
         let key = Key::Log(name.to_owned());
-        let unchanged = at(key.clone(), change.version.map(store_version));
-        let transaction = provided([unchanged].into_iter().chain(details.premise.clone()));
+        let log_unchanged = at(key.clone(), change.version.map(store_version));
+        let transaction = provided([log_unchanged].into_iter().chain(details.premise.clone()));
         let mut transaction = match &change.log {
             Some(log) => transaction.put(key.clone(), log.encode()?),
             None => transaction.delete(key.clone()),
         };
+
         for ledger in &change.ledgers {
             transaction = match ledger {
                 LedgerChange::Create(metadata) => with_new_ledger(transaction, metadata)?,
@@ -138,6 +139,7 @@ impl Catalog {
         for (key, value) in details.settings.iter().cloned() {
             transaction = transaction.put(key, value);
         }
+        // The new ledger's unwritable bookies must still exist and not be drained. These conditions must come last.
         let transaction = unwritable::require(transaction, &details.unwritable);
 
         // Takeovers use the group commit, because a process may create or take over thousands of logs at once. Only a
@@ -151,6 +153,8 @@ impl Catalog {
         } else {
             self.commit(transaction).await
         };
+
+        // A conflict on the premise is an error, whereas one on the log or a ledger is the outcome `Lost`.
         let committed = unless_premise_failed(committed, details.premise.as_ref())?;
         cas_outcome(committed.map_err(unwritable::explain), &key)
     }
@@ -166,31 +170,36 @@ impl Catalog {
             Key::Roll,
             Key::Origin,
         ];
-        let origin = Key::Origin(id).to_string();
-        let singles = key_constructors.map(|key_of| key_of(id).to_string());
-        let prefixes = [Kind::Cursor.within(&id), Kind::CursorOwner.within(&id)];
+        let origin_key = Key::Origin(id).to_string();
+        // A whole key serves as a prefix that matches only itself, so one loop handles all keys.
+        let single_keys = key_constructors.map(|key_of| key_of(id).to_string());
+        let cursor_prefixes = [Kind::Cursor.within(&id), Kind::CursorOwner.within(&id)];
+
         // Delete the cursors first. If this call is interrupted, the other keys are needed to find the remaining
         // cursors.
-        for prefix in prefixes.into_iter().chain(singles) {
+        for prefix in cursor_prefixes.into_iter().chain(single_keys) {
             loop {
-                let found = self.page(&*prefix, None).await?.entries;
-                if found.is_empty() {
+                let remaining = self.page(&*prefix, None).await?.entries;
+                if remaining.is_empty() {
                     break;
                 }
+
                 let log = self.log(name).await?;
                 if log.as_ref().is_some_and(|log| log.value.id == id && !log.value.deleting) {
                     return Ok(());
                 }
+
                 // The condition tells the guard the name of the log.
                 let version = log.map(|log| store_version(log.version));
                 let mut transaction = provided([at(Key::Log(name.to_owned()), version)]);
-                for entry in found.into_iter().take(CURSORS_MAX) {
+                for entry in remaining.into_iter().take(CURSORS_MAX) {
                     transaction = transaction.delete(entry.key);
                 }
                 match self.commit(transaction).await {
+                    // The next round lists what is left, and reads the log again.
                     Ok(_) | Err(CatalogError::Conflict { .. }) => {}
                     // A metastore of 0.1.4 lets only admins delete an origin. Upgraded bookies delete it later.
-                    Err(CatalogError::PermissionDenied(_)) if prefix == origin => return Ok(()),
+                    Err(CatalogError::PermissionDenied(_)) if prefix == origin_key => return Ok(()),
                     Err(error) => return Err(error),
                 }
             }

@@ -55,13 +55,15 @@ pub struct MirrorFeed {
 impl Catalog {
     /// Begins a new mirror.
     pub fn mirror(&self) -> MirrorFeed {
-        let read = async |catalog: Self| {
+        let read_revision = async |catalog: Self| {
+            // Only the current revision is needed, so any key would do. The feed scans the keys later.
             let (_, revision) = catalog.get_at(Key::FirstLedger).await?;
             Ok((Update::Snapshot(revision), revision))
         };
-        // One watch of all keys, so that no transaction is split.
-        let updates = self.subscribe(vec![String::new()], read, |changes| {
-            let rows = changes.into_iter().map(|it| (it.revision, row(it.key, it.now)));
+        // The empty prefix covers all keys with one watch, so that no transaction is split.
+        let updates = self.subscribe(vec![String::new()], read_revision, |changes| {
+            let rows =
+                changes.into_iter().map(|change| (change.revision, row(change.key, change.now)));
             Some(Update::Changes(rows.collect()))
         });
         MirrorFeed {
@@ -79,6 +81,7 @@ impl MirrorFeed {
     /// Waits for the next batch. Returns `None` if changes were missed, so that a new mirror must begin. Not
     /// cancel-safe.
     pub async fn next(&mut self) -> Result<Option<MirrorBatch>, CatalogError> {
+        // The first call fixes the revision to watch from before it scans, so that no change during the scan is missed.
         if self.pages.is_none() {
             let Update::Snapshot(revision) = self.updates.next().await? else { return Ok(None) };
             self.followed_to = revision;
@@ -90,7 +93,10 @@ impl MirrorFeed {
             && let Some(Page { entries, more, revision }) = pages.try_next().await?
         {
             self.scanned_at = revision;
-            let rows = entries.into_iter().filter_map(|it| row(it.key.clone(), Some(it))).collect();
+            let rows = entries
+                .into_iter()
+                .filter_map(|entry| row(entry.key.clone(), Some(entry)))
+                .collect();
             // Before the last page, revision 0 says that the keys are not consistent yet.
             let batch = if more { MirrorBatch::new(0, rows) } else { self.batch(rows) };
             return Ok(Some(batch));
@@ -101,11 +107,13 @@ impl MirrorFeed {
             let update = if self.is_consistent {
                 self.updates.next().await?
             } else {
+                // The scan's revision never arrives if it has changed no key, so this wait is limited.
                 match timeout(CATCH_UP_TIMEOUT, self.updates.next()).await {
                     Ok(update) => update?,
                     Err(_elapsed) => return Ok(None),
                 }
             };
+            // Another snapshot means that the watch has started over, and may have missed changes.
             let Update::Changes(changes) = update else { return Ok(None) };
             if let Some((revision, _)) = changes.last() {
                 self.followed_to = *revision;
@@ -151,8 +159,11 @@ impl Snapshot {
             Some(key) if SKIPPED.contains(&key.kind()) => false,
             _ => entry.lease.is_none(),
         };
+        // A row has no version, so `with_start` copies the version of the eras' key into its value.
         let rows = entries.into_iter().filter(is_kept).map(with_start);
-        let rows = rows.map(|it| MirrorRow { key: it.key, value: Some(it.value) }).collect();
+        let rows =
+            rows.map(|entry| MirrorRow { key: entry.key, value: Some(entry.value) }).collect();
+
         let mut snapshot = Self::default();
         snapshot.apply(MirrorBatch::new(revision.get(), rows));
         snapshot

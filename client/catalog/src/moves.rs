@@ -43,6 +43,7 @@ impl Intents {
             Update::Changes(changes) => {
                 for Change { key, now, revision, .. } in changes {
                     self.revision = revision.get();
+                    // `now` is the key's entry after the change, or none if the intent was deleted.
                     self.set(&key, now.as_ref());
                 }
             }
@@ -90,7 +91,8 @@ impl Catalog {
         self.subscribe(prefixes, read, |changes| Some(Update::Changes(changes)))
     }
 
-    /// Writes a planned intent in place of the one with the version `before`, and returns its version.
+    /// Writes a planned intent in place of the one with the version `before`, and returns its version. `before` is none
+    /// if the ledger has no intent. `known` is the ledger's metadata from which the moves were planned.
     ///
     /// Returns none if the ledger or its intent has changed, or if a target is drained or not in the roster any more.
     ///
@@ -113,9 +115,10 @@ impl Catalog {
             provided([at(Key::Ledger(ledger), Some(store_version(known.version)))]);
         for target in BTreeSet::from_iter(intent.moves.iter().map(|it| it.target)) {
             let Some(entry) = roster.bookies.get(&target) else { return Ok(None) };
-            let cookie = store_version(MetadataVersion(entry.cookie_version));
-            let exists = at(Key::Cookie(target), Some(cookie));
-            transaction.conditions.extend([exists, at(Key::Drain(target), None)]);
+            let cookie_version = store_version(MetadataVersion(entry.cookie_version));
+            let exists = at(Key::Cookie(target), Some(cookie_version));
+            let not_drained = at(Key::Drain(target), None);
+            transaction.conditions.extend([exists, not_drained]);
         }
         self.try_commit(with_intent(transaction, ledger, before, intent)).await
     }
@@ -136,15 +139,18 @@ impl Catalog {
     ///
     /// Returns false if the ledger, the intent or the target has changed. The transaction may arrive after the target
     /// has got a new disk, so it is conditional on the target's directories.
+    ///
+    /// `target` is the bookie and the id of its process.
     pub async fn publish_moves(
         &self,
         target: (BookieId, Uuid),
-        known: &VersionedLedger,
+        ledger: &VersionedLedger,
         intent: &Versioned<Intent>,
     ) -> Result<bool, CatalogError> {
-        let Some(transaction) = self.publication(target, known, intent).await? else {
+        let Some(transaction) = self.publication(target, ledger, intent).await? else {
             return Ok(false);
         };
+        // The intent already records all that this target has achieved.
         if transaction.writes.is_empty() {
             return Ok(true);
         }
@@ -156,18 +162,21 @@ impl Catalog {
     async fn publication(
         &self,
         (bookie, process): (BookieId, Uuid),
-        known: &VersionedLedger,
-        before: &Versioned<Intent>,
+        stored_ledger: &VersionedLedger,
+        stored_intent: &Versioned<Intent>,
     ) -> Result<Option<Transaction>, CatalogError> {
-        let (own, registered) =
+        let (own_identity, registered) =
             try_join(self.identity(bookie), self.registered(bookie, process)).await?;
         let Some(registered) = registered else { return Ok(None) };
 
-        let mut identities = BTreeMap::from([(bookie, own)]);
-        let mut intent = before.value.clone();
-        intent.prune(&known.value);
+        // A target's identity is a number that rises with each start and each new disk, and the conditions that it
+        // stays the same. `Outcome::Pulled` records that number.
+        let mut identities = BTreeMap::from([(bookie, own_identity)]);
+        let mut intent = stored_intent.value.clone();
+        intent.prune(&stored_ledger.value);
         for planned in intent.moves.iter_mut().filter(|it| it.failure().is_none()) {
             let target = planned.target;
+            // Another target may have pulled earlier, and be waiting to swap places.
             if planned.outcome.is_some() && !identities.contains_key(&target) {
                 identities.insert(target, self.identity(target).await?);
             }
@@ -178,21 +187,24 @@ impl Catalog {
             planned.outcome = if is_verified { pulled } else { None };
         }
 
-        let after = intent.apply(&known.value, |it| matches!(it.outcome, Some(Outcome::Pulled(_))));
-        if intent == before.value {
+        let new_metadata =
+            intent.apply(&stored_ledger.value, |it| matches!(it.outcome, Some(Outcome::Pulled(_))));
+        if intent == stored_intent.value {
             return Ok(Some(Transaction::new()));
         }
-        let ledger = after.ledger;
-        let mut transaction = if after == known.value {
-            provided([at(Key::Ledger(ledger), Some(store_version(known.version)))])
+
+        let ledger = new_metadata.ledger;
+        let mut transaction = if new_metadata == stored_ledger.value {
+            // No move takes effect yet, so only the intent changes.
+            provided([at(Key::Ledger(ledger), Some(store_version(stored_ledger.version)))])
         } else {
-            replacement(known, &after, &BTreeSet::new())?
+            replacement(stored_ledger, &new_metadata, &BTreeSet::new())?
         };
         transaction.conditions.push(registered);
         for (_, unchanged) in identities.into_values() {
             transaction.conditions.extend(unchanged);
         }
-        Ok(Some(with_intent(transaction, ledger, Some(before.version), &intent)))
+        Ok(Some(with_intent(transaction, ledger, Some(stored_intent.version), &intent)))
     }
 
     /// Returns a number that rises with each start of a bookie and each new disk. Also returns the conditions that it
@@ -214,6 +226,7 @@ impl Catalog {
     ) -> Result<Transaction, CatalogError> {
         let mut transaction = Transaction::new();
         for (ledger, intent) in self.intents().await?.all {
+            // The other half of the limit is left for the caller.
             if transaction.writes.len() == TRANSACTION_OPERATIONS_MAX / 2 {
                 self.commit(std::mem::take(&mut transaction)).await?;
             }
@@ -234,6 +247,8 @@ impl Catalog {
 }
 
 /// Adds the replacement of an intent to a transaction. An intent without moves is deleted.
+///
+/// `before` is the version that the stored intent must have, or `None` if there must be none.
 fn with_intent(
     mut transaction: Transaction,
     ledger: LedgerId,

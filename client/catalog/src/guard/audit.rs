@@ -15,11 +15,11 @@ impl Change<'_> {
     /// Returns `None` if it has none.
     pub(super) fn describe(&self) -> Result<Option<String>, StateError> {
         let mut notes = Vec::new();
-        let mut ledgers = Vec::new();
+        let mut deleted_ledgers = Vec::new();
         for (key, write) in &self.writes {
             let note = match key {
                 Key::Ledger(id) if value(write).is_none() => {
-                    ledgers.push(format!("ledger {id}"));
+                    deleted_ledgers.push(format!("ledger {id}"));
                     continue;
                 }
                 Key::Log(name) => self.describe_log(name)?,
@@ -39,10 +39,12 @@ impl Change<'_> {
                 notes.push(note);
             }
         }
-        if !ledgers.is_empty() {
-            notes.push(format!("delete {}", ledgers.join(", ")));
+        if !deleted_ledgers.is_empty() {
+            notes.push(format!("delete {}", deleted_ledgers.join(", ")));
         }
-        // An admin's transaction that is not described here is logged with its keys.
+
+        // A description would hide the write of an unknown key. Without one, an admin's transaction is logged with its
+        // keys.
         if notes.is_empty() || self.unknown.is_some() {
             return Ok(None);
         }
@@ -56,6 +58,7 @@ impl Change<'_> {
             Some(LogChange::Seal) => Some(format!("seal log {name}")),
             Some(LogChange::Trim(first)) => {
                 let mut note = format!("trim log {name} to position {first}");
+                // A bookie trims only to enforce the policy.
                 if let Some(policy) = self.policy(name)?
                     && self.caller.role == Role::Bookie
                 {
@@ -74,18 +77,21 @@ impl Change<'_> {
         if self.is_cleanup(key, write)? {
             return Ok(None);
         }
+
         let before = self.stored::<LogRetention>(key)?;
-        let was = before
+        let old_limits = before
             .as_ref()
-            .map(|it| format!(", was ({})", describe_limits(it)))
+            .map(|policy| format!(", was ({})", describe_limits(policy)))
             .unwrap_or_default();
         Ok(match written::<LogRetention>(write) {
-            Some(it) => Some(format!(
-                "set the retention policy of log {} ({}){was}",
-                it.log,
-                describe_limits(&it)
+            Some(policy) => Some(format!(
+                "set the retention policy of log {} ({}){old_limits}",
+                policy.log,
+                describe_limits(&policy)
             )),
-            None => before.map(|it| format!("remove the retention policy of log {}{was}", it.log)),
+            None => before.map(|policy| {
+                format!("remove the retention policy of log {}{old_limits}", policy.log)
+            }),
         })
     }
 
@@ -96,11 +102,13 @@ impl Change<'_> {
         name: &str,
         write: &Write,
     ) -> Result<Option<String>, StateError> {
-        let owner = self.other_owner(key)?;
-        let is_routine = self.is_client() && owner.is_none() && value(write).is_some();
+        let other_owner = self.other_owner(key)?;
+        // A client that sets its own cursor, or one without an owner, is just consuming the log.
+        let is_routine = self.is_client() && other_owner.is_none() && value(write).is_some();
         if is_routine || self.is_cleanup(key, write)? {
             return Ok(None);
         }
+
         let Some(log) = self.name_of(key)? else { return Ok(None) };
         let mut note = match written::<u64>(write) {
             Some(position) => format!("set the cursor {name:?} of log {log} to {position}"),
@@ -109,7 +117,7 @@ impl Change<'_> {
         if let Some(before) = self.stored::<u64>(key)? {
             note += &format!(", was at {before}");
         }
-        if let Some(owner) = owner {
+        if let Some(owner) = other_owner {
             note += &format!(", owned by client {owner}");
         }
         Ok(Some(note))
@@ -129,6 +137,8 @@ pub fn describe_limits(policy: &LogRetention) -> String {
 }
 
 /// Describes the ACL of a client.
+///
+/// `None` stands for the empty ACL. Only the ACL of all clients says whether access is denied by default.
 pub fn describe_acl(client: &str, access: Option<ClientAccess>) -> String {
     let ClientAccess { grants, is_blocked, needs_grants } = access.unwrap_or_default();
     let default = if needs_grants { "deny by default" } else { "allow by default" };

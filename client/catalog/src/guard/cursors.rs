@@ -31,16 +31,18 @@ impl Change<'_> {
     /// log: to read or delete it, or to delete it if another client owns the cursor. If the log's name is unknown,
     /// returns whether the change is allowed nevertheless.
     pub(super) fn check_cursor(&self, key: &Key) -> Result<bool, Objection> {
+        // While access is allowed by default, every client may change every cursor.
         let Some(rules) = self.rules.as_ref().filter(|rules| rules.needs_grants()) else {
             return Ok(true);
         };
         let client = &self.caller.name;
         let rights = [Right::Read, Right::Delete];
         let Some(log) = self.name_of(key)? else {
-            // The name is unknown, so only a pattern can match it. The log has no retention policy.
-            let has_pattern =
-                rules.log_patterns(client, &rights).iter().any(|it| it.ends_with('*'));
-            return Ok(has_pattern && self.entry(key)?.is_some());
+            // The name is unknown, so only a grant with a wildcard can cover it. Any such grant is accepted for an
+            // existing cursor: a retention policy would have told the name, so none depends on this cursor.
+            let has_wildcard =
+                rules.log_patterns(client, &rights).iter().any(|pattern| pattern.ends_with('*'));
+            return Ok(has_wildcard && self.entry(key)?.is_some());
         };
         self.check_rights(&rights, &log)?;
         match (self.other_owner(key)?, self.check_rights(&[Right::Delete], &log)) {
@@ -87,6 +89,7 @@ impl Change<'_> {
             // A new cursor counts as a rewind from the highest possible position.
             let from = self.stored::<u64>(key)?.unwrap_or(u64::MAX);
             if let Some(to) = written::<u64>(write).filter(|to| *to < from) {
+                // The rewinds of one log are merged: 90 to 50 and 70 to 20 count as one from 90 to 20.
                 let widest = rewinds.entry(id).or_insert(Rewind { from, to });
                 widest.from = widest.from.max(from);
                 widest.to = widest.to.min(to);
@@ -98,6 +101,7 @@ impl Change<'_> {
         for (id, rewind) in rewinds {
             let key = Key::Retention(id);
             added.conditions.push(self.unchanged(&key)?);
+            // A rewind that cannot affect a trim needs only the conditions that keep it so.
             match (self.leaves_trims_valid(id, rewind)?, self.entry(&key)?) {
                 (Some(conditions), _) => added.conditions.extend(conditions),
                 // A new version of the policy fails every trim that was decided without these cursors.
@@ -144,6 +148,8 @@ impl Change<'_> {
     /// Returns whether the leader must add a condition on a key, because the verdict depends on its current value.
     /// Clients of earlier releases send no such condition. For a cursor of a live log, it is added even if the
     /// transaction then fails as too large. For a cursor of an unknown log, it is added only if it fits.
+    ///
+    /// `added` is what the leader has added to the transaction so far.
     fn needs_condition(
         &self,
         key: &Key,
@@ -156,6 +162,7 @@ impl Change<'_> {
             let is_deletion = value(write).is_none();
             return Ok(is_absent && is_deletion);
         };
+
         Ok(match self.name_of(key)? {
             Some(log) => self.is_live(&log, *id)?,
             None => self.has_room(added),
@@ -165,16 +172,16 @@ impl Change<'_> {
     /// If a bookie trims this log, returns the condition that the log's policy is unchanged, unless the transaction has
     /// a condition on the policy already. Bookies of earlier releases send none.
     fn policy_in_force(&self, name: &str) -> Result<Option<Condition>, StateError> {
-        let is_automatic = self.caller.role == Role::Bookie
+        let is_trim_by_bookie = self.caller.role == Role::Bookie
             && matches!(self.log_change(name)?, Some(LogChange::Trim(_)));
         let Some(log) = self.log(name)? else { return Ok(None) };
-        if !is_automatic {
+        if !is_trim_by_bookie {
             return Ok(None);
         }
 
-        let key = Key::Retention(log.id);
-        let condition = self.unchanged(&key)?;
-        if self.conditions.contains(&key) { Ok(None) } else { Ok(Some(condition)) }
+        let policy_key = Key::Retention(log.id);
+        let condition = self.unchanged(&policy_key)?;
+        if self.conditions.contains(&policy_key) { Ok(None) } else { Ok(Some(condition)) }
     }
 
     /// Adds the change of a cursor's owner to `added`. The owner is the first client that writes the cursor. While
@@ -188,6 +195,7 @@ impl Change<'_> {
         let Key::Cursor(log, name) = key else { return Ok(added) };
         let owner_key = Key::CursorOwner(*log, name.clone());
         let owner = self.owner(key)?;
+        // The transaction sets or deletes the owner itself.
         if self.writes.contains_key(&owner_key) {
             return Ok(added);
         }
@@ -211,8 +219,8 @@ impl Change<'_> {
         // The owner's key is deleted with its cursor, unless the transaction is full. If such a cursor is created
         // again, the leftover key is overwritten above when a client becomes the owner. Otherwise it is deleted here.
         let is_obsolete = is_deletion || owner.is_none();
-        let may_stay = is_deletion && !self.has_room(&added);
-        if is_obsolete && !may_stay && self.entry(&owner_key)?.is_some() {
+        let lacks_room_to_delete = is_deletion && !self.has_room(&added);
+        if is_obsolete && !lacks_room_to_delete && self.entry(&owner_key)?.is_some() {
             return Ok(added.delete(owner_key));
         }
         Ok(added)

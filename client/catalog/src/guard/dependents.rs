@@ -16,6 +16,8 @@ impl Change<'_> {
     /// Checks a write of a key whose value names its log. Fails if the caller is a client with none of `rights` for the
     /// log in the new value, or for a live log in the old value. Otherwise returns true for a deletion, and for a new
     /// value that names the live log with the key's id.
+    ///
+    /// A log is *live* if it exists and is not being deleted.
     pub(super) fn check_dependent(
         &self,
         key: &Key,
@@ -23,11 +25,13 @@ impl Change<'_> {
         rights: &[Right],
     ) -> Result<bool, Objection> {
         let Some(id) = key.log_id() else { return Ok(false) };
+        // The write takes the old value away from its log, which needs the permission for that log.
         if let Some(name) = self.named_by(key)?
             && self.is_live(&name, id)?
         {
             self.check_rights(rights, &name)?;
         }
+
         let Some(value) = value(write) else { return Ok(true) };
         let Some(name) = log_of(key, value) else { return Ok(false) };
         self.check_rights(rights, &name)?;
@@ -61,12 +65,16 @@ impl Change<'_> {
         if !matches!(key, Key::Cursor(..)) {
             return Ok(true);
         }
+
+        // The key is a cursor without an owner. `name_of` finds only logs that still exist, but the close times may
+        // also name a deleted one.
         let mut name = self.name_of(key)?;
         if name.is_none() {
             name = self.named_by(&Key::CloseTimes(id))?;
         }
         match name {
             Some(name) => Ok(!self.is_live(&name, id)?),
+            // Nothing proves that the log is gone.
             None => Ok(false),
         }
     }
@@ -83,22 +91,24 @@ impl Change<'_> {
             }
         }
 
-        let mut names = Vec::new();
+        // There is no index from ids to names, so the rest are guesses, each checked against the id. A log's id is that
+        // of its first ledger, which names the log until it is trimmed.
+        let mut candidates = Vec::new();
         if let Some(first_ledger) = self.stored::<LedgerMetadata>(&Key::Ledger(id))?
             && let Some(name) = first_ledger.log
         {
-            names.push(name);
+            candidates.push(name);
         }
         for condition in &self.conditions {
             if let Key::Log(name) = condition {
-                names.push(name.clone());
+                candidates.push(name.clone());
             }
         }
         if let Some(rules) = &self.rules {
             let granted = rules.log_patterns(&self.caller.name, &[Right::Read, Right::Delete]);
-            names.extend(granted.into_iter().map(str::to_owned));
+            candidates.extend(granted.into_iter().map(str::to_owned));
         }
-        self.find_name_by_id(&names, id)
+        self.find_name_by_id(&candidates, id)
     }
 
     /// Returns the one of `names` whose log has this id.

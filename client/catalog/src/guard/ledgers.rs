@@ -27,18 +27,19 @@ enum KeyChange {
 impl LedgerChanges {
     /// Reads the ledgers that a transaction changes. Fails if the caller may not change them so.
     pub(super) fn read(change: &Change<'_>) -> Result<Self, Objection> {
-        let mut changes = Self::default();
+        let mut ledger_changes = Self::default();
         for (key, write) in &change.writes {
             let Key::Ledger(id) = *key else { continue };
-            let before = change.replaced(key)?.map(|found| decode(id, &found.value)).transpose()?;
+            // `before` is none for a creation, and `after` for a deletion.
+            let before = change.replaced(key)?.map(|entry| decode(id, &entry.value)).transpose()?;
             let after = value(write).map(|value| decode(id, value)).transpose()?;
-            if let Some((what, allowed)) = check(change, before.as_ref(), after.as_ref())? {
-                let what = format!("{what} ('{key}')");
-                return Err(Objection::Refused(not_allowed(change.caller, &what, allowed)));
+            if let Some((action, allowed_roles)) = check(change, before.as_ref(), after.as_ref())? {
+                let action = format!("{action} ('{key}')");
+                return Err(Objection::Refused(not_allowed(change.caller, &action, allowed_roles)));
             }
-            changes.add(before.as_ref(), after.as_ref());
+            ledger_changes.add(before.as_ref(), after.as_ref());
         }
-        Ok(changes)
+        Ok(ledger_changes)
     }
 
     /// Returns whether a write belongs to one of the changes.
@@ -83,6 +84,8 @@ impl LedgerChanges {
             };
             self.0.insert(Key::Replica(*bookie, id), replica_change);
         }
+
+        // The keys that find a ledger by its namespace or its request id are only created and deleted with it.
         if before.is_none() || is_deleted {
             self.0.insert(Key::namespace_of(metadata), change);
             if let Some(request) = metadata.request {
@@ -90,6 +93,7 @@ impl LedgerChanges {
             }
         }
         if is_deleted {
+            // The deletion record tells the bookies to delete the entries.
             self.0.insert(Key::Deleted(id), KeyChange::Put);
         }
     }
@@ -106,25 +110,33 @@ fn decode(id: LedgerId, value: &[u8]) -> Result<LedgerMetadata, Objection> {
 
 /// Checks the change of one ledger. Fails if the caller lacks the permission. If its role is the obstacle, returns
 /// the change and the roles that may make it.
+///
+/// Returns `None` if the change is allowed. `before` is none for a creation, and `after` for a deletion.
 fn check(
     change: &Change<'_>,
     before: Option<&LedgerMetadata>,
     after: Option<&LedgerMetadata>,
 ) -> Result<Option<(&'static str, &'static str)>, Objection> {
-    let forced_end = |ledger: Option<&LedgerMetadata>| ledger.and_then(|it| it.forced_end.clone());
-    if after.is_some_and(|it| it.forced_end.is_some()) && forced_end(after) != forced_end(before) {
+    // Only an admin may accept a loss of entries, by a forced end or by a lost range.
+    let forced_end =
+        |ledger: Option<&LedgerMetadata>| ledger.and_then(|ledger| ledger.forced_end.clone());
+    if after.is_some_and(|ledger| ledger.forced_end.is_some())
+        && forced_end(after) != forced_end(before)
+    {
         return Ok(Some(("force-close a ledger", "admin")));
     }
-    let lost =
-        |ledger: Option<&LedgerMetadata>| ledger.and_then(|it| it.custom.get(lost::KEY).cloned());
+    let lost = |ledger: Option<&LedgerMetadata>| {
+        ledger.and_then(|ledger| ledger.custom.get(lost::KEY).cloned())
+    };
     if after.is_some() && lost(after) != lost(before) {
         return Ok(Some(("change the lost entries of a ledger", "admin")));
     }
-    if after.is_some_and(|it| it.modifiable_from > FORMAT_VERSION) {
+    if after.is_some_and(|ledger| ledger.modifiable_from > FORMAT_VERSION) {
         // No client or bookie of this release could recover or delete the ledger.
         return Ok(Some(("store a ledger in a newer format than the metastore's", "admin")));
     }
 
+    // A client needs any one of `rights` for the ledger's log or namespace.
     let (rights, ledger): (&[_], _) = match (before, after) {
         (None, None) => return Ok(None),
         (None, Some(after)) => {
@@ -132,6 +144,7 @@ fn check(
                 Some(log) => change.log_change(log)?,
                 None => None,
             };
+            // The only ledger that a bookie may create is the empty one with which it ends a log's segment.
             if !change.is_client() && log_change != Some(LogChange::EndSegment) {
                 return Ok(Some(("create ledgers", "client or admin")));
             }
@@ -185,6 +198,8 @@ fn check_new(change: &Change<'_>, new: &LedgerMetadata) -> Result<Option<&'stati
     {
         return Ok(Some("create a ledger with the request id of another"));
     }
+
+    // A ledger that names a log must become its last segment in the same transaction.
     let Some(log) = &new.log else { return Ok(None) };
     let is_linked = change.resulting_log(log)?.is_some_and(|log| log.last().ledger == new.ledger);
     if !is_linked {

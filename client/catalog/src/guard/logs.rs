@@ -30,6 +30,7 @@ impl Change<'_> {
     /// Returns whether the caller's role may make this kind of change to a log. Fails if the caller lacks the
     /// permission.
     pub(super) fn check_log(&self, name: &str) -> Result<bool, Objection> {
+        // A log that exists but cannot be decoded would look absent, and overwriting it would pass as a creation.
         let is_corrupt =
             self.replaced(&Key::Log(name.to_owned()))?.is_some() && self.log(name)?.is_none();
         let Some(change) = self.log_change(name)? else { return Ok(false) };
@@ -44,7 +45,8 @@ impl Change<'_> {
             LogChange::FinishDeletion => &[Right::Delete, Right::Write],
         };
         self.check_rights(rights, name)?;
-        let may_be_automatic = self.log(name)?.is_some_and(|log| log.restored.is_none());
+        // Bookies neither roll nor trim a restored log until a writer has taken it over.
+        let allows_housekeeping = self.log(name)?.is_some_and(|log| log.restored.is_none());
         if self.is_client() {
             return Ok(true);
         }
@@ -52,8 +54,8 @@ impl Change<'_> {
         // The caller is a bookie, which does only housekeeping.
         Ok(match change {
             LogChange::Write | LogChange::Seal | LogChange::Delete => false,
-            LogChange::EndSegment => may_be_automatic,
-            LogChange::Trim(_) => may_be_automatic && self.policy(name)?.is_some(),
+            LogChange::EndSegment => allows_housekeeping,
+            LogChange::Trim(_) => allows_housekeeping && self.policy(name)?.is_some(),
             LogChange::FinishDeletion => true,
         })
     }
@@ -83,6 +85,8 @@ impl Change<'_> {
     }
 
     /// Recognizes the change of a log that exists both before and after the transaction.
+    ///
+    /// Returns `None` if the change is not one of the catalog's operations.
     fn modification(
         &self,
         name: &str,
@@ -95,23 +99,25 @@ impl Change<'_> {
 
         // A trim by an earlier release drops the restore's cause and state, so accept that too.
         let without_cause = before.restored.map(|_| RestoreCause::Unknown);
-        let is_trimmed = before.segments.ends_with(&after.segments)
+        // This holds if nothing is removed but the oldest segments, and also if none is.
+        let keeps_suffix = before.segments.ends_with(&after.segments)
             && after.id == before.id
             && after.epoch == before.epoch
             && (after.restored == before.restored || after.restored == without_cause)
             && (after.restoring == before.restoring || after.restoring.is_none());
 
         if before.deleting {
-            let continues_deletion = after.deleting && is_trimmed;
+            let continues_deletion = after.deleting && keeps_suffix;
             return Ok(continues_deletion.then_some(LogChange::FinishDeletion));
         }
         if after.deleting {
-            return Ok(is_trimmed.then_some(LogChange::Delete));
+            return Ok(keeps_suffix.then_some(LogChange::Delete));
         }
+        // A rewrite of the same value only gives the log a new version.
         if before == after {
             return Ok(Some(LogChange::Write));
         }
-        if is_trimmed {
+        if keeps_suffix {
             return Ok(Some(LogChange::Trim(after.first())));
         }
 
@@ -167,13 +173,15 @@ impl Change<'_> {
         let last = before.last();
         let next = after.last();
         let kept = &after.segments[..after.segments.len() - 1];
-        let is_same_log = before.id == after.id
+        // A new segment ends the restored state. It keeps the epoch in a roll, and its ledger id becomes the epoch in a
+        // takeover.
+        let has_valid_fields = before.id == after.id
             && after.restored.is_none()
             && after.restoring.is_none()
             && next.epoch == after.epoch
             && (after.epoch == before.epoch || after.epoch == next.ledger);
         let Some(created) = self.created(name, next.ledger)? else { return Ok(None) };
-        if !is_same_log {
+        if !has_valid_fields {
             return Ok(None);
         }
 
@@ -184,30 +192,34 @@ impl Change<'_> {
         }
 
         // If an admin has deleted the last ledger, it counts as empty: the new segment cannot hide any of its records.
-        let closed = self.resulting::<LedgerMetadata>(&Key::Ledger(last.ledger))?;
-        let count = closed.as_ref().map_or(Some(0), LedgerMetadata::entry_count);
-        let has_gap =
-            before.restored.is_some() || closed.is_none_or(|closed| closed.forced_end.is_some());
-        let distance = count.and_then(|count| count.checked_add(if has_gap { GAP } else { 0 }));
+        let last_ledger = self.resulting::<LedgerMetadata>(&Key::Ledger(last.ledger))?;
+        let last_count = last_ledger.as_ref().map_or(Some(0), LedgerMetadata::entry_count);
+        let has_gap = before.restored.is_some()
+            || last_ledger.is_none_or(|last_ledger| last_ledger.forced_end.is_some());
+        // After a segment with 20 records from position 100, the next must start at 120, or at 120 + `GAP` if records
+        // may have been lost. If the last ledger is not closed, `first` is none, and no start is valid.
+        let distance =
+            last_count.and_then(|last_count| last_count.checked_add(if has_gap { GAP } else { 0 }));
         let first = distance.and_then(|distance| last.first.checked_add(distance));
         if kept != before.segments || first != Some(next.first) || has_gap != next.gap {
             return Ok(None);
         }
 
-        let is_end = created.entry_count() == Some(0)
+        // An empty, closed segment after an untouched one adds no record and changes no writer.
+        let only_ends_segment = created.entry_count() == Some(0)
             && after.epoch == before.epoch
             && !self.writes.contains_key(&Key::Ledger(last.ledger));
-        Ok(Some(if is_end { LogChange::EndSegment } else { LogChange::Write }))
+        Ok(Some(if only_ends_segment { LogChange::EndSegment } else { LogChange::Write }))
     }
 
     /// Returns whether `next` starts where `last` does, and the transaction deletes the ledger of `last`, which must be
     /// empty. Only the writer knows whether an open ledger is empty, so one without an ensemble change passes.
     fn replaces_empty(&self, last: &Segment, next: &Segment) -> Result<bool, StateError> {
         let ledger = self.stored::<LedgerMetadata>(&Key::Ledger(last.ledger))?;
-        let may_be_empty = |it: LedgerMetadata| match it.state {
-            LedgerState::Open => it.fragments.len() == 1,
+        let may_be_empty = |metadata: LedgerMetadata| match metadata.state {
+            LedgerState::Open => metadata.fragments.len() == 1,
             LedgerState::InRecovery | LedgerState::Closed { .. } => {
-                it.entry_count() == Some(0) && it.forced_end.is_none()
+                metadata.entry_count() == Some(0) && metadata.forced_end.is_none()
             }
         };
         let is_deleted = self.resulting::<LedgerMetadata>(&Key::Ledger(last.ledger))?.is_none();

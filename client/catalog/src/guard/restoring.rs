@@ -13,6 +13,8 @@ use crate::value::Value;
 use crate::{Key, Kind};
 
 /// Defers each change of a locked log, except its deletion and the steps of its restore.
+///
+/// Returns the reason to wait, or `None` if the transaction may proceed.
 pub(super) fn defer(
     caller: &PeerName,
     transaction: &Transaction,
@@ -22,6 +24,7 @@ pub(super) fn defer(
         let Some(Key::Log(name)) = Key::parse(write.key()) else { continue };
         let Some(before) = locked(&name, read)? else { continue };
         let Some(after) = written::<LogMetadata>(write).filter(|it| !it.deleting) else { continue };
+
         // A step of the restore keeps the restore state, or ends the restore with the same epoch and first segment. A
         // takeover or a trim by an earlier release drops the state too, but changes one of the two.
         let is_restore = after.restoring.is_some()
@@ -35,18 +38,22 @@ pub(super) fn defer(
 
 /// Defers a read of a locked log's options, with which the takeovers of earlier releases begin. If only their commit
 /// were deferred, they would fence the restore first, and their error would not say why.
+///
+/// Returns the reason to wait, or `None` if the read may proceed.
 pub(super) fn defer_read(
     caller: &PeerName,
-    found: &KeyValue,
+    entry: &KeyValue,
     read: &ReadKey<'_>,
 ) -> Result<Option<String>, StateError> {
     let may_take_over = matches!(caller.role, Role::Client | Role::Admin);
-    if !may_take_over || !found.key.starts_with(Kind::Options.prefix()) {
+    if !may_take_over || !entry.key.starts_with(Kind::Options.prefix()) {
         return Ok(None);
     }
-    let Ok(StoredOptions { log: name, .. }) = StoredOptions::of(found) else { return Ok(None) };
+
+    let Ok(StoredOptions { log: name, .. }) = StoredOptions::of(entry) else { return Ok(None) };
     match locked(&name, read)? {
-        Some(log) if Key::Options(log.id).to_string() == found.key => {
+        // The id must match, because the options may be left over from a deleted log with the same name.
+        Some(log) if Key::Options(log.id).to_string() == entry.key => {
             Ok(Some(being_restored(&name)))
         }
         _ => Ok(None),

@@ -12,6 +12,8 @@ const STOPPED: [Kind; 6] =
     [Kind::Log, Kind::Ledger, Kind::Roll, Kind::Retention, Kind::Options, Kind::Properties];
 
 /// Defers each change of a log or a ledger until the metastore is recovered.
+///
+/// Returns the reason to wait, or `None` if the transaction may proceed.
 pub(super) fn defer(
     transaction: &Transaction,
     read: &ReadKey<'_>,
@@ -20,5 +22,7 @@ pub(super) fn defer(
     if !transaction.writes.iter().any(|write| is_stopped(write.key())) {
         return Ok(None);
     }
+
+    // This key exists only after a bookie has reported a rollback.
     Ok(read(&Key::RolledBack.to_string())?.map(|_| ROLLED_BACK.to_owned()))
 }

@@ -58,9 +58,12 @@ impl Intent {
 
     /// Drops the moves that no longer fit the ledger.
     ///
-    /// Bookies swap no places in a ledger with lost entries. These may return while a target waits for the others.
+    /// Bookies swap no places in a ledger with lost entries. The entries may be found again while one target waits for
+    /// the others, and that target would then lack them.
     pub fn prune(&mut self, ledger: &LedgerMetadata) {
+        // A move has no span if its source has left the place, or if its fragment can still grow.
         self.moves.retain(|it| it.span(ledger).is_some());
+
         let sources: BTreeSet<_> = self.moves.iter().map(|it| (it.fragment, it.source)).collect();
         let can_swap = ledger.lost_entries().is_empty();
         self.moves.retain(|planned| {
@@ -72,9 +75,10 @@ impl Intent {
         });
     }
 
-    /// Takes some moves out of the intent, and returns the ledger with their targets in the places of their sources.
+    /// Takes the ready moves out of the intent, and returns the ledger with their targets in their sources' places.
     ///
     /// A fragment stays as it is if that would put a bookie in two places. So bookies that swap places do it at once.
+    /// In the ensemble (A, B), a move from A to B stays in the intent until a move of B's place is ready too.
     ///
     /// # Panics
     /// If one of these moves does not fit the ledger.
@@ -84,14 +88,17 @@ impl Intent {
         is_ready: fn(&Move) -> bool,
     ) -> LedgerMetadata {
         let mut after = ledger.clone();
-        let fragments: BTreeSet<_> = self.moves.iter().map(|it| it.fragment).collect();
-        for fragment in after.fragments.iter_mut().filter(|it| fragments.contains(&it.first)) {
-            let is_applied = |it: &Move| it.fragment == fragment.first && is_ready(it);
+        let fragment_starts: BTreeSet<_> = self.moves.iter().map(|it| it.fragment).collect();
+        for fragment in after.fragments.iter_mut().filter(|it| fragment_starts.contains(&it.first))
+        {
+            let is_applied =
+                |planned: &Move| planned.fragment == fragment.first && is_ready(planned);
             let mut ensemble = fragment.ensemble.clone();
             for ready in self.moves.iter().filter(|it| is_applied(it)) {
                 assert!(ready.span(ledger).is_some(), "{ready:?} does not fit {ledger:?}");
                 ensemble[ready.place] = ready.target;
             }
+
             let are_distinct = BTreeSet::from_iter(&ensemble).len() == ensemble.len();
             if are_distinct {
                 self.moves.retain(|it| !is_applied(it));
@@ -101,17 +108,18 @@ impl Intent {
         after
     }
 
+    /// Returns the intent as the protobuf value that the metastore stores.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let store = |it: &Move| proto::Move {
-            fragment: it.fragment.get(),
-            place: u32::try_from(it.place).unwrap_or(u32::MAX),
-            source: it.source.0.as_bytes().to_vec().into(),
-            target: it.target.0.as_bytes().to_vec().into(),
-            bytes: it.bytes,
-            outcome: it.outcome.clone(),
+        let to_proto = |planned: &Move| proto::Move {
+            fragment: planned.fragment.get(),
+            place: u32::try_from(planned.place).unwrap_or(u32::MAX),
+            source: planned.source.0.as_bytes().to_vec().into(),
+            target: planned.target.0.as_bytes().to_vec().into(),
+            bytes: planned.bytes,
+            outcome: planned.outcome.clone(),
         };
         let Self { urgency, rebalance_bytes, .. } = *self;
-        let moves = self.moves.iter().map(store).collect();
+        let moves = self.moves.iter().map(to_proto).collect();
         proto::Intent { moves, urgency, rebalance_bytes }.encode_to_vec()
     }
 }
@@ -137,20 +145,22 @@ impl Move {
 
 impl Value for Intent {
     fn decode_value(bytes: &[u8]) -> Result<Self, Undecodable> {
-        let bookie = |id: &[u8]| Uuid::from_slice(id).map(BookieId).map_err(Undecodable::corrupt);
-        let parse = |stored: proto::Move| {
+        let parse_bookie =
+            |id: &[u8]| Uuid::from_slice(id).map(BookieId).map_err(Undecodable::corrupt);
+        let parse_move = |stored: proto::Move| {
             Ok(Move {
                 fragment: EntryId::new(stored.fragment),
                 place: stored.place as usize,
-                source: bookie(&stored.source)?,
-                target: bookie(&stored.target)?,
+                source: parse_bookie(&stored.source)?,
+                target: parse_bookie(&stored.target)?,
                 bytes: stored.bytes,
                 outcome: stored.outcome,
             })
         };
+
         let proto::Intent { moves, urgency, rebalance_bytes } =
             Message::decode(bytes).map_err(Undecodable::corrupt)?;
-        let moves = moves.into_iter().map(parse).collect::<Result<_, _>>()?;
+        let moves = moves.into_iter().map(parse_move).collect::<Result<_, _>>()?;
         Ok(Self { moves, urgency, rebalance_bytes })
     }
 }
