@@ -37,21 +37,23 @@ impl Catalog {
         self.get_versioned(Key::Registration(bookie)).await
     }
 
-    /// Records that a process starts with a data directory, as
-    /// [`replace_directory`](Self::replace_directory) does.
+    /// Records that a process starts with the data directory that holds `journal`, and stores the directory's `state`.
     ///
-    /// Returns false, and records nothing, unless the bookie's registration still has the version
-    /// `registered`: none if it has none.
+    /// Both versions are those that the caller has read, or `None` for a key that did not exist. If the registration
+    /// has changed since, this returns false and records nothing. If only the directory has, it fails with a conflict.
     pub async fn start_directory(
         &self,
         bookie: BookieId,
-        log: Uuid,
-        expected: Option<Version>,
+        journal: Uuid,
+        directory_version: Option<Version>,
         state: &DirectoryState,
-        registered: Option<Version>,
+        registration_version: Option<Version>,
     ) -> Result<bool, CatalogError> {
-        let key = Key::Directory(bookie, log);
-        let conditions = [at(Key::Registration(bookie), registered), at(key.clone(), expected)];
+        let key = Key::Directory(bookie, journal);
+        let conditions = [
+            at(Key::Registration(bookie), registration_version),
+            at(key.clone(), directory_version),
+        ];
         match self.commit(provided(conditions).put(key, state.encode_to_vec())).await {
             Err(error) if error.conflict() == Some(Key::Registration(bookie)) => Ok(false),
             Err(error) => Err(error),
@@ -59,15 +61,15 @@ impl Catalog {
         }
     }
 
-    /// Registers a process of a bookie, and remembers its place. The registration ends with the lease.
+    /// Registers a process of a bookie until the lease ends. A copy without a lease remains as its last registration.
     ///
-    /// `started` has the log of each data directory, and the incarnation that this process has given it.
+    /// `incarnations` has the journal id of each data directory, and the incarnation that this process has given it.
     pub async fn register_process(
         &self,
         bookie: BookieId,
         registration: &Registration,
         lease: LeaseId,
-        started: &[(Uuid, u64)],
+        incarnations: &[(Uuid, u64)],
     ) -> Result<Registered, CatalogError> {
         let mut tries = 0;
         loop {
@@ -75,16 +77,20 @@ impl Catalog {
             let mut transaction = Transaction::new()
                 .put_leased(Key::Registration(bookie), value.clone(), lease)
                 .put(Key::LastRegistration(bookie), value);
-            for (log, incarnation) in started {
-                let (version, known) = self.directory(bookie, *log).await?.unzip();
-                if known.is_some_and(|known| known.incarnation > *incarnation) {
-                    return Ok(Registered::Replaced(*log));
+
+            // A higher incarnation means that another process has started since. The conditions catch one that starts
+            // between these reads and the commit.
+            for (journal, incarnation) in incarnations {
+                let (version, stored) = self.directory(bookie, *journal).await?.unzip();
+                if stored.is_some_and(|stored| stored.incarnation > *incarnation) {
+                    return Ok(Registered::Replaced(*journal));
                 }
-                transaction.conditions.push(at(Key::Directory(bookie, *log), version));
+                transaction.conditions.push(at(Key::Directory(bookie, *journal), version));
             }
+
             tries += 1;
             match self.commit(transaction).await {
-                // This process publishes the state of its directories at the same time.
+                // The conflict may be harmless, because this process also updates the state of its directories.
                 Err(CatalogError::Conflict { .. }) if tries < REGISTER_TRIES_MAX => {}
                 Err(error) => return Err(error),
                 Ok(_) => return Ok(Registered::Yes),

@@ -31,6 +31,7 @@ impl RebalanceReporter {
     /// Publishes the progress, which stays visible for 10 s.
     pub async fn report(&mut self, progress: RebalanceProgress) -> Result<(), CatalogError> {
         let store = &self.catalog.store;
+        // The lease of the previous report may have expired. If it cannot be renewed, a new one replaces it.
         let lease = if let Some(lease) = self.lease
             && store.keep_alive(lease).await.is_ok()
         {
@@ -59,25 +60,33 @@ impl Catalog {
     /// Returns the progress of each running rebalance.
     pub async fn rebalances(&self) -> Result<Vec<RebalanceProgress>, CatalogError> {
         // Skip reports without a lease, which a restore from the mirror of an earlier release brings back.
-        let running =
-            async |found: KeyValue| found.lease.map(|_| RebalanceProgress::of(&found)).transpose();
-        let reported = self.entries(Kind::Rebalance.prefix()).try_filter_map(running);
-        let mut all: Vec<_> = reported.try_collect().await?;
-        // The moves of a command that has ended count too. Their remaining bytes are summed by the size of their plan.
-        let mut unattended = BTreeMap::<u64, u64>::new();
-        for intent in self.intents().await?.all.into_values().map(|known| known.value) {
-            let Some(planned) = intent.rebalance_bytes else { continue };
+        let decode_if_leased = async |report: KeyValue| {
+            report.lease.map(|_| RebalanceProgress::of(&report)).transpose()
+        };
+        let reported = self.entries(Kind::Rebalance.prefix()).try_filter_map(decode_if_leased);
+        let mut rebalances: Vec<_> = reported.try_collect().await?;
+
+        // Moves continue after their command has exited, and then only their intents show the progress. Each intent of
+        // a rebalance has the size of the whole plan, so intents with the same size count as one rebalance.
+        let mut remaining_by_plan = BTreeMap::<u64, u64>::new();
+        for intent in self.intents().await?.all.into_values().map(|stored| stored.value) {
+            let Some(planned_bytes) = intent.rebalance_bytes else { continue };
             // A size of 0 means that the command reports the progress, as long as it runs.
-            let is_reported = planned == 0 && !all.is_empty();
+            let is_reported = planned_bytes == 0 && !rebalances.is_empty();
             if !is_reported {
-                *unattended.entry(planned).or_default() += intent.bytes(|_| true);
+                let bytes_to_all_targets = intent.bytes(|_| true);
+                *remaining_by_plan.entry(planned_bytes).or_default() += bytes_to_all_targets;
             }
         }
-        all.extend(unattended.into_iter().map(|(planned_bytes, left)| RebalanceProgress {
-            planned_bytes: planned_bytes.max(left),
-            finished_bytes: planned_bytes.saturating_sub(left),
+
+        // A plan whose size is stored as 0 is shown with the size of its remaining moves.
+        rebalances.extend(remaining_by_plan.into_iter().map(|(planned_bytes, remaining_bytes)| {
+            RebalanceProgress {
+                planned_bytes: planned_bytes.max(remaining_bytes),
+                finished_bytes: planned_bytes.saturating_sub(remaining_bytes),
+            }
         }));
-        Ok(all)
+        Ok(rebalances)
     }
 
     /// Cancels the moves of all rebalances.

@@ -81,16 +81,16 @@ impl Catalog {
         self.commit(listed(Key::ReadOnly(bookie), is_read_only)).await.map(drop)
     }
 
-    /// Lets the processes with a certificate of this name be a bookie, instead of those with the name before.
+    /// Replaces the certificate name in a bookie's cookie. A process needs a certificate of that name to be the bookie.
     pub async fn accept_certificate(
         &self,
         bookie: BookieId,
         name: &str,
     ) -> Result<(), CatalogError> {
-        let known = self.cookie(bookie).await?;
-        let known = known
+        let cookie = self.cookie(bookie).await?;
+        let cookie = cookie
             .ok_or_else(|| CatalogError::Invalid(format!("bookie {bookie} does not exist")))?;
-        self.add_cookie(bookie, &Cookie { name: name.to_owned(), ..known }).await
+        self.add_cookie(bookie, &Cookie { name: name.to_owned(), ..cookie }).await
     }
 
     /// Returns whether a bookie was decommissioned.
@@ -110,6 +110,7 @@ impl Catalog {
     /// Removes a bookie permanently, so that it cannot start again, and cancels the moves to it. The caller has
     /// drained it, so that no ledger names it, and no new intent can.
     pub async fn remove_bookie(&self, bookie: BookieId) -> Result<(), CatalogError> {
+        // The transaction begins with the deletions of the intents that target the bookie.
         let mut transaction = self
             .cancellation(|intent| intent.has_target(bookie))
             .await?
@@ -145,16 +146,20 @@ impl Catalog {
         holdings.map(|found| ledger_in(&found?.key)).try_collect().await
     }
 
-    /// Subscribes to the ledgers that stop naming a bookie, because they were moved or deleted. After a snapshot,
-    /// that may be true of any ledger.
+    /// Subscribes to the ledgers that stop naming a bookie, because they were moved or deleted. A snapshot has no data:
+    /// it means that departures may have been missed, so the caller must check all its ledgers.
     pub fn subscribe_to_departures(&self, bookie: BookieId) -> Subscription<Update<(), LedgerId>> {
         let read = move |catalog: Self| async move {
+            // The cookie is read only to get a current revision, from which the watch starts.
             let (_, revision) = catalog.get_at(Key::Cookie(bookie)).await?;
             Ok((Update::Snapshot(()), revision))
         };
         self.subscribe(vec![Kind::Replica.within(&bookie)], read, |changes| {
+            // The bookie has one replica key for each ledger that names it. A change without a value is a deletion.
             let removed = changes.iter().filter(|change| change.now.is_none());
-            Some(Update::Changes(removed.filter_map(|it| ledger_in(&it.key).ok()).collect()))
+            Some(Update::Changes(
+                removed.filter_map(|change| ledger_in(&change.key).ok()).collect(),
+            ))
         })
     }
 

@@ -27,18 +27,22 @@ mod writing;
 /// Fences the writers of all ledgers that exist or ever did, in a state that no metastore serves
 /// yet. The caller has moved its sequences past all ids that were given out.
 pub fn fence_writers(rows: &mut impl RowsMut) -> Result<(), StateError> {
+    // Bookies refuse the writers of all ledgers below the first id that this records.
     begin_generation(rows)?;
-    rewrite(rows, Kind::Ledger, |found| {
-        let ledger = LedgerMetadata::of(found)?;
+
+    // Open ledgers go into recovery. `None` leaves the others unchanged.
+    rewrite(rows, Kind::Ledger, |stored| {
+        let ledger = LedgerMetadata::of(stored)?;
         if ledger.state != LedgerState::Open {
             return Ok(None);
         }
         let recovering = LedgerMetadata { state: LedgerState::InRecovery, ..ledger };
         Ok(Some(recovering.encode()?.into()))
     })?;
+
     // The last records of a log may be missing, so its next writer leaves a gap. A sealed log cannot have had more.
-    rewrite(rows, Kind::Log, |found| {
-        let log = LogMetadata::of(found)?;
+    rewrite(rows, Kind::Log, |stored| {
+        let log = LogMetadata::of(stored)?;
         let restored = (!log.sealed).then_some(RestoreCause::BackupAlone);
         Ok(Some(LogMetadata { restored, ..log }.encode()?))
     })
@@ -50,57 +54,63 @@ pub fn note_backup(rows: &mut impl RowsMut, revision: u64) -> Result<(), StateEr
     apply(rows, Operation::Commit(record)).map(drop)
 }
 
-/// Records the first ledger id of a restored metastore. Pauses retention, because its policies and cursors may be
-/// older than those that were in force.
+/// Begins a generation, the life of a metastore from one restore to the next: cancels all moves, and records the first
+/// ledger id. Pauses retention, because its policies and cursors may be older than those that were in force.
 pub(crate) fn begin_generation(rows: &mut impl RowsMut) -> Result<(), StateError> {
     cancel_moves(rows)?;
+
     // Allocating no ids reads the position of the sequence.
     let next_id = Operation::NextSequence { name: LEDGER_IDS.to_owned(), count: 0 };
     let unused_ids = apply(rows, next_id)?.sequence().map_err(state_error)?;
-    let first = LedgerId::new(unused_ids.start)
+    let first_ledger = LedgerId::new(unused_ids.start)
         .ok_or_else(|| StateError("the cluster has run out of ledger ids".to_owned()))?;
 
-    let mut record = Transaction::new()
+    // The deleted keys describe the history of the previous generation.
+    let mut transaction = Transaction::new()
         .delete(Key::Eras)
         .delete(Key::RolledBack)
         .delete(Key::BackupRevision)
-        .put(Key::FirstLedger, encode_number(first.get()));
+        .put(Key::FirstLedger, encode_number(first_ledger.get()));
     let policies = state::scan(rows, &Scan { limit: 1, ..Scan::new(Kind::Retention.prefix()) })?;
     if !policies.entries.is_empty() {
-        record = record.put(Key::RetentionPaused, Vec::new());
+        transaction = transaction.put(Key::RetentionPaused, Vec::new());
     }
-    apply(rows, Operation::Commit(record)).map(drop)
+    apply(rows, Operation::Commit(transaction)).map(drop)
 }
 
-/// Deletes all intents. Their targets may have erased what they had pulled.
+/// Deletes all intents. They may be outdated, and their target bookies may have erased the entries copied so far.
 fn cancel_moves(rows: &mut impl RowsMut) -> Result<(), StateError> {
     loop {
-        let found = state::scan(rows, &Scan::new(Kind::Intent.prefix()))?.entries;
-        if found.is_empty() {
+        // A scan returns one page. Each round deletes that page, so the next one can scan from the start again.
+        let intents = state::scan(rows, &Scan::new(Kind::Intent.prefix()))?.entries;
+        if intents.is_empty() {
             return Ok(());
         }
+
         let mut transaction = Transaction::new();
-        for intent in found {
+        for intent in intents {
             transaction = transaction.delete(intent.key);
         }
         apply(rows, Operation::Commit(transaction))?;
     }
 }
 
-/// Replaces the value of each key of a kind for which `change` returns one.
+/// Replaces the value of each key of a kind, in one transaction per page. If `new_value_of` returns `None`, the key
+/// stays unchanged.
 fn rewrite(
     rows: &mut impl RowsMut,
     kind: Kind,
-    change: impl Fn(&KeyValue) -> Result<Option<Vec<u8>>, CatalogError>,
+    new_value_of: impl Fn(&KeyValue) -> Result<Option<Vec<u8>>, CatalogError>,
 ) -> Result<(), StateError> {
-    let mut next = Some(Scan::new(kind.prefix()));
-    while let Some(scan) = next {
+    let mut pending_scan = Some(Scan::new(kind.prefix()));
+    while let Some(scan) = pending_scan {
         let page = state::scan(rows, &scan)?;
-        next = next_scan(scan, &page);
+        pending_scan = next_scan(scan, &page);
+
         let mut transaction = Transaction::new();
-        for found in page.entries {
-            if let Some(value) = change(&found).map_err(state_error)? {
-                transaction = transaction.put(found.key, value);
+        for stored in page.entries {
+            if let Some(value) = new_value_of(&stored).map_err(state_error)? {
+                transaction = transaction.put(stored.key, value);
             }
         }
         apply(rows, Operation::Commit(transaction))?;
@@ -134,19 +144,27 @@ impl Catalog {
     /// may still accept writers that the restored metastore does not know, so no log from before the restore
     /// can be taken over until they have registered, or are removed.
     pub async fn missing_since_restore(&self) -> Result<BTreeSet<BookieId>, CatalogError> {
-        let Some((restored, _)) = self.get_versioned::<LedgerId>(Key::FirstLedger).await? else {
+        // A restore writes this key, so its version dates the restore. Without it, there has been none.
+        let Some((restore_version, _)) = self.get_versioned::<LedgerId>(Key::FirstLedger).await?
+        else {
             return Ok(BTreeSet::new());
         };
+
         let mut missing = self.bookies().await?;
-        for (bookie, _) in self.registrations_at().await?.0 {
+        let (running, _) = self.registrations_at().await?;
+        for (bookie, _) in running {
             missing.remove(&bookie);
         }
+
         // A bookie writes its last registration whenever it registers. So a version above that of the restore shows
         // that the bookie has registered since, even if it is down again.
-        let (places, _) = self.all_under(Kind::LastRegistration.prefix()).await?;
-        for found in places.iter().filter(|found| found.version > restored) {
-            missing.remove(&bookie_in(&found.key)?);
+        let (last_registrations, _) = self.all_under(Kind::LastRegistration.prefix()).await?;
+        for registration in
+            last_registrations.iter().filter(|registration| registration.version > restore_version)
+        {
+            missing.remove(&bookie_in(&registration.key)?);
         }
+
         // Do not wait for a decommissioned bookie. It is still listed, because it keeps its cookie until its ledgers
         // have moved.
         for bookie in missing.clone() {
@@ -157,16 +175,19 @@ impl Catalog {
         Ok(missing)
     }
 
-    /// Returns the [missing bookies](Self::missing_since_restore) if the restore has not asked them, or if a log with a
-    /// possible gap waits for them.
+    /// Returns the [missing bookies](Self::missing_since_restore) if they may still block a takeover, and otherwise
+    /// none.
     pub async fn blocking_since_restore(&self) -> Result<BTreeSet<BookieId>, CatalogError> {
         let missing = self.missing_since_restore().await?;
+        // A backup revision means that a backup was restored without asking the bookies. Then all missing ones count.
         if missing.is_empty() || self.history().await?.backup_revision.is_some() {
             return Ok(missing);
         }
-        // A log whose metadata cannot be decoded may be waiting too.
+
+        // Otherwise they count only while a log is marked as `restored`, and so still awaits its takeover. A log whose
+        // metadata cannot be decoded may be waiting too.
         let is_taken_over =
-            |found| ready(LogMetadata::of(&found).is_ok_and(|log| log.restored.is_none()));
+            |stored| ready(LogMetadata::of(&stored).is_ok_and(|log| log.restored.is_none()));
         let are_all_taken_over = self.entries(Kind::Log.prefix()).try_all(is_taken_over).await?;
         Ok(if are_all_taken_over { BTreeSet::new() } else { missing })
     }

@@ -41,26 +41,27 @@ impl Catalog {
     pub async fn retention(
         &self,
         name: &str,
-        log: LedgerId,
+        log_id: LedgerId,
     ) -> Result<Option<StoredPolicy>, CatalogError> {
-        let found = self.get_versioned::<LogRetention>(Key::Retention(log)).await?;
+        let stored = self.get_versioned::<LogRetention>(Key::Retention(log_id)).await?;
         // Ignore a policy that names another log, because release 0.1.2 lets any client store a policy for any id.
-        let found = found.filter(|(_, policy)| policy.log == name);
-        let unchanged = |version| at(Key::Retention(log), Some(version));
-        Ok(found.map(|(version, policy)| StoredPolicy { policy, unchanged: unchanged(version) }))
+        let stored = stored.filter(|(_, policy)| policy.log == name);
+        let unchanged = |version| at(Key::Retention(log_id), Some(version));
+        Ok(stored.map(|(version, policy)| StoredPolicy { policy, unchanged: unchanged(version) }))
     }
 
-    /// Like [`retention`](Self::retention), but a log without a policy has one without limits. The condition holds
-    /// until that changes.
+    /// Like [`retention`](Self::retention), but a log without a policy gets one without limits. Also returns a
+    /// transaction condition that holds until the policy's key is created, rewritten or deleted.
     pub async fn retention_or_default(
         &self,
         name: &str,
-        log: LedgerId,
+        log_id: LedgerId,
     ) -> Result<(LogRetention, Condition), CatalogError> {
-        let found = self.get_versioned::<LogRetention>(Key::Retention(log)).await?;
-        let (version, policy) = found.unzip();
+        let stored = self.get_versioned::<LogRetention>(Key::Retention(log_id)).await?;
+        let (version, policy) = stored.unzip();
+        // A policy that names another log is ignored, because release 0.1.2 lets any client store one for any id.
         let policy = policy.filter(|policy| policy.log == name).unwrap_or_default();
-        Ok((policy, at(Key::Retention(log), version)))
+        Ok((policy, at(Key::Retention(log_id), version)))
     }
 
     /// Sets the retention policy of a log, or removes it if it has no limit and no archiver. Fails with a conflict if
@@ -74,7 +75,8 @@ impl Catalog {
         let is_empty = age_ms.is_none() && bytes.is_none() && archiver.is_none();
 
         let key = Key::Retention(log.value.id);
-        let transaction = provided([unchanged(&policy.log, log)]);
+        let log_name = &policy.log;
+        let transaction = provided([unchanged(log_name, log)]);
         let transaction = if is_empty {
             transaction.delete(key)
         } else {
@@ -91,26 +93,29 @@ impl Catalog {
         &self,
         kind: Kind,
     ) -> Result<BTreeSet<(String, LedgerId)>, CatalogError> {
-        let parse = async |found: KeyValue| {
-            let key = Key::parse(&found.key);
-            let log = key.and_then(|key| log_of(&key, &found.value).zip(key.log_id()));
-            if log.is_none() {
-                tracing::warn!(key = found.key, "corrupt key ignored");
+        let parse = async |stored: KeyValue| {
+            let key = Key::parse(&stored.key);
+            let name_and_id = key.and_then(|key| log_of(&key, &stored.value).zip(key.log_id()));
+            if name_and_id.is_none() {
+                tracing::warn!(key = stored.key, "corrupt key ignored");
             }
-            Ok(log)
+            Ok(name_and_id)
         };
         self.entries(kind.prefix()).try_filter_map(parse).try_collect().await
     }
 
     /// Removes the keys that clients of earlier releases leave behind when they delete a log.
     pub async fn remove_orphans(&self) -> Result<(), CatalogError> {
-        // Only the close times are written by bookies, so only there is the log's name certain to match the id.
+        // Bookies write the close times, so the name in them is certain to belong to the id. If that log is gone, all
+        // keys of the id can be deleted.
         for (name, id) in self.logs_with(Kind::CloseTimes).await? {
             if !self.has_log(&name, id).await? {
                 self.delete_dependents(&name, id).await?;
             }
         }
 
+        // Clients write the other kinds, and may pair the id of an existing log with a wrong name. So such a key
+        // justifies only its own removal.
         self.remove_orphans_of(Kind::Retention, Key::Retention).await?;
         self.remove_orphans_of(Kind::Roll, Key::Roll).await?;
         self.remove_orphans_of(Kind::Options, Key::Options).await?;
@@ -125,11 +130,15 @@ impl Catalog {
         key_of: fn(LedgerId) -> Key,
     ) -> Result<(), CatalogError> {
         for (name, id) in self.logs_with(kind).await? {
+            // The listing has no versions, so the key is read again. It may have been deleted since, or overwritten:
+            // the key holds only the id, and the name is in its value, which a client can replace.
             let key = key_of(id);
-            let Some(found) = self.store.get(&key.to_string()).await? else { continue };
-            let names_same_log = log_of(&key, &found.value).as_ref() == Some(&name);
+            let Some(stored) = self.store.get(&key.to_string()).await? else { continue };
+
+            let names_same_log = log_of(&key, &stored.value).as_ref() == Some(&name);
             if names_same_log && !self.has_log(&name, id).await? {
-                let removal = Transaction::new().remove(key, found.version);
+                let removal = Transaction::new().remove(key, stored.version);
+                // A conflict means that the key has changed again, so it may no longer be an orphan.
                 unless_conflict(self.commit(removal).await)?;
             }
         }
@@ -154,14 +163,15 @@ impl Catalog {
         Ok((version, times.unwrap_or_default().times))
     }
 
-    /// Replaces the close times of a log if they still have this version.
+    /// Replaces the close times of a log. Fails with a conflict unless they have `expected_version`, where `None`
+    /// expects that none are stored.
     pub async fn set_close_times(
         &self,
         log: LedgerId,
-        version: Option<Version>,
+        expected_version: Option<Version>,
         times: &CloseTimes,
     ) -> Result<(), CatalogError> {
-        let transaction = provided([at(Key::CloseTimes(log), version)]);
+        let transaction = provided([at(Key::CloseTimes(log), expected_version)]);
         let transaction = transaction.put(Key::CloseTimes(log), times.encode_to_vec());
         Ok(self.group_commit.commit(transaction).await.map(drop)?)
     }
@@ -175,18 +185,20 @@ impl Catalog {
     /// id, or 0 in a cluster without logs.
     pub async fn begin_close_times(&self) -> Result<LedgerId, CatalogError> {
         loop {
-            if let Some(first) = self.close_times_from().await? {
-                return Ok(first);
+            if let Some(first_ledger) = self.close_times_from().await? {
+                return Ok(first_ledger);
             }
 
+            // Without logs, no segment can have been closed unrecorded, so the close times cover all ledgers.
             let has_no_logs = self.page(Kind::Log.prefix(), None).await?.entries.is_empty();
-            let first = if has_no_logs {
+            let first_ledger = if has_no_logs {
                 LedgerId::new(0).expect("0 is a valid id")
             } else {
                 self.next_ledger_id().await?
             };
             let transaction =
-                Transaction::new().create(Key::CloseTimesFrom, encode_number(first.get()));
+                Transaction::new().create(Key::CloseTimesFrom, encode_number(first_ledger.get()));
+            // A conflict means that another caller has stored an id first. Either way, the next round reads it.
             unless_conflict(self.commit(transaction).await)?;
         }
     }
@@ -195,16 +207,21 @@ impl Catalog {
     /// roll requests.
     pub fn subscribe_to_log_changes(&self) -> Subscription<LogChanges> {
         let read = |catalog: Self| async move {
+            // The key is read only to get a current revision, from which the watches start.
             let (_, revision) = catalog.get_at(Key::CloseTimesFrom).await?;
             Ok((Update::Snapshot(()), revision))
         };
-        self.subscribe(WATCHED.map(|kind| kind.prefix().to_owned()).into(), read, |changes| {
+
+        let prefixes = WATCHED.map(|kind| kind.prefix().to_owned());
+        self.subscribe(prefixes.into(), read, |changes| {
+            // A deleted key has no value in `now`, and is skipped.
             let logs = changes.iter().filter_map(|change| log_to_visit(change.now.as_ref()?));
             Some(Update::Changes(logs.collect()))
         })
     }
 
-    /// Returns the names of all logs that may need housekeeping, by a scan of the keys that retention watches.
+    /// Returns the names of all logs whose policy, close times or roll request may need attention, by a scan of the
+    /// keys that retention watches.
     pub async fn logs_to_visit(&self) -> Result<BTreeSet<String>, CatalogError> {
         let mut logs = BTreeSet::new();
         for kind in WATCHED {
@@ -234,7 +251,8 @@ fn is_new(log: &LogMetadata) -> bool {
     log.last().ledger == log.id && !log.deleting
 }
 
-/// Returns the name of the log that a key or its value names. Of ledgers, only closed ones count.
+/// Returns the name of the log that a key or its value names. Returns `None` for a corrupt value, for other kinds of
+/// keys, and for a ledger that is not closed, because retention deletes only closed segments.
 pub(crate) fn log_of(key: &Key, value: &[u8]) -> Option<String> {
     match key {
         Key::Log(name) => Some(name.clone()),

@@ -59,30 +59,35 @@ impl Catalog {
     /// request has not been removed.
     pub fn subscribe_to_roll(&self, name: &str, log: &VersionedLog) -> Subscription<bool> {
         let name = name.to_owned();
-        let id = log.value.id;
-        let ledger = log.value.last().ledger;
-        let keys = vec![Key::Log(name.clone()).into(), Key::Roll(id).into()];
+        let log_id = log.value.id;
+        let ledger_to_end = log.value.last().ledger;
+        let keys = vec![Key::Log(name.clone()).into(), Key::Roll(log_id).into()];
+
         let read = move |catalog: Self| {
             let name = name.clone();
             async move {
-                let (log, revision) = catalog.log_at(&name).await?;
-                let is_last = log.is_some_and(|log| log.value.last().ledger == ledger);
-                let is_pending = is_last && catalog.roll_request(id).await?.is_some();
+                let (current_log, revision) = catalog.log_at(&name).await?;
+                let is_last =
+                    current_log.is_some_and(|log| log.value.last().ledger == ledger_to_end);
+                let is_pending = is_last && catalog.roll_request(log_id).await?.is_some();
                 Ok((is_pending, revision))
             }
         };
+        // `None` makes the subscription read again after every change of either key.
         self.subscribe(keys, read, |_| None)
     }
 
     /// Subscribes to the directives for the writers of all logs.
     pub fn subscribe_to_directives(&self) -> Subscription<DirectiveUpdate> {
         let read = |catalog: Self| async move {
+            // The watches start at the revision of the earlier scan, so that they miss no change.
             let (policies, revision) = catalog.all_under(Kind::Retention.prefix()).await?;
             let (rolls, _) = catalog.all_under(Kind::Roll.prefix()).await?;
-            let all = policies.iter().chain(&rolls);
-            let all = all.filter_map(|found| directive(&found.key, Some(&found.value)));
-            Ok((Update::Snapshot(all.collect()), revision))
+            let keys = policies.iter().chain(&rolls);
+            let directives = keys.filter_map(|stored| directive(&stored.key, Some(&stored.value)));
+            Ok((Update::Snapshot(directives.collect()), revision))
         };
+
         let prefixes = [Kind::Retention, Kind::Roll].map(|kind| kind.prefix().to_owned());
         self.subscribe(prefixes.into(), read, |changes| {
             let parse = |Change { key, now, .. }: &Change| {
@@ -93,16 +98,21 @@ impl Catalog {
     }
 }
 
-/// Returns the directive in a key and its value. A missing or corrupt value asks for nothing.
+/// Returns the id of a key's log and its directive, or `None` if the key is neither a policy nor a roll request.
+///
+/// `value` is `None` for a deleted key. That, or a corrupt value, yields a directive without limits or without a roll.
 fn directive(key: &str, value: Option<&[u8]>) -> Option<(LedgerId, Directive)> {
     match Key::parse(key)? {
-        Key::Retention(log) => {
+        Key::Retention(log_id) => {
             let policy = value.and_then(|value| LogRetention::decode_value(value).ok());
-            Some((log, Directive::Limits(policy.unwrap_or_default().segment_limits())))
+            Some((log_id, Directive::Limits(policy.unwrap_or_default().segment_limits())))
         }
-        Key::Roll(log) => {
+        Key::Roll(log_id) => {
             let request = value.and_then(|value| RollRequest::decode_value(value).ok());
-            Some((log, Directive::Roll(request.and_then(|it| LedgerId::new(it.ledger)))))
+            Some((
+                log_id,
+                Directive::Roll(request.and_then(|request| LedgerId::new(request.ledger))),
+            ))
         }
         _ => None,
     }

@@ -94,21 +94,21 @@ impl Catalog {
 }
 
 impl RosterFeed {
-    /// Returns the roster, and then waits for each change. Dropping the future loses nothing.
+    /// Returns the current roster on the first call. Later calls wait for a change. Dropping the future loses nothing.
     pub async fn next(&mut self) -> Result<Roster, CatalogError> {
         match self.updates.next().await? {
             Update::Snapshot(keys) => {
-                self.keys = keys.into_iter().map(|found| (found.key.clone(), found)).collect();
+                self.keys = keys.into_iter().map(|stored| (stored.key.clone(), stored)).collect();
             }
             Update::Changes(changes) => {
                 for Change { key, now, revision, .. } in changes {
                     // Skip an outdated change. All watches begin at the revision of the oldest scan, so they may repeat
                     // changes that a later scan has already seen.
-                    if self.keys.get(&key).is_some_and(|known| known.version > revision) {
+                    if self.keys.get(&key).is_some_and(|cached| cached.version > revision) {
                         continue;
                     }
                     match now {
-                        Some(now) => self.keys.insert(key, now),
+                        Some(written) => self.keys.insert(key, written),
                         None => self.keys.remove(&key),
                     };
                 }
@@ -126,26 +126,26 @@ impl Roster {
         // The version of each bookie's last registration: now, and when an operator asked for its drain.
         let mut last_versions = BTreeMap::new();
         let mut versions_at_drain = BTreeMap::new();
-        for found in keys {
-            let key = Key::of(found)?;
+        for stored in keys {
+            let key = Key::of(stored)?;
             let Some(bookie) = key.bookie() else {
                 // The repair settings are the only one of these keys that belongs to no bookie.
-                roster.repair = Value::of(found)?;
+                roster.repair = Value::of(stored)?;
                 continue;
             };
             let entry = roster.bookies.entry(bookie).or_default();
             match key.kind() {
                 Kind::Cookie => {
-                    entry.cookie = Value::of(found)?;
-                    entry.cookie_version = found.version.get();
+                    entry.cookie = Value::of(stored)?;
+                    entry.cookie_version = stored.version.get();
                 }
-                Kind::Registration => registered.push((found, bookie)),
+                Kind::Registration => registered.push((stored, bookie)),
                 Kind::LastRegistration => {
-                    entry.registration = Value::of(found)?;
-                    last_versions.insert(bookie, found.version.get());
+                    entry.registration = Value::of(stored)?;
+                    last_versions.insert(bookie, stored.version.get());
                 }
                 Kind::AwaitedDrain => {
-                    versions_at_drain.insert(bookie, u64::of(found)?);
+                    versions_at_drain.insert(bookie, u64::of(stored)?);
                 }
                 Kind::Drain => entry.is_drained = true,
                 Kind::ReadOnly => entry.is_read_only = true,
@@ -154,20 +154,22 @@ impl Roster {
         }
 
         // If several bookies are registered at the same addresses, the one that registered last occupies them.
-        registered.sort_unstable_by_key(|(found, _)| found.version);
+        registered.sort_unstable_by_key(|(stored, _)| stored.version);
         let mut occupants = BTreeMap::new();
-        for (found, bookie) in registered {
-            let registration = Registration::of(found)?;
+        for (stored, bookie) in registered {
+            let registration = Registration::of(stored)?;
             occupants.insert(registration.addresses.clone(), bookie);
             roster.bookies.entry(bookie).or_default().registration = registration;
         }
 
-        // Only a bookie with a cookie belongs to the cluster.
+        // Only a bookie with a cookie belongs to the cluster. Without one, the version is still 0.
         roster.bookies.retain(|_, entry| entry.cookie_version > 0);
         for (bookie, entry) in &mut roster.bookies {
             let occupant = occupants.get(&entry.registration.addresses);
             entry.is_running = occupant == Some(bookie);
             entry.is_replaced = occupant.is_some() && !entry.is_running;
+
+            // A request for a drain lapses when the bookie registers again, which rewrites its last registration.
             let has_current_request = versions_at_drain
                 .get(bookie)
                 .is_some_and(|version| last_versions.get(bookie) == Some(version));

@@ -34,9 +34,9 @@ impl Catalog {
     /// Scans the logs in the order of their keys, except those that are being deleted. A log is `None` if its metadata
     /// cannot be decoded.
     pub fn scan_logs(&self) -> Listing<(String, Option<LogMetadata>)> {
-        self.scan(Kind::Log, |key, found| {
+        self.scan(Kind::Log, |key, stored| {
             let Key::Log(name) = key else { return None };
-            let log = LogMetadata::of(found).ok();
+            let log = LogMetadata::of(stored).ok();
             if log.as_ref().is_some_and(|log| log.deleting) {
                 return None;
             }
@@ -52,17 +52,18 @@ impl Catalog {
         })
     }
 
-    /// Scans all ledgers, page by page, in the order of their ids.
+    /// Scans all ledgers in the order of their ids. Each item has the ledgers of one page, with that page's revision
+    /// and its last decoding error. A ledger that cannot be decoded is skipped, so that it does not hide the others.
     pub fn scan_ledgers(&self) -> Listing<(Vec<VersionedLedger>, LedgerScan)> {
         let decode = |page: Page| {
             let mut scan = LedgerScan { revision: page.revision, undecodable: None };
             let mut ledgers = Vec::with_capacity(page.entries.len());
-            for found in &page.entries {
-                match Value::versioned(found) {
-                    Ok(known) => ledgers.push(known),
+            for stored in &page.entries {
+                match Value::versioned(stored) {
+                    Ok(ledger) => ledgers.push(ledger),
                     Err(error) => {
-                        tracing::warn!(key = found.key, %error, "skipping ledger with unreadable metadata");
-                        scan.undecodable = Some(CatalogError::corrupt(&found.key, error));
+                        tracing::warn!(key = stored.key, %error, "skipping ledger with unreadable metadata");
+                        scan.undecodable = Some(CatalogError::corrupt(&stored.key, error));
                     }
                 }
             }
@@ -71,7 +72,8 @@ impl Catalog {
         self.pages(Kind::Ledger.prefix()).map_ok(decode).boxed()
     }
 
-    /// Visits the ledgers of a [scan](Self::scan_ledgers).
+    /// Visits the ledgers of a [scan](Self::scan_ledgers). Returns the last decoding error, and the revision of the
+    /// first page: a watch from there misses no change that was made during the scan.
     pub async fn for_each_ledger(
         &self,
         visit: &mut (dyn FnMut(VersionedLedger) + Send),
@@ -83,6 +85,7 @@ impl Catalog {
             for ledger in ledgers {
                 visit(ledger);
             }
+
             first_revision.get_or_insert(scan.revision);
             if scan.undecodable.is_some() {
                 undecodable = scan.undecodable;

@@ -22,11 +22,13 @@ impl Catalog {
         log: &LogMetadata,
     ) -> Result<Option<StoredOptions>, CatalogError> {
         let stored: Option<StoredOptions> = if log.is_locked() {
-            // Bypass the guard, which defers this read for a locked log to stop the takeovers of earlier releases.
+            // A log is locked during its restore from an archive. The guard, which checks requests in the metastore,
+            // then defers a plain read of this key, to stop the takeovers of earlier releases.
             self.get_unguarded(Key::Options(log.id)).await?
         } else {
             self.get(Key::Options(log.id)).await?
         };
+
         // Check the name, because the writer of another log can reuse the id once the id's ledger is forgotten.
         Ok(stored.filter(|options| options.log == name))
     }
@@ -54,7 +56,8 @@ impl Catalog {
         log: &VersionedLog,
         options: &StoredOptions,
     ) -> Result<(), CatalogError> {
-        let transaction = provided([unchanged(&options.log, log)]);
+        let log_name = &options.log;
+        let transaction = provided([unchanged(log_name, log)]);
         self.commit(transaction.put(Key::Options(log.value.id), options.encode_to_vec()))
             .await
             .map(drop)
@@ -64,27 +67,31 @@ impl Catalog {
     pub async fn properties(
         &self,
         name: &str,
-        log: LedgerId,
+        log_id: LedgerId,
     ) -> Result<(Option<Version>, BTreeMap<String, Bytes>), CatalogError> {
         let (version, stored) =
-            self.get_versioned::<StoredProperties>(Key::Properties(log)).await?.unzip();
-        let properties =
-            stored.filter(|it| it.log == name).unwrap_or_default().properties.into_iter();
+            self.get_versioned::<StoredProperties>(Key::Properties(log_id)).await?.unzip();
+
+        // Properties that another log has stored under the same id count as empty.
+        let stored = stored.filter(|stored| stored.log == name);
+        let properties = stored.unwrap_or_default().properties.into_iter();
         Ok((version, properties.map(|Property { name, value }| (name, value)).collect()))
     }
 
-    /// Replaces the properties of a log. Fails with a conflict if they have another version, or if the log has changed.
+    /// Replaces the properties of a log, and returns their new version. Fails with a conflict if the log has changed,
+    /// or unless they have `expected_version`, where `None` expects that they were never set.
     pub async fn set_properties(
         &self,
         (name, log): (&str, &VersionedLog),
-        version: Option<Version>,
+        expected_version: Option<Version>,
         properties: &BTreeMap<String, Bytes>,
     ) -> Result<Version, CatalogError> {
         let key = Key::Properties(log.value.id);
         let properties =
             properties.clone().into_iter().map(|(name, value)| Property { name, value });
         let stored = StoredProperties { log: name.to_owned(), properties: properties.collect() };
-        let transaction = provided([at(key.clone(), version), unchanged(name, log)]);
+
+        let transaction = provided([at(key.clone(), expected_version), unchanged(name, log)]);
         self.commit(transaction.put(key, stored.encode_to_vec())).await
     }
 }

@@ -59,20 +59,23 @@ impl Catalog {
         skipped: &'static [Kind],
     ) -> Listing<Page> {
         // If a page has ended within a skipped kind, the next one starts after all keys of that kind.
-        let skip = move |mut scan: Scan| {
+        let jump_over_skipped = move |mut scan: Scan| {
             let last_key = scan.after.as_deref().unwrap_or_default();
             if let Some(kind) = skipped.iter().find(|kind| last_key.starts_with(kind.prefix())) {
+                // The prefix followed by the highest character sorts after the keys of the kind.
                 scan.after = Some(format!("{}{}", kind.prefix(), char::MAX));
             }
             scan
         };
-        let read = move |(catalog, scan): (Self, Option<Scan>)| async move {
+
+        // The stream's state holds the scan for the next page, or `None` after the last page.
+        let read_page = move |(catalog, scan): (Self, Option<Scan>)| async move {
             let Some(scan) = scan else { return Ok(None) };
             let page = catalog.store.scan(scan.clone()).await?;
-            let next = next_scan(scan, &page).map(skip);
+            let next = next_scan(scan, &page).map(jump_over_skipped);
             Ok(Some((page, (catalog, next))))
         };
-        stream::try_unfold((self.clone(), Some(Scan::new(prefix))), read).boxed()
+        stream::try_unfold((self.clone(), Some(Scan::new(prefix))), read_page).boxed()
     }
 
     /// Returns all keys with a prefix, in byte order.
@@ -80,21 +83,22 @@ impl Catalog {
         self.pages(prefix).map_ok(|page| stream::iter(page.entries).map(Ok)).try_flatten().boxed()
     }
 
-    /// Visits all keys with a prefix. Returns the revision to watch them from.
+    /// Visits all keys with a prefix. Returns the revision of the first page: a watch from there misses no change that
+    /// was made during the scan.
     pub(crate) async fn for_each_under(
         &self,
         prefix: &str,
         visit: &mut (dyn FnMut(&KeyValue) -> Result<(), CatalogError> + Send),
     ) -> Result<Version, CatalogError> {
         let mut pages = self.pages(prefix);
-        let mut revision = None;
+        let mut first_revision = None;
         while let Some(page) = pages.try_next().await? {
-            revision.get_or_insert(page.revision);
-            for found in &page.entries {
-                visit(found)?;
+            first_revision.get_or_insert(page.revision);
+            for stored in &page.entries {
+                visit(stored)?;
             }
         }
-        Ok(revision.expect("a scan has a page"))
+        Ok(first_revision.expect("a scan has a page"))
     }
 
     /// Returns all keys with a prefix, and the revision to watch them from. Use it only where they are few.
@@ -102,13 +106,13 @@ impl Catalog {
         &self,
         prefix: &str,
     ) -> Result<(Vec<KeyValue>, Version), CatalogError> {
-        let mut all = Vec::new();
-        let mut push = |found: &KeyValue| {
-            all.push(found.clone());
+        let mut keys = Vec::new();
+        let mut push = |stored: &KeyValue| {
+            keys.push(stored.clone());
             Ok(())
         };
         let revision = self.for_each_under(prefix, &mut push).await?;
-        Ok((all, revision))
+        Ok((keys, revision))
     }
 
     /// Commits a transaction, and returns the new version of its keys.
@@ -154,7 +158,10 @@ pub(crate) fn unless_conflict<T>(
     }
 }
 
-/// Fails with the conflict of a transaction if that concerns its premise. Otherwise returns the transaction's result.
+/// Separates the failure of a premise, an extra condition that a caller has added to a transaction, from other results.
+///
+/// A conflict on the premise's key is the outer error, which `?` passes on. Every other result, even an error, is
+/// returned unchanged inside `Ok`, for `cas_outcome` to classify.
 pub(crate) fn unless_premise_failed(
     committed: Result<Version, CatalogError>,
     premise: Option<&Condition>,
@@ -167,7 +174,8 @@ pub(crate) fn unless_premise_failed(
     }
 }
 
-/// Returns the outcome of a transaction that changes some metadata. An error means that it can never succeed.
+/// Classifies the result of a compare-and-set of the key `changed`. It has won if it was committed, and lost if a
+/// condition has failed. If the outcome is unknown, it may have been committed. An error means that it cannot succeed.
 pub(crate) fn cas_outcome(
     committed: Result<Version, CatalogError>,
     changed: &Key,

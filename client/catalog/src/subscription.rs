@@ -65,13 +65,15 @@ impl Catalog {
         T: Send + 'static,
         F: Future<Output = Result<(T, Version), CatalogError>> + Send + 'static,
     {
-        self.subscribe_after(None, prefixes, read, item_of)
+        let known_revision = None;
+        self.subscribe_after(known_revision, prefixes, read, item_of)
     }
 
-    /// Like [`subscribe`](Self::subscribe), but omits the first read if the caller knows the result at a recent revision.
+    /// Like [`subscribe`](Self::subscribe), but omits the first read if the caller already has the result at
+    /// `known_revision`, which should be recent. The watches then start from there.
     pub(crate) fn subscribe_after<T, F>(
         &self,
-        known: Option<Version>,
+        known_revision: Option<Version>,
         prefixes: Vec<String>,
         read: impl Fn(Self) -> F + Send + 'static,
         item_of: fn(Vec<Change>) -> Option<T>,
@@ -80,7 +82,7 @@ impl Catalog {
         T: Send + 'static,
         F: Future<Output = Result<(T, Version), CatalogError>> + Send + 'static,
     {
-        let step = match known {
+        let step = match known_revision {
             Some(revision) => Step::Watch(revision),
             None => Step::Read,
         };
@@ -93,6 +95,7 @@ impl Catalog {
             backoff: WATCH_BACKOFF,
             is_retrying: false,
         };
+
         let items = stream::unfold(subscriber, |mut subscriber| async move {
             Some((subscriber.next().await, subscriber))
         });
@@ -155,6 +158,7 @@ where
                 }
                 Step::Wait(watches) => match next_changes(watches).await.map(self.item_of) {
                     Ok(Some(item)) => return Ok(item),
+                    // `item_of` cannot make an item of these changes alone, so a new read makes it.
                     Ok(None) => self.step = Step::Read,
                     Err(error) => self.restart(&error),
                 },
@@ -167,6 +171,7 @@ where
         let prefixes = &self.prefixes;
         // A denied permission needs no warning, because the next read returns it as an error.
         let is_refused = matches!(error, StoreError::BadRequest { .. }) && error.denial().is_none();
+        // A refusal, as for too many watches, may repeat on every retry, so only the first one is a warning.
         if is_refused && !self.is_retrying {
             tracing::warn!(?prefixes, %error, "watch refused, polling until it is accepted");
         } else {

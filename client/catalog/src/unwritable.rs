@@ -30,13 +30,13 @@ impl Roster {
     /// name now.
     pub fn unwritable(&self) -> Vec<UnwritableBookie> {
         let running = self.bookies.values().filter(|entry| entry.is_running);
-        let names: Vec<_> = running.map(|entry| entry.cookie.name.as_str()).collect();
-        let distinct: BTreeSet<_> = names.iter().copied().collect();
+        let running_names: Vec<_> = running.map(|entry| entry.cookie.name.as_str()).collect();
+        let distinct_names: BTreeSet<_> = running_names.iter().copied().collect();
         // If running bookies share a certificate, its name does not identify a successor.
-        let are_names_unique = distinct.len() == names.len();
-        let has_successor = |name: &str| are_names_unique && distinct.contains(name);
+        let are_names_unique = distinct_names.len() == running_names.len();
+        let has_successor = |name: &str| are_names_unique && distinct_names.contains(name);
 
-        let mut expected = Vec::new();
+        let mut expected_back = Vec::new();
         for (bookie, entry) in &self.bookies {
             let is_temporary = if entry.is_running {
                 entry.registration.read_only.is_some()
@@ -44,10 +44,10 @@ impl Roster {
                 !entry.is_replaced && !has_successor(&entry.cookie.name)
             };
             if is_temporary && !entry.is_withdrawn() {
-                expected.push((bookie, entry));
+                expected_back.push((bookie, entry));
             }
         }
-        expected
+        expected_back
             .sort_by_key(|(_, entry)| Reverse((entry.is_running, entry.cookie.formatted_at_ms)));
 
         let describe = |(bookie, entry): (&BookieId, &RosterEntry)| UnwritableBookie {
@@ -55,7 +55,7 @@ impl Roster {
             is_running: entry.is_running,
             cookie: Version::new(entry.cookie_version),
         };
-        expected.into_iter().map(describe).collect()
+        expected_back.into_iter().map(describe).collect()
     }
 }
 
@@ -67,9 +67,10 @@ pub(crate) fn require(
     mut transaction: Transaction,
     unwritable: &[UnwritableBookie],
 ) -> Transaction {
-    for UnwritableBookie { bookie, cookie, .. } in unwritable {
-        let exists = at(Key::Cookie(*bookie), Some(*cookie));
-        transaction.conditions.extend([exists, at(Key::Drain(*bookie), None)]);
+    for UnwritableBookie { bookie, cookie: cookie_version, .. } in unwritable {
+        let exists = at(Key::Cookie(*bookie), Some(*cookie_version));
+        let is_not_drained = at(Key::Drain(*bookie), None);
+        transaction.conditions.extend([exists, is_not_drained]);
     }
     transaction
 }

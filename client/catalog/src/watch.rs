@@ -38,8 +38,10 @@ impl Catalog {
             let (registrations, revision) = catalog.registrations_at().await?;
             Ok((Update::Snapshot(registrations), revision))
         };
+
         self.subscribe(vec![Kind::Registration.prefix().to_owned()], read, |changes| {
             let parse = |Change { key, now, .. }: Change| {
+                // `now` is `None` if the key was deleted, which means that the bookie has stopped.
                 let registration = now.as_ref().map(Registration::of).transpose();
                 Some((bookie_in(&key).ok()?, registration.ok()?))
             };
@@ -70,6 +72,8 @@ impl Catalog {
         written: Option<MetadataVersion>,
     ) -> Subscription<VersionedLedger> {
         let read = move |catalog: Self| async move { catalog.ledger_at(id).await };
+        // Each change has the whole metadata, so only the newest counts. If it is a deletion or cannot be decoded,
+        // `None` makes the subscription read again, and that read reports the error.
         self.subscribe_after(
             written.map(store_version),
             vec![Key::Ledger(id).into()],
@@ -92,13 +96,15 @@ impl Catalog {
         Ok((deleted.collect::<Result<_, _>>()?, page.revision))
     }
 
-    /// Subscribes to the deletions of ledgers.
+    /// Subscribes to the deletions of ledgers. A snapshot has only the first page of the deleted ledgers, and its
+    /// revision. The caller reads the other pages.
     pub fn subscribe_to_deletions(&self) -> Subscription<DeletionUpdate> {
         let read = |catalog: Self| async move {
-            let (page, revision) = catalog.deleted_ledgers(None).await?;
-            Ok((Update::Snapshot((page, revision)), revision))
+            let (first_page, revision) = catalog.deleted_ledgers(None).await?;
+            Ok((Update::Snapshot((first_page, revision)), revision))
         };
         self.subscribe(vec![Kind::Deleted.prefix().to_owned()], read, |changes| {
+            // Deleting a ledger writes a record. A change without a value only removes such a record, and is skipped.
             let records = changes.into_iter().filter_map(|change| change.now);
             let deleted = records.map(|record| DeletedLedger::parse(&record).ok());
             // If any record cannot be decoded, `None` makes the subscription read again.
@@ -117,41 +123,45 @@ impl Catalog {
         &self,
         deleted: &[DeletedLedger],
     ) -> Result<Vec<LedgerId>, CatalogError> {
-        let mut left = deleted.to_vec();
-        while !left.is_empty() {
-            let conditions = left.iter().flat_map(|DeletedLedger { ledger, version, .. }| {
-                [at(Key::Deleted(*ledger), Some(*version)), at(Key::Ledger(*ledger), None)]
-            });
+        let mut candidates = deleted.to_vec();
+        while !candidates.is_empty() {
+            let conditions =
+                candidates.iter().flat_map(|DeletedLedger { ledger, version, .. }| {
+                    [at(Key::Deleted(*ledger), Some(*version)), at(Key::Ledger(*ledger), None)]
+                });
             // A transaction without writes checks all conditions at one revision, and names the first that fails.
-            let key = match self.commit(provided(conditions)).await {
+            let failed_key = match self.commit(provided(conditions)).await {
                 Ok(_) => break,
                 Err(CatalogError::Conflict { key, .. }) => key,
                 Err(error) => return Err(error),
             };
-            let ledger = ledger_in(&key)?;
+
+            // This ledger is not certainly deleted. The next round checks the others without it.
+            let ledger = ledger_in(&failed_key)?;
             let record = Key::Deleted(ledger).to_string();
-            if key == record {
+            if failed_key == record {
                 tracing::warn!(%ledger, record, "deletion record changed: keeping the entries");
             } else {
                 tracing::error!(
-                    %ledger, record, listed = key,
+                    %ledger, record, listed = failed_key,
                     "ledger is listed and has a deletion record: keeping its entries; delete the \
                      ledger, or the wrong record"
                 );
             }
-            left.retain(|deleted| deleted.ledger != ledger);
+            candidates.retain(|deleted| deleted.ledger != ledger);
         }
-        Ok(left.into_iter().map(|deleted| deleted.ledger).collect())
+        Ok(candidates.into_iter().map(|deleted| deleted.ledger).collect())
     }
 }
 
 impl DeletedLedger {
-    fn parse(found: &KeyValue) -> Result<Self, CatalogError> {
-        let metadata = LedgerMetadata::of(found)?;
-        let ledger = ledger_in(&found.key)?;
+    /// Decodes the record of a deletion, whose value is the metadata of the deleted ledger.
+    fn parse(record: &KeyValue) -> Result<Self, CatalogError> {
+        let metadata = LedgerMetadata::of(record)?;
+        let ledger = ledger_in(&record.key)?;
         Ok(Self {
             ledger,
-            version: found.version,
+            version: record.version,
             bookies: metadata.bookies(),
             writer: metadata.writer,
         })

@@ -23,7 +23,8 @@ pub(crate) fn keep_buffers() {
     set("MALLOC_MMAP_THRESHOLD_", M_MMAP_THRESHOLD, 4 << 20);
 }
 
-/// Sets a parameter, unless its environment variable is set, or the system has another allocator.
+/// Sets a parameter of glibc's allocator, unless the user has chosen a value with the environment variable `variable`.
+/// Does nothing on other systems.
 fn set(variable: &str, parameter: c_int, value: c_int) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if std::env::var_os(variable).is_none() {
@@ -31,6 +32,7 @@ fn set(variable: &str, parameter: c_int, value: c_int) {
         unsafe extern "C" {
             safe fn mallopt(parameter: c_int, value: c_int) -> c_int;
         }
+        // The result is ignored, because the program also works with the default.
         mallopt(parameter, value);
     }
     #[cfg(not(all(target_os = "linux", target_env = "gnu")))]

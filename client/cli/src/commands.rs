@@ -141,6 +141,7 @@ impl Arguments {
         matches!(self.command, Command::Start(start::StartCommand::Metastore(_)))
     }
 
+    /// Runs the chosen command. The futures of the commands are boxed, so that this one does not grow to the largest.
     pub(crate) async fn run(self) -> Result<(), CommandError> {
         let config = self.config.as_deref();
         match self.command {
@@ -212,7 +213,7 @@ pub(crate) fn rack(text: Option<&str>) -> Result<Option<String>, CommandError> {
     Ok(label)
 }
 
-/// Removes spaces around addresses, and rejects what can never be one.
+/// Trims the spaces around each address, and fails if one is malformed. `option` names their source in the error.
 pub(crate) fn addresses(option: &str, list: Vec<String>) -> Result<Vec<String>, CommandError> {
     let checked = list.into_iter().map(|address| {
         let address = address.trim().to_owned();

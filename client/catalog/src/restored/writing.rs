@@ -31,8 +31,10 @@ pub fn write(
     for (key, value) in snapshot.keys {
         batches.put(key, value)?;
     }
+
     for metadata in ledgers {
-        // Before the ledger: a newer record would count as evidence that the replica is complete.
+        // The replica keys come first, because one that is newer than its ledger's metadata would count as evidence
+        // that the replica is complete.
         for bookie in metadata.bookies() {
             batches.put(Key::Replica(bookie, metadata.ledger).into(), Bytes::new())?;
         }
@@ -41,18 +43,22 @@ pub fn write(
             .put(Key::Ledger(metadata.ledger).into(), metadata.encode().map_err(state_error)?)?;
     }
     batches.flush()?;
+
+    // This records the first new ledger id. Bookies refuse the writers of all lower ids.
     begin_generation(rows)
 }
 
 impl<R: RowsMut> Batches<'_, R> {
+    /// Adds a key to the pending transaction. Commits that first if the key would take it over a limit.
     fn put(&mut self, key: String, value: Bytes) -> Result<(), StateError> {
-        let bytes = key.len() + value.len() + OPERATION_BYTES;
-        let is_full = self.transaction.writes.len() == TRANSACTION_OPERATIONS_MAX;
-        if is_full || self.bytes + bytes > TRANSACTION_BYTES_MAX {
+        let put_bytes = key.len() + value.len() + OPERATION_BYTES;
+        let has_max_operations = self.transaction.writes.len() == TRANSACTION_OPERATIONS_MAX;
+        if has_max_operations || self.bytes + put_bytes > TRANSACTION_BYTES_MAX {
             self.flush()?;
         }
+
         self.transaction = mem::take(&mut self.transaction).put(key, value);
-        self.bytes += bytes;
+        self.bytes += put_bytes;
         Ok(())
     }
 

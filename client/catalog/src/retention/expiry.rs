@@ -54,19 +54,24 @@ pub struct Expiry {
 }
 
 impl Clocks {
-    /// Returns the range of the clocks of a cluster's bookies. Returns `None` unless two of them have responded, on
-    /// two hosts, as far as the cluster has two.
+    /// Returns the range of the clocks of a cluster's bookies, or `None` if too few have responded.
+    ///
+    /// One wrong clock must not decide, and bookies on one host share a clock. So two bookies on two hosts must
+    /// respond. A cluster with only one bookie, or only one host, needs only that one.
     pub fn of(bookies: &[ClockReading]) -> Option<Self> {
-        let read: Vec<_> =
+        let responders: Vec<_> =
             bookies.iter().filter(|bookie| bookie.time_ms.is_some()).cloned().collect();
-        let hosts =
-            |all: &[ClockReading]| all.iter().map(|it| &it.host).collect::<BTreeSet<_>>().len();
+        let count_hosts = |readings: &[ClockReading]| {
+            readings.iter().map(|it| &it.host).collect::<BTreeSet<_>>().len()
+        };
+
         let bookies_needed = bookies.len().min(2);
-        let hosts_needed = hosts(bookies).min(2);
-        if read.len() < bookies_needed || hosts(&read) < hosts_needed {
+        let hosts_needed = count_hosts(bookies).min(2);
+        if responders.len() < bookies_needed || count_hosts(&responders) < hosts_needed {
             return None;
         }
-        let times = || read.iter().filter_map(|bookie| bookie.time_ms);
+
+        let times = || responders.iter().filter_map(|bookie| bookie.time_ms);
         Some(Self { earliest_ms: times().min()?, latest_ms: times().max()? })
     }
 }
@@ -94,19 +99,23 @@ impl ClosedSegments<'_> {
         self.end() > times.last().map_or(0, |last| last.end).max(self.log.first())
     }
 
-    /// Updates the `known` close times: adds the missing ones, and drops those of deleted records. `clocks` must
-    /// have been read after the log.
+    /// Returns `stored_times` with the missing close times added, and without those of deleted records. `clocks` must
+    /// have been read after the log. A close time covers the records before its `end`, so one is added only if it
+    /// reaches further than the previous one.
     ///
-    /// A segment whose successor has a lower id than `from` was closed before any bookie recorded close times. Its
-    /// time is that of its successor's creation by the writer's clock, as in earlier releases.
+    /// `from` is the first ledger id since bookies have recorded close times. A segment whose successor has a lower id
+    /// was closed earlier, and gets the time of its successor's creation by the writer's clock. All other closed
+    /// segments without a time share one: that of the latest clock.
     pub fn with_times(
         &self,
-        known: &[CloseTime],
+        stored_times: &[CloseTime],
         from: LedgerId,
         clocks: Clocks,
     ) -> Vec<CloseTime> {
         let first = self.log.first();
-        let mut times: Vec<_> = known.iter().filter(|time| time.end > first).copied().collect();
+        let mut times: Vec<_> =
+            stored_times.iter().filter(|time| time.end > first).copied().collect();
+
         let earlier = self.log.segments[1..].iter().filter(|next| next.ledger < from);
         let earlier =
             earlier.map(|next| CloseTime { end: next.first, time_ms: next.created_at_ms });
@@ -118,10 +127,11 @@ impl ClosedSegments<'_> {
         times
     }
 
-    /// Decides what a policy deletes.
+    /// Decides what a policy deletes. For example, segments end at 10, 20 and 30, and all have expired. With a cursor
+    /// at 25, the records before 20 are deleted.
     ///
-    /// `lengths` has the sizes of the newest closed segments, newest first. It may end once they add up to the
-    /// policy's limit. Without `clocks`, nothing expires by age.
+    /// `times` has the close times, oldest first. `lengths` has the sizes of the newest closed segments, newest first.
+    /// It may end once they add up to the policy's limit. Without `clocks`, nothing expires by age.
     pub fn expiry(
         &self,
         policy: Limits<'_>,
@@ -129,13 +139,15 @@ impl ClosedSegments<'_> {
         lengths: &[u64],
         cursors: &Cursors,
     ) -> Expiry {
-        let by_age = policy.age_ms.zip(clocks).and_then(|(age_ms, clocks)| {
+        // Each limit yields the position before which records have expired, or `None` if none have.
+        let expired_by_age = policy.age_ms.zip(clocks).and_then(|(age_ms, clocks)| {
             let is_old =
                 |time: &&CloseTime| clocks.earliest_ms.saturating_sub(time.time_ms) > age_ms;
             times.iter().rev().find(is_old).map(|time| time.end)
         });
-        let by_size = policy.bytes.and_then(|limit| self.first_to_keep(limit, lengths));
-        let expired_before = self.boundary(by_age.max(by_size).unwrap_or_default());
+        let expired_by_size = policy.bytes.and_then(|limit| self.first_to_keep(limit, lengths));
+        // Exceeding either limit is enough, so the higher position counts. `None` is lower than any position.
+        let expired_before = self.boundary(expired_by_age.max(expired_by_size).unwrap_or_default());
 
         // An archiver without a cursor has copied nothing.
         let archived =
@@ -143,33 +155,39 @@ impl ClosedSegments<'_> {
         let consumed = if policy.ignores_cursors { None } else { cursors.slowest() };
 
         // If one of these two cursors still needs expired records, the slower one limits the deletion.
-        let holds = |(_, position): &(&str, u64)| self.log.first().max(*position) < expired_before;
-        let holders = archived.into_iter().chain(consumed).filter(holds);
+        // A cursor before the log's first position counts as being at that position.
+        let needs_expired =
+            |(_, position): &(&str, u64)| self.log.first().max(*position) < expired_before;
+        let holders = archived.into_iter().chain(consumed).filter(needs_expired);
         let holder = holders.min_by_key(|(_, position)| *position);
         let delete_before = match holder {
             Some((_, position)) => self.boundary(position),
             None => expired_before,
         };
 
-        let is_passed = |position: &u64| delete_before <= self.log.first().max(*position);
+        let keeps_records_from = |position: &u64| delete_before <= self.log.first().max(*position);
         assert!(
-            policy.ignores_cursors || cursors.positions.values().all(is_passed),
+            policy.ignores_cursors || cursors.positions.values().all(keeps_records_from),
             "a cursor needs expired records"
         );
         if let Some((_, position)) = &archived {
-            assert!(is_passed(position), "the archiver needs expired records");
+            assert!(keeps_records_from(position), "the archiver needs expired records");
         }
         Expiry {
             expired_before,
             delete_before,
             held_by: holder.map(|(name, _)| name.to_owned()),
-            waits_for_archiver: archived.as_ref().is_some_and(holds),
+            waits_for_archiver: archived.as_ref().is_some_and(needs_expired),
         }
     }
 
-    /// Returns the start of the newest segment from which the closed segments hold at least `limit` bytes.
+    /// Returns the start of the newest segment from which the closed segments hold at least `limit` bytes, or `None` if
+    /// they hold less. Even a limit of 0 keeps the newest closed segment that has any bytes.
+    ///
+    /// `lengths` has their sizes, newest first. With the sizes 30, 50 and 40, a limit of 60 keeps the newest two.
     fn first_to_keep(&self, limit: u64, lengths: &[u64]) -> Option<u64> {
-        let closed = &self.log.segments[..self.ends().count()];
+        let closed_count = self.ends().count();
+        let closed = &self.log.segments[..closed_count];
         let mut kept = 0_u64;
         for (segment, length) in closed.iter().rev().zip(lengths) {
             kept = kept.saturating_add(*length);

@@ -45,7 +45,8 @@ impl LogRetention {
         }
     }
 
-    /// Returns the limits.
+    /// Returns the limits. A policy with an archiver stores them in `archived`, which hides them from earlier releases
+    /// that would not wait for the archiver.
     pub fn limits(&self) -> Limits<'_> {
         match self.archived {
             Some(ArchivedRetention { ref archiver, age_ms, bytes, ignores_cursors }) => {

@@ -112,6 +112,7 @@ impl AccessCommand {
             | Self::Open
             | Self::Close { .. } => return Ok(()),
         };
+
         client.check()?;
         log_validity.map_err(|why| {
             CommandError::Usage(format!(
@@ -127,10 +128,11 @@ impl AccessCommand {
         }
     }
 
+    /// Validates the arguments, connects to the cluster, and runs the subcommand.
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         self.check()?;
-        let connected = config::connect(self.user(), config).await?;
-        let catalog = connected.catalog();
+        let connection = config::connect(self.user(), config).await?;
+        let catalog = connection.catalog();
         match self {
             Self::Grant(args) => args.run(catalog).await,
             Self::Revoke { client: ClientArg { client }, pattern } => {
@@ -139,13 +141,14 @@ impl AccessCommand {
                     Some(revoked) => grant.pattern != *revoked,
                     None => false,
                 };
-                let before = catalog.access_rules().await?;
-                let granted = before.clients().get(&client).map(|access| &access.grants[..]);
-                let revokes_nothing = granted.unwrap_or_default().iter().all(is_kept);
+                let rules = catalog.access_rules().await?;
+                let grants = rules.clients().get(&client).map(|access| &access.grants[..]);
+                let revokes_nothing = grants.unwrap_or_default().iter().all(is_kept);
                 if revokes_nothing {
                     let why = "no matching grant; `inkfast access list` shows the existing grants";
                     return Err(CommandError::Failed(why.to_owned()));
                 }
+
                 let revoke = |access: &mut ClientAccess| access.grants.retain(is_kept);
                 catalog.change_access(&client, revoke).await?;
                 Ok(print_line(format_args!("revoked from client {client}"))?)
@@ -165,15 +168,20 @@ impl AccessCommand {
                 catalog.change_access(&client, |access| access.is_blocked = false).await?;
                 Ok(print_line(format_args!("client {client} is not blocked"))?)
             }
+            // Deny by default is stored as `needs_grants` in the ACL of `*`, which stands for all clients.
             Self::Open => {
-                catalog.change_access(ALL_CLIENTS, |all| all.needs_grants = false).await?;
+                catalog
+                    .change_access(ALL_CLIENTS, |all_clients| all_clients.needs_grants = false)
+                    .await?;
                 Ok(print_line("access is allowed by default")?)
             }
             Self::Close { force } => {
                 if !force {
-                    check_connected(&connected).await?;
+                    check_connected(&connection).await?;
                 }
-                catalog.change_access(ALL_CLIENTS, |all| all.needs_grants = true).await?;
+                catalog
+                    .change_access(ALL_CLIENTS, |all_clients| all_clients.needs_grants = true)
+                    .await?;
                 Ok(print_line("access is denied by default")?)
             }
         }
@@ -190,7 +198,7 @@ impl GrantArgs {
     async fn run(self, catalog: &Catalog) -> Result<(), CommandError> {
         let client = &self.client.client;
         let grant = self.grant();
-        let before = catalog.access_rules().await?;
+        let old_rules = catalog.access_rules().await?;
         let replace = |access: &mut ClientAccess| {
             access.grants.retain(|old| !has_same_pattern(old, &grant));
             access.grants.push(grant.clone());
@@ -205,16 +213,19 @@ impl GrantArgs {
             ));
         }
 
-        let old_grants = before.clients().get(client).into_iter().flat_map(|access| &access.grants);
+        let old_grants =
+            old_rules.clients().get(client).into_iter().flat_map(|access| &access.grants);
         let replaced = old_grants.filter(|old| has_same_pattern(old, &grant));
-        let lost = names(replaced.flat_map(|old| old.lost_with(&grant)));
-        if !lost.is_empty() {
+        let lost_permissions = names(replaced.flat_map(|old| old.lost_with(&grant)));
+        if !lost_permissions.is_empty() {
             let subject = subject(self.pattern, self.namespace);
-            let command = before.grant_command(client, &Vec::from_iter(grant.rights()), &subject);
+            // The command is built from the old rules, so it grants the old permissions as well as the new ones.
+            let command =
+                old_rules.grant_command(client, &Vec::from_iter(grant.rights()), &subject);
             note(format_args!(
                 "warning: this replaces an earlier grant, and removes these permissions: {}; to keep them, \
                  run `{command}`",
-                lost.join(", ")
+                lost_permissions.join(", ")
             ));
         }
         Ok(print_line(format_args!("client {client} may {grant}"))?)
@@ -222,7 +233,7 @@ impl GrantArgs {
 }
 
 impl ClientArg {
-    /// Fails if no certificate can have the name.
+    /// Fails if no certificate can have the name, and suggests a correction. `*` is valid, and stands for all clients.
     fn check(&self) -> Result<(), CommandError> {
         let client = &self.client;
         if client == ALL_CLIENTS {
@@ -230,6 +241,8 @@ impl ClientArg {
         }
         let Err(error) = check_label(client) else { return Ok(()) };
 
+        // A client's name is one DNS label. The user may have typed capitals, or the certificate's full name, which
+        // parses as a `PeerName`.
         let lowercase = client.to_ascii_lowercase();
         let advice = match lowercase.parse() {
             Ok(PeerName { name, role: Role::Client, .. }) => {
@@ -251,24 +264,26 @@ fn names(rights: impl Iterator<Item = Right>) -> Vec<String> {
     rights.map(|right| right.to_string()).collect()
 }
 
-/// Fails if any connected client has no grants.
+/// Fails if a client that is connected to a running bookie has no grants, because deny by default would lock it out.
 async fn check_connected(client: &Client) -> Result<(), CommandError> {
     let catalog = client.catalog();
     let rules = catalog.access_rules().await?;
-    let mut shut_out = BTreeSet::new();
+    let mut without_grants = BTreeSet::new();
     for (bookie, _) in catalog.registrations().await? {
+        // A bookie's load report includes the names of its connected clients.
         let load = client.bookie_load(bookie).await.map_err(|why| {
             CommandError::Failed(format!(
                 "cannot list the clients connected to bookie {bookie}: {why}; retry, or pass \
                  --force to skip this check"
             ))
         })?;
-        shut_out.extend(load.clients.into_iter().filter(|client| !rules.has_grants(client)));
+        without_grants.extend(load.clients.into_iter().filter(|name| !rules.has_grants(name)));
     }
-    if shut_out.is_empty() {
+
+    if without_grants.is_empty() {
         return Ok(());
     }
-    let names = shut_out.into_iter().collect::<Vec<_>>().join(", ");
+    let names = without_grants.into_iter().collect::<Vec<_>>().join(", ");
     Err(CommandError::Failed(format!(
         "connected clients have no grants and would lose access: {names}; run `inkfast access \
          grant`, or pass --force (a client counts as connected for up to 10 s after its exit)"
@@ -279,11 +294,12 @@ fn has_same_pattern(one: &Grant, other: &Grant) -> bool {
     one.pattern == other.pattern && one.is_namespace == other.is_namespace
 }
 
-/// Describes a client's effective permissions.
+/// Describes a client's effective permissions on `subject`, which is a log or a namespace.
 fn describe_permissions(rules: &AccessRules, client: &str, subject: &Subject) -> String {
     if rules.is_blocked(client) {
         return format!("client {client} is blocked");
     }
+
     let allowed =
         names(Right::ALL.into_iter().filter(|right| rules.check(client, *right, subject).is_ok()));
     if allowed.is_empty() {
@@ -319,7 +335,7 @@ struct GrantView {
 
 impl AccessView {
     fn new(rules: &AccessRules) -> Self {
-        let grant = |grant: &Grant| GrantView {
+        let view_of_grant = |grant: &Grant| GrantView {
             pattern: grant.pattern.clone(),
             is_namespace: grant.is_namespace,
             rights: names(grant.rights()),
@@ -328,7 +344,7 @@ impl AccessView {
         let clients = rules.clients().iter().map(|(client, access)| ClientView {
             client: client.clone(),
             is_blocked: access.is_blocked,
-            grants: access.grants.iter().map(grant).collect(),
+            grants: access.grants.iter().map(view_of_grant).collect(),
         });
         Self { needs_grants: rules.needs_grants(), clients: clients.collect() }
     }
@@ -354,7 +370,8 @@ impl fmt::Display for AccessView {
             }
         }
         if !rows.is_empty() {
-            write!(formatter, "\n\n{}", table(["CLIENT", "MAY"], 0, &rows))?;
+            let numeric_columns = 0;
+            write!(formatter, "\n\n{}", table(["CLIENT", "MAY"], numeric_columns, &rows))?;
         }
         Ok(())
     }

@@ -124,12 +124,16 @@ impl ArchiveCommand {
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         match self {
             Self::Init { archive, output } => {
+                // Only the creation is patient, which means that it waits for a failing bucket to recover. The lookup
+                // for the warning is not worth that wait.
                 let archive = archive.open_without_patience()?;
                 let (id, created) = patient(&archive).init().await?;
                 if created {
                     warn_of_existing_logs(&archive).await;
                 }
+
                 // An archive has at most two entries of its own: the marker and the folder of the logs.
+                // For a bucket, `read_dir` fails, and there is no warning.
                 let directory =
                     std::fs::read_dir(archive.to_string().trim_start_matches("file://"));
                 if created && directory.is_ok_and(|entries| entries.count() > 2) {
@@ -137,6 +141,7 @@ impl ArchiveCommand {
                         "warning: the directory has other files: give the archive one of its own, on another disk than the daemons'",
                     );
                 }
+
                 let view = InitView { url: archive.to_string(), id: id.to_string(), created };
                 Ok(output.print(&view)?)
             }
@@ -206,18 +211,18 @@ impl HistoryArgs {
         name: &str,
         needs_full_listing: bool,
     ) -> Result<(Lineage, LogIdentity), CommandError> {
-        let Contents { logs: all, unreadable, .. } = find(archive, Some(name)).await?;
+        let Contents { logs: namesakes, unreadable, .. } = find(archive, Some(name)).await?;
         for (_, why) in &unreadable {
             note(format_args!("warning: {why}"));
         }
 
         let has_given_id = |log: &&LogIdentity| self.id.as_ref().is_none_or(|id| has_id(log, id));
-        let mut chosen = Vec::from_iter(all.iter().filter(has_given_id).cloned());
+        let mut candidates = Vec::from_iter(namesakes.iter().filter(has_given_id).cloned());
         let lineage = if needs_full_listing {
             let progress = Progress::spinner("listing");
-            while_listing(archive, &progress, Lineage::read(archive, &all)).await?
+            while_listing(archive, &progress, Lineage::read(archive, &namesakes)).await?
         } else {
-            Lineage::skim(archive, &chosen).await?
+            Lineage::skim(archive, &candidates).await?
         };
         for warning in lineage.warnings() {
             note(format_args!("warning: {warning}"));
@@ -225,14 +230,15 @@ impl HistoryArgs {
 
         if self.id.is_none() {
             // A log with objects replaces its origins, and every log without objects.
-            let replaces = |other: &LogIdentity, log: &LogIdentity| {
-                lineage.has_objects(other)
-                    && (!lineage.has_objects(log) || lineage.descends_from(other, log))
+            let replaces = |successor: &LogIdentity, log: &LogIdentity| {
+                lineage.has_objects(successor)
+                    && (!lineage.has_objects(log) || lineage.descends_from(successor, log))
             };
-            chosen.retain(|log| !all.iter().any(|other| replaces(other, log)));
+            candidates.retain(|log| !namesakes.iter().any(|successor| replaces(successor, log)));
         }
-        let [log] = &chosen[..] else {
-            let ids: Vec<_> = all.iter().map(folder_id).collect();
+
+        let [log] = &candidates[..] else {
+            let ids: Vec<_> = namesakes.iter().map(folder_id).collect();
             return Err(CommandError::Failed(format!(
                 "choose one of the logs that have had the name {name} with --id: {}; `inkfast archive list` shows \
                  their positions and times",
@@ -243,8 +249,10 @@ impl HistoryArgs {
     }
 }
 
-/// Warns if an archive that has just got a new id is not empty.
+/// Warns if an archive that has just got a new id is not empty. An archive's cursors are named after its id, so those
+/// of the earlier id would never advance again.
 async fn warn_of_existing_logs(archive: &Archive) {
+    // The lookup covers the logs of all names. `for_advice` returns `None` if it fails or times out.
     let finding = match for_advice(archive.contents(None)).await {
         Some(contents) if contents.logs.is_empty() => return,
         Some(_) => "the archive has logs already, and has got a new id:",
@@ -258,7 +266,7 @@ async fn warn_of_existing_logs(archive: &Archive) {
     ));
 }
 
-/// Returns the logs that have had a name, or all logs. Fails if the name is unknown.
+/// Returns the archived logs that have had `name`, or all logs for `None`. Fails if no readable log has had the name.
 async fn find(archive: &Archive, name: Option<&str>) -> Result<Contents, CommandError> {
     let Some(name) = name else { return Ok(archive.contents(None).await?) };
     inkfast_protocol::log::check_name(name).map_err(CommandError::Usage)?;
@@ -267,6 +275,7 @@ async fn find(archive: &Archive, name: Option<&str>) -> Result<Contents, Command
         return Ok(contents);
     }
 
+    // An unreadable folder may hold the log, so its error is more accurate than "no log".
     if let Some((_, why)) = contents.unreadable.first() {
         return Err(CommandError::Failed(why.to_string()));
     }
@@ -287,25 +296,25 @@ fn patient(archive: &Archive) -> Archive {
     }))
 }
 
-/// Runs some work, and shows how many objects it has listed once that takes time.
+/// Runs `work`, and meanwhile shows at intervals how many objects have been listed in the archive.
 async fn while_listing<T>(
     archive: &Archive,
     progress: &Progress,
     work: impl Future<Output = T>,
 ) -> T {
-    let show = async {
+    let show_forever = async {
         loop {
             sleep(LISTING_INTERVAL).await;
             progress.describe(format!("{} objects listed", archive.listed()));
         }
     };
     tokio::select! {
-        done = work => done,
-        never = show => never,
+        output = work => output,
+        never = show_forever => never,
     }
 }
 
-/// Words the errors of a read for an archive without a cluster.
+/// Converts the error of a read from an archive. Where an option of the command avoids the error, the message names it.
 fn with_advice(error: Error) -> CommandError {
     CommandError::Failed(match error {
         Error::Trimmed { log, first } => format!(

@@ -122,11 +122,13 @@ impl BenchCommand {
 
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         let _progress = Progress::spinner("running the benchmark");
-        // After Ctrl-C, a benchmark deletes its data. A campaign must not, because its standby uses the same logs.
+        // After Ctrl-C, a benchmark deletes its data. `bench idle --campaign` must not, because a second process
+        // waits to take the same logs over.
         let is_campaign = matches!(&self, Self::Idle(idle) if idle.campaign.is_some());
         if !is_campaign {
             handle_interrupts()?;
         }
+
         match self {
             Self::Entries(entries) => entries.run(config).await,
             Self::Idle(idle) => Box::pin(idle.run(config)).await,
@@ -137,6 +139,7 @@ impl BenchCommand {
 }
 
 impl EntriesCommand {
+    /// Validates the arguments, measures this machine's raw speed (the baseline) and then the cluster, and prints both.
     async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         let load = self.load();
         load.check()?;
@@ -145,10 +148,10 @@ impl EntriesCommand {
         }
         if let Self::Append { tasks: Some(tasks), logs, .. } = self {
             check_range("tasks", tasks, 1..=WINDOW_MAX)?;
-            let least = logs.unwrap_or(load.ledgers);
-            if tasks < least {
+            let writers = logs.unwrap_or(load.ledgers);
+            if tasks < writers {
                 let why = "each log or ledger needs a task";
-                return Err(CommandError::Usage(format!("{why}: pass --tasks {least} or more")));
+                return Err(CommandError::Usage(format!("{why}: pass --tasks {writers} or more")));
             }
         }
 
@@ -158,9 +161,13 @@ impl EntriesCommand {
             let baseline = Baseline::measure_briefly(load.dir.as_deref(), load.entry_bytes);
             Some(interruptible(baseline).await?)
         };
+
+        // This number matters only if a temporary cluster is started, which must be able to hold the ensemble.
         let bookies = load.replication.replication()?.ensemble().max(BOOKIES_DEFAULT);
         let mut report =
             with_client(config, bookies, async |client| self.report(client).await).await?;
+
+        // Reads are compared with a one-way stream, and appends with echoes, because each append has a response.
         if let Some(baseline) = baseline {
             report.ratio = match &self {
                 // With a fixed rate, the ratio would only repeat the rate.
@@ -187,12 +194,13 @@ impl EntriesCommand {
     /// Runs the measurement and computes its rates. The caller adds the comparison with the baseline.
     async fn report(&self, client: &Client) -> Result<EntriesReport, CommandError> {
         let is_traced = matches!(self, Self::Append { trace: true, .. });
-        let before = if is_traced { BookieAdds::ask(client).await? } else { None };
+        // The bookies' counters of adds are cumulative, so a trace needs them from before and after the measurement.
+        let adds_before = if is_traced { BookieAdds::ask(client).await? } else { None };
         let Measurement { latencies, elapsed, entries, bytes, replay } =
             self.measure(client).await?;
         let trace = if is_traced {
-            let after = BookieAdds::ask(client).await?;
-            Some(Trace::new(before, after))
+            let adds_after = BookieAdds::ask(client).await?;
+            Some(Trace::new(adds_before, adds_after))
         } else {
             None
         };
@@ -208,7 +216,8 @@ impl EntriesCommand {
         })
     }
 
-    /// Measures with new ledgers, which are deleted at the end, or reads existing ones.
+    /// Runs the load on existing ledgers or on logs if the options ask for that. Otherwise creates ledgers for it, and
+    /// deletes them at the end.
     async fn measure(&self, client: &Client) -> Result<Measurement, CommandError> {
         if let Self::Read(read) = self
             && !read.ledger.is_empty()
@@ -224,6 +233,7 @@ impl EntriesCommand {
         if let Self::Append { logs: Some(logs), tasks, .. } = self {
             return append::measure_logs(load, *tasks, client, *logs).await;
         }
+
         let options = load.replication.options()?;
         let create = |_| client.create_ledger(options.clone());
         let created = iter(0..load.ledgers).map(create).buffer_unordered(CONCURRENT_LEDGERS_MAX);
@@ -237,6 +247,7 @@ impl EntriesCommand {
             Self::Tail(load) => interruptible(tail::measure(load, client, writers)).await,
         };
 
+        // The ledgers are deleted even if the measurement has failed or was interrupted.
         let mut deletions = iter(ledgers)
             .map(|ledger| client.delete_ledger(ledger))
             .buffer_unordered(CONCURRENT_LEDGERS_MAX);
@@ -269,6 +280,7 @@ async fn with_client<T>(
     if config::find(User::Client, config)?.is_some() {
         return measure(&config::connect(User::Client, config).await?).await;
     }
+
     let cluster = Cluster::start(bookies).await?;
     let measured = measure(&cluster.client().await?).await;
     cluster.stop().await;

@@ -70,6 +70,8 @@ struct Check<'a> {
 }
 
 impl CheckArgs {
+    /// Checks the chosen logs, and prints the result. Fails if there is a problem, except for holes with
+    /// `--allow-holes`.
     pub(super) async fn run(self) -> Result<(), CommandError> {
         let archive = &self.archive.open()?;
         let progress = Progress::bar("verifying objects");
@@ -81,6 +83,7 @@ impl CheckArgs {
             listed: AtomicUsize::new(0),
             verified: AtomicUsize::new(0),
         };
+
         let check_all = async {
             let contents = find(archive, self.name.as_deref()).await?;
             for (path, error) in contents.unreadable {
@@ -89,6 +92,7 @@ impl CheckArgs {
             if let Some(example) = contents.ignored.first() {
                 view.ignore("logs", contents.ignored.len(), example);
             }
+
             let mut logs =
                 stream::iter(&contents.logs).map(|log| check.log(log)).buffer_unordered(LOGS_MAX);
             while let Some((outline, problems)) = logs.next().await {
@@ -101,6 +105,7 @@ impl CheckArgs {
 
         view.problems.sort_by(|one, other| (&one.log, &one.id).cmp(&(&other.log, &other.id)));
         self.output.print(&view)?;
+
         let is_allowed = |problem: &Problem| self.allow_holes && problem.kind == "hole";
         match view.problems.iter().filter(|problem| !is_allowed(problem)).count() {
             0 => Ok(()),
@@ -113,14 +118,17 @@ impl CheckArgs {
 }
 
 impl Check<'_> {
-    /// Checks one log. An error becomes a problem of that log, and does not stop the check of the others.
+    /// Checks one log, and returns its outline (the summary of its folder's listing) and its problems. The outline is
+    /// `None` if the listing fails. An error becomes a problem, so that it does not stop the check of other logs.
     async fn log(&self, log: &LogIdentity) -> (Option<Outline>, Vec<Problem>) {
+        // The range `0..0` means that the affected positions are unknown.
         let unreadable = |error: Error| Problem::new(log, "unreadable", 0..0, error.to_string());
         let outline = match self.archive.outline(log).await {
             Ok(outline) => outline,
             Err(error) => return (None, vec![unreadable(error)]),
         };
         self.listed.fetch_add(outline.objects, Ordering::Relaxed);
+
         let mut problems = Problem::of_listing(&outline);
         let verified = self.verify_all(log, outline.index.positions().end, &mut problems).await;
         if let Err(error) = verified {
@@ -129,25 +137,31 @@ impl Check<'_> {
         (Some(outline), problems)
     }
 
-    /// Verifies the objects of a log that begin before a position.
+    /// Verifies the objects of a log that begin before the position `end`, and adds to `problems`. Gives up with an
+    /// error once too many are unreadable.
     async fn verify_all(
         &self,
         log: &LogIdentity,
         end: u64,
         problems: &mut Vec<Problem>,
     ) -> Result<(), Error> {
-        let objects =
-            self.archive.objects(log).try_take_while(|it| std::future::ready(Ok(it.first < end)));
-        let mut verified =
+        // This lists the folder again. `end` excludes the objects that an archiver has appended since the first
+        // listing.
+        let objects = self
+            .archive
+            .objects(log)
+            .try_take_while(|object| std::future::ready(Ok(object.first < end)));
+        let mut outcomes =
             pin!(objects.map_ok(|object| self.verify(log, object)).try_buffered(FETCHES_MAX));
-        let mut refusals = 0;
-        while let Some(problem) = verified.try_next().await? {
+
+        let mut unreadable_objects = 0;
+        while let Some(problem) = outcomes.try_next().await? {
             let Some(problem) = problem else { continue };
             if problem.kind == "unreadable" {
-                refusals += 1;
+                unreadable_objects += 1;
             }
             problems.push(problem);
-            if refusals == REFUSALS_MAX {
+            if unreadable_objects == REFUSALS_MAX {
                 return Err(Error::Invalid("the further objects were not tried".to_owned()));
             }
         }
@@ -163,8 +177,12 @@ impl Check<'_> {
         let _slot = self.fetches.acquire().await;
         let positions = object.first..object.end;
         let fetched = self.archive.fetch(log.clone(), object).await;
-        let verified = self.verified.fetch_add(1, Ordering::Relaxed) + 1;
-        self.progress.set(verified, self.listed.load(Ordering::Relaxed));
+
+        // `fetch_add` returns the count without this object.
+        let verified_count = self.verified.fetch_add(1, Ordering::Relaxed) + 1;
+        self.progress.set(verified_count, self.listed.load(Ordering::Relaxed));
+
+        // The outer error means that the request has failed, and the inner one that the object is missing or corrupt.
         Ok(match fetched {
             Ok(Ok(_)) => None,
             // An object that has vanished since the listing is only a warning: a lifecycle rule may have deleted it.
@@ -180,9 +198,11 @@ impl Check<'_> {
 }
 
 impl CheckView {
+    /// Adds the result of one log. `outline` summarizes its folder, and is `None` if that could not be listed.
     fn add(&mut self, outline: Option<&Outline>, problems: Vec<Problem>) {
         self.logs += 1;
         self.problems.extend(problems);
+
         let Some(outline) = outline else { return };
         self.objects += outline.objects;
         self.bytes += outline.bytes;
@@ -200,6 +220,7 @@ impl CheckView {
 }
 
 impl Problem {
+    /// Describes a problem of a log. `positions` is `0..0` if the affected positions are unknown.
     fn new(log: &LogIdentity, kind: &'static str, positions: Range<u64>, message: String) -> Self {
         Self {
             log: log.name.clone(),
@@ -227,6 +248,7 @@ impl Problem {
             let why = format!("the epochs {lower} and {higher} have different histories");
             problems.push(Self::new(log, "divergence", positions.clone(), why));
         }
+        // This fails if the folder's objects all seem to have been renamed. Their positions are unknown, hence `0..0`.
         if let Err(why) = outline.check_names() {
             problems.push(Self::new(log, "unreadable", 0..0, why.to_string()));
         }
@@ -238,11 +260,13 @@ impl fmt::Display for CheckView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for Problem { log, kind, from, to, message, .. } in &self.problems {
             write!(f, "{kind}: log {}", escaped(log))?;
+            // An end of 0 means that the affected positions are unknown.
             if *to > 0 {
                 write!(f, " from position {from} and before {to}")?;
             }
             writeln!(f, ": {}", escaped(message))?;
         }
+
         let objects = counted(self.objects, "object");
         let logs = counted(self.logs, "log");
         let problems = counted(self.problems.len(), "problem");

@@ -88,8 +88,10 @@ struct PassState {
 }
 
 impl CopyArgs {
+    /// Runs a single pass over the logs. With `--every`, runs as a daemon that repeats passes until it is stopped.
     pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         let archive = self.archive.open()?;
+        // A rate of 0 means no limit, and needs no warning.
         if (1..RATE_LOW).contains(&self.rate) {
             note(format_args!(
                 "warning: --rate is {0} bytes per second, so an object can take hours; for MiB, write {0}MiB",
@@ -97,6 +99,7 @@ impl CopyArgs {
             ));
         }
         warn_of_wildcards(&self.patterns);
+
         // Only a client owns cursors, so the command never falls back to the admin's certificate.
         let config = config::required(User::Client, config)?;
         let http = match self.http {
@@ -108,6 +111,7 @@ impl CopyArgs {
             None => None,
         };
 
+        // Reading the id fails early if there is no archive at the URL.
         archive.id().await?;
         // A daemon does not wait for a failing bucket. It continues with the other logs, and retries in its next pass.
         let archive =
@@ -128,6 +132,8 @@ impl CopyArgs {
             "ready archiver client={} archive={archive}{address}",
             identity.name().name
         ))?;
+
+        // A failed pass is retried, unless the cluster was replaced by another one.
         tokio::select! {
             failed = run_passes(&archiver, interval, async || check_cluster(&config, cluster).await) => Err(failed),
             () = signals.received() => Ok(()),
@@ -138,7 +144,8 @@ impl CopyArgs {
 /// Warns of each pattern that looks like a glob, because only a trailing `*` is a wildcard.
 pub(crate) fn warn_of_wildcards(patterns: &[Pattern]) {
     for pattern in patterns.iter().map(ToString::to_string) {
-        if pattern.strip_suffix('*').unwrap_or(&pattern).contains(['*', '?', '[']) {
+        let literal_part = pattern.strip_suffix('*').unwrap_or(&pattern);
+        if literal_part.contains(['*', '?', '[']) {
             note(format_args!(
                 "warning: the pattern {pattern:?} is taken literally: a * counts only at the end, and other \
                  wildcards do not exist"
@@ -147,15 +154,21 @@ pub(crate) fn warn_of_wildcards(patterns: &[Pattern]) {
     }
 }
 
-/// Fails if the configured members belong to another cluster than `known`. A client cannot switch clusters.
-async fn check_cluster(config: &Config, known: Option<Uuid>) -> Result<(), CommandError> {
+/// Fails if the configured metastore now belongs to another cluster than `original_id`, because the archiver's client
+/// cannot switch clusters. Succeeds if either id is unknown.
+async fn check_cluster(config: &Config, original_id: Option<Uuid>) -> Result<(), CommandError> {
+    // A failed connection is no evidence of another cluster.
     let Ok(client) = Client::connect(config.clone()).await else { return Ok(()) };
-    let found = client.cluster_id();
+    let current_id = client.cluster_id();
     client.close().await;
-    match (known, found) {
-        (Some(known), Some(found)) if known != found => Err(CommandError::Failed(format!(
-            "the cluster {known} was replaced by the cluster {found}: restart the archiver to archive the new one"
-        ))),
+
+    match (original_id, current_id) {
+        (Some(original_id), Some(current_id)) if original_id != current_id => {
+            Err(CommandError::Failed(format!(
+                "the cluster {original_id} was replaced by the cluster {current_id}: restart the archiver to \
+                 archive the new one"
+            )))
+        }
         _ => Ok(()),
     }
 }
@@ -164,7 +177,7 @@ async fn check_cluster(config: &Config, known: Option<Uuid>) -> Result<(), Comma
 async fn run_once(archiver: &Archiver, output: &Output) -> Result<(), CommandError> {
     let view = Mutex::new(PassView::default());
     let progress = Progress::bar("copying logs");
-    let report = |event: Copied<'_>| match event {
+    let on_event = |event: Copied<'_>| match event {
         Copied::Logs { done, total } => progress.set(done, total),
         Copied::Object { records, bytes } => {
             let mut view = view.lock();
@@ -182,8 +195,10 @@ async fn run_once(archiver: &Archiver, output: &Output) -> Result<(), CommandErr
             view.lock().skipped.push(Skipped { log: log.to_owned(), from, to });
         }
     };
+
+    let deadline = None;
     let Pass { logs, unmatched, failed, unconfirmed, restoring, .. } =
-        archiver.pass(None, &report).await?;
+        archiver.pass(deadline, &on_event).await?;
     drop(progress);
 
     for log in restoring {
@@ -207,13 +222,15 @@ async fn run_once(archiver: &Archiver, output: &Output) -> Result<(), CommandErr
             note(format_args!("warning: {why}"));
         }
     }
+
     let failed =
         failed.into_iter().map(|(log, error)| Failed { log, error: error.to_string() }).collect();
     output.print(&PassView { logs, failed, ..view.into_inner() })?;
     fail_with(problems)
 }
 
-/// Runs passes, and exports their metrics. Ends only if a pass fails as a whole, and `may_retry` fails too.
+/// Starts a pass over all logs at each `interval`, or sooner after a failure, and exports the metrics. If a pass fails
+/// as a whole, `may_retry` decides whether to continue: its error is the only way in which this function returns.
 pub(crate) async fn run_passes(
     archiver: &Archiver,
     interval: Duration,
@@ -222,7 +239,7 @@ pub(crate) async fn run_passes(
     describe_metrics();
     let state =
         Mutex::new(PassState { complete_pass_began: Instant::now(), logs: 0, failed_logs: 0 });
-    let publish = async {
+    let publish_gauges = async {
         loop {
             let PassState { complete_pass_began, logs, failed_logs } = *state.lock();
             gauge!("inkfast_archiver_pass_age_seconds")
@@ -234,21 +251,25 @@ pub(crate) async fn run_passes(
         }
     };
 
-    let copy = async {
+    let repeat_passes = async {
         // The findings of the previous pass, which are not logged again.
-        let mut unmatched = Vec::new();
-        let mut unconfirmed = BTreeSet::new();
+        let mut previous_unmatched = Vec::new();
+        let mut previous_unconfirmed = BTreeSet::new();
         loop {
             let began = Instant::now();
-            let pause = match archiver.pass(Some(began + interval), &record_event).await {
+            // A pass that reaches its deadline leaves the remaining records to the next one.
+            let deadline = began + interval;
+            let next_pass_after = match archiver.pass(Some(deadline), &record_event).await {
                 Ok(pass) => {
                     for (log, error) in &pass.failed {
                         tracing::warn!(log, %error, "cannot archive a log, retrying later");
                     }
-                    for pattern in pass.unmatched.iter().filter(|it| !unmatched.contains(*it)) {
+                    for pattern in
+                        pass.unmatched.iter().filter(|it| !previous_unmatched.contains(*it))
+                    {
                         tracing::warn!(pattern, "no log matches a pattern");
                     }
-                    for log in pass.unconfirmed.difference(&unconfirmed) {
+                    for log in pass.unconfirmed.difference(&previous_unconfirmed) {
                         tracing::warn!(
                             log,
                             "last records not archived until `log roll` or a takeover confirms them"
@@ -261,8 +282,8 @@ pub(crate) async fn run_passes(
                     }
                     state.logs = pass.logs;
                     state.failed_logs = pass.failed.len();
-                    unmatched = pass.unmatched;
-                    unconfirmed = pass.unconfirmed;
+                    previous_unmatched = pass.unmatched;
+                    previous_unconfirmed = pass.unconfirmed;
                     if pass.failed.is_empty() { interval } else { interval.min(RETRY_INTERVAL) }
                 }
                 Err(error) => {
@@ -274,18 +295,19 @@ pub(crate) async fn run_passes(
                     interval.min(RETRY_INTERVAL)
                 }
             };
-            sleep_until(began + pause).await;
+            sleep_until(began + next_pass_after).await;
         }
     };
     tokio::select! {
-        never = publish => never,
-        failed = copy => failed,
+        never = publish_gauges => never,
+        failed = repeat_passes => failed,
     }
 }
 
 /// Adds an event of a pass to the metrics, and logs skipped positions.
 fn record_event(event: Copied<'_>) {
     match event {
+        // This event only serves the progress bar of a single pass.
         Copied::Logs { .. } => {}
         Copied::Object { records, bytes } => {
             counter!("inkfast_archiver_records_total").increment(records);

@@ -53,13 +53,16 @@ struct LogView {
 }
 
 impl ListArgs {
+    /// Prints a row for each archived log, and then warns of the folders that could not be listed.
     pub(super) async fn run(self) -> Result<(), CommandError> {
         let archive = &self.archive.open()?;
         let progress = Progress::bar("listing logs");
-        let list = async {
+        let list_all = async {
             let contents = find(archive, self.name.as_deref()).await?;
             let mut views = Vec::new();
-            let mut failed = contents.unreadable;
+            let mut failures = contents.unreadable;
+
+            // Logs that have had the same name are read together, to find out which of them is the newest.
             let logs_by_name = contents.logs.chunk_by(|one, other| one.name == other.name);
             let list_name = async |logs: &[LogIdentity]| {
                 (logs[0].name.clone(), LogView::read(archive, logs).await)
@@ -68,21 +71,21 @@ impl ListArgs {
             while let Some((name, listed)) = listings.next().await {
                 match listed {
                     Ok(listed) => views.extend(listed),
-                    Err(error) => failed.push((format!("log {name}"), error)),
+                    Err(error) => failures.push((format!("log {name}"), error)),
                 }
                 progress.set(views.len(), contents.logs.len());
             }
-            Ok::<_, CommandError>((views, failed))
+            Ok::<_, CommandError>((views, failures))
         };
-        let (views, failed) = while_listing(archive, &progress, list).await?;
+        let (views, failures) = while_listing(archive, &progress, list_all).await?;
         drop(progress);
         self.output.print(&ListView(views))?;
 
-        for (what, error) in &failed {
+        for (what, error) in &failures {
             note(format_args!("warning: {what}: {error}"));
         }
         // A folder whose metadata cannot be decoded gets a warning, but does not fail the command.
-        let fatal = failed.iter().filter(|(_, error)| !matches!(error, Error::Metadata(_)));
+        let fatal = failures.iter().filter(|(_, error)| !matches!(error, Error::Metadata(_)));
         match fatal.count() {
             0 => Ok(()),
             count => Err(CommandError::Failed(format!("cannot list {}", counted(count, "folder")))),
@@ -91,22 +94,25 @@ impl ListArgs {
 }
 
 impl LogView {
-    /// Lists the logs that have had one name.
+    /// Returns a view of each of `logs`, which have all had the same name. Their lineage says which was restored from
+    /// which.
     async fn read(archive: &Archive, logs: &[LogIdentity]) -> Result<Vec<Self>, Error> {
         let lineage = Lineage::read(archive, logs).await?;
         for warning in lineage.warnings() {
             note(format_args!("warning: {warning}"));
         }
 
+        // A log with objects may be the newest unless another one is known to have replaced it.
         let with_objects =
             BTreeSet::from_iter(logs.iter().filter(|log| lineage.has_objects(log)).cloned());
-        let newest = lineage.newest(&with_objects);
+        let newest_candidates = lineage.newest(&with_objects);
         let mut views = Vec::new();
         for log in logs {
             let Outline { index, objects, bytes, .. } = lineage.outline(log);
+            // The time is 0 if it is unknown.
             let last_time_ms = lineage.time_ms(log);
-            let may_be_newest = newest.contains(&log);
-            let is_undecided = may_be_newest && newest.len() > 1;
+            let may_be_newest = newest_candidates.contains(&log);
+            let is_undecided = may_be_newest && newest_candidates.len() > 1;
             views.push(Self {
                 log: log.name.clone(),
                 id: folder_id(log),
@@ -161,6 +167,7 @@ impl fmt::Display for ListView {
             "NEWEST",
             "LOG",
         ];
-        f.write_str(&table(heads, 5, &rows))
+        let numeric_columns = 5;
+        f.write_str(&table(heads, numeric_columns, &rows))
     }
 }

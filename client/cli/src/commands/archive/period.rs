@@ -28,7 +28,10 @@ impl PeriodArgs {
         self.since.is_some() || self.until.is_some()
     }
 
-    /// Returns the positions at the two times. The lineage must have been listed in full.
+    /// Returns the first position of the period and the position after it, each `None` if its option was not given.
+    ///
+    /// `lineage` describes the objects of the log and its origins, and must have been listed in full. `branch` chooses
+    /// among two histories of the log.
     pub(super) async fn positions(
         &self,
         archive: &Archive,
@@ -73,6 +76,7 @@ impl PeriodArgs {
         // the archive, keep the hole in the range, because records of the period may be missing there.
         let follows_hole = holes.iter().any(|hole| hole.end == until);
         let end = if follows_hole { until } else { index.end_before(until).unwrap_or(until) };
+        // If the period has no records, the step back over a gap can pass its start. The range is then empty.
         let start = since.unwrap_or(0);
         Ok((since, Some(end.max(start))))
     }

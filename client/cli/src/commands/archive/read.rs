@@ -36,15 +36,18 @@ pub(crate) struct ReadArgs {
 }
 
 impl ReadArgs {
+    /// Prints the chosen records. If there are none, says which positions the archive has.
     pub(super) async fn run(self) -> Result<(), CommandError> {
         check_range(self.from, self.to)?;
         let archive = self.archive.open()?;
         let branch = self.history.branch();
         let needs_full_listing = self.period.is_given();
         let (lineage, log) = self.history.choose(&archive, &self.name, needs_full_listing).await?;
+
         let (since, until) = self.period.positions(&archive, &lineage, &log, branch).await?;
         let from =
             self.from.or(since).unwrap_or_else(|| lineage.outline(&log).index.positions().start);
+        // `--to` is inclusive, whereas `end` is exclusive.
         let end = match self.to {
             Some(last) => last.saturating_add(1),
             None => until.unwrap_or(u64::MAX),
@@ -79,7 +82,8 @@ impl ReadArgs {
     }
 }
 
-/// Says what the archive has of a log. Fails if that is only renamed objects.
+/// Explains a read that has printed nothing, by saying which positions of the log the archive has. Fails if the log's
+/// folder has no object, but files that look like renamed objects.
 async fn explain_nothing(
     archive: &Archive,
     log: &LogIdentity,
@@ -87,14 +91,15 @@ async fn explain_nothing(
 ) -> Result<(), CommandError> {
     let lineage = Lineage::read(archive, std::slice::from_ref(log)).await?;
     let name = &log.name;
-    let all = lineage.index(log, branch).positions();
+    let archived = lineage.index(log, branch).positions();
     lineage.outline(log).check_names().map_err(with_advice)?;
-    if all.is_empty() {
+
+    if archived.is_empty() {
         note(format_args!("warning: the archive has no object of log {name}"));
     } else {
         note(format_args!(
             "the archive has log {name} from position {} and before {}",
-            all.start, all.end
+            archived.start, archived.end
         ));
     }
     Ok(())

@@ -113,8 +113,8 @@ impl RestoreArgs {
         }
     }
 
-    /// Restores the archived log `source`. After a signal, or any error but a fence, tries to unlock the incomplete
-    /// log.
+    /// Restores the archived log named `source`. The new log is locked against writers until it is complete. After a
+    /// signal or an error, this tries to unlock it, unless a fence shows that another process controls it now.
     async fn restore_one(&self, source: &str, config: Option<&Path>) -> Result<(), CommandError> {
         let options = self.replication.as_ref().map(ReplicationArgs::log_options).transpose()?;
         let archive = self.archive.open()?;
@@ -131,8 +131,10 @@ impl RestoreArgs {
             return Err(name_taken_error(&client, name).await?);
         };
         let last_hole_end = warn_of_hole(&restore.plan, name, before);
+
         match run_until_signal(&mut restore, &archive, &mut signals).await {
             Ok(true) => {}
+            // A signal has stopped the restore before it was complete.
             Ok(false) => {
                 let advice = unlock(&mut restore).await;
                 return Err(CommandError::Interrupted(format!("interrupted; {advice}")));
@@ -165,12 +167,13 @@ impl RestoreArgs {
         check_end(next, hole_end.zip(last_hole_end), before)
     }
 
-    /// Returns the plan, and the first position that is not to be restored.
+    /// Plans the restore of the archived log named `source` under the name `target`. Also returns the position before
+    /// which `--before` or `--until` ends the restore, if either was given.
     async fn plan(
         &self,
         archive: &Archive,
         source: &str,
-        name: &str,
+        target: &str,
     ) -> Result<(RestorePlan, Option<u64>), CommandError> {
         let needs_full_listing = true;
         let (lineage, log) = self.history.choose(archive, source, needs_full_listing).await?;
@@ -181,9 +184,9 @@ impl RestoreArgs {
 
         let mut plan =
             RestorePlan::new(&lineage, &log, branch, (from, before)).map_err(with_advice)?;
-        if name != source {
+        if target != source {
             // The next writer also avoids the positions of the archived logs that have had the new name.
-            let namesakes = archive.logs(name).await?;
+            let namesakes = archive.logs(target).await?;
             plan.avoid(Lineage::read(archive, &namesakes).await?.used_end());
         }
         if self.no_gap {
@@ -193,10 +196,12 @@ impl RestoreArgs {
     }
 }
 
-/// Returns the error for a name that a complete log has.
+/// Builds the error for a restore whose name belongs to a complete log, and returns it in `Ok`. `Err` means that the
+/// lookup of that log has failed.
 async fn name_taken_error(client: &Client, name: &str) -> Result<CommandError, Error> {
+    // Only a log that was restored from an archive has an origin.
     let origin = match client.catalog().log(name).await? {
-        Some(known) => client.log(name).origin(known.value.id).await?,
+        Some(existing) => client.log(name).origin(existing.value.id).await?,
         None => None,
     };
     Ok(CommandError::Failed(match origin {
@@ -208,30 +213,33 @@ async fn name_taken_error(client: &Client, name: &str) -> Result<CommandError, E
     }))
 }
 
-/// Lets writers take an incomplete log over, and says how to go on.
+/// Tries to unlock an incomplete log, so that writers can take it over. Returns advice for the user, which also reports
+/// a failure to unlock it.
 async fn unlock(restore: &mut Restore) -> String {
     let unlocked = timeout(ABANDON_TIMEOUT, restore.unlock()).await;
     let timed_out = |_| Err(Error::TimedOut { what: "unlocking it".to_owned() });
-    let writers = match unlocked.unwrap_or_else(timed_out) {
+    let effect_on_writers = match unlocked.unwrap_or_else(timed_out) {
         Ok(()) => "a takeover ends the restore, and leaves a gap".to_owned(),
         Err(error) => format!("it may accept no writer until then ({error})"),
     };
     format!(
-        "log {} is incomplete: repeat the command to continue, or delete it; {writers}",
+        "log {} is incomplete: repeat the command to continue, or delete it; {effect_on_writers}",
         restore.name()
     )
 }
 
-/// Warns if the restore will end at a hole. Returns the position after the last hole then.
+/// Warns if the restore will end at a hole, and then returns the position after the last hole that ends before
+/// `before`. For example, if the archive has 0..10, 20..30 and 40..50, the plan covers 0..10, and this returns 40.
 fn warn_of_hole(plan: &RestorePlan, name: &str, before: Option<u64>) -> Option<u64> {
     let Range { start: first, end: next } = plan.positions();
-    let newest = plan.after_last_hole(before).filter(|newest| next < *newest)?;
+    let last_hole_end =
+        plan.after_last_hole(before).filter(|last_hole_end| next < *last_hole_end)?;
     note(format_args!(
         "warning: the archive has a hole at position {next}, so this restores only positions {first} to {}; for the \
-         newest records, press Ctrl-C, delete log {name}, and repeat the command with --from {newest}",
+         newest records, press Ctrl-C, delete log {name}, and repeat the command with --from {last_hole_end}",
         next - 1
     ));
-    Some(newest)
+    Some(last_hole_end)
 }
 
 /// Runs a restore, and returns whether it is complete. After a signal, the restore gets a short time to finish its
@@ -242,8 +250,9 @@ async fn run_until_signal(
     signals: &mut StopSignals,
 ) -> Result<bool, Error> {
     let progress = Progress::bar("restoring records");
-    let records = restore.plan.records();
-    let report = |done| show(&progress, done, records);
+    let total_records = restore.plan.records();
+    let show_progress = |done| show(&progress, done, total_records);
+
     let (stop, stopped) = oneshot::channel::<()>();
     let abandon = async {
         signals.received().await;
@@ -252,7 +261,7 @@ async fn run_until_signal(
         sleep(ABANDON_TIMEOUT).await;
     };
     tokio::select! {
-        is_complete = restore.run(archive, report, stopped) => is_complete,
+        is_complete = restore.run(archive, show_progress, stopped) => is_complete,
         () = abandon => Ok(false),
     }
 }
@@ -263,17 +272,20 @@ fn show(progress: &Progress, done: u64, total: u64) {
     progress.set(done, total);
 }
 
-/// Fails if the restore has ended at a hole, and warns if the archive ends before `--before`. `holes` has the ends of
-/// that hole and of the last one.
+/// Fails if the restore has ended at a hole, and warns if the archive ends before `--before`.
+///
+/// `next` is the position after the last restored record. `hole_ends` is set if a hole begins there, and has the
+/// positions after that hole and after the last one.
 fn check_end(
     next: u64,
-    holes: Option<(u64, u64)>,
+    hole_ends: Option<(u64, u64)>,
     before: Option<u64>,
 ) -> Result<(), CommandError> {
-    if let Some((end, newest)) = holes {
+    if let Some((hole_end, last_hole_end)) = hole_ends {
         return Err(CommandError::Failed(format!(
-            "the restore has ended at a hole, and the archive continues at position {end}; for the newest records, \
-             delete the log and repeat the command with --from {newest}, or pass --as too, to get them as another log"
+            "the restore has ended at a hole, and the archive continues at position {hole_end}; for the newest \
+             records, delete the log and repeat the command with --from {last_hole_end}, or pass --as too, \
+             to get them as another log"
         )));
     }
     if before.is_some_and(|before| next < before) {

@@ -57,17 +57,20 @@ impl Writer for LogWriter {
     }
 }
 
-/// Measures with new logs, which are deleted at the end.
+/// Measures appends to new logs, which are deleted at the end. `tasks` is the value of `--tasks`, if that was given.
 pub(super) async fn measure_logs(
     load: &LoadArgs,
     tasks: Option<usize>,
     client: &Client,
-    count: usize,
+    log_count: usize,
 ) -> Result<Measurement, CommandError> {
-    let run = Uuid::new_v4();
+    let run_id = Uuid::new_v4();
     let options = load.replication.log_options()?;
-    let log = |number| client.log(&format!("bench-{run}-{number}")).with_options(options);
-    let logs: Vec<_> = (0..count).map(log).collect();
+    let log_with_number =
+        |number| client.log(&format!("bench-{run_id}-{number}")).with_options(options);
+    let logs: Vec<_> = (0..log_count).map(log_with_number).collect();
+
+    // The first takeover of a log creates it.
     let takeovers = iter(&logs).map(Log::take_over).buffer_unordered(CONCURRENT_LEDGERS_MAX);
     // The takeovers finish outside `with_logs`, where Ctrl-C does not drop them. A dropped takeover could still create
     // its log after the logs were deleted.
@@ -75,7 +78,10 @@ pub(super) async fn measure_logs(
     with_logs(&logs, async { measure(load, tasks, writers?).await }).await
 }
 
-/// Appends with the writers, and closes them. Without `tasks`, each core has a part of the writers and of the window.
+/// Measures appends with the writers, and closes them.
+///
+/// With `tasks`, that many tasks each await one append at a time. Without it, the writers and the window (the number of
+/// appends in flight) are split into parts, at most one for each core.
 pub(super) async fn measure<W: Writer>(
     load: &LoadArgs,
     tasks: Option<usize>,
@@ -94,8 +100,10 @@ pub(super) async fn measure<W: Writer>(
 
     let start = Instant::now();
     let schedule = Arc::new(Schedule::start(load.duration(), load.rate));
+    // Each part needs at least one writer, and room for one append in flight.
     let parts = cores().min(writers.len()).min(load.window);
     let drive_part = |part| {
+        // With 3 parts, part 1 gets the writers 1, 4, 7 and so on.
         let writers = writers.iter().skip(part).step_by(parts).cloned().collect();
         let window = share(load.window, parts, part);
         // Reading the clock costs a tenth of an append. So without a rate, a burst of appends shares one start time.
@@ -126,25 +134,28 @@ async fn append_from_tasks<W: Writer>(
 ) -> Result<Latencies, CommandError> {
     // A histogram for each task would not fit into the processor's cache.
     let latencies = Arc::new(Mutex::new(Latencies::default()));
-    let handlers = writers.iter().cycle().take(tasks).map(|writer| {
+    let appenders = writers.iter().cycle().take(tasks).map(|writer| {
         let writer = Arc::clone(writer);
         let payload = payload.clone();
         let schedule = Arc::clone(schedule);
         let latencies = Arc::clone(&latencies);
         async move {
-            while let Some(since) = schedule.next().await {
+            while let Some(due_at) = schedule.next().await {
+                // The first await submits the entry, and the second waits for its confirmation.
                 writer.append(payload.clone()).await?.await?;
-                let latency = since.elapsed();
+                let latency = due_at.elapsed();
                 latencies.lock().record(latency);
             }
             Ok(())
         }
     });
-    run_all(handlers).await?;
+
+    run_all(appenders).await?;
     Ok(std::mem::take(&mut latencies.lock()))
 }
 
-/// Keeps a window of appends in flight, with the writers in turn.
+/// Keeps up to `window` appends in flight, with the writers in turn, until the schedule ends and all are confirmed.
+/// Each time that the schedule yields, up to `burst` appends start, whose latencies all count from that time.
 async fn append_in_turn<W: Writer>(
     writers: Vec<Arc<W>>,
     payload: Bytes,
@@ -154,19 +165,20 @@ async fn append_in_turn<W: Writer>(
 ) -> Result<Latencies, Error> {
     let mut latencies = Latencies::default();
     let mut pending = PendingAppends::<W>::new(writers.len());
-    let mut ledgers = (0..writers.len()).cycle();
-    let mut is_over = false;
-    while !is_over || pending.count > 0 {
+    let mut writer_indexes = (0..writers.len()).cycle();
+    let mut has_schedule_ended = false;
+    while !has_schedule_ended || pending.count > 0 {
+        // Confirmations have priority, so that new appends do not inflate the recorded latencies.
         tokio::select! {
             biased;
             confirmed = pending.confirmed(&mut latencies), if pending.count > 0 => confirmed?,
-            since = schedule.next(), if !is_over && pending.count < window => {
+            since = schedule.next(), if !has_schedule_ended && pending.count < window => {
                 let Some(since) = since else {
-                    is_over = true;
+                    has_schedule_ended = true;
                     continue;
                 };
                 let burst = burst.min(window - pending.count);
-                for ledger in ledgers.by_ref().take(burst) {
+                for ledger in writer_indexes.by_ref().take(burst) {
                     let append = writers[ledger].append(payload.clone()).await?;
                     pending.push(PendingAppend { ledger, append, since });
                 }
@@ -215,12 +227,14 @@ impl<W: Writer> PendingAppends<W> {
         Self { first: FuturesUnordered::new(), later, count: 0 }
     }
 
-    /// Queues an append behind the others of its ledger, or polls it from now on if there are none.
+    /// Adds an unconfirmed append. A ledger confirms in order, so only its oldest append is polled, in `first`. The
+    /// others wait in `later`.
     fn push(&mut self, append: PendingAppend<W>) {
         self.count += 1;
         match &mut self.later[append.ledger] {
             Some(later) => later.push_back(append),
             None => {
+                // A queue, even an empty one, marks that the ledger has an append in `first`.
                 self.later[append.ledger] = Some(VecDeque::new());
                 self.first.push(append);
             }
@@ -229,6 +243,7 @@ impl<W: Writer> PendingAppends<W> {
 
     /// Waits until a ledger confirms, and records the latencies of all its confirmed appends.
     async fn confirmed(&mut self, latencies: &mut Latencies) -> Result<(), Error> {
+        // `first` has the oldest pending append of each ledger, and `later` those behind it.
         let Some(mut finished) = self.first.next().await else {
             return Ok(());
         };
@@ -241,6 +256,7 @@ impl<W: Writer> PendingAppends<W> {
 
             let next = self.later[ledger].as_mut().and_then(VecDeque::pop_front);
             let Some(mut next) = next else {
+                // The ledger has nothing pending, so `push` must put its next append into `first`.
                 self.later[ledger] = None;
                 return Ok(());
             };

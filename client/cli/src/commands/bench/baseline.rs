@@ -64,6 +64,8 @@ impl Baseline {
         Self::measure(dir, frame_bytes.max(1), BRIEF).await
     }
 
+    /// Measures the disk of `dir`, or else of the temporary directory, and then the loopback network. `duration`
+    /// applies to each single measurement.
     async fn measure(
         dir: Option<&Path>,
         frame_bytes: usize,
@@ -79,9 +81,9 @@ impl Baseline {
 impl fmt::Display for Baseline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { disk, network, .. } = self;
-        for (size, Quantiles { p50, p99, .. }) in
-            [("4 KiB", &disk.append_4_kib_us), ("256 KiB", &disk.append_256_kib_us)]
-        {
+        let append_latencies =
+            [("4 KiB", &disk.append_4_kib_us), ("256 KiB", &disk.append_256_kib_us)];
+        for (size, Quantiles { p50, p99, .. }) in append_latencies {
             writeln!(f, "append {size:<7} p50 {p50:>9} us, p99 {p99} us")?;
         }
         writeln!(f, "disk read          {:>9.0} MB/s", disk.disk_read_megabytes_per_second)?;

@@ -63,15 +63,17 @@ struct RecordsView {
 }
 
 impl RestoreArgs {
+    /// Plans the restore of all chosen logs, runs it unless this is a dry run, and prints the outcome for each log.
     pub(super) async fn restore_all(&self, config: Option<&Path>) -> Result<(), CommandError> {
         let selection = self.selection()?;
         let archive = self.archive.open()?;
+        // Reading the id fails early if there is no archive at the URL.
         archive.id().await?;
         let client = config::connect(User::Admin, config).await?;
-        let (file, backup) = match self.settings.clone() {
+        let (backup_file, backup) = match self.settings.clone() {
             Some(source) => {
-                let (file, backup) = settings_in(source, client.cluster_id()).await?;
-                (Some(file), Some(backup))
+                let (backup_file, backup) = settings_in(source, client.cluster_id()).await?;
+                (Some(backup_file), Some(backup))
             }
             None => (None, None),
         };
@@ -84,8 +86,9 @@ impl RestoreArgs {
 
         let progress = Progress::bar("planning logs");
         let sources = (&client, &archive, backup.as_ref());
-        let plan = RestoreAll::plan(sources, &selection, |done, all| progress.set(done, all));
+        let plan = RestoreAll::plan(sources, &selection, |done, total| progress.set(done, total));
         let mut restore_all = while_listing(&archive, &progress, plan).await?;
+
         warn_of_wildcards(&selection.patterns);
         if restore_all.outcomes.is_empty() {
             return Err(CommandError::Failed(format!(
@@ -108,7 +111,7 @@ impl RestoreArgs {
             progress.describe("restoring records".to_owned());
             let mut signals = StopSignals::new()?;
             tokio::select! {
-                restored = restore_all.run(|done, all| show(&progress, done, all)) => restored?,
+                restored = restore_all.run(|done, total| show(&progress, done, total)) => restored?,
                 () = signals.received() => return Err(CommandError::Interrupted(
                     "interrupted; the unfinished logs accept no writer: repeat the command to continue".to_owned(),
                 )),
@@ -117,7 +120,7 @@ impl RestoreArgs {
         drop(progress);
 
         let view = RecoveryView {
-            settings: file.map(|file| file.display().to_string()),
+            settings: backup_file.map(|backup_file| backup_file.display().to_string()),
             dry_run: self.dry_run,
             retention_paused: client.catalog().is_retention_paused().await?,
             logs: restore_all
@@ -130,12 +133,14 @@ impl RestoreArgs {
         view.check()
     }
 
+    /// Validates the arguments, and converts them into the choice of logs and records to restore.
     fn selection(&self) -> Result<Selection, CommandError> {
         let names_one_log = matches!(&self.names[..], [name] if !name.ends_with('*'));
         if !names_one_log && (self.history.id.is_some() || self.before.is_some()) {
             let why = "--id and --before apply to one log: pass its name, and no other";
             return Err(CommandError::Usage(why.to_owned()));
         }
+
         let patterns = self.names.iter().map(|name| name.parse().map_err(CommandError::Usage));
         Ok(Selection {
             patterns: patterns.collect::<Result<_, _>>()?,
@@ -176,7 +181,8 @@ fn warn_of_plan(name: &str, summary: &Summary) {
 }
 
 impl RecoveryView {
-    /// Prints what each log lacks, and why it has failed. Fails if one has.
+    /// Warns of the logs that an earlier restore has left with something missing, and prints the error of each log that
+    /// could not be restored. Fails if there is such an error.
     fn check(&self) -> Result<(), CommandError> {
         for LogView { log, lacks, .. } in &self.logs {
             let Some(lacks) = lacks else { continue };
@@ -186,14 +192,14 @@ impl RecoveryView {
             ));
         }
 
-        let mut failed = 0;
+        let mut failed_logs = 0;
         for LogView { log, error, .. } in &self.logs {
             if let Some(error) = error {
                 note(format_args!("error: log {log}: {error}"));
-                failed += 1;
+                failed_logs += 1;
             }
         }
-        match failed {
+        match failed_logs {
             0 => Ok(()),
             count => Err(CommandError::Failed(format!(
                 "cannot restore {}: keep the writers stopped, fix the cause, and repeat the command",
@@ -228,6 +234,7 @@ impl LogView {
             Outcome::Restored(summary) => {
                 Self { records: Some(RecordsView::new(&summary)), ..with_state("restored") }
             }
+            // The cluster already had the log. `lacks` says what it is missing, if anything.
             Outcome::Present(lacks) => Self { lacks, ..with_state("present") },
             Outcome::Deleted => with_state("deleted"),
             Outcome::Failed(Error::Fenced(_)) => {
@@ -276,15 +283,19 @@ impl LogView {
 
 impl fmt::Display for RecoveryView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rows = Vec::from_iter(self.logs.iter().map(|log| log.row(self.settings.is_some())));
+        let has_backup = self.settings.is_some();
+        let rows = Vec::from_iter(self.logs.iter().map(|log| log.row(has_backup)));
         let heads = ["FIRST", "NEXT", "RECORDS", "BACK UNTIL (UTC)", "STATE", "LOG"];
-        f.write_str(&table(heads, 3, &rows))?;
+        let numeric_columns = 3;
+        f.write_str(&table(heads, numeric_columns, &rows))?;
         if let Some(file) = &self.settings {
             write!(f, "\nthe settings are from {file}")?;
         }
         if self.dry_run {
             return write!(f, "\nnothing was changed");
         }
+
+        // A sealed log has no next writer, so this remark concerns only the others.
         let mut restored = self.logs.iter().filter_map(|log| log.records.as_ref());
         if restored.any(|log| !log.sealed) {
             write!(

@@ -49,40 +49,45 @@ async fn measure_in(
     let temporary = TempDir::with_prefix_in("inkfast-baseline-", dir)?;
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::open(temporary.path())?);
     let journal_disk = Arc::clone(&disk);
-    let opened = Executor::Threads.run(move || {
+    let opening = Executor::Threads.run(move || {
         let settings =
             JournalSettings { journal: Uuid::new_v4(), segment_bytes_max: SEGMENT_BYTES_MAX };
         journal::create(&*journal_disk, settings.journal)?;
+        // A new journal has no records to replay, so it needs no start position, and the visitor does nothing.
         journal::open(journal_disk, settings, None, &mut |_, _, _| Ok(()))
     });
-    let (journal, ..) = opened.await?;
+    let (journal, ..) = opening.await?;
+
     let (appender, mut completions) = journal.start(Executor::Threads);
     let append_4_kib_us = append(&appender, &mut completions, SMALL_BYTES, duration).await?;
     let append_256_kib_us = append(&appender, &mut completions, LARGE_BYTES, duration).await?;
-    // Closes the journal before its directory is removed.
+
+    // The journal must close before its directory is removed. Dropping the appender closes it, which ends the loop.
     drop(appender);
     while completions.next().await?.is_some() {}
+
     let disk_read_megabytes_per_second =
         Executor::Threads.run(move || read(&*disk, duration)).await? / 1e6;
     Ok(DiskFigures { append_4_kib_us, append_256_kib_us, disk_read_megabytes_per_second })
 }
 
-/// Appends one record at a time, and waits until it is durable.
+/// Appends one record at a time for `duration`, and returns the quantiles of the time until each was durable.
 async fn append(
     appender: &Appender<()>,
     completions: &mut Completions<()>,
-    bytes: usize,
+    payload_bytes: usize,
     duration: Duration,
 ) -> Result<Quantiles, journal::JournalFailed> {
-    let payload = Bytes::from(vec![b'x'; bytes]);
+    let payload = Bytes::from(vec![b'x'; payload_bytes]);
     let mut latencies = Latencies::default();
     let start = Instant::now();
     while start.elapsed() < duration {
-        let since = Instant::now();
+        let append_start = Instant::now();
         appender.ready().await?;
+        // Any kind will do, because the journal does not interpret it. A single append in flight needs no token.
         appender.push(Append { kind: 1, payloads: [payload.clone()].into(), token: () });
         completions.next().await?;
-        latencies.record_since(since);
+        latencies.record_since(append_start);
     }
     Ok(latencies.quantiles())
 }
@@ -90,23 +95,24 @@ async fn append(
 /// Reads the journal once, or until the time is up. Returns bytes per second. Blocks.
 fn read(disk: &dyn Disk, duration: Duration) -> io::Result<f64> {
     let mut buffer = vec![0; READ_BYTES];
-    let mut bytes = 0;
+    let mut bytes_read = 0;
     let files = disk.list()?.iter().map(|name| disk.open(name)).collect::<io::Result<Vec<_>>>()?;
     for file in &files {
-        // Without direct I/O, the appends have filled the page cache.
+        // Without direct I/O, the appends have filled the page cache. Evicting the file makes the reads hit the disk.
         file.forget(0, file.len_bytes()?);
     }
+
     let start = Instant::now();
     for file in files {
-        let end = file.len_bytes()?;
-        for offset in (0..end).step_by(READ_BYTES) {
-            let length = READ_BYTES.min(usize::try_from(end - offset).unwrap_or(READ_BYTES));
+        let file_bytes = file.len_bytes()?;
+        for offset in (0..file_bytes).step_by(READ_BYTES) {
+            let length = READ_BYTES.min(usize::try_from(file_bytes - offset).unwrap_or(READ_BYTES));
             file.read_at(offset, &mut buffer[..length])?;
-            bytes += length;
+            bytes_read += length;
             if start.elapsed() > duration {
-                return Ok(bytes as f64 / start.elapsed().as_secs_f64());
+                return Ok(bytes_read as f64 / start.elapsed().as_secs_f64());
             }
         }
     }
-    Ok(bytes as f64 / start.elapsed().as_secs_f64())
+    Ok(bytes_read as f64 / start.elapsed().as_secs_f64())
 }

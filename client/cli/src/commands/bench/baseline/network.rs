@@ -39,18 +39,20 @@ pub(crate) struct NetworkFigures {
     pub(crate) stream_megabytes_per_second: f64,
 }
 
+/// Measures the transport with certificates from a temporary CA, because every connection uses mutual TLS.
 pub(super) async fn measure(
     frame_bytes: usize,
     duration: Duration,
 ) -> Result<NetworkFigures, CommandError> {
     let certs = TempDir::with_prefix("inkfast-baseline-")?;
     let authority = CertificateAuthority::open_or_create(certs.path(), "baseline")?;
-    let identity = |role| {
+    let issue_identity = |role| {
         authority.issue(role, None)?;
         Identity::load(certs.path(), role, None)
     };
-    let client = identity(Role::Client)?;
-    let server = identity(Role::Bookie)?;
+    let client = issue_identity(Role::Client)?;
+    let server = issue_identity(Role::Bookie)?;
+
     let figures = measure_between(&client, &server, frame_bytes, duration).await;
     Ok(figures.map_err(inkfast::Error::from)?)
 }
@@ -73,6 +75,7 @@ async fn measure_between(
     };
     let server = Endpoint::server(&Net::Os, server_identity, config).await?;
     tokio::spawn(serve(server.clone(), EchoService));
+
     let client = Endpoint::client(&Net::Os, client_identity, Uuid::new_v4(), Some(cluster))?;
     let addresses = vec![server.local_addr().to_string()];
     let target = Target { role: Role::Bookie, instance: Some(instance), addresses };
@@ -86,13 +89,14 @@ async fn measure_between(
     let cpu = cpu_time().saturating_sub(cpu_before);
 
     let start = Instant::now();
-    let streamed = count_streamed_bytes(&connection, &body, duration).await?;
-    let stream_megabytes_per_second = streamed as f64 / start.elapsed().as_secs_f64() / 1e6;
+    let streamed_bytes = count_streamed_bytes(&connection, &body, duration).await?;
+    let stream_megabytes_per_second = streamed_bytes as f64 / start.elapsed().as_secs_f64() / 1e6;
 
     client.close("baseline finished").await;
     server.close("baseline finished").await;
     Ok(NetworkFigures {
         echo_frames_per_second: echoes as f64 / elapsed.as_secs_f64(),
+        // The `max` avoids a division by zero if no echo has arrived.
         echo_cpu_us_per_frame: cpu.div_f64(echoes.max(1) as f64).as_secs_f64() * 1e6,
         stream_megabytes_per_second,
     })
@@ -106,6 +110,7 @@ async fn count_echoes(
 ) -> Result<usize, Error> {
     let Stream { mut sender, mut receiver } = connection.open_stream().await?;
     let mut received = 0;
+    // The first batch fills the window, which is limited in frames and in bytes, but holds at least one frame.
     let mut to_send = WINDOW_FRAMES.min(WINDOW_BYTES / body.len()).max(1);
     let start = Instant::now();
     while start.elapsed() < duration {
@@ -115,7 +120,8 @@ async fn count_echoes(
         }
         sender.send_encoded(&mut frames.take()).await?;
 
-        // Each frame that comes back frees a place in the window.
+        // Each frame that comes back frees a place in the window. Only the first is awaited: the others count if they
+        // have already arrived.
         to_send = 0;
         let mut next = receiver.next().await?;
         while next.is_some() {
@@ -135,16 +141,17 @@ async fn count_streamed_bytes(
 ) -> Result<usize, Error> {
     let mut stream = connection.open_stream().await?;
     stream.sender.send(&Frame { kind: REPEAT, body: body.clone() }).await?;
+
     // The time begins with the first frame, because a busy machine may otherwise deliver none in it.
     let mut bytes = stream.receiver.next().await?.map_or(0, |frame| frame.body.len());
-    let end = tokio::time::Instant::now() + duration;
-    while let Ok(frame) = timeout_at(end, stream.receiver.next()).await {
+    let deadline = tokio::time::Instant::now() + duration;
+    while let Ok(frame) = timeout_at(deadline, stream.receiver.next()).await {
         bytes += frame?.map_or(0, |frame| frame.body.len());
         while let Some(frame) = stream.receiver.next_buffered()? {
             bytes += frame.body.len();
         }
         // The timeout does not fire as long as a frame is always ready.
-        if tokio::time::Instant::now() > end {
+        if tokio::time::Instant::now() > deadline {
             break;
         }
     }
