@@ -4,6 +4,10 @@
 //! completed writes in the same order. The task waits only for the journal and for commands, never
 //! for a client. Reads mostly bypass it: the task returns the location of an entry, and the caller
 //! reads the journal.
+//!
+//! A ledger's *gate* is the state machine that decides on its adds, fences and deletion.
+//!
+//! The index's *omission* is the part of the journal that it lacks, during a rebuild or because that part is corrupt.
 
 use std::future::pending;
 use std::mem;
@@ -148,15 +152,18 @@ impl Store {
         metrics: DirectoryMetrics,
     ) -> Result<(Self, ReplayReport, JoinHandle<()>), StoreError> {
         let reader = Reader::new(Arc::clone(&disk), journal, executor, memory.recent_bytes);
-        let opening = Arc::clone(&disk);
+        let replay_disk = Arc::clone(&disk);
         let index_bytes = memory.index_bytes;
-        let mut opened = executor.run(move || replay::open(opening, journal, index_bytes)).await?;
+        let mut opened =
+            executor.run(move || replay::open(replay_disk, journal, index_bytes)).await?;
         let report = mem::take(&mut opened.report);
 
-        let refuses_all = opened.durable.omission.is_some_and(|omission| omission.concerns_all());
+        // If the index may lack the fence of any ledger, the store starts as read-only.
+        let refuses_all_writers =
+            opened.durable.omission.is_some_and(|omission| omission.concerns_all());
         let (index_sender, index) = watch::channel(Some(opened.index.clone()));
         let (omission_sender, omission) = watch::channel(opened.durable.omission);
-        let (read_only_sender, read_only) = watch::channel(refuses_all);
+        let (read_only_sender, read_only) = watch::channel(refuses_all_writers);
         let writers_fenced_below = Arc::new(AtomicU64::new(0));
         let durable_batch = Arc::new(AtomicU64::new(opened.durable.position.sequence));
         let limbo = Arc::<Limbo>::default();
@@ -178,8 +185,8 @@ impl Store {
             new_ledger_id,
         };
 
-        let (commands, received) = mpsc::channel(COMMANDS_MAX);
-        let task = tokio::spawn(supervisor.run(opened, received));
+        let (commands, command_receiver) = mpsc::channel(COMMANDS_MAX);
+        let task = tokio::spawn(supervisor.run(opened, command_receiver));
         let store = Self {
             commands,
             budget: Arc::new(Semaphore::new(memory.in_flight_bytes)),
@@ -213,6 +220,7 @@ impl Store {
         outcomes: &Outcomes,
     ) -> Result<(), Refusal> {
         let bytes = adds.iter().map(AddRequest::budget_bytes).sum::<usize>();
+        // We ask for at most the whole share, because a larger request would wait forever.
         let share_bytes = u32::try_from(bytes.min(SHARE_BYTES)).unwrap_or(u32::MAX);
         let share_permit =
             Arc::clone(&share.0).acquire_many_owned(share_bytes).await.map_err(|_| stopped())?;
@@ -227,6 +235,7 @@ impl Store {
         // The permits are released, and the timer stops, when the last outcome is dropped.
         let budget = Arc::new((budget_permit, share_permit, timer));
 
+        // We reserve the slot first, so that nothing can fail or be cancelled once the requests are taken.
         let slot = self.commands.reserve().await.map_err(|_| stopped())?;
         self.metrics.count_added(adds.iter().flat_map(AddRequest::runs));
         slot.send(Command::Add { adds: mem::take(adds), outcomes: outcomes.clone(), budget });

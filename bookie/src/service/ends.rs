@@ -25,6 +25,7 @@ impl BookieService {
         let mut lookups = Vec::new();
         let mut creations = creations.into_iter();
         for id in ledgers {
+            // A creation tells ledgers with the same id apart. A client that omits it asks by the id alone.
             let creation = creations.next().unwrap_or_default();
             let Ok(ledger) = LedgerIdentity::parse(id, &creation) else { continue };
             // We leave out replicas that may be missing entries, because we would report too low an end for them.
@@ -37,17 +38,17 @@ impl BookieService {
                 Some((store.number(), ledger))
             });
         }
-        let mut found: Vec<_> =
+        let mut by_store: Vec<_> =
             stream::iter(lookups).buffer_unordered(LOOKUPS_MAX).filter_map(ready).collect().await;
-        found.sort_unstable();
+        by_store.sort_unstable();
 
         let mut ends = Ends::default();
-        for in_store in found.chunk_by(|(store, _), (next_store, _)| store == next_store) {
-            let (number, _) = in_store[0];
+        for in_store in by_store.chunk_by(|(store, _), (next_store, _)| store == next_store) {
+            let (store_number, _) = in_store[0];
             let ledgers = in_store.iter().map(|(_, ledger)| *ledger).collect();
             // If a store fails, we leave its ledgers out. The client then asks their other bookies.
-            if let Ok(of_store) = self.directories.store(number).ends(ledgers).await {
-                ends.ends.extend(of_store);
+            if let Ok(store_ends) = self.directories.store(store_number).ends(ledgers).await {
+                ends.ends.extend(store_ends);
             }
         }
         Ok(ends)

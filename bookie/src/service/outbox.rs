@@ -70,13 +70,15 @@ impl UnsentBudget {
         &self,
         runs: &mut &'r [LocatedRun],
     ) -> (&'r [LocatedRun], Option<SemaphorePermit<'_>>) {
-        let (count, bytes) = next_read(runs, READ_BYTES_MAX);
+        let (run_count, bytes) = next_read(runs, READ_BYTES_MAX);
         let budget = if bytes <= SHORT_BYTES_MAX { &self.short } else { &self.long };
-        let bytes = u32::try_from(bytes.min(UNSENT_BYTES_MAX)).unwrap_or(u32::MAX);
-        let next = runs.split_off(..count).unwrap_or_default();
+        // A read that exceeds the whole budget reserves just all of it. Otherwise it would wait forever.
+        let reserved_bytes = u32::try_from(bytes.min(UNSENT_BYTES_MAX)).unwrap_or(u32::MAX);
+        let taken_runs = runs.split_off(..run_count).unwrap_or_default();
+
         // The semaphore is never closed, so this cannot fail.
-        let permit = budget.acquire_many(bytes).await.ok();
-        (next, permit)
+        let permit = budget.acquire_many(reserved_bytes).await.ok();
+        (taken_runs, permit)
     }
 }
 
@@ -96,6 +98,8 @@ pub(super) async fn serve<'a, F: Future<Output = Ended>>(
         }
         Ok(())
     };
+
+    // When `responding` ends, it drops the outbox, so `sending` ends too once the queue is empty.
     let (ended, ()) = tokio::select! {
         biased;
         () = abandoned => return Ok(()),
@@ -111,8 +115,8 @@ impl Outbox<'_> {
         let _ = self.queue.send(Unsent { frames, _budget: None }).await;
     }
 
-    /// Reads the first of some runs, as many as are read at once, and sends them after `frames`. `encode` adds the
-    /// frames of each part.
+    /// Takes as many runs from the front of `runs` as one read covers, and sends their entries after `frames`. `encode`
+    /// adds the frames of each part.
     pub(super) async fn read(
         &self,
         source: ReadSource<'_>,
@@ -123,18 +127,20 @@ impl Outbox<'_> {
         // We wait for room in the queue without taking it, so that we read only one batch ahead of the one being sent.
         drop(self.queue.reserve().await);
         let (runs, _budget) = self.budget.reserve(runs).await;
+
         {
-            let mut parts = pin!(source.store.read_runs(source.ledger, runs, source.options));
+            let mut reading = pin!(source.store.read_runs(source.ledger, runs, source.options));
             let mut flush = pin!(sleep(FLUSH_INTERVAL));
             loop {
                 tokio::select! {
                     biased;
-                    parts = parts.next() => {
+                    parts = reading.next() => {
                         let Some(parts) = parts else { break };
                         for part in parts {
                             encode(part, &mut frames);
                         }
                     }
+                    // If the read is slow, we send the frames so far, provided that the queue has room.
                     // This must not wait for the client, because other reads may queue behind these.
                     () = &mut flush, if !frames.is_empty() => {
                         if let Ok(room) = self.queue.try_reserve() {
@@ -145,6 +151,8 @@ impl Outbox<'_> {
                 }
             }
         }
+
+        // The last frames hold the budget until they are sent. The queue is closed only if the stream has failed.
         let _ = self.queue.send(Unsent { frames, _budget }).await;
     }
 
@@ -152,9 +160,10 @@ impl Outbox<'_> {
     /// that the client leaves a disk that hangs.
     pub(super) async fn report_busy(&self, store: &Store, interval: Duration) -> Infallible {
         loop {
-            let completed = store.completed_reads();
+            let reads_before = store.completed_reads();
             sleep(interval).await;
-            if store.completed_reads() != completed
+            // If the queue is full, other frames are on their way to the client, so we skip the notice.
+            if store.completed_reads() != reads_before
                 && let Ok(room) = self.queue.try_reserve()
             {
                 let mut frames = FrameBatch::default();
@@ -168,15 +177,17 @@ impl Outbox<'_> {
 /// Adds the frame of a [`ReadPart`], and returns the size of its entry or run.
 pub(super) fn push_entries(
     frames: &mut FrameBatch,
-    count: u16,
+    entry_count: u16,
     mut bytes: BytesMut,
     options: ReadOptions,
 ) -> usize {
-    let size = bytes.len() - options.headroom();
+    let size_without_headroom = bytes.len() - options.headroom();
     // `bytes` begins with room for the frame header and, in a run, for the number of its entries.
     if options.keeps_runs {
-        bytes[FRAME_HEADER_BYTES..][..RUN_COUNT_BYTES].copy_from_slice(&count.to_le_bytes());
+        bytes[FRAME_HEADER_BYTES..][..RUN_COUNT_BYTES].copy_from_slice(&entry_count.to_le_bytes());
     }
-    frames.push_in_place(if options.keeps_runs { kind::RUN } else { kind::ENTRY }, bytes);
-    size
+
+    let frame_kind = if options.keeps_runs { kind::RUN } else { kind::ENTRY };
+    frames.push_in_place(frame_kind, bytes);
+    size_without_headroom
 }

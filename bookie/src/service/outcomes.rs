@@ -26,17 +26,20 @@ pub(super) async fn send_outcomes(
     sender: &mut FrameSender,
 ) -> Served {
     let mut received = Vec::with_capacity(OUTCOMES_MAX);
-    // What has arrived since the last frames were sent.
-    let mut next = FrameBatch::default();
-    let mut unread = 0;
+    // The backlog has the encoded outcomes that arrived while the previous frames were being sent.
+    let mut backlog = FrameBatch::default();
+    let mut backlog_count = 0;
     loop {
-        if unread == 0 && outcomes.recv_many(&mut received, OUTCOMES_MAX).await == 0 {
+        // We wait for outcomes only if there is no backlog to send. Receiving none means that the channel is closed.
+        if backlog_count == 0 && outcomes.recv_many(&mut received, OUTCOMES_MAX).await == 0 {
             return Ok(());
         }
-        encode_and_free(&mut received, &mut next);
-        let mut frames = mem::take(&mut next);
+        encode_and_free(&mut received, &mut backlog);
+
+        // While these frames are being sent, we keep receiving, so that new outcomes free their budget.
+        let mut frames = mem::take(&mut backlog);
         let mut sending = pin!(send(sender, &mut frames));
-        unread = 0;
+        backlog_count = 0;
         loop {
             tokio::select! {
                 biased;
@@ -45,12 +48,12 @@ pub(super) async fn send_outcomes(
                     break;
                 }
                 count @ 1.. = outcomes.recv_many(&mut received, OUTCOMES_MAX) => {
-                    unread += count;
-                    if unread > UNREAD_MAX {
+                    backlog_count += count;
+                    if backlog_count > UNREAD_MAX {
                         let why = "the client does not read its acknowledgements";
                         return Err(Error::Lost { why: why.to_owned() });
                     }
-                    encode_and_free(&mut received, &mut next);
+                    encode_and_free(&mut received, &mut backlog);
                 }
             }
         }
@@ -69,6 +72,9 @@ fn encode_and_free(received: &mut Vec<Outcome>, frames: &mut FrameBatch) {
 
 /// Encodes the outcomes of one session, up to the first refusal. One frame acknowledges all entries
 /// that the client has sent in a row.
+///
+/// `sequences` numbers the entries in the order of sending. Outcomes with 0..3 and 3..5 share a frame. One with 7..9
+/// needs its own, because a shared frame would acknowledge 5..7 too.
 fn encode_outcomes(outcomes: &[Outcome], frames: &mut FrameBatch) {
     let is_in_a_row = |one: &Outcome, next: &Outcome| match (&one.result, &next.result) {
         (Ok(one), Ok(next)) => one.sequences.end == next.sequences.start,
@@ -79,6 +85,7 @@ fn encode_outcomes(outcomes: &[Outcome], frames: &mut FrameBatch) {
         match (&row[0].result, &row[row.len() - 1].result) {
             (Ok(first), Ok(last)) => {
                 let added = Added { session, first: first.first, last: last.last };
+                // If a tail follows the ledger, we tell the writer, which then sends its last add confirmed sooner.
                 if last.is_followed {
                     frames.push_copy(kind::ADDED, &added.encode_followed());
                 } else {

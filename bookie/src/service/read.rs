@@ -29,22 +29,24 @@ impl BookieService {
     }
 
     /// Reads the requested entries until the client ends the stream, or a request is refused.
+    ///
+    /// A refusal is returned as `Ok(Err(..))`, to be sent to the client. The outer error is that of the connection.
     async fn read_all(
         &self,
-        first: Frame,
+        first_request: Frame,
         mut receiver: FrameReceiver,
         outbox: Outbox<'_>,
     ) -> Ended {
-        let mut request = Some(first);
+        let mut next_request = Some(first_request);
         // We hold the store between requests. The next request is most likely for the same ledger, and then needs no
         // lookup.
         let mut last_store = None;
-        while let Some(frame) = request.take() {
+        while let Some(frame) = next_request.take() {
             let (ledger, mut read) = match parse(&frame) {
                 Ok(parsed) => parsed,
                 Err(refusal) => return Ok(Err(refusal)),
             };
-            request = merge_buffered(&mut read, &mut receiver)?;
+            next_request = merge_buffered(&mut read, &mut receiver)?;
             let LocatedRead { store, runs, options } = match self.locate(ledger, read).await {
                 Ok(located) => located,
                 Err(refusal) => return Ok(Err(refusal)),
@@ -57,8 +59,10 @@ impl BookieService {
                 let encode_part = |part, frames: &mut _| encode(part, frames, options);
                 outbox.read(source, &mut unread, FrameBatch::default(), encode_part).await;
             }
-            if request.is_none() {
-                request = receiver.next().await?;
+
+            // The merge may have received the next request already. If not, we wait for it.
+            if next_request.is_none() {
+                next_request = receiver.next().await?;
             }
         }
         Ok(Ok(()))
@@ -66,11 +70,13 @@ impl BookieService {
 
     /// Checks the permission for a read, fences the ledger if the read asks for that, and looks up its entries.
     async fn locate(&self, ledger: LedgerIdentity, request: Read) -> Result<LocatedRead, Refusal> {
+        // A fence stops the ledger's writer, so it needs the permission to write.
         let store = if request.fence {
             self.fenced_store(ledger, &[Right::Write]).await?
         } else {
             self.store_for(ledger, &[Right::Read]).await?
         };
+
         let entries = request.entries.into_iter().map(EntryId::new).collect();
         let runs = into_runs(store.locate(ledger.id, entries).await?);
         // A read that fences comes from a recovery. A takeover may be waiting for it, so it is urgent.
@@ -93,17 +99,19 @@ fn merge_buffered(
     read: &mut Read,
     receiver: &mut FrameReceiver,
 ) -> Result<Option<Frame>, inkfast_wire::Error> {
-    let is_like = |one: &Read, next: &Read| {
+    let can_merge = |one: &Read, next: &Read| {
         one.ledger == next.ledger
             && one.fence == next.fence
             && one.accepts_runs == next.accepts_runs
             && one.creation == next.creation
     };
+
     while read.entries.len() < LOCATED_MAX
         && let Some(frame) = receiver.next_buffered()?
     {
         match parse(&frame) {
-            Ok((_, next)) if is_like(read, &next) => read.entries.extend(next.entries),
+            Ok((_, next)) if can_merge(read, &next) => read.entries.extend(next.entries),
+            // This includes an invalid request, which the caller refuses when its turn comes.
             _ => return Ok(Some(frame)),
         }
     }

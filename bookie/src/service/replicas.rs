@@ -22,16 +22,18 @@ impl BookieService {
         let request: CheckReplicas = decode(request)?;
         let deadline = Instant::now() + COMPARISON_TIME;
         let mut replicas = Vec::new();
-        for replica in request.replicas {
-            let (ledger, replica) = replica.parse()?;
+        for requested in request.replicas {
+            let (ledger, replica) = requested.parse()?;
             let is_in_limbo =
-                self.directories.stores().any(|it| it.limbo().contains(replica.ledger));
-            let compared =
+                self.directories.stores().any(|store| store.limbo().contains(replica.ledger));
+            let comparing =
                 async { self.directories.find(ledger).await?.progress(&replica, deadline).await };
-            if let Ok(progress) = compared.await {
+            if let Ok(progress) = comparing.await {
                 replicas.push(ReplicaProgress::new(replica.ledger, progress, is_in_limbo));
             }
         }
+
+        // A limbo end exists only while a directory is in limbo, and so still has to be refilled.
         let is_refilling = self.directories.limbo_end().is_some();
         Ok(ReplicasProgress { replicas, is_refilling })
     }

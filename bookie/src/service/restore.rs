@@ -41,6 +41,7 @@ impl BookieService {
             }
             self.directories.fence_writers_below(first).await?;
         } else if let Some(catalog) = self.access.catalog() {
+            // The value does not matter: any successful read shows that a metastore is running.
             let read = timeout(METASTORE_TIMEOUT, catalog.first_ledger_since_restore());
             has_metastore = matches!(read.await, Ok(Ok(_)));
         }
@@ -51,24 +52,30 @@ impl BookieService {
             ..SurveyResult::default()
         };
 
-        let mut newest = HistoryPoint::default();
-        let mut refused_at = 0;
+        let mut newest_mirror = HistoryPoint::default();
+        // This is the revision that the bookie had seen when it refused a rolled-back metastore, or 0 if it never has.
+        let mut refused_at_revision = 0;
         for directory in self.directories.open_directories() {
             let read = |disk: Arc<dyn Disk>| {
                 (point(&*disk), REFUSED_ROLLBACK.read(&*disk), list_set_aside(&*disk))
             };
-            let (mirrored, seen, set_aside) = directory.on_disk(read).await;
-            newest = max_by_key(newest, mirrored.unwrap_or_default(), |it| it.revision);
-            refused_at = refused_at.max(seen);
-            result.set_aside.extend(set_aside.map_err(|it| Refusal::Unknown(it.to_string()))?);
+            let (mirror_point, revision_at_refusal, set_aside) = directory.on_disk(read).await;
+            newest_mirror =
+                max_by_key(newest_mirror, mirror_point.unwrap_or_default(), |point| point.revision);
+            refused_at_revision = refused_at_revision.max(revision_at_refusal);
+            result
+                .set_aside
+                .extend(set_aside.map_err(|error| Refusal::Unknown(error.to_string()))?);
+
             let journal = directory.journal().to_string();
             result.durable_batches.insert(journal, directory.store.durable_batch());
         }
 
-        result.has_refused_rollback = refused_at > newest.first_ledger;
-        result.mirror_revision = newest.revision;
-        result.mirror_era = newest.era;
-        result.mirror_first_ledger = newest.first_ledger;
+        // `first_ledger` is the number at which the last restore continued. A refusal from before it no longer counts.
+        result.has_refused_rollback = refused_at_revision > newest_mirror.first_ledger;
+        result.mirror_revision = newest_mirror.revision;
+        result.mirror_era = newest_mirror.era;
+        result.mirror_first_ledger = newest_mirror.first_ledger;
         Ok(result)
     }
 
@@ -79,19 +86,23 @@ impl BookieService {
         let ledger =
             LedgerId::new(ledger).ok_or_else(|| bad_request("the ledger id is too large"))?;
         let store = self.directories.find(ledger).await?;
+
         let mut inspection = Inspection::default();
         if let Some(from) = from {
             inspection.entries =
                 store.indexed_entries(ledger, EntryId::new(from), LISTED_MAX).await?;
         }
-        if let Some(entry) = measure {
+        if let Some(measured_entry) = measure {
             inspection.length =
-                length_through(&store, ledger, EntryId::new(entry).min(EntryId::MAX)).await?;
+                length_through(&store, ledger, EntryId::new(measured_entry).min(EntryId::MAX))
+                    .await?;
         }
         Ok(inspection)
     }
 
     /// Sends the newest mirror batch by batch, or nothing if there is none.
+    ///
+    /// If the request names a mirror that was set aside, sends that one instead.
     pub(super) async fn send_mirror(&self, request: &Frame, mut stream: Stream) -> Served {
         let ReadMirror { set_aside } = request.decode()?;
         let mut mirror = self.newest_mirror(set_aside).await;
@@ -99,6 +110,7 @@ impl BookieService {
             // The reader moves to the disk's executor for each batch, and comes back with it.
             let (batch, reader) = directory.on_disk(move |_| (reader.next(), reader)).await;
             let Some((revision, batch)) = batch else { break };
+
             let mut frames = FrameBatch::default();
             frames.push(kind::MIRROR_BATCH, &batch);
             send(&mut stream.sender, &mut frames).await?;
@@ -117,6 +129,7 @@ impl BookieService {
         let mut mirrors = Vec::new();
         for directory in self.directories.open_directories() {
             let opened = directory.on_disk(move |disk| MirrorReader::open(&*disk, set_aside)).await;
+            // We skip a directory that has no such mirror, or cannot open it.
             if let Some((revision, reader)) = opened {
                 mirrors.push((revision, reader, directory));
             }
@@ -133,8 +146,11 @@ async fn length_through(
 ) -> Result<Option<u64>, Refusal> {
     let located = store.locate(ledger, vec![entry]).await?;
     let Some(Ok(frame)) = store.read(ledger, located).await.pop() else { return Ok(None) };
+
+    // The store leaves room for a frame header before the entry.
     let encoded = Bytes::from(frame).slice(FRAME_HEADER_BYTES..);
     let Ok(entry) = Entry::decode(encoded) else { return Ok(None) };
+    // The header's `length` is that of the ledger so far, not that of the entry.
     Ok(Some(entry.header().length))
 }
 

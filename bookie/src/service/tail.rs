@@ -1,4 +1,7 @@
 //! Push streams, on which the bookie pushes one stripe of a ledger: a range of it, or its entries as they are confirmed.
+//!
+//! A *stripe* is every n-th entry: stripe 1 of 3 has the entries 1, 4, 7 and so on. The client grants *credit*, in
+//! bytes, and the bookie pauses when that is used up.
 
 use std::future::pending;
 use std::mem;
@@ -54,19 +57,23 @@ impl BookieService {
 
     /// Pushes what is due, and again after each change of the ledger's progress, the credit or the ACLs, until the tail
     /// ends or is refused.
+    ///
+    /// A refusal is returned as `Ok(Err(..))`, to be sent to the client. The outer error is that of the connection.
     async fn push_all(
         &self,
         mut tail: Tail,
         mut receiver: FrameReceiver,
         outbox: Outbox<'_>,
     ) -> Ended {
-        let mut rules = self.access.changes();
+        let mut acl_changes = self.access.changes();
+        // `progress` is `None` for a tail with an end: all its entries are confirmed, so it need not watch the ledger.
         let (store, mut progress) = match self.follow(&tail).await {
             Ok(followed) => followed,
             Err(refusal) => return Ok(Err(refusal)),
         };
+
         loop {
-            let latest = match &mut progress {
+            let latest_progress = match &mut progress {
                 Some(progress) => *progress.borrow_and_update(),
                 None => Progress::default(),
             };
@@ -75,7 +82,7 @@ impl BookieService {
             let reported_before = tail.reported;
             let pushed = tokio::select! {
                 biased;
-                pushed = tail.push(&store, latest, &outbox) => pushed,
+                pushed = tail.push(&store, latest_progress, &outbox) => pushed,
                 never = outbox.report_busy(&store, interval), if !interval.is_zero() => match never {},
             };
             if pushed.is_err() || tail.has_ended() {
@@ -83,22 +90,24 @@ impl BookieService {
             }
 
             // One batch of the journal wakes the tails of many ledgers, so more frames are likely to follow ours. We
-            // announce the burst here, because this task sends its frames before it yields.
+            // announce this burst, which makes the connection yield once and send the frames together. The announcement
+            // applies to our frames, because this task sends them before it yields.
             let has_sent = tail.next != next_before || tail.reported != reported_before;
             if progress.is_some() && has_sent {
                 expect_burst();
             }
 
-            let continued = tokio::select! {
+            let wakeup = tokio::select! {
                 changed = changed(&mut progress) => changed,
                 frame = receiver.next() => match frame? {
                     Some(frame) => tail.on_credit(&frame),
+                    // The client has ended the stream.
                     None => return Ok(Ok(())),
                 },
-                () = rules.next() => self.access.check(tail.ledger.id, &[Right::Read]).await,
+                () = acl_changes.next() => self.access.check(tail.ledger.id, &[Right::Read]).await,
             };
-            if continued.is_err() {
-                return Ok(continued);
+            if wakeup.is_err() {
+                return Ok(wakeup);
             }
         }
     }
@@ -112,6 +121,8 @@ impl BookieService {
         if tail.end.is_some() {
             return Ok((self.directories.find(tail.ledger).await?, None));
         }
+
+        // The ledger's first entry may not have arrived yet. `assign` then chooses the store that will get it.
         let store = self.directories.assign(tail.ledger).await?;
         let progress = store.follow(tail.ledger.id).await?;
         Ok((store, Some(progress)))
@@ -131,8 +142,9 @@ impl Tail {
         let OpenTail { from, to, stripes, stripe, credit, accepts_runs, .. } = request;
         let stripes = u64::from(stripes);
         // We begin at the stripe's first entry that is not below `from`: for stripe 0 of 3 and `from` 7, at 9.
-        let skipped = (u64::from(stripe) + stripes - from % stripes) % stripes;
-        let next = from.saturating_add(skipped);
+        let distance_to_stripe = (u64::from(stripe) + stripes - from % stripes) % stripes;
+        let next = from.saturating_add(distance_to_stripe);
+
         Ok(Self {
             ledger,
             stripes,
@@ -145,6 +157,7 @@ impl Tail {
                 0 => Duration::ZERO,
                 millis => Duration::from_millis(millis.into()).max(NOTICE_INTERVAL_MIN),
             },
+            // A run has consecutive entries, so it can be sent whole only to a tail that wants every entry.
             options: ReadOptions { is_urgent: false, keeps_runs: accepts_runs && stripes == 1 },
         })
     }
@@ -177,20 +190,23 @@ impl Tail {
         progress: Progress,
         outbox: &Outbox<'_>,
     ) -> Result<(), Refusal> {
-        // We check the writer on every push, because the bookie may learn it only after the tail was opened, with the
-        // first entry.
+        // Another writer means another ledger with the same id. We check that on every push, because the bookie may
+        // learn the writer only after the tail was opened, with the first entry.
         self.ledger.check(progress.writer)?;
+
         let mut frames = FrameBatch::default();
         self.report_confirmed(progress, &mut frames);
-        while let Some(due) = self.due(progress) {
-            let located = store.locate_range(self.ledger.id, due).await?;
+        while let Some(search) = self.due(progress) {
+            let located = store.locate_range(self.ledger.id, search).await?;
             let source = ReadSource { store, ledger: self.ledger.id, options: self.options };
-            let mut runs = &located[..];
-            while !runs.is_empty() && self.credit() > 0 {
+            let mut unread_runs = &located[..];
+            while !unread_runs.is_empty() && self.credit() > 0 {
                 let encode = |part, frames: &mut _| self.encode(part, frames);
-                outbox.read(source, &mut runs, mem::take(&mut frames), encode).await;
+                outbox.read(source, &mut unread_runs, mem::take(&mut frames), encode).await;
             }
         }
+
+        // The last add confirmed goes out with the first entries. If none were due, we send it alone.
         if !frames.is_empty() {
             outbox.send(frames).await;
         }

@@ -75,17 +75,21 @@ impl Writers {
         let (catalog, ledger) = match (decision, &self.catalog) {
             (Decision::Accept, _) => return Ok(()),
             (Decision::ReadState, Some(catalog)) => (catalog, applicant.ledger),
+            // The writer is refused outright, or there is no catalog to show that its ledger is still open.
             _ => return Err(Refusal::Fenced),
         };
-        let unknown = |why: &dyn ToString| {
+
+        let cannot_check = |why: &dyn ToString| {
             let why = why.to_string();
             Refusal::Unknown(format!("cannot check whether ledger {ledger} is still open: {why}"))
         };
         let state = match timeout(READ_TIMEOUT, catalog.existing_ledger(ledger)).await {
-            Ok(Ok(found)) => found.map(|found| found.value.state),
-            Ok(Err(error)) => return Err(unknown(&error)),
-            Err(_) => return Err(unknown(&"the metastore timed out")),
+            Ok(Ok(metadata)) => metadata.map(|metadata| metadata.value.state),
+            Ok(Err(error)) => return Err(cannot_check(&error)),
+            Err(_) => return Err(cannot_check(&"the metastore timed out")),
         };
+
+        // `on_state` accepts the writer only if the ledger exists and is open.
         if self.admission.lock().on_state(ledger, state) { Ok(()) } else { Err(Refusal::Fenced) }
     }
 

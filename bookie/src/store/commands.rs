@@ -123,7 +123,7 @@ impl AddRequest {
 
 #[cfg(test)]
 impl AddRequest {
-    /// Adds entries as the first ones of session 0.
+    /// Builds a request with the first entries of session 0.
     pub(crate) fn first(source: &Arc<AddSource>, entries: impl Into<EntryBatch>) -> Self {
         let entries = entries.into();
         Self {

@@ -19,31 +19,32 @@ impl Store {
         &self,
         ledgers: Vec<LedgerIdentity>,
     ) -> Result<Vec<LedgerEnd>, Refusal> {
-        let asked = ledgers.iter().map(|it| it.id).collect();
-        let (in_memory, index) = self.ask(|reply| Command::Ends { ledgers: asked, reply }).await?;
+        let ids = ledgers.iter().map(|ledger| ledger.id).collect();
+        let (in_memory, index) = self.ask(|reply| Command::Ends { ledgers: ids, reply }).await?;
+
         let look_up = move |index: &Lookups| {
-            let mut found = Vec::new();
+            let mut ledger_ends = Vec::new();
             for (ledger, in_memory) in ledgers.into_iter().zip(in_memory) {
-                found.push((ledger, find_end(index, ledger, in_memory)?));
+                ledger_ends.push((ledger, find_end(index, ledger, in_memory)?));
             }
-            Ok(found)
+            Ok(ledger_ends)
         };
-        let mut found = self.query(index, move |index| index.look_up(look_up)).await?;
-        found.retain(|(ledger, End(status, _))| {
+        let mut ledger_ends = self.query(index, move |index| index.look_up(look_up)).await?;
+        ledger_ends.retain(|(ledger, End(status, _))| {
             !status.deleted && ledger.check(status.writer).is_ok()
         });
 
         // We read the last entries in the order of the journal, so that adjacent ones share an access.
-        found.sort_unstable_by_key(|(_, End(_, location))| *location);
-        let last_entries: Vec<_> = found
+        ledger_ends.sort_unstable_by_key(|(_, End(_, location))| *location);
+        let last_entries: Vec<_> = ledger_ends
             .iter()
             .filter_map(|(_, End(status, location))| status.last.zip(*location))
             .collect();
         let mut lengths = self.lengths(&last_entries).await.into_iter();
 
-        // `lengths` has an element only for the ledgers whose last entry was located, in the order of `found`.
-        let mut ends = Vec::with_capacity(found.len());
-        for (ledger, End(status, location)) in found {
+        // `lengths` has an element only for the ledgers whose last entry was located, in the order of `ledger_ends`.
+        let mut ends = Vec::with_capacity(ledger_ends.len());
+        for (ledger, End(status, location)) in ledger_ends {
             let length = if status.last.is_none() {
                 Some(0)
             } else if location.is_some() {
@@ -70,14 +71,17 @@ impl Store {
                 bytes += u64::from(location.record.stored_bytes());
                 bytes <= READ_BYTES_MAX
             });
-            let (now, later) = entries.split_at(fitting.count().max(1));
-            let locations = now.iter().map(|(_, location)| location.record).collect();
-            let records = self.reader.read_many(locations, 0).await.into_iter();
-            lengths.extend(records.zip(now).map(|(record, (entry, _))| {
+            // We take at least one entry, even if it exceeds the limit alone.
+            let (batch, rest) = entries.split_at(fitting.count().max(1));
+
+            let locations = batch.iter().map(|(_, location)| location.record).collect();
+            let headroom = 0;
+            let records = self.reader.read_many(locations, headroom).await.into_iter();
+            lengths.extend(records.zip(batch).map(|(record, (entry, _))| {
                 let run = Run::decode(record.ok()?.freeze()).ok()?;
                 Some(run.get(*entry)?.header().length)
             }));
-            entries = later;
+            entries = rest;
         }
         lengths
     }
@@ -89,14 +93,16 @@ fn find_end(
     ledger: LedgerIdentity,
     in_memory: Option<End>,
 ) -> Result<End, IndexError> {
-    let End(status, mut location) = match in_memory {
+    let End(status, mut last_location) = match in_memory {
         Some(end) => end,
         None => End(LedgerStatus::of(index.ledger(ledger.id)?), None),
     };
-    if location.is_none()
+
+    // Even for a ledger in memory, a checkpoint may have moved the last entry's location to the index.
+    if last_location.is_none()
         && let Some(last) = status.last
     {
-        location = index.find(ledger.id, &[last])?.pop().flatten();
+        last_location = index.find(ledger.id, &[last])?.pop().flatten();
     }
-    Ok(End(status, location))
+    Ok(End(status, last_location))
 }

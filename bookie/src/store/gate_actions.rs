@@ -1,5 +1,7 @@
 //! Executes the decisions of the ledgers' gates: records go to the journal, and responses to the
 //! callers.
+//!
+//! A ledger's *gate* is the state machine that decides on its adds, fences and deletion.
 
 use std::collections::VecDeque;
 
@@ -24,6 +26,7 @@ pub(super) fn carry_out(
         match action {
             GateAction::Write(record) => {
                 let (kind, payloads) = record::encode(id, &record);
+                // The journal returns the token once the record is durable, and the gate is then told.
                 journal.push(Append { kind, payloads, token: PendingWrite::Record(id, record) });
             }
             GateAction::Response(request, response) => {
@@ -43,7 +46,7 @@ pub(super) enum Reply {
 }
 
 impl Reply {
-    /// Sends the answer. The caller may have given up meanwhile.
+    /// Sends the gate's response to the caller. A failed send is ignored: it means that the caller has given up.
     pub(super) fn send(self, response: Response) {
         match self {
             Self::Add { session, written, outcomes, budget } => {

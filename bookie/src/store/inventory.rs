@@ -1,4 +1,6 @@
 //! Compares the entries that a store should have with those in its index.
+//!
+//! A *span* is a bookie's share of one fragment. Its *prefix* is the part that earlier comparisons have found complete.
 
 use std::collections::BTreeMap;
 
@@ -43,9 +45,10 @@ impl Store {
         for span in &replica.spans {
             let layout = [span.place, replication.ensemble(), replication.write_quorum()];
             let key = (ledger, span.first, layout);
-            let from = self.prefixes.lock().get(&key).copied().unwrap_or(span.first);
-            let mut due = span.entries(replication, from).peekable();
-            while let Some(&next) = due.peek() {
+            let resume_at = self.prefixes.lock().get(&key).copied().unwrap_or(span.first);
+            let mut expected = span.entries(replication, resume_at).peekable();
+            while let Some(&next) = expected.peek() {
+                // `last` is the highest stored entry, so any entry above it is missing without a lookup.
                 let is_missing = last.is_none_or(|last| next > last);
                 // We take at least one step even after the deadline, so that every call makes progress.
                 if is_missing || (has_stepped && Instant::now() >= deadline) {
@@ -54,12 +57,12 @@ impl Store {
 
                 has_stepped = true;
                 let is_up_to_last = |entry: &EntryId| last.is_some_and(|last| *entry <= last);
-                let up_to_last = std::iter::from_fn(|| due.next_if(is_up_to_last));
+                let up_to_last = std::iter::from_fn(|| expected.next_if(is_up_to_last));
                 let step: Vec<_> = up_to_last.take(STEP_ENTRIES).collect();
-                let end = EntryId::after(step.last().copied());
-                let missing = self.missing(ledger, step).await?.first().copied();
-                self.remember_prefix(key, missing.unwrap_or(end));
-                if let Some(complete_below) = missing {
+                let step_end = EntryId::after(step.last().copied());
+                let first_missing = self.missing(ledger, step).await?.first().copied();
+                self.remember_prefix(key, first_missing.unwrap_or(step_end));
+                if let Some(complete_below) = first_missing {
                     return Ok(Progress { complete_below, is_missing: true, last });
                 }
             }
@@ -68,19 +71,22 @@ impl Store {
     }
 
     /// Returns those of some ascending entries that the store does not have.
+    ///
+    /// Nothing is missing of a deleted ledger.
     pub(crate) async fn missing(
         &self,
         ledger: LedgerId,
         mut entries: Vec<EntryId>,
     ) -> Result<Vec<EntryId>, Refusal> {
         self.check_index()?;
-        let find =
+        let locate =
             |reply| Command::Locate { ledger, entries: entries.clone(), is_read: false, reply };
-        let Located { locations, missing, index } = self.ask(find).await?;
+        let Located { locations, missing: refusal_if_missing, index } = self.ask(locate).await?;
+
         // `locations` has one element for each entry, in the same order. We keep the entries without a location.
         let mut in_memory = locations.iter();
         entries.retain(|_| in_memory.next().is_some_and(Option::is_none));
-        if entries.is_empty() || missing == Refusal::Deleted {
+        if entries.is_empty() || refusal_if_missing == Refusal::Deleted {
             return Ok(Vec::new());
         }
 
@@ -90,7 +96,7 @@ impl Store {
             entries.retain(|_| indexed.next().is_some_and(|location| location.is_none()));
             // We check for a deletion after the lookup of the entries. In the other order, a deletion in between would
             // make the entries look missing.
-            if !entries.is_empty() && index.ledger(ledger)?.is_some_and(|it| it.deleted) {
+            if !entries.is_empty() && index.ledger(ledger)?.is_some_and(|stored| stored.deleted) {
                 entries.clear();
             }
             Ok(entries)

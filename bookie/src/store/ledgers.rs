@@ -1,4 +1,9 @@
 //! The recently used ledgers, which are kept in memory. All others are only in the index.
+//!
+//! A ledger's *gate* is the state machine that decides on its adds, fences and deletion.
+//!
+//! A *checkpoint* writes the changes in memory to the index. A ledger's *state* records are its writer, its fence and
+//! its tombstone. `state_segments` lists the journal segments that are kept for them.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
@@ -108,16 +113,17 @@ impl DurableLedger {
             }
             // This is a further copy of the tombstone.
             Record::Tombstone => stored.state_segments.extend(segments),
+            // A deleted ledger ignores all other records.
             _ if stored.deleted => return,
             Record::Writer { id, fragment } => {
                 // The first writer stays. If it has no fragment description yet, a later record of it may add one.
-                let is_new = match &stored.writer {
+                let sets_writer = match &stored.writer {
                     Some((first_writer, description)) => {
                         first_writer == id && description.is_empty()
                     }
                     None => true,
                 };
-                if is_new {
+                if sets_writer {
                     stored.writer = Some((*id, fragment.clone()));
                 }
                 stored.state_segments.extend(segments);
@@ -126,6 +132,7 @@ impl DurableLedger {
                 stored.fenced = true;
                 stored.state_segments.extend(segments);
             }
+            // Entries can arrive out of order, so the bounds only ever widen. `None` is less than any entry.
             Record::Entries(batch) => {
                 for (run, location) in batch.runs().iter().zip(locations) {
                     recent.insert_run(run, *location);
@@ -140,7 +147,7 @@ impl DurableLedger {
         *changed = true;
     }
 
-    /// Takes the changes that the index lacks.
+    /// Takes the changes that the index lacks, and resets their flags. Returns `None` if there are none.
     fn take_update(&mut self) -> Option<LedgerUpdate> {
         let emptied = mem::take(&mut self.emptied);
         let changed = mem::take(&mut self.changed);
@@ -155,7 +162,7 @@ impl DurableLedger {
 }
 
 impl Ledger {
-    /// Creates the gate of a ledger from its records on disk.
+    /// Creates a ledger in memory, with a gate that starts from the ledger's records on disk.
     fn new(durable: DurableLedger) -> Self {
         let StoredLedger { fenced, writer, last_add_confirmed, .. } = &durable.stored;
         let gate = if durable.stored.deleted {
@@ -165,10 +172,12 @@ impl Ledger {
             let lacks_fragment = writer.as_ref().is_some_and(|(_, fragment)| fragment.is_empty());
             Gate::new(*fenced, writer_id, *last_add_confirmed).lacking_fragment(lacks_fragment)
         };
+
         Self {
             gate,
             durable,
             in_checkpoint: Arc::default(),
+            // Loading counts as a use, so that the next checkpoint does not evict the ledger.
             used: true,
             was_used: false,
             copies_in_flight: 0,
@@ -271,6 +280,8 @@ impl Ledgers {
     }
 
     /// Changes the durable state of a ledger in memory, marks it as used, and updates the count of recent entries.
+    ///
+    /// Returns `None` if the ledger is not in memory.
     fn change(
         &mut self,
         id: LedgerId,
@@ -278,6 +289,8 @@ impl Ledgers {
     ) -> Option<&mut Ledger> {
         let ledger = self.all.get_mut(&id)?;
         ledger.used = true;
+
+        // The change may add or remove entries, so we replace this ledger's part of the total.
         self.recent -= ledger.durable.recent.len();
         change(&mut ledger.durable);
         self.recent += ledger.durable.recent.len();
@@ -286,6 +299,8 @@ impl Ledgers {
 
     /// Applies a record that its gate asked for and that is now durable. Returns the ledger, whose
     /// gate may have new actions.
+    ///
+    /// Returns `None` if the ledger is not in memory.
     pub(super) fn on_durable(
         &mut self,
         id: LedgerId,
@@ -307,10 +322,12 @@ impl Ledgers {
     /// Forgets the entries of a ledger, and keeps its writer and its fence.
     pub(super) fn remove_entries(&mut self, id: LedgerId) {
         self.change(id, |DurableLedger { stored, recent, changed, emptied }| {
+            // From now on, a missing entry is reported as moved to other bookies, and not as absent.
             stored.moved = true;
             stored.first = None;
             stored.last = None;
             *recent = Locations::default();
+            // These flags make the next checkpoint remove the entries from the index too.
             *changed = true;
             *emptied = true;
         });
@@ -324,14 +341,14 @@ impl Ledgers {
         }
     }
 
-    /// Applies the new locations of entries that were copied.
+    /// Applies the new locations of entries that compaction has copied. `locations` has one element for each run.
     pub(super) fn on_entries_copied(
         &mut self,
         id: LedgerId,
         runs: &[Run],
         locations: &[RecordLocation],
     ) {
-        let changed = self.change(id, |DurableLedger { stored, recent, changed, .. }| {
+        let ledger = self.change(id, |DurableLedger { stored, recent, changed, .. }| {
             if !stored.deleted {
                 // If the ledger has moved to other bookies, its entries may have been removed during the copy. We then
                 // keep only those between the first and the last entry that it has now.
@@ -345,25 +362,28 @@ impl Ledgers {
                 *changed = true;
             }
         });
-        if let Some(ledger) = changed {
+
+        // The copy has ended even if its entries were discarded, so it no longer keeps the ledger in memory.
+        if let Some(ledger) = ledger {
             ledger.copies_in_flight -= 1;
         }
     }
 
-    /// Notes that a ledger's writer, fence or tombstone was copied to these segments. After the
-    /// last copy, the records in the segment that it `replaces` are no longer needed.
+    /// Notes that a ledger's writer, fence or tombstone was copied to `new_segments`. Only the ledger's last copy sets
+    /// `replaces`: it is the old segment, whose state records the ledger then no longer needs.
     pub(super) fn on_state_copied(
         &mut self,
         id: LedgerId,
-        segments: impl Iterator<Item = SegmentNumber>,
+        new_segments: impl Iterator<Item = SegmentNumber>,
         replaces: Option<SegmentNumber>,
     ) {
         let Some(ledger) = self.get_mut(id) else { return };
         ledger.copies_in_flight -= 1;
+
         let DurableLedger { stored, changed, .. } = &mut ledger.durable;
-        stored.state_segments.extend(segments);
-        if let Some(segment) = replaces {
-            stored.state_segments.remove(&segment);
+        stored.state_segments.extend(new_segments);
+        if let Some(old_segment) = replaces {
+            stored.state_segments.remove(&old_segment);
         }
         *changed = true;
     }
@@ -399,6 +419,8 @@ impl Ledgers {
                 stored.last_add_confirmed = confirmed;
                 *changed = true;
             }
+
+            // A new period of use begins. A ledger that is unused in this one and the previous one can be evicted.
             ledger.was_used = mem::take(&mut ledger.used);
             if let Some(update) = ledger.durable.take_update() {
                 ledger.in_checkpoint = Arc::clone(&update.entries);

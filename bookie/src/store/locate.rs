@@ -19,34 +19,40 @@ impl Store {
     ) -> Result<Vec<LocatedEntry>, Refusal> {
         let wanted = entries.clone();
         let locate = |reply| Command::Locate { ledger, entries, is_read: true, reply };
-        let Located { locations, mut missing, index } = self.ask(locate).await?;
+        let Located { locations, missing: mut refusal_if_missing, index } =
+            self.ask(locate).await?;
+
         // The index has every entry that was not in memory when the task looked.
-        let indexed = wanted.iter().zip(&locations).filter(|(_, location)| location.is_none());
-        let mut indexed: Vec<EntryId> = indexed.map(|(entry, _)| *entry).collect();
-        indexed.sort_unstable();
-        indexed.dedup();
-        let mut found = Vec::new();
-        if !indexed.is_empty() && missing != Refusal::Deleted {
+        let not_in_memory =
+            wanted.iter().zip(&locations).filter(|(_, location)| location.is_none());
+        let mut not_in_memory: Vec<EntryId> = not_in_memory.map(|(entry, _)| *entry).collect();
+        not_in_memory.sort_unstable();
+        not_in_memory.dedup();
+
+        let mut index_locations = Vec::new();
+        if !not_in_memory.is_empty() && refusal_if_missing != Refusal::Deleted {
             let find = move |index: &Index| {
-                let found = index.find(ledger, &indexed)?;
+                let index_locations = index.find(ledger, &not_in_memory)?;
                 // We read the ledger's state last, so that a deletion in between cannot make entries look absent.
-                let stored = if found.contains(&None) { index.ledger(ledger)? } else { None };
-                let missing = stored.and_then(|stored| stored.missing_entry());
-                Ok((indexed.into_iter().zip(found).collect(), missing))
+                let stored =
+                    if index_locations.contains(&None) { index.ledger(ledger)? } else { None };
+                let refusal_by_state = stored.and_then(|stored| stored.missing_entry());
+                Ok((not_in_memory.into_iter().zip(index_locations).collect(), refusal_by_state))
             };
             let (in_index, refusal_by_state) = self.query(index, find).await?;
-            found = in_index;
-            missing = refusal_by_state.unwrap_or(missing);
+            index_locations = in_index;
+            // If the ledger was deleted or has moved, that is the reason for its missing entries.
+            refusal_if_missing = refusal_by_state.unwrap_or(refusal_if_missing);
         }
 
         let location_in_index = |entry: EntryId| {
-            let position = found.binary_search_by_key(&entry, |(id, _)| *id).ok()?;
-            let (_, location) = found[position];
+            let position = index_locations.binary_search_by_key(&entry, |(id, _)| *id).ok()?;
+            let (_, location) = index_locations[position];
             location
         };
         let location = |(entry, in_memory): (EntryId, Option<EntryLocation>)| {
             let location = in_memory.or_else(|| location_in_index(entry));
-            (entry, location.ok_or_else(|| missing.clone()))
+            (entry, location.ok_or_else(|| refusal_if_missing.clone()))
         };
         Ok(wanted.into_iter().zip(locations).map(location).collect())
     }
@@ -59,22 +65,25 @@ impl Store {
         search: RangeSearch,
     ) -> Result<Vec<LocatedRun>, Refusal> {
         let search = Box::new(search);
-        let (mut search, missing, index) =
+        let (mut search, refusal_if_missing, index) =
             self.ask(|reply| Command::LocateRange { ledger, search, reply }).await?;
-        if missing == Refusal::Deleted {
+        if refusal_if_missing == Refusal::Deleted {
             // A deleted ledger has no entries, so we skip the index and mark all as missing.
             search.after_index();
         }
+        // Any first entries suffice, so we query the index only if the search has no result yet.
         if search.has_found() {
-            return Ok(search.finish(&missing));
+            return Ok(search.finish(&refusal_if_missing));
         }
+
         let find = move |index: &Index| {
-            index.scan(ledger, search.next(), |entry, at| search.in_index(entry, at))?;
+            index
+                .scan(ledger, search.next(), |entry, location| search.in_index(entry, location))?;
             search.after_index();
             // We read the ledger's state last, so that a deletion in between cannot make entries look absent.
             let stored = if search.has_missing() { index.ledger(ledger)? } else { None };
             let refusal_by_state = stored.and_then(|stored| stored.missing_entry());
-            Ok(search.finish(&refusal_by_state.unwrap_or(missing)))
+            Ok(search.finish(&refusal_by_state.unwrap_or(refusal_if_missing)))
         };
         self.query(index, find).await
     }

@@ -42,12 +42,15 @@ impl LocatedRun {
 
     /// Adds an entry if it is the next one in the same record, and returns whether it is.
     fn extend(&mut self, entry: EntryId, location: EntryLocation) -> bool {
+        // An entry that is not above the first one gets the distance 0, and never joins the run.
         let distance = entry.get().saturating_sub(self.first.get());
         // The second entry sets the spacing: after entries 10 and 13, only entry 16 can follow.
         let step = if self.count == 1 { distance } else { self.step };
-        let is_same_record = self.location.as_ref().is_ok_and(|own| *own == location);
+        let is_same_record =
+            self.location.as_ref().is_ok_and(|run_location| *run_location == location);
         let next_distance = step.checked_mul(self.count.into());
         let is_next = is_same_record && step > 0 && next_distance == Some(distance);
+
         if is_next {
             self.count += 1;
             self.step = step;
@@ -105,11 +108,15 @@ impl RangeSearch {
         if self.runs.is_empty()
             && let Some(in_memory) = ledger.first_from(self.next())
         {
+            // For example, if the search is for 10 to 30, and memory begins at 25, the index is asked for 10 to 24.
             self.last = self.last.min(in_memory.get() - 1);
         }
     }
 
     /// Takes the next entry that the index has. Those that it has skipped are missing. Returns whether to continue.
+    ///
+    /// For example, if the search wants 10, 13, 16 and so on, entry 16 shows that 10 and 13 are missing. Entry 14 shows
+    /// the same, but is not taken, because it belongs to another stripe.
     pub(super) fn in_index(&mut self, entry: EntryId, location: EntryLocation) -> bool {
         while self.next <= entry.get() {
             let next_location = if self.next == entry.get() { Some(location) } else { None };
@@ -156,14 +163,16 @@ impl RangeSearch {
             (Some(run), Some(location)) => run.extend(entry, location),
             _ => false,
         };
+        // Only a new run counts against the limit, so the search never stops within a record.
         if !has_joined_run {
             if self.bytes_left == 0 {
                 self.has_ended = true;
                 return false;
             }
-            let bytes = location.map_or(MISSING_BYTES, |it| it.record.payload_bytes.into());
-            self.bytes_left = self.bytes_left.saturating_sub(bytes.max(RECORD_BYTES_MIN));
-            // `finish` replaces this refusal.
+            let cost_bytes =
+                location.map_or(MISSING_BYTES, |location| location.record.payload_bytes.into());
+            self.bytes_left = self.bytes_left.saturating_sub(cost_bytes.max(RECORD_BYTES_MIN));
+            // This refusal is a placeholder, which `finish` replaces with the real reason.
             let location = location.ok_or_else(|| Refusal::Unknown(String::new()));
             self.runs.push(LocatedRun::one((entry, location)));
         }

@@ -41,12 +41,15 @@ impl Locations {
         match index_of(&self.ascending, entry) {
             Some(index) => self.ascending[index].1 = location,
             None => {
+                // An insertion into the middle of the vector would have to shift all higher entries.
                 self.out_of_order.insert(entry, location);
             }
         }
     }
 
     /// Sets the location of the entries of a run.
+    ///
+    /// Usually the run follows all earlier entries, and is appended without a search.
     pub(super) fn insert_run(&mut self, run: &Run, record: RecordLocation) {
         let location = EntryLocation::of(run, record);
         let ids = run.ids();

@@ -36,10 +36,11 @@ impl Followers {
             self.channels.retain(|_, channel| channel.receiver_count() > 0);
             self.prune_at = self.channels.len() * 2 + 1;
         }
-        let now = ledgers.get(id).map(progress).unwrap_or_default();
-        let channel = self.channels.entry(id).or_insert_with(|| watch::Sender::new(now));
+
+        let current = ledgers.get(id).map(progress).unwrap_or_default();
+        let channel = self.channels.entry(id).or_insert_with(|| watch::Sender::new(current));
         // The channel may be behind: it got no updates while the ledger was not in memory.
-        channel.send_if_modified(|sent| mem::replace(sent, now) != now);
+        channel.send_if_modified(|sent| mem::replace(sent, current) != current);
         channel.subscribe()
     }
 
@@ -61,8 +62,9 @@ impl Followers {
         }
         // A ledger that is not in memory has made no progress.
         let Some(ledger) = ledgers.get(id) else { return };
-        let now = progress(ledger);
-        channel.send_if_modified(|sent| mem::replace(sent, now) != now);
+        let current = progress(ledger);
+        // The closure stores the progress, and wakes the followers only if it differs from the previous one.
+        channel.send_if_modified(|sent| mem::replace(sent, current) != current);
     }
 }
 

@@ -73,6 +73,8 @@ impl Store {
     ) -> impl Stream<Item = Vec<ReadPart>> + Send + 'a {
         let locations = runs.iter().filter_map(|run| run.location.as_ref().ok());
         let records: Vec<_> = locations.map(|location| location.record).collect();
+
+        // A job is a group of records that one call of the reader reads. Several jobs run at once, and return in order.
         let mut next_record = 0;
         let jobs = iter::from_fn(move || {
             if runs.is_empty() {
@@ -80,15 +82,16 @@ impl Store {
             }
             let unread = &records[next_record..];
             // An urgent read needs only one job, because the reader makes its accesses concurrently.
-            let count = if options.is_urgent { unread.len() } else { self.reader.job_len(unread) };
-            next_record += count;
+            let record_count =
+                if options.is_urgent { unread.len() } else { self.reader.job_len(unread) };
+            next_record += record_count;
 
-            // The job has `count` records, but may have more runs, because a run without a location has no record. So
-            // it takes all runs until the next run with a location would exceed `count`.
-            let mut stored = runs.iter().enumerate().filter(|(_, run)| run.location.is_ok());
-            let end = stored.nth(count).map_or(runs.len(), |(index, _)| index);
-            let job_runs = runs.split_off(..end)?;
-            Some(self.read_job(ledger, job_runs, unread[..count].to_vec(), options))
+            // The job may have more runs than records, because a run without a location has no record. So
+            // it takes all runs until the next run with a location would exceed `record_count`.
+            let mut located_runs = runs.iter().enumerate().filter(|(_, run)| run.location.is_ok());
+            let job_end = located_runs.nth(record_count).map_or(runs.len(), |(index, _)| index);
+            let job_runs = runs.split_off(..job_end)?;
+            Some(self.read_job(ledger, job_runs, unread[..record_count].to_vec(), options))
         });
         stream::iter(jobs).buffered(SHORT_READS_MAX as usize)
     }
@@ -107,6 +110,7 @@ impl Store {
         options: ReadOptions,
     ) -> Vec<ReadPart> {
         let _timer = Timer::start(&self.metrics.read_seconds);
+        // Each part begins with this much free space for its frame header, so that it is sent without a copy.
         let headroom = options.headroom();
         let reads = if options.is_urgent {
             self.reader.read_urgently(&records, headroom, |_, read| read).await
@@ -136,6 +140,7 @@ impl Store {
             let wanted: Vec<_> = run.ids().map(|entry| (entry, location)).collect();
             let emit = |entry| parts.push(ReadPart::one(Ok(entry)));
             if let Err(error) = record.and_then(|bytes| unpack(bytes, &wanted, headroom, emit)) {
+                // Compaction may have moved the entries since they were located.
                 parts.extend(Box::pin(self.read_again(ledger, &wanted, &error, headroom)).await);
             }
         }
@@ -148,7 +153,8 @@ impl Store {
         parts
     }
 
-    /// Reads the entries of a record that has failed, one by one.
+    /// Retries the entries of a record whose read has failed with `error`, one by one, in case compaction has moved
+    /// them.
     async fn read_again(
         &self,
         ledger: LedgerId,
@@ -165,6 +171,8 @@ impl Store {
             }
             parts.push(ReadPart::one(read));
         }
+
+        // One entry suffices, because `note_corruption` finds the others of its record.
         if let Some(entry) = first_corrupt {
             self.note_corruption(ledger, entry).await;
         }
@@ -173,16 +181,20 @@ impl Store {
 
     /// Notes that an entry is corrupt, and so are the others of its run.
     async fn note_corruption(&self, ledger: LedgerId, (entry, location): StoredEntry) {
+        // A record that is not packed has only this entry.
         if !location.is_packed() {
             return self.corruption.add(location.record.segment, (ledger, entry));
         }
+
         // We do not know where in its run the entry is. So we look a run's length to either side, for entries with the
-        // same location.
+        // same location: for entry 10 in a run of 3, at 8 to 12. If the lookup fails, we leave them to the scrub.
         let reach = u64::from(location.entries) - 1;
         let around = (entry.get().saturating_sub(reach)..=entry.get() + reach).map(EntryId::new);
-        for (other, found) in self.locate(ledger, around.collect()).await.unwrap_or_default() {
-            if found == Ok(location) {
-                self.corruption.add(location.record.segment, (ledger, other));
+        for (neighbor, neighbor_location) in
+            self.locate(ledger, around.collect()).await.unwrap_or_default()
+        {
+            if neighbor_location == Ok(location) {
+                self.corruption.add(location.record.segment, (ledger, neighbor));
             }
         }
     }
@@ -200,14 +212,15 @@ impl Store {
         if matches!(error, ReadError::Log(_)) {
             return Err(unreadable(error));
         }
-        let mut moved = None;
+
+        let mut entry_bytes = None;
         match self.locate(ledger, vec![entry]).await?.pop() {
-            Some((_, Ok(current))) if current != location => {
+            Some((_, Ok(new_location))) if new_location != location => {
                 // One location has exactly one result.
-                for record in self.reader.read_many(vec![current.record], headroom).await {
-                    let emit = |bytes| moved = Some(bytes);
-                    let read =
-                        record.and_then(|bytes| unpack(bytes, &[(entry, current)], headroom, emit));
+                for record in self.reader.read_many(vec![new_location.record], headroom).await {
+                    let emit = |bytes| entry_bytes = Some(bytes);
+                    let read = record
+                        .and_then(|bytes| unpack(bytes, &[(entry, new_location)], headroom, emit));
                     read.map_err(|error| unreadable(&error))?;
                 }
             }
@@ -215,11 +228,13 @@ impl Store {
             // The entry has not moved, so the first error stands.
             Some((_, Ok(_))) | None => {}
         }
-        moved.ok_or_else(|| unreadable(error))
+        entry_bytes.ok_or_else(|| unreadable(error))
     }
 }
 
 /// Plans the next read: takes runs until they need `bytes_max` of memory. Returns their number and their memory.
+///
+/// The run that reaches the limit is included, so the memory can exceed it.
 pub(crate) fn next_read(runs: &[LocatedRun], bytes_max: usize) -> (usize, usize) {
     let mut count = 0;
     let mut bytes = 0;
@@ -250,6 +265,7 @@ pub(super) async fn compare(reader: &Reader, copies: &[(&Entry, EntryLocation)])
         start = end;
     }
 
+    // The reader calls this with each record and its index. No frame is sent, so the headroom is 0 throughout.
     let compare = |index: usize, record: Result<BytesMut, ReadError>| {
         let (wanted, record_copies) = by_record[index];
         let mut results = Vec::new();

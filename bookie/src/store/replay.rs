@@ -1,4 +1,6 @@
 //! Opens a store: replays the journal records that are not indexed yet.
+//!
+//! The index's *omission* is the part of the journal that it lacks, during a rebuild or because that part is corrupt.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,6 +61,7 @@ fn open_with_index(
     let index = Index::open(&*disk, journal, index_bytes)?;
     let (start, omission) = match index.replay_start()? {
         Some(start) => (Some(start), index.omission()?),
+        // The index is empty. We replay only the end of the journal, and leave the rest to the rebuild.
         None => {
             let start = journal::newest_readable_segment(&*disk, journal)?;
             let omission = start.as_ref().and_then(omission_before);
@@ -81,11 +84,11 @@ fn open_with_index(
     }
     let (writer, report) = opened?;
 
-    let position = start.map_or(JournalPosition::BEGINNING, |start| start.position);
+    let replayed_from = start.map_or(JournalPosition::BEGINNING, |start| start.position);
     // Corruption in segments before the replay's start needs no new omission: the index has their records, or its
     // omission already covers them.
     let corrupt = report.corruptions.iter().flat_map(JournalCorruption::segments);
-    let corrupt: BTreeSet<_> = corrupt.filter(|number| *number >= position.segment).collect();
+    let corrupt: BTreeSet<_> = corrupt.filter(|number| *number >= replayed_from.segment).collect();
     let omission = if corrupt.is_empty() {
         omission
     } else {
@@ -95,7 +98,8 @@ fn open_with_index(
         Some(IndexOmission { complete_from: None, unread_before, corrupt: true })
     };
 
-    let position = position.max(writer.position());
+    // The next checkpoint stores this position, which must not fall behind that of the last one.
+    let position = replayed_from.max(writer.position());
     let durable =
         DurableJournal { segments: writer.segments().clone(), position, omission, corrupt };
     let mut ledgers = Ledgers::default();
@@ -107,10 +111,12 @@ fn open_with_index(
 
 /// Returns the omission of an empty index if the journal is replayed from this position.
 fn omission_before(start: &ReplayStart) -> Option<IndexOmission> {
+    // If no segment precedes the start, the replay covers the whole journal.
     if start.segments.is_empty() {
         return None;
     }
     Some(IndexOmission {
+        // Until the store gets a new ledger id as a bound, any ledger may lack records.
         complete_from: None,
         unread_before: Some(start.position.segment),
         corrupt: false,
@@ -139,6 +145,7 @@ impl Replay {
             Entry::Vacant(entry) => match self.index.ledger(id) {
                 Ok(stored) => entry.insert(DurableLedger::new(stored)),
                 Err(error) => {
+                    // The journal takes only a message, so we keep the error itself for `open_with_index`.
                     let why = error.to_string();
                     self.failed = Some(error);
                     return Err(why);

@@ -39,6 +39,8 @@ impl Supervisor {
             if let Exit::Stopped = self.run_task(opened, &mut commands).await {
                 return;
             }
+
+            // The task has found the index corrupt. We refuse commands while we reopen, so that callers do not wait.
             tracing::error!("{REOPENING}");
             let reopened = tokio::select! {
                 reopened = self.reopen() => reopened,
@@ -56,11 +58,14 @@ impl Supervisor {
                 tracing::error!(%corruption, "journal corrupt");
             }
         }
+
         tracing::error!("index repeatedly corrupted; replace the disk");
         refuse_all(&mut commands).await;
     }
 
     /// Opens the store with an empty index.
+    ///
+    /// Retries for as long as disk space, file descriptors or the like are short.
     async fn reopen(&self) -> Result<OpenedStore, StoreError> {
         let disk = Arc::clone(&self.disk);
         let journal = self.journal;
@@ -69,6 +74,7 @@ impl Supervisor {
             Index::remove(&*disk).map_err(IndexError::Io)?;
             replay::open(Arc::clone(&disk), journal, index_bytes)
         };
+
         let mut backoff = Backoff::from_millis(250, 1000);
         loop {
             match self.executor.run(open.clone()).await {
@@ -81,6 +87,7 @@ impl Supervisor {
         }
     }
 
+    /// Runs one task of the store until it exits. The handles can use the index only during that time.
     async fn run_task(&self, opened: OpenedStore, commands: &mut mpsc::Receiver<Command>) -> Exit {
         let index = opened.index.clone();
         let (task, completions) =
@@ -88,7 +95,10 @@ impl Supervisor {
         // We publish the index only after `StoreTask::new` has published the status, so that no handle uses an index
         // without knowing its omission.
         self.index.send_replace(Some(index));
-        let exit = task.run(commands, completions, (self.new_ledger_id)()).await;
+
+        // The task awaits this id only if the index lacks records: ledgers from that id on cannot be affected.
+        let new_ledger_id = (self.new_ledger_id)();
+        let exit = task.run(commands, completions, new_ledger_id).await;
         self.index.send_replace(None);
         exit
     }

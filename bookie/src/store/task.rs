@@ -1,4 +1,8 @@
 //! The task that owns a store.
+//!
+//! A ledger's *gate* is the state machine that decides on its adds, fences and deletion.
+//!
+//! The index's *omission* is the part of the journal that it lacks, during a rebuild or because that part is corrupt.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -67,6 +71,8 @@ pub(super) enum Exit {
 
 impl StoreTask {
     /// Starts the journal of an opened store, and publishes the store's status.
+    ///
+    /// Also returns the channel on which the journal reports its durable batches.
     pub(super) fn new(
         opened: OpenedStore,
         reader: Reader,
@@ -77,6 +83,7 @@ impl StoreTask {
         let mut writer = opened.writer;
         writer.write_seconds = status.metrics.journal_write_seconds.clone();
         let (journal, completions) = writer.start(executor);
+
         let task = Self {
             ledgers: opened.ledgers,
             index: StoreIndex::new(opened.index, opened.durable, segment_bytes_max, executor),
@@ -109,6 +116,7 @@ impl StoreTask {
         self.publish_status();
         // The replay at the start may have left many entries in memory.
         self.checkpoint_if_due();
+
         let mut journal_has_failed = false;
         let index = self.index.handle();
         loop {
@@ -116,8 +124,9 @@ impl StoreTask {
             // Entries stay in memory until a checkpoint takes them, so we pause commands when checkpoints fall behind.
             // A failed store makes no checkpoints, but keeps taking commands, because it refuses new entries anyway.
             let takes_commands = self.ledgers.recent() < RECENT_ENTRIES_MAX || !writable;
-            let needs_id =
+            let has_unbounded_omission =
                 writable && self.index.omission().is_some_and(|omission| omission.concerns_all());
+
             tokio::select! {
                 durable = completions.next(), if !journal_has_failed => match durable {
                     Ok(batch) => self.on_durable(batch),
@@ -134,7 +143,7 @@ impl StoreTask {
                     self.on_rebuilt(part).await;
                 }
                 // Every ledger whose records the index may lack has a lower id than this one.
-                id = &mut new_ledger_id, if needs_id => self.on_new_ledger_id(id),
+                id = &mut new_ledger_id, if has_unbounded_omission => self.on_new_ledger_id(id),
                 // A journal that has failed must not be opened again by this process: its last batch
                 // may or may not be on disk.
                 () = index.corrupt(), if !journal_has_failed => {
@@ -164,18 +173,23 @@ impl StoreTask {
     /// Waits until all pending requests are answered, and makes a last checkpoint, so that the next
     /// start has nothing to replay.
     async fn finish(mut self, mut completions: Completions<PendingWrite>) {
+        // Repeated adds may still be waiting for a comparison with their stored copies.
         self.finish_comparisons().await;
         while !self.requests.is_empty() {
             match completions.next().await {
                 Ok(Some(batch)) => self.on_durable(Some(batch)),
+                // The journal has stopped, so nothing more becomes durable.
                 Ok(None) => break,
                 Err(error) => self.fail(&error.to_string()),
             }
         }
+
+        // Only one checkpoint runs at a time, and the end of one may begin the next.
         while self.index.is_checkpointing() {
             let ended = self.index.checkpoint_ended().await;
             self.on_checkpoint_ended(ended);
         }
+
         if self.failed.is_none() {
             self.index.begin_checkpoint(self.ledgers.take_updates());
             let ended = self.index.checkpoint_ended().await;
@@ -183,6 +197,8 @@ impl StoreTask {
         }
     }
 
+    /// Carries out a command. A query is served from memory, and its reply has a handle to the index, in which the
+    /// caller looks up the rest.
     async fn on_command(&mut self, command: Command) {
         // Callers may have given up meanwhile, so errors of their channels are ignored.
         match command {
@@ -198,15 +214,20 @@ impl StoreTask {
             }
             Command::Presence { ledger, reply } => {
                 let is_present = self.ledgers.get(ledger).is_some_and(Ledger::is_present);
-                let unindexed = match self.index.omission() {
+                let presence_if_unindexed = match self.index.omission() {
                     Some(omission) if omission.concerns(ledger) => Presence::Unknown,
                     _ if self.status.limbo.contains(ledger) => Presence::Lost,
                     _ => Presence::Absent,
                 };
-                let unsure = if is_present { None } else { Some((self.index.handle(), unindexed)) };
-                let _ = reply.send(unsure);
+                let index_lookup = if is_present {
+                    None
+                } else {
+                    Some((self.index.handle(), presence_if_unindexed))
+                };
+                let _ = reply.send(index_lookup);
             }
             Command::Locate { ledger, entries, is_read, reply } => {
+                // After a recent read, the store caches even long batches of the journal.
                 if is_read {
                     self.read_at = Some(Instant::now());
                 }
@@ -214,8 +235,8 @@ impl StoreTask {
             }
             Command::LocateRange { ledger, mut search, reply } => {
                 self.read_at = Some(Instant::now());
-                if let Some(known) = self.ledgers.get(ledger) {
-                    search.in_memory(known);
+                if let Some(in_memory) = self.ledgers.get(ledger) {
+                    search.in_memory(in_memory);
                 }
                 let _ = reply.send((search, self.missing_entry(ledger), self.index.handle()));
             }
@@ -261,12 +282,14 @@ impl StoreTask {
         if let Err(refusal) = self.load(ledger).await {
             return reply.send(Response::Refused(refusal));
         }
+
         // A fence that is on disk already needs no write.
         let is_fenced = self.ledgers.get(ledger).is_some_and(|ledger| ledger.gate.is_fenced());
         // If earlier adds are waiting for a comparison, the fence queues behind them, to keep the order of arrival.
         if !is_fenced && let Some(queue) = self.comparisons.queue(ledger) {
             return queue.push_back(Queued::Fence(reply));
         }
+
         match &self.failed {
             Some(why) if !is_fenced => {
                 reply.send(Response::Refused(Refusal::ReadOnly(why.clone())))
@@ -289,6 +312,8 @@ impl StoreTask {
     }
 
     /// Applies a batch that the journal has made durable, and responds to the requests that waited for it.
+    ///
+    /// `None` means that the journal has stopped.
     fn on_durable(&mut self, batch: Option<DurableBatch<PendingWrite>>) {
         let Some(DurableBatch { appends, position, bytes }) = batch else { return };
         // We cache the batch before we notify the followers, so that they find the new entries in memory. A batch that
@@ -302,15 +327,15 @@ impl StoreTask {
         // We release the buffer early, so that the journal can reuse it.
         drop(bytes);
 
-        let mut advanced = BTreeSet::new();
-        let entries = appends.iter().map(|append| append.token.entries()).sum();
+        let mut ledgers_to_notify = BTreeSet::new();
+        let entry_count = appends.iter().map(|append| append.token.entries()).sum();
         let mut appends = appends.into_iter();
         while let Some(DurableAppend { token, locations }) = appends.next() {
             self.prefetch_ledgers(appends.as_slice());
             match token {
                 PendingWrite::Record(id, record) => {
                     if !self.followers.is_empty() {
-                        advanced.insert(id);
+                        ledgers_to_notify.insert(id);
                     }
                     if let Some(ledger) = self.ledgers.on_durable(id, &record, &locations) {
                         carry_out(id, ledger, &self.journal, &mut self.requests);
@@ -329,15 +354,16 @@ impl StoreTask {
                     self.reader.close_segment(segment);
                 }
                 PendingWrite::Barrier(done) => {
+                    // The caller may have given up meanwhile.
                     let _ = done.send(());
                 }
             }
         }
 
-        for id in advanced {
+        for id in ledgers_to_notify {
             self.followers.notify(id, &self.ledgers);
         }
-        let has_reached_entry_limit = self.index.on_durable(position, entries);
+        let has_reached_entry_limit = self.index.on_durable(position, entry_count);
         if has_reached_entry_limit {
             // Nobody waits for the end of the segment.
             let (done, _) = oneshot::channel();
@@ -358,18 +384,20 @@ impl StoreTask {
         }
     }
 
+    /// Begins a checkpoint if enough has changed, or if a caller waits for one.
     fn checkpoint_if_due(&mut self) {
         if self.failed.is_some() || self.index.is_checkpointing() {
             return;
         }
-        let recent = self.ledgers.recent();
+
+        let unindexed_entries = self.ledgers.recent();
         // A rebuild runs only between checkpoints. Under load they would follow each other without a pause, so we delay
-        // the next one to give the rebuild a turn.
+        // the next one to give the rebuild a turn. The delay ends at half the number of entries that pauses commands.
         let leaves_time_to_rebuild = self.index.is_rebuilding()
-            && recent < RECENT_ENTRIES_MAX / 2
+            && unindexed_entries < RECENT_ENTRIES_MAX / 2
             && self.checkpointed_at.elapsed() < REBUILD_TURN;
-        let is_due =
-            !leaves_time_to_rebuild && self.index.is_checkpoint_due(recent, self.ledgers.len());
+        let is_due = !leaves_time_to_rebuild
+            && self.index.is_checkpoint_due(unindexed_entries, self.ledgers.len());
         if is_due || self.maintenance.wants_checkpoint() {
             self.maintenance.on_checkpoint_begun();
             self.index.begin_checkpoint(self.ledgers.take_updates());
@@ -383,9 +411,11 @@ impl StoreTask {
             // The store cannot continue without checkpoints, because the entries in memory would grow without limit.
             Err(error) => return self.fail(&error.to_string()),
         };
+
         self.checkpointed_at = Instant::now();
         self.ledgers.on_checkpointed();
         self.maintenance.on_checkpointed();
+
         // During a rebuild a segment may seem dead only because its records were not found yet.
         if self.failed.is_none() && !self.index.is_rebuilding() {
             self.maintenance.drop_dead_segments(&checkpointed, &self.journal);
@@ -419,9 +449,11 @@ impl StoreTask {
         for id in self.ledgers.ids() {
             if let Some(ledger) = self.ledgers.get_mut(id) {
                 ledger.gate.on_journal_failed(why);
+                // This sends the gate's refusals to the callers that wait.
                 carry_out(id, ledger, &self.journal, &mut self.requests);
             }
         }
+
         // There will be no more checkpoints. Callers that wait for one see the end of their
         // channel.
         self.maintenance = Maintenance::default();
@@ -439,9 +471,15 @@ impl StoreTask {
 
     /// Returns the answer for an entry that is neither in memory nor in the index.
     fn missing_entry(&self, ledger: LedgerId) -> Refusal {
-        if let Some(refusal) = self.ledgers.get(ledger).and_then(|it| it.stored().missing_entry()) {
+        // The ledger's own state gives the reason if it was deleted or has moved.
+        if let Some(refusal) =
+            self.ledgers.get(ledger).and_then(|in_memory| in_memory.stored().missing_entry())
+        {
             return refusal;
         }
+
+        // A recovery takes `Absent` as proof that the entry was never stored. We cannot claim that if a failed write
+        // may be on disk, or if the index or the disk may lack records.
         match (&self.failed, self.index.omission()) {
             (Some(why), _) => Refusal::Unknown(why.clone()),
             (None, Some(omission)) if omission.concerns(ledger) => {

@@ -41,6 +41,7 @@ impl Destination {
                 let end = EntryId::after(status.last);
                 Self { store, unconfirmed: first..end }
             }
+            // Without the status, the recovery still runs, but all of its entries count against the free space.
             Err(_) => Self::new(store),
         }
     }
@@ -77,7 +78,8 @@ impl AddSession {
         let ledger = open.parse()?;
         let source = match ledger.creation {
             None => AddSource::Recovery,
-            Some(id) => {
+            Some(creation) => {
+                // The bookie stores the fragment, so that a lost metastore can be rebuilt. We therefore bound its size.
                 let fragment = open.fragment.clone().unwrap_or_default();
                 let is_uuid = |id: &Vec<u8>| id.len() == 16;
                 if fragment.ensemble.len() > ENSEMBLE_MAX || !fragment.ensemble.iter().all(is_uuid)
@@ -88,13 +90,15 @@ impl AddSession {
                 if label_bytes > LABEL_BYTES_MAX {
                     return Err(bad_request("the ledger's label is too large"));
                 }
+
                 let fragment = FragmentDescriptor::encode_to_vec(&fragment).into();
                 match open.writer {
-                    Some(_) => AddSource::Writer { id, fragment },
-                    None => AddSource::Replica { id, fragment },
+                    Some(_) => AddSource::Writer { id: creation, fragment },
+                    None => AddSource::Replica { id: creation, fragment },
                 }
             }
         };
+
         Ok(Self {
             ledger: ledger.id,
             source: Arc::new(source),
@@ -143,6 +147,7 @@ impl AddSession {
         if run.ledger() != self.ledger {
             return Err(bad_request("the entry belongs to another ledger than its add session"));
         }
+
         // One acknowledgement covers all of the session's entries between two ids, which works only if they arrive in
         // order.
         if self.last.is_some_and(|last| run.first() <= last) {
@@ -152,20 +157,25 @@ impl AddSession {
         Ok(run)
     }
 
-    /// Makes a request of some entries and of the last add confirmed, if there is any.
-    pub(super) fn request(&mut self, number: u32, entries: &mut Vec<Run>) -> Option<AddRequest> {
+    /// Moves `entries` and the pending last add confirmed into a request. Returns `None` if there are neither.
+    pub(super) fn request(
+        &mut self,
+        session_number: u32,
+        entries: &mut Vec<Run>,
+    ) -> Option<AddRequest> {
         let confirmed = self.confirmed.take();
         if entries.is_empty() && confirmed.is_none() {
             return None;
         }
-        let sequence = self.sequence;
+
+        let entries_before = self.sequence;
         self.sequence += entries.iter().map(|run| u64::from(run.count())).sum::<u64>();
         Some(AddRequest {
-            session: number,
+            session: session_number,
             ledger: self.ledger,
             source: Arc::clone(&self.source),
             entries: EntryBatch::new(entries.drain(..)),
-            sequence,
+            sequence: entries_before,
             confirmed,
         })
     }

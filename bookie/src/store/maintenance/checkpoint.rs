@@ -1,5 +1,7 @@
 //! The index in the store's task: its omission, and the checkpoints that bring it up to date while the
 //! store continues.
+//!
+//! The index's *omission* is the part of the journal that it lacks, during a rebuild or because that part is corrupt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -109,21 +111,22 @@ impl StoreIndex {
     ) -> Result<(), IndexError> {
         let unloaded = ids.into_iter().filter(|id| ledgers.get(*id).is_none());
         // A ledger that is newer than all in the index needs no lookup.
-        let (missing, new): (Vec<_>, Vec<_>) = unloaded.partition(|id| self.index.may_have(*id));
-        for id in new {
+        let (maybe_indexed, never_indexed): (Vec<_>, Vec<_>) =
+            unloaded.partition(|id| self.index.may_have(*id));
+        for id in never_indexed {
             ledgers.insert(id, DurableLedger::new(None));
         }
-        if missing.is_empty() {
+        if maybe_indexed.is_empty() {
             return Ok(());
         }
 
         let index = self.index.clone();
         let find = move || -> Result<_, IndexError> {
-            let mut found = Vec::new();
-            for id in missing {
-                found.push((id, DurableLedger::new(index.ledger(id)?)));
+            let mut loaded = Vec::new();
+            for id in maybe_indexed {
+                loaded.push((id, DurableLedger::new(index.ledger(id)?)));
             }
-            Ok(found)
+            Ok(loaded)
         };
         for (id, ledger) in self.executor.run(find).await? {
             ledgers.insert(id, ledger);
@@ -205,10 +208,13 @@ impl StoreIndex {
     }
 
     /// Begins a checkpoint of all changes up to the last durable batch. None may be running.
+    ///
+    /// It runs in the background, and retries for as long as the disk is full.
     pub(crate) fn begin_checkpoint(&mut self, updates: BTreeMap<LedgerId, LedgerUpdate>) {
         self.journal_bytes = 0;
         let checkpoint = Arc::new(self.checkpoint(updates));
         let growing = checkpoint.position.segment;
+
         let index = self.index.clone();
         let executor = self.executor;
         self.running.spawn(async move {
@@ -221,6 +227,7 @@ impl StoreIndex {
                         tracing::warn!(%error, "disk full: checkpoint delayed, retrying");
                         backoff.wait().await;
                     }
+                    // A successful commit returns the state of all segments. Any other error ends the checkpoint.
                     committed => return Ok(Checkpointed { segments: committed?, growing }),
                 }
             }
@@ -245,11 +252,13 @@ impl StoreIndex {
             entries: BTreeMap::new(),
             emptied: BTreeSet::new(),
         };
+
         for (id, update) in updates {
             checkpoint.ledgers.insert(id, update.stored);
             if update.entries.len() > 0 {
                 checkpoint.entries.insert(id, update.entries.as_slice().to_vec());
             }
+            // The index must remove the entries that it has of a deleted or moved ledger.
             if update.emptied {
                 checkpoint.emptied.insert(id);
             }

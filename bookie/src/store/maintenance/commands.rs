@@ -69,7 +69,8 @@ pub(crate) struct Maintenance {
 }
 
 impl Maintenance {
-    /// Carries out a command. If it fails, the caller sees the end of its channel.
+    /// Carries out a command. If its ledgers cannot be loaded from the index, drops `done`, which the caller sees as an
+    /// error. A failed send is ignored: it means that the caller has given up.
     pub(crate) async fn on_command(
         &mut self,
         command: MaintenanceCommand,
@@ -83,6 +84,7 @@ impl Maintenance {
                     for (id, entries) in copies {
                         copy_entries(id, entries, ledgers, journal);
                     }
+                    // The barrier signals `done` once the copies before it are durable.
                     journal.push(barrier(done));
                 }
             }
@@ -131,13 +133,15 @@ impl Maintenance {
         }
     }
 
-    /// Drops the segments that had no live records at a checkpoint.
+    /// Drops the segments that had no live records at a checkpoint. The segment that was still `growing` then, and
+    /// later ones, may have got records since, and stay.
     pub(crate) fn drop_dead_segments(
         &mut self,
         checkpointed: &Checkpointed,
         journal: &Appender<PendingWrite>,
     ) {
         let Checkpointed { segments, growing } = checkpointed;
+        // `dropping` prevents a second drop record. A segment that the index no longer has cannot get one.
         self.dropping.retain(|number| segments.contains_key(number));
         for (&number, info) in segments.range(..growing) {
             if info.is_dead() && !self.dropping.contains(&number) {
@@ -148,6 +152,8 @@ impl Maintenance {
     }
 }
 
+/// Appends copies of a ledger's entries to the journal. The token returns once they are durable, and their locations
+/// are updated then.
 fn copy_entries(
     id: LedgerId,
     entries: Vec<Run>,
@@ -155,6 +161,7 @@ fn copy_entries(
     journal: &Appender<PendingWrite>,
 ) {
     let payloads = entries.iter().map(|run| run.bytes().clone()).collect();
+    // The ledger must stay in memory until it gets the new locations.
     ledgers.on_copying(id);
     let token = PendingWrite::EntryCopies(id, entries);
     journal.push(Append { kind: record::ENTRY, payloads, token });
@@ -171,10 +178,12 @@ fn copy_state(
     let Some(stored) = stored.filter(|stored| stored.state_segments.contains(&segment)) else {
         return;
     };
+
     let writer = stored.writer.clone().map(|(id, fragment)| Record::Writer { id, fragment });
     let fence = stored.fenced.then_some(Record::Fence);
     let tombstone = stored.deleted.then_some(Record::Tombstone);
     let mut records = writer.into_iter().chain(fence).chain(tombstone).peekable();
+
     while let Some(record) = records.next() {
         let (kind, payloads) = record::encode(id, &record);
         // The old segment is needed until the last of the copies is durable.

@@ -60,12 +60,12 @@ impl FreeSpace {
 
 /// Compacts the journal of a store for as long as the store is open.
 pub(crate) async fn run(store: Store, free_space: watch::Receiver<FreeSpace>) {
-    // Segments with records that cannot be copied.
+    // These segments have records that could not be copied. We skip them until the set is cleared for a retry.
     let mut stuck = BTreeSet::new();
     let mut reclaim = Reclaim::default();
-    for interval in 1_u32.. {
+    for round in 1_u32.. {
         sleep(INTERVAL).await;
-        if interval.is_multiple_of(RETRY_INTERVALS) {
+        if round.is_multiple_of(RETRY_INTERVALS) {
             stuck.clear();
         }
         if let Err(refusal) = compact(&store, &free_space, &mut stuck, &mut reclaim).await {
@@ -85,6 +85,8 @@ async fn compact(
     reclaim.plan(store).await?;
     let free = *free_space.borrow();
     end_growing_segment(store, free).await?;
+
+    // Sparse segments come first. Then follow those that `reclaim` has listed because replicas have moved away.
     loop {
         let free = *free_space.borrow();
         let had_sparse_segment = free_segment(store, free, stuck).await?;
@@ -116,11 +118,13 @@ pub(crate) async fn free_segment(
     free: FreeSpace,
     stuck: &mut BTreeSet<SegmentNumber>,
 ) -> Result<bool, Refusal> {
+    // The segments are unknown before the first checkpoint, and while the index is being rebuilt.
     let Some((segments, growing)) = store.segments().await? else { return Ok(false) };
     let ended = segments.into_iter().filter(|(number, _)| *number < growing);
-    let worth = ended.filter(|(number, info)| is_worth(info, free) && !stuck.contains(number));
-    let least_live = worth.min_by_key(|(_, info)| info.live_bytes);
+    let candidates = ended.filter(|(number, info)| is_worth(info, free) && !stuck.contains(number));
+    let least_live = candidates.min_by_key(|(_, info)| info.live_bytes);
     let Some((segment, info)) = least_live else { return Ok(false) };
+
     copy_live_records(store, segment, info, free, stuck).await?;
     Ok(true)
 }
@@ -135,8 +139,9 @@ async fn copy_live_records(
     stuck: &mut BTreeSet<SegmentNumber>,
 ) -> Result<(), Refusal> {
     tracing::debug!(%segment, ?info, "compacting a journal segment");
-    let copied = copy::run(store, segment, info, free.is_low).await;
-    // Entries were read in the order of ledgers, which goes through the page cache.
+    let is_urgent = free.is_low;
+    let copied = copy::run(store, segment, info, is_urgent).await;
+    // The copy has read entries through the page cache. We evict them, because readers will use the new locations.
     let reader = store.reader.clone();
     store.executor.run(move || reader.drop_from_page_cache(segment, info.bytes)).await;
     if let Err(refusal) = copied {
@@ -144,6 +149,8 @@ async fn copy_live_records(
         stuck.insert(segment);
         return Ok(());
     }
+
+    // Only after a checkpoint does the index show whether the segment still has live records.
     store.checkpoint().await?;
     if let Some((segments, _)) = store.segments().await?
         && segments.get(&segment).is_some_and(|info| !info.is_dead())
@@ -155,7 +162,7 @@ async fn copy_live_records(
 }
 
 impl Reclaim {
-    /// Lists all segments, once enough replicas have moved and no more follow.
+    /// Lists all segments for compaction, once enough replicas have moved and no more follow. Runs once per interval.
     async fn plan(&mut self, store: &Store) -> Result<(), Refusal> {
         let moved_bytes = store.moved_bytes.load(Ordering::Relaxed);
         let is_quiet = self.moved_bytes == moved_bytes;
@@ -169,7 +176,9 @@ impl Reclaim {
         let Some((segments, _)) = store.segments().await? else { return Ok(()) };
         let journal_bytes: u64 = segments.values().map(|info| u64::from(info.bytes)).sum();
         if moved_bytes > journal_bytes / MOVED_PART {
+            // The segment that is being written can be compacted only after it has ended.
             store.leave_segment().await?;
+            // We subtract instead of resetting, so that replicas that have moved meanwhile still count.
             store.moved_bytes.fetch_sub(moved_bytes, Ordering::Relaxed);
             self.segments = segments.into_keys().collect();
         }
@@ -184,6 +193,7 @@ impl Reclaim {
         stuck: &mut BTreeSet<SegmentNumber>,
     ) -> Result<bool, Refusal> {
         let Some(segment) = self.segments.pop() else { return Ok(false) };
+        // The list may be stale, so we check the segment's current state. `growing` is the one being written.
         if let Some((segments, growing)) = store.segments().await?
             && segment < growing
             && let Some(&info) = segments.get(&segment)

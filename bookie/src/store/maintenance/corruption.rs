@@ -31,7 +31,7 @@ impl CorruptRanges {
         match item {
             ScanItem::Corruption { offset, bytes } => self.add(offset..offset + bytes),
             // The journal's checksum holds and the entry's own does not: it was damaged before it came
-            // to the journal.
+            // to the journal. `KIND_DROPPED` is exempt, because it is the journal's own record and not a ledger's.
             ScanItem::Record(location, kind, payload)
                 if kind != KIND_DROPPED && record::decode(kind, payload).is_err() =>
             {
@@ -81,9 +81,12 @@ impl CorruptEntries {
 
 /// Displays how many entries there are, and the first of them.
 impl fmt::Display for CorruptEntries {
+    /// Writes, for example, `3 entries: 7/10, 7/11, ...`. The count includes the `unnamed` entries, whose ids were not
+    /// kept.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let count = self.entries.len() as u64 + self.unnamed;
         write!(f, "{count} entries")?;
+
         let displayed = self.entries.iter().take(DISPLAYED_MAX);
         for (index, (ledger, entry)) in displayed.clone().enumerate() {
             let separator = if index == 0 { ':' } else { ',' };

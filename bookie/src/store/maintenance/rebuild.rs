@@ -5,6 +5,8 @@
 //! tombstone and the first writer are only ever set, and all copies of an entry are the same. A
 //! checkpoint writes these changes to the index together with the progress of the rebuild, so that
 //! the next start continues there.
+//!
+//! The index's *omission* is the part of the journal that it lacks, during a rebuild or because that part is corrupt.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -67,13 +69,16 @@ impl Rebuild {
     /// Begins to read the next segment that the index lacks. After the last one the index is
     /// complete, unless the journal has lost records.
     pub(crate) fn begin_next_segment(&mut self, index: &mut StoreIndex) {
+        // There is nothing to rebuild unless the index has an omission with unread segments.
         let Some(omission) = index.omission() else { return };
-        let Some(unread) = omission.unread_before else { return };
-        if let Some((segment, segment_end)) = index.segment_before(unread) {
+        let Some(oldest_read) = omission.unread_before else { return };
+        if let Some((segment, segment_end)) = index.segment_before(oldest_read) {
             return self.begin(PartRange { segment, from: 0, segment_end }, Duration::ZERO);
         }
+
         tracing::info!(journal_is_corrupt = omission.corrupt, "index rebuilt");
         if omission.corrupt {
+            // The corrupt records are lost, so the omission stays, although nothing is left to read.
             index.set_omission(Some(IndexOmission { unread_before: None, ..omission }));
         } else {
             index.set_omission(None);
@@ -85,6 +90,7 @@ impl Rebuild {
     pub(crate) async fn next_part(&mut self) -> SegmentPart {
         match self.running.join_next().await {
             Some(Ok(part)) => part,
+            // The reading task has panicked or was cancelled, so no further part will come.
             Some(Err(error)) => {
                 tracing::error!(%error, "index rebuild stopped; restart the bookie");
                 pending().await
@@ -101,10 +107,12 @@ impl Rebuild {
         ledgers: &mut Ledgers,
         index: &mut StoreIndex,
     ) -> BTreeSet<LedgerId> {
-        let SegmentPart { range, records, corrupt, next } = part;
+        let SegmentPart { range, records, corrupt, next: next_offset } = part;
         let Some(omission) = index.omission() else { return BTreeSet::new() };
-        let changed: BTreeSet<LedgerId> = records.iter().map(|(ledger, ..)| *ledger).collect();
-        let is_loaded = index.load(ledgers, changed.iter().copied()).await.is_ok();
+
+        let changed_ledgers: BTreeSet<LedgerId> =
+            records.iter().map(|(ledger, ..)| *ledger).collect();
+        let is_loaded = index.load(ledgers, changed_ledgers.iter().copied()).await.is_ok();
         if !is_loaded {
             // We read the same part again after a backoff.
             let delay = self.index_backoff.next_delay();
@@ -112,24 +120,27 @@ impl Rebuild {
             return BTreeSet::new();
         }
         self.index_backoff.reset();
+
         for (ledger, record, location) in &records {
             ledgers.on_found(*ledger, record, *location);
         }
         if corrupt {
             index.on_corrupt(range.segment);
         }
+
         let omission = IndexOmission { corrupt: omission.corrupt || corrupt, ..omission };
-        if let Some(from) = next {
+        if let Some(from) = next_offset {
             index.set_omission(Some(omission));
             self.begin(PartRange { from, ..range }, Duration::ZERO);
         } else {
+            // This segment is complete, so only older ones remain unread.
             index.set_omission(Some(IndexOmission {
                 unread_before: Some(range.segment),
                 ..omission
             }));
             self.begin_next_segment(index);
         }
-        changed
+        changed_ledgers
     }
 
     /// Begins to read a part, after a delay. If its segment cannot be opened despite retries, the rest of the segment
@@ -145,6 +156,7 @@ impl Rebuild {
                 let reader = reader.clone();
                 match executor.run(move || SegmentPart::read(&reader, range)).await {
                     Ok(part) => return part,
+                    // A shortage, such as of file descriptors, says nothing about the segment, so it has no timeout.
                     Err(error) if began.elapsed() >= RETRY_TIMEOUT && !error.is_shortage() => {
                         tracing::error!(segment = %range.segment, %error, "journal segment lost");
                         break;
@@ -166,9 +178,11 @@ impl SegmentPart {
         let PartRange { segment, from, segment_end } = range;
         let mut part = Self { range, records: Vec::new(), corrupt: false, next: None };
         part.next = scrub::scan(reader, segment, from..segment_end, PART_BYTES, &mut |item| {
+            // A valid record returns early. Only lost records get past the match.
             let (offset, why) = match item {
                 ScanItem::Record(location, kind, payload) => match record::decode(kind, payload) {
                     Ok((ledger, record)) => return part.records.push((ledger, record, location)),
+                    // The journal's own record of a dropped segment belongs to no ledger.
                     Err(_) if kind == KIND_DROPPED => return,
                     Err(why) => (location.offset, why),
                 },

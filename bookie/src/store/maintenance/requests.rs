@@ -34,14 +34,16 @@ impl Store {
         &self,
         ledgers: Vec<LedgerId>,
     ) -> Result<Vec<LedgerId>, Refusal> {
-        let asked = ledgers.clone();
-        let (in_memory, index) =
-            self.maintain(|reply| MaintenanceCommand::AreLive { ledgers: asked, reply }).await?;
+        let ids = ledgers.clone();
+        let (live_in_memory, index) =
+            self.maintain(|reply| MaintenanceCommand::AreLive { ledgers: ids, reply }).await?;
+
         let find = move |index: &Index| {
             let mut live = Vec::new();
-            for (id, in_memory) in ledgers.into_iter().zip(in_memory) {
-                let is_live = match in_memory {
+            for (id, live_in_memory) in ledgers.into_iter().zip(live_in_memory) {
+                let is_live = match live_in_memory {
                     Some(is_live) => is_live,
+                    // The ledger is not in memory, so the index has its current state.
                     None => index.ledger(id)?.is_some_and(|stored| !stored.deleted),
                 };
                 if is_live {
@@ -60,10 +62,10 @@ impl Store {
         after: Option<LedgerId>,
     ) -> Result<(Vec<LedgerId>, Option<LedgerId>), Refusal> {
         let find = move |index: &Index| index.ledgers(after, LEDGERS_PER_TURN);
-        let found = self.query(self.index()?, find).await?;
-        let last = found.last().map(|(id, _)| *id);
-        let found = found.into_iter().filter(|(_, stored)| stored.last.is_some());
-        Ok((found.map(|(id, _)| id).collect(), last))
+        let page = self.query(self.index()?, find).await?;
+        let next_after = page.last().map(|(id, _)| *id);
+        let with_entries = page.into_iter().filter(|(_, stored)| stored.last.is_some());
+        Ok((with_entries.map(|(id, _)| id).collect(), next_after))
     }
 
     /// Fences ledgers and removes their entries, which other bookies have. Entries that are added before it
@@ -72,7 +74,10 @@ impl Store {
         try_join_all(ledgers.iter().map(|ledger| self.fence(*ledger))).await?;
         self.maintain(|done| MaintenanceCommand::RemoveEntries { ledgers: ledgers.clone(), done })
             .await?;
+
+        // The removal has no journal record, so only a checkpoint makes it durable.
         self.checkpoint().await?;
+        // Earlier checks of these replicas have noted how far they are complete, which no longer holds.
         for ledger in ledgers {
             self.forget_progress(ledger);
         }
@@ -134,13 +139,13 @@ impl Store {
         let read = move |index: &Index| {
             // We read the position before the segments. If a checkpoint comes in between, we only report a segment as
             // still being written although it has ended, which is harmless.
-            let start = index.replay_start()?;
+            let last_checkpoint = index.replay_start()?;
             let is_rebuilding = index.omission()?.is_some_and(IndexOmission::is_rebuilding);
             if is_rebuilding {
                 return Ok(None);
             }
-            let Some(start) = start else { return Ok(None) };
-            Ok(Some((index.segments()?, start.position.segment)))
+            let Some(last_checkpoint) = last_checkpoint else { return Ok(None) };
+            Ok(Some((index.segments()?, last_checkpoint.position.segment)))
         };
         self.query(self.index()?, read).await
     }

@@ -42,10 +42,11 @@ const LEDGERS_PER_TURN: usize = 256;
 /// Each segment is due a week after it was last verified, found damaged, or created by this
 /// process. All others are due at once. The segment that has waited the longest comes first.
 pub(crate) async fn run(store: Store, bytes_per_second: NonZeroU64) {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let mut scrub = Scrub::new(store, bytes_per_second, millis(since));
+    let unix_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let mut scrub = Scrub::new(store, bytes_per_second, millis(unix_time));
     loop {
         match scrub.verify_next().await {
+            // A segment was verified, and the next one may be due already.
             Ok(true) => {}
             Ok(false) => sleep(INTERVAL).await,
             Err(refusal) => {
@@ -103,28 +104,32 @@ impl Store {
 
 /// Scans a part of a segment, as [`Reader::scan`] does, and reports unreadable parts as damage.
 /// Fails if the file cannot be opened. Blocks.
+///
+/// Returns the offset of the next part, or `None` at the end.
 pub(super) fn scan(
     reader: &Reader,
     segment: SegmentNumber,
     offsets: Range<u32>,
-    bytes: u32,
+    part_bytes: u32,
     visit: &mut dyn FnMut(ScanItem<'_>),
 ) -> Result<Option<u32>, JournalError> {
     let Range { start: from, end } = offsets;
-    let error = match reader.scan(segment, offsets, bytes, visit) {
-        Ok(next) => return Ok(next),
+    let error = match reader.scan(segment, offsets, part_bytes, visit) {
+        Ok(next_offset) => return Ok(next_offset),
         Err(ReadError::Log(error @ JournalError::Io { doing: "open", .. })) => return Err(error),
         Err(error) => error,
     };
+
     // A segment that was dropped in the meantime is not corrupt. The caller detects that.
     if !matches!(error, ReadError::Missing { .. }) {
         tracing::error!(%error, offset = from, "part of a journal segment unreadable");
     }
-    // After an I/O error the next part may be readable.
+
+    // After an I/O error the next part may be readable. After any other error we give up the rest of the segment.
     let is_io = matches!(error, ReadError::Log(JournalError::Io { .. }));
-    let next = if is_io { end.min(from + bytes) } else { end };
-    visit(ScanItem::Corruption { offset: from, bytes: next - from });
-    Ok(if next < end { Some(next) } else { None })
+    let corrupt_end = if is_io { end.min(from + part_bytes) } else { end };
+    visit(ScanItem::Corruption { offset: from, bytes: corrupt_end - from });
+    Ok(if corrupt_end < end { Some(corrupt_end) } else { None })
 }
 
 pub(crate) struct Scrub {
@@ -161,12 +166,14 @@ impl Scrub {
         if self.is_paused() {
             return Ok(false);
         }
+        // We see only the segments that the index has, and a quiet bookie makes no checkpoints on its own.
         if self.checkpoint_at.elapsed() >= CHECKPOINT_INTERVAL {
             self.checkpoint_at = Instant::now();
             unless_stuck(self.store.checkpoint()).await?;
         }
 
         let Some((segments, growing)) = self.store.segments().await? else { return Ok(false) };
+        // We forget the segments that were dropped, and the corruption in those without live records.
         self.read_at_ms.retain(|number, _| segments.contains_key(number));
         self.store.corruption.lock().retain(|number, _| is_live(&segments, *number));
         let now = self.now_ms();
@@ -186,6 +193,7 @@ impl Scrub {
             end = info.bytes;
         }
 
+        // We note the time first, so that a segment whose read fails does not hold up the others.
         self.read_at_ms.insert(segment, self.now_ms());
         let Some(corruption) = self.read(segment, end).await? else { return Ok(false) };
         if corruption.is_empty() {
@@ -206,6 +214,8 @@ impl Scrub {
         &self,
         segments: &BTreeMap<SegmentNumber, SegmentInfo>,
     ) -> Option<SegmentNumber> {
+        // If there are more corrupt entries than we can remember, the corrupt segments are due sooner, to find the
+        // rest.
         let overflowed = self.store.corruption.overflowed();
         let mut due = Vec::new();
         for (&segment, info) in segments {
@@ -230,24 +240,29 @@ impl Scrub {
         end: u32,
     ) -> Result<Option<CorruptRanges>, Refusal> {
         let mut corruption = CorruptRanges::default();
-        let mut from = Some(0);
-        while let Some(offset) = from {
+        let mut next_offset = Some(0);
+        while let Some(offset) = next_offset {
             if self.is_paused() {
                 return Ok(None);
             }
+
+            // `corruption` moves to the executor for each step, and comes back with the result.
             let began = Instant::now();
             let reader = self.store.reader.clone();
-            let work = move || {
+            let scan_step = move || {
                 let mut visit = |item: ScanItem<'_>| corruption.check(item);
-                let next = scan(&reader, segment, offset..end, STEP_BYTES, &mut visit);
-                (next, corruption)
+                let scanned = scan(&reader, segment, offset..end, STEP_BYTES, &mut visit);
+                (scanned, corruption)
             };
-            let next;
-            (next, corruption) = self.store.executor.run(work).await;
+            let scanned;
+            (scanned, corruption) = self.store.executor.run(scan_step).await;
             // A file that cannot be opened now is not corrupt.
-            from = next.map_err(|error| Refusal::Unknown(error.to_string()))?;
-            let bytes = u64::from(from.unwrap_or(end) - offset);
-            sleep_until(began + Duration::from_millis(bytes * 1000 / self.bytes_per_second)).await;
+            next_offset = scanned.map_err(|error| Refusal::Unknown(error.to_string()))?;
+
+            // We wait for the rest of the time that these bytes take at the scrub's rate.
+            let scanned_bytes = u64::from(next_offset.unwrap_or(end) - offset);
+            let step_time = Duration::from_millis(scanned_bytes * 1000 / self.bytes_per_second);
+            sleep_until(began + step_time).await;
         }
         Ok(Some(corruption))
     }
@@ -259,16 +274,19 @@ impl Scrub {
         corruption: CorruptRanges,
     ) -> Result<(), Refusal> {
         // A segment that was dropped while it was read has no records of its own any more.
-        let known = self.store.segments().await?;
-        if known.is_none_or(|(segments, _)| !is_live(&segments, segment)) {
+        let current_segments = self.store.segments().await?;
+        if current_segments.is_none_or(|(segments, _)| !is_live(&segments, segment)) {
             return Ok(());
         }
+
         for Range { start, end } in corruption.ranges() {
             let bytes = end - start;
             tracing::error!(%segment, offset = start, bytes, "journal corrupt");
         }
+
         let corrupt = self.find_entries(segment, corruption).await?;
-        if corrupt == CorruptEntries::default() {
+        let affects_no_entry = corrupt == CorruptEntries::default();
+        if affects_no_entry {
             tracing::info!(%segment, "corrupt entries were already replaced or deleted");
         } else {
             tracing::error!(%segment, %corrupt, "entries corrupt; other bookies may have replicas");
@@ -281,25 +299,28 @@ impl Scrub {
     async fn find_entries(
         &self,
         segment: SegmentNumber,
-        corruption: CorruptRanges,
+        ranges: CorruptRanges,
     ) -> Result<CorruptEntries, Refusal> {
         let entries_max = self.store.corruption.entries_left(segment);
-        let mut corrupt = CorruptEntries::default();
-        let mut after = None;
+        let mut corrupt_entries = CorruptEntries::default();
+
+        // The index is ordered by ledger, so we search all of it, page by page. The last page returns no ledger.
+        let mut after_ledger = None;
         loop {
-            let corruption = corruption.clone();
+            let ranges = ranges.clone();
             let find = move |index: &Index| {
                 let mut visit = |ledger: LedgerId, entry: EntryId, location: EntryLocation| {
-                    if corruption.contains(segment, location.record) {
-                        corrupt.add((ledger, entry), entries_max);
+                    if ranges.contains(segment, location.record) {
+                        corrupt_entries.add((ledger, entry), entries_max);
                     }
                 };
-                let last = index.for_each_location(after, LEDGERS_PER_TURN, &mut visit)?;
-                Ok((last, corrupt))
+                let last_ledger =
+                    index.for_each_location(after_ledger, LEDGERS_PER_TURN, &mut visit)?;
+                Ok((last_ledger, corrupt_entries))
             };
-            (after, corrupt) = self.store.query(self.store.index()?, find).await?;
-            if after.is_none() {
-                return Ok(corrupt);
+            (after_ledger, corrupt_entries) = self.store.query(self.store.index()?, find).await?;
+            if after_ledger.is_none() {
+                return Ok(corrupt_entries);
             }
         }
     }

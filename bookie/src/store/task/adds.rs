@@ -1,4 +1,11 @@
 //! Passes adds to the gates of their ledgers.
+//!
+//! A ledger's *gate* is the state machine that decides on its adds, fences and deletion.
+//!
+//! An add may repeat an entry that is on disk. A *comparison* then reads the stored copy in the background, and the
+//! ledger's later adds and fences wait in a queue.
+//!
+//! The index's *omission* is the part of the journal that it lacks, during a rebuild or because that part is corrupt.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,7 +34,7 @@ impl StoreTask {
         let ledgers: Vec<_> = admitted.map(|add| add.ledger).collect();
         let are_all_admitted = ledgers.len() == adds.len();
         let are_admitted_loaded = self.index.load(&mut self.ledgers, ledgers).await.is_ok();
-        let are_loaded = are_all_admitted && are_admitted_loaded;
+        let are_all_loaded = are_all_admitted && are_admitted_loaded;
 
         let mut adds = adds.into_iter();
         while let Some(add) = adds.next() {
@@ -37,21 +44,26 @@ impl StoreTask {
             let admitted = match self.admit(add.ledger, &add.source) {
                 // If not all ledgers were loaded above, we load each one separately, so that one unreadable ledger does
                 // not fail the others.
-                Ok(()) if !are_loaded => self.load(add.ledger).await,
+                Ok(()) if !are_all_loaded => self.load(add.ledger).await,
                 admitted => admitted,
             };
+
             let ledger = add.ledger;
-            let pending = |add| Queued::Add(PendingAdd::new(add, outcomes.clone(), budget.clone()));
+            let to_queued =
+                |add| Queued::Add(PendingAdd::new(add, outcomes.clone(), budget.clone()));
             match (&add.entries, admitted) {
                 (Some(entries), Ok(())) => match self.comparisons.queue(ledger) {
-                    Some(queue) => queue.push_back(pending(add)),
+                    // A comparison is running for the ledger, and this add must not overtake it.
+                    Some(queue) => queue.push_back(to_queued(add)),
                     None => {
-                        let last = self.ledgers.get(ledger).and_then(Ledger::last);
-                        if last.is_none_or(|last| last < entries.first()) {
+                        let last_stored = self.ledgers.get(ledger).and_then(Ledger::last);
+                        if last_stored.is_none_or(|last_stored| last_stored < entries.first()) {
                             // The usual case: a writer appends, so the index need not be read.
-                            self.on_add(add, Ok(Vec::new()), outcomes, budget);
+                            let nothing_stored = Ok(Vec::new());
+                            self.on_add(add, nothing_stored, outcomes, budget);
                         } else {
-                            self.on_queue(ledger, Queue::from([pending(add)])).await;
+                            // Some of the entries may be on disk already.
+                            self.on_queue(ledger, Queue::from([to_queued(add)])).await;
                         }
                     }
                 },
@@ -65,8 +77,8 @@ impl StoreTask {
     /// first add whose entries must be compared with stored copies, a comparison begins, and takes over the rest of the
     /// queue.
     pub(super) async fn on_queue(&mut self, ledger: LedgerId, mut queue: Queue) {
-        // `found` stays valid until this function returns, because the task applies no completed write meanwhile.
-        let found = self.find_stored(ledger, &queue).await;
+        // `locations` stays valid until this function returns, because the task applies no completed write meanwhile.
+        let locations = self.find_stored(ledger, &queue).await;
         while let Some(queued) = queue.pop_front() {
             let add = match queued {
                 Queued::Add(add) => add,
@@ -75,18 +87,20 @@ impl StoreTask {
                     continue;
                 }
             };
+
             // We check the admission again, because the store may have failed, or fenced the writer, during a
             // comparison.
             let admitted = self.admit(ledger, &add.request.source);
-            let stored = match (admitted, &found) {
+            let stored = match (admitted, &locations) {
                 (Err(refusal), _) => Err(refusal),
                 (Ok(()), Err(refusal)) => Err(refusal.clone()),
-                (Ok(()), Ok(found)) => match add.stored(found) {
+                (Ok(()), Ok(locations)) => match add.stored(locations) {
                     Some(stored) => Ok(stored),
+                    // The add has an entry whose stored copy was not compared yet.
                     None => {
                         queue.push_front(Queued::Add(add));
                         let reader = self.reader.clone();
-                        return self.comparisons.begin(reader, ledger, queue, found.clone());
+                        return self.comparisons.begin(reader, ledger, queue, locations.clone());
                     }
                 },
             };
@@ -104,6 +118,8 @@ impl StoreTask {
 
     /// Adds the entries of one request, and takes its last add confirmed. `stored` has what is on
     /// disk for each entry, and may be empty if nothing is.
+    ///
+    /// If `stored` is an error, the entries are refused with it.
     fn on_add(
         &mut self,
         add: AddRequest,
@@ -115,7 +131,7 @@ impl StoreTask {
         if let Some(entries) = entries {
             let is_followed = self.followers.contains(ledger);
             // Builds the reply for the session's next entries, and advances `sequence` past them.
-            let mut reply = |batch: &EntryBatch| {
+            let mut next_reply = |batch: &EntryBatch| {
                 let sequences = sequence..sequence + batch.count();
                 sequence = sequences.end;
                 let written =
@@ -123,10 +139,11 @@ impl StoreTask {
                 let budget = Arc::clone(budget);
                 Reply::Add { session, written, outcomes: outcomes.clone(), budget }
             };
+
             match stored {
-                Err(refusal) => reply(&entries).send(Response::Refused(refusal)),
+                Err(refusal) => next_reply(&entries).send(Response::Refused(refusal)),
                 Ok(stored) if stored.iter().all(|stored| *stored == Stored::Nothing) => {
-                    let reply = reply(&entries);
+                    let reply = next_reply(&entries);
                     self.ask_gate(ledger, reply, |gate, request| {
                         gate.on_add(request, &source, entries, Stored::Nothing);
                     });
@@ -135,7 +152,7 @@ impl StoreTask {
                 Ok(stored) => {
                     for (entry, stored) in entries.entries().zip(stored) {
                         let entry = EntryBatch::from(entry);
-                        let reply = reply(&entry);
+                        let reply = next_reply(&entry);
                         self.ask_gate(ledger, reply, |gate, request| {
                             gate.on_add(request, &source, entry, stored);
                         });
@@ -143,6 +160,7 @@ impl StoreTask {
                 }
             }
         }
+
         if let Some(confirmed) = confirmed
             && let Some(ledger) = self.ledgers.get_mut(ledger)
         {
@@ -151,9 +169,10 @@ impl StoreTask {
         self.followers.notify(ledger, &self.ledgers);
     }
 
-    /// Returns why adds to a ledger are refused, before its gate is asked.
+    /// Fails if the store as a whole refuses these adds, whatever the ledger's gate would decide.
     fn admit(&self, ledger: LedgerId, source: &AddSource) -> Result<(), Refusal> {
         let is_writer = matches!(source, AddSource::Writer { .. });
+        // A restore of the metastore fences the writers of all older ledgers at once.
         let fenced_below = self.status.writers_fenced_below.load(Ordering::Relaxed);
         if is_writer && ledger.get() < fenced_below {
             return Err(Refusal::Fenced);
@@ -161,6 +180,7 @@ impl StoreTask {
         if let Some(why) = &self.failed {
             return Err(Refusal::ReadOnly(why.clone()));
         }
+
         match self.index.omission().filter(|omission| is_writer && omission.concerns(ledger)) {
             // The index may lack a fence, so we must refuse the writer. If the omission is permanent, we respond
             // "corrupt", which a writer does not retry. If not, "read-only" lets it retry: the rebuild may find that
@@ -174,29 +194,31 @@ impl StoreTask {
     /// Gets a ledger into memory, and finds the entries in a queue that are on disk already.
     async fn find_stored(&mut self, ledger: LedgerId, queue: &Queue) -> Result<Found, Refusal> {
         self.load(ledger).await?;
-        let mut found = Found::new();
-        let Some(known) = self.ledgers.get(ledger) else { return Ok(found) };
+        let mut stored_at = Found::new();
+        let Some(in_memory) = self.ledgers.get(ledger) else { return Ok(stored_at) };
+
         let ids = queue.iter().flat_map(Queued::entries).map(Entry::id);
-        let mut indexed: Vec<EntryId> = Vec::new();
-        let may_be_stored = |id: &EntryId| known.last().is_some_and(|last| *id <= last);
+        let mut not_in_memory: Vec<EntryId> = Vec::new();
+        let may_be_stored = |id: &EntryId| in_memory.last().is_some_and(|last| *id <= last);
         for id in ids.filter(may_be_stored) {
-            match known.find(id) {
+            match in_memory.find(id) {
                 Some(location) => {
-                    found.insert(id, location);
+                    stored_at.insert(id, location);
                 }
-                None => indexed.push(id),
+                None => not_in_memory.push(id),
             }
         }
-        if !indexed.is_empty() {
-            indexed.sort_unstable();
-            let locations = self.index.find(ledger, indexed.clone()).await;
+
+        if !not_in_memory.is_empty() {
+            not_in_memory.sort_unstable();
+            let locations = self.index.find(ledger, not_in_memory.clone()).await;
             let locations = locations.map_err(index_unreadable)?;
-            for (id, location) in indexed.into_iter().zip(locations) {
+            for (id, location) in not_in_memory.into_iter().zip(locations) {
                 if let Some(location) = location {
-                    found.insert(id, location);
+                    stored_at.insert(id, location);
                 }
             }
         }
-        Ok(found)
+        Ok(stored_at)
     }
 }

@@ -34,16 +34,17 @@ pub(super) async fn run(
     info: SegmentInfo,
     is_urgent: bool,
 ) -> Result<(), Refusal> {
-    let mut from = Some(0);
-    while from.is_some() {
+    // The offset is `None` at the end of the segment. We alternate between scanning and copying, to bound the memory.
+    let mut next_offset = Some(0);
+    while next_offset.is_some() {
         let mut live = LiveRecords::default();
-        while let Some(offset) = from
+        while let Some(offset) = next_offset
             && live.count < SORTED_MAX
         {
             let began = Instant::now();
-            (live, from) = scan_part(store, segment, offset..info.bytes, live).await?;
+            (live, next_offset) = scan_part(store, segment, offset..info.bytes, live).await?;
             if !is_urgent {
-                let scanned_bytes = from.unwrap_or(info.bytes) - offset;
+                let scanned_bytes = next_offset.unwrap_or(info.bytes) - offset;
                 store.reader.throttle().pace_scan(began, scanned_bytes).await;
             }
         }
@@ -55,8 +56,9 @@ pub(super) async fn run(
             rest = copy_some(store, rest).await?;
         }
 
-        let states: Vec<_> = live.states.into_iter().collect();
-        for ledgers in states.chunks(COPIES_MAX) {
+        // A ledger's state consists of its writer, its fence and its tombstone.
+        let ledgers_with_state: Vec<_> = live.states.into_iter().collect();
+        for ledgers in ledgers_with_state.chunks(COPIES_MAX) {
             store.copy_state(ledgers.to_vec(), segment).await?;
         }
     }
@@ -83,7 +85,8 @@ struct LiveRecords {
     undecodable: Option<String>,
 }
 
-/// Adds the live records in a part of a segment, and returns where the next part begins.
+/// Scans the first part of `offsets`, and adds its live records to `live`. Also returns where the next part begins, or
+/// `None` at the end. Fails if a record cannot be decoded.
 async fn scan_part(
     store: &Store,
     segment: SegmentNumber,
@@ -92,20 +95,21 @@ async fn scan_part(
 ) -> Result<(LiveRecords, Option<u32>), Refusal> {
     let reader = store.reader.clone();
     let scan = move |index: &Index| {
-        let mut found = Vec::new();
+        let mut candidates = Vec::new();
         let mut visit = |item: ScanItem<'_>| {
             if let Some(entries) = live.add(item) {
-                found.push(entries);
+                candidates.push(entries);
             }
         };
-        let next = reader.scan(segment, offsets, SCAN_BYTES, &mut visit);
-        live.add_live_entries(found, index)?;
-        Ok((live, next))
+        let next_offset = reader.scan(segment, offsets, SCAN_BYTES, &mut visit);
+        live.add_live_entries(candidates, index)?;
+        Ok((live, next_offset))
     };
-    let (live, next) = store.query(store.index()?, scan).await?;
+
+    let (live, next_offset) = store.query(store.index()?, scan).await?;
     match live.undecodable {
         Some(why) => Err(Refusal::Unknown(why)),
-        None => Ok((live, next.map_err(|error| Refusal::Unknown(error.to_string()))?)),
+        None => Ok((live, next_offset.map_err(|error| Refusal::Unknown(error.to_string()))?)),
     }
 }
 
@@ -125,11 +129,12 @@ async fn copy_some<'a>(
         count += 1;
         bytes += record_bytes;
     }
-    let (first, rest) = records.split_at(count);
+    let (batch, rest) = records.split_at(count);
 
-    let reads = store.reader.read_many(first.iter().map(|live| live.record).collect(), 0).await;
+    let reads = store.reader.read_many(batch.iter().map(|live| live.record).collect(), 0).await;
     let mut copies = BTreeMap::<LedgerId, Vec<Run>>::new();
-    for (live, read) in first.iter().zip(reads) {
+    for (live, read) in batch.iter().zip(reads) {
+        // An unreadable record stays where it is, and keeps its segment from being dropped.
         let Some(run) = readable(read) else { continue };
         let ledger_copies = copies.entry(live.ledger).or_default();
         let is_all_live = live.ids.len() == usize::from(run.count());
@@ -141,6 +146,7 @@ async fn copy_some<'a>(
     }
 
     store.copy_entries(copies.into_iter().collect()).await?;
+    // We wait for the rest of the time that these bytes take at the limited rate.
     sleep_until(began + Duration::from_micros(bytes * 1_000_000 / COPIED_PER_SECOND)).await;
     Ok(rest)
 }
@@ -157,6 +163,7 @@ impl LiveRecords {
     /// If a scanned record is a writer, a fence or a tombstone, notes its ledger. If the record has entries, returns
     /// them instead, because the caller must first check which of them are live.
     fn add(&mut self, item: ScanItem<'_>) -> Option<LiveEntries> {
+        // The other items are corrupt ranges, which cannot be copied.
         let ScanItem::Record(record, kind, payload) = item else { return None };
         match record::decode(kind, payload) {
             Ok((ledger, Record::Entries(batch))) => {
@@ -165,6 +172,7 @@ impl LiveRecords {
             Ok((ledger, Record::Writer { .. } | Record::Fence | Record::Tombstone)) => {
                 self.states.insert(ledger);
             }
+            // The journal's own record of a dropped segment belongs to no ledger.
             Err(_) if kind == journal::KIND_DROPPED => {}
             Err(why) => self.undecodable = Some(why),
         }
@@ -174,11 +182,12 @@ impl LiveRecords {
     /// Adds the live entries of some scanned records. An entry is live if the index locates it in that very record.
     fn add_live_entries(
         &mut self,
-        mut found: Vec<LiveEntries>,
+        mut candidates: Vec<LiveEntries>,
         index: &Index,
     ) -> Result<(), IndexError> {
-        found.sort_unstable_by_key(|live| live.ledger);
-        for of_ledger in found.chunk_by_mut(|one, next| one.ledger == next.ledger) {
+        // We group the records by ledger, so that each ledger needs one lookup, with ascending ids.
+        candidates.sort_unstable_by_key(|live| live.ledger);
+        for of_ledger in candidates.chunk_by_mut(|one, next| one.ledger == next.ledger) {
             let mut ids: Vec<_> = of_ledger.iter().flat_map(|live| &live.ids).copied().collect();
             ids.sort_unstable();
             let locations = index.find(of_ledger[0].ledger, &ids)?;
@@ -191,7 +200,8 @@ impl LiveRecords {
                 self.count += in_record.len();
             }
         }
-        self.entries.extend(found.into_iter().filter(|live| !live.ids.is_empty()));
+
+        self.entries.extend(candidates.into_iter().filter(|live| !live.ids.is_empty()));
         Ok(())
     }
 }
