@@ -100,6 +100,8 @@ impl Bookie {
         Self::start_all(config, options).boxed()
     }
 
+    /// Does the work of `start_with`: claims, opens and checks the directories, starts all tasks, and then waits for
+    /// the first registration.
     async fn start_all(mut config: Config, options: Options) -> Result<Self, Error> {
         check_addresses(&config).await?;
         config.rack = config.rack.as_deref().and_then(rack_label);
@@ -131,8 +133,9 @@ impl Bookie {
             history,
         };
         let mut maintenance = start_maintenance(&replicas, config.scrub_rate);
-        let (failures, unenforced) = watch::channel(Vec::new());
-        maintenance.extend(start_repairs(replicas.clone(), failures));
+        // Retention reports the policies that it cannot enforce to the service.
+        let (report_unenforced, unenforced) = watch::channel(Vec::new());
+        maintenance.extend(start_repairs(replicas.clone(), report_unenforced));
         let service = serve_clients(
             endpoint.clone(),
             metastore.clone(),
@@ -146,7 +149,7 @@ impl Bookie {
             metastore: remote,
             bookie: bookie.id,
             addresses: advertised(config.advertise, endpoint.local_addr()),
-            site: Site { rack: config.rack, group: options.group.map(|it| it.to_string()) },
+            site: Site { rack: config.rack, group: options.group.map(|group| group.to_string()) },
             certificate: Some(config.identity),
             space: directories.space(),
             read_only: directories.read_only(),
@@ -158,14 +161,15 @@ impl Bookie {
         };
         let (registered, is_registered) = oneshot::channel();
         let (stop_registrar, stop) = oneshot::channel();
-        let (stop_batches, last_batches) = oneshot::channel();
+        let (stop_batches, batches_stop_signal) = oneshot::channel();
         let batches = stale_directories::publish_batches(
             catalog,
             bookie.id,
             directories,
             states,
-            last_batches,
+            batches_stop_signal,
         );
+
         let (report_replaced, replaced) = mpsc::channel(1);
         let shutdown = ShutdownOnReplacement { endpoint: endpoint.clone(), error: report_replaced };
         let stores = store_tasks.into_iter().map(|task| Task::new("store", task));
@@ -183,7 +187,8 @@ impl Bookie {
             stop_batches,
             replaced,
         };
-        // This waits if the metastore has become unavailable. The registrar logs that.
+        // This waits if the metastore has become unavailable. The registrar logs that. The channel fails only if
+        // the registrar has exited, and `failed` then tells why.
         if is_registered.await.is_ok() { Ok(started) } else { Err(started.failed().await) }
     }
 
@@ -203,15 +208,16 @@ impl Bookie {
     pub async fn failed(&mut self) -> Error {
         let tasks = self.stores.iter_mut().chain(&mut self.maintenance);
         let tasks = tasks.chain([&mut self.service, &mut self.registrar, &mut self.batches]);
-        let ends = tasks.map(|task| {
+        let exits = tasks.map(|task| {
             Box::pin(async {
+                // A return and a panic are both failures, so only the task's name matters.
                 let _ = (&mut task.handle).await;
                 task.name
             })
         });
-        let (ended, ..) = select_all(ends).await;
+        let (exited_task, ..) = select_all(exits).await;
         // A task that has detected a newer process leaves its error here before it exits.
-        self.replaced.try_recv().unwrap_or(Error::Ended(ended))
+        self.replaced.try_recv().unwrap_or(Error::Ended(exited_task))
     }
 
     /// Shuts the bookie down gracefully: deregisters it, closes its connections, and writes the
@@ -220,12 +226,15 @@ impl Bookie {
         // The send fails only if the registrar has already exited.
         let _ = self.stop_registrar.send(());
         self.registrar.finish().await;
+
         self.endpoint.close("the bookie is shutting down").await;
         self.service.finish().await;
+
         // The service has stopped and acknowledges nothing more, so the durable batches that are published next are
         // final.
         let _ = self.stop_batches.send(());
         self.batches.finish().await;
+
         // These tasks hold handles to the stores, whose tasks end with the last handle.
         drop(self.maintenance);
         for task in self.stores {
@@ -257,6 +266,7 @@ async fn serve_clients(
     }
 }
 
+/// Opens the endpoint on which the bookie accepts connections.
 async fn listen(config: &Config, bookie: &BookieIdentity) -> Result<Endpoint, Error> {
     let server = ServerConfig {
         listen: config.listen.clone(),
@@ -317,6 +327,7 @@ impl ShutdownOnReplacement {
         let task = async move {
             if let Err(error) = task.await {
                 tracing::error!(%error, "bookie replaced by another process");
+                // If the channel is full, another task has already reported the replacement.
                 let _ = errors.try_send(error);
                 endpoint
                     .close("shutting down: a newer process has taken over this bookie id")
@@ -340,8 +351,8 @@ async fn open_directories(
     Ok((bookie, opening.await?))
 }
 
-/// Gets ledger ids from the metastore, and retries until it has one: a store that needs an id
-/// refuses all writers until then.
+/// Returns a function that gets a new ledger id from the metastore. A store that has lost records uses the id to tell
+/// which ledgers are too new to be affected. It refuses all writers until then, so the function retries forever.
 fn new_ledger_ids(catalog: Catalog) -> NewLedgerId {
     Arc::new(move || {
         let catalog = catalog.clone();
@@ -372,6 +383,7 @@ fn start_maintenance(replicas: &OwnReplicas, scrub_rate: Option<u64>) -> Vec<Tas
     let collection =
         garbage_collection::run(catalog.clone(), history.clone(), *bookie, directories.clone());
     let mut tasks = vec![mirror, Task::new("garbage collection", tokio::spawn(collection))];
+
     for (store, free_space) in directories.stores_with_free_space() {
         let compaction = compaction::run(store.clone(), free_space);
         tasks.push(Task::new("compaction", tokio::spawn(compaction)));
@@ -392,10 +404,10 @@ async fn check_addresses(config: &Config) -> Result<(), Error> {
 }
 
 /// Returns the client of the background work, which reads and copies the entries of other bookies.
-fn repair_client(metastore: &Endpoint, remote: &RemoteMetastore, config: &Config) -> Client {
+fn repair_client(endpoint: &Endpoint, metastore: &RemoteMetastore, config: &Config) -> Client {
     let client = Client::new(
-        metastore.clone(),
-        Catalog::new(Arc::new(remote.for_background())),
+        endpoint.clone(),
+        Catalog::new(Arc::new(metastore.for_background())),
         config.identity.name().name.clone(),
         Deadlines::default(),
         Budgets::default()

@@ -137,9 +137,10 @@ impl LedgerDirectories {
         }
 
         let open: Arc<[OpenDirectory]> = open.into();
+        // This says whether an operator has made the bookie read-only.
         let by_operator = watch::Sender::new(false);
         let is_open = |dir: &Path| open.iter().any(|directory| directory.path() == dir);
-        let unwritable = UnavailableDirectories::new(&unavailable, is_open);
+        let unavailable_metrics = UnavailableDirectories::new(&unavailable, is_open);
         let has_unavailable = !unavailable.is_empty();
         let monitor =
             HealthMonitor::new(open.clone(), has_unavailable, by_operator.subscribe(), executor);
@@ -147,7 +148,8 @@ impl LedgerDirectories {
         let read_only = monitor.read_only();
         let space = monitor.space();
 
-        let (monitored, ended) = oneshot::channel();
+        // Nothing is ever sent here. The sender is dropped with the last handle, which ends the monitor's task.
+        let (monitored, handles_dropped) = oneshot::channel();
         let directories = Self(Arc::new(Shared {
             open,
             unavailable: unavailable.iter().map(ToString::to_string).collect(),
@@ -162,7 +164,7 @@ impl LedgerDirectories {
             _monitored: monitored,
         }));
         let monitor = tokio::spawn(async {
-            select(pin!(monitor.run(ended)), pin!(unwritable.publish())).await;
+            select(pin!(monitor.run(handles_dropped)), pin!(unavailable_metrics.publish())).await;
         });
         Ok(OpenedDirectories { directories, store_tasks, monitor })
     }
@@ -178,10 +180,12 @@ impl LedgerDirectories {
         let store = if self.is_single() {
             self.ledger_store(0, None)
         } else {
+            // Concurrent requests for a ledger share one cell, so they all get the directory that the first one picks.
             let assignment = self.0.assignments.lock().hold(ledger.id);
             let number = *assignment.get_or_try_init(|| self.find_or_choose(ledger.id)).await?;
             self.ledger_store(number, Some(assignment))
         };
+        // This refuses the ledger if the store has another one with the same id.
         store.verify(ledger).await?;
         Ok(store)
     }
@@ -206,19 +210,25 @@ impl LedgerDirectories {
         if self.is_single() {
             return Ok(self.ledger_store(0, None));
         }
+
+        // Another request may hold the ledger's assignment, and have its store already.
         let assignment = self.0.assignments.lock().get(ledger);
         if let Some(assignment) = assignment
-            && let Some(&number) = assignment.get()
+            && let Some(&store_number) = assignment.get()
         {
-            return Ok(self.ledger_store(number, Some(assignment)));
+            return Ok(self.ledger_store(store_number, Some(assignment)));
         }
-        let Some(number) = find_ledger(&self.0.open, ledger, self.has_unavailable()).await? else {
+
+        let Some(store_number) = find_ledger(&self.0.open, ledger, self.has_unavailable()).await?
+        else {
             return Ok(self.ledger_store(self.choose()?, None));
         };
+
         // We remember the directory, so that the next request needs no lookup.
         let assignment = self.0.assignments.lock().hold(ledger);
-        let _ = assignment.set(number);
-        Ok(self.ledger_store(number, Some(assignment)))
+        // This fails only if a concurrent request has set the store first.
+        let _ = assignment.set(store_number);
+        Ok(self.ledger_store(store_number, Some(assignment)))
     }
 
     /// Returns whether there are records of a ledger, or may be.
@@ -266,12 +276,16 @@ impl LedgerDirectories {
     }
 
     /// Fences the writers of all ledgers below this id. Fails if their earlier adds do not get a response in time.
-    pub(crate) async fn fence_writers_below(&self, first: LedgerId) -> Result<(), Refusal> {
-        let fences =
-            self.stores().map(|store| timeout(RESPONSE_TIMEOUT, store.fence_writers_below(first)));
-        let fenced = join_all(fences).await;
-        for outcome in fenced {
-            let Ok(result) = outcome else {
+    pub(crate) async fn fence_writers_below(
+        &self,
+        first_unfenced: LedgerId,
+    ) -> Result<(), Refusal> {
+        let fences = self
+            .stores()
+            .map(|store| timeout(RESPONSE_TIMEOUT, store.fence_writers_below(first_unfenced)));
+        let outcomes = join_all(fences).await;
+        for result_or_timeout in outcomes {
+            let Ok(result) = result_or_timeout else {
                 let why = "a disk has not finished the adds before the fence";
                 return Err(Refusal::Unknown(why.to_owned()));
             };
@@ -329,6 +343,7 @@ impl LedgerDirectories {
     /// Waits until the mirror of the catalog has a revision, unless it is not kept up to date.
     pub(crate) async fn until_mirrored(&self, revision: u64) {
         let is_done = |mirrored: &Option<u64>| {
+            // `None` means that the mirror is not kept up to date, which ends the wait too.
             let is_behind = mirrored.is_some_and(|mirrored| mirrored < revision);
             if is_behind {
                 // We end the mirror's pause, so that it catches up at once.
@@ -356,9 +371,13 @@ impl LedgerDirectories {
     }
 
     /// Sets aside the mirrors whose changes a restore has lost, or removes those that a restore has used. Fails if this
-    /// fails in the directory `next`, where the new mirror would overwrite the old one.
-    pub(crate) async fn follow_restore(&self, history: &History, next: &Path) -> io::Result<()> {
-        let mut has_any = false;
+    /// fails in the directory `mirror_dir`, where the new mirror would overwrite the old one.
+    pub(crate) async fn follow_restore(
+        &self,
+        history: &History,
+        mirror_dir: &Path,
+    ) -> io::Result<()> {
+        let mut has_set_aside = false;
         for directory in self.open_directories() {
             let history = history.clone();
             let following = directory.on_disk(move |disk| {
@@ -366,14 +385,14 @@ impl LedgerDirectories {
                 mirror_file::list_set_aside(&*disk)
             });
             match following.await {
-                Ok(set_aside) => has_any |= !set_aside.is_empty(),
-                Err(error) if directory.path() == next => return Err(error),
+                Ok(set_aside) => has_set_aside |= !set_aside.is_empty(),
+                Err(error) if directory.path() == mirror_dir => return Err(error),
                 Err(error) => {
                     tracing::warn!(dir = %directory.path().display(), %error, "cannot set a mirror aside");
                 }
             }
         }
-        self.0.has_set_aside.store(has_any, Ordering::Relaxed);
+        self.0.has_set_aside.store(has_set_aside, Ordering::Relaxed);
         Ok(())
     }
 

@@ -58,8 +58,10 @@ pub fn examine(dir: &Path) -> Result<Report, Error> {
 /// that the journal has lost.
 pub async fn rebuild_index(dir: &Path) -> Result<RebuildReport, Error> {
     let report = examine(dir)?;
+    // The bookie itself would refuse this journal or index, so we must not change the directory.
     if report.refused {
-        let why = report.problems.first().map_or_else(String::new, |it| it.description.clone());
+        let why =
+            report.problems.first().map_or_else(String::new, |problem| problem.description.clone());
         return Err(Error::directory(dir, why));
     }
     let corruptions = report.problems.iter().filter(|problem| problem.in_journal).count();
@@ -71,10 +73,12 @@ pub async fn rebuild_index(dir: &Path) -> Result<RebuildReport, Error> {
     if report.segments.is_empty() {
         return Err(Error::directory(dir, "there is no journal to rebuild the index from"));
     }
-    let refused = |error: String| Error::directory(dir, error);
+
+    let dir_error = |error: String| Error::directory(dir, error);
     let disk: Arc<dyn Disk> =
-        Arc::new(OsDisk::open(dir).map_err(|error| refused(error.to_string()))?);
-    Index::remove(&*disk).map_err(|error| refused(error.to_string()))?;
+        Arc::new(OsDisk::open(dir).map_err(|error| dir_error(error.to_string()))?);
+    Index::remove(&*disk).map_err(|error| dir_error(error.to_string()))?;
+
     // A store without an index rebuilds it. It needs no new ledger id, because no writer comes.
     let memory = MemoryBudget::share(DEFAULT_BYTES, 1);
     let opened = Store::open(
@@ -85,13 +89,14 @@ pub async fn rebuild_index(dir: &Path) -> Result<RebuildReport, Error> {
         no_ledger_ids(),
         DirectoryMetrics::none(),
     );
-    let (store, _, task) = opened.await.map_err(|error| refused(error.to_string()))?;
-    store.rebuilt().await.map_err(|refusal| refused(refusal.to_string()))?;
-    // The store's task ends once the index has everything.
+    let (store, _, task) = opened.await.map_err(|error| dir_error(error.to_string()))?;
+    store.rebuilt().await.map_err(|refusal| dir_error(refusal.to_string()))?;
+    // Without a handle, the store's task ends once the index has everything.
     drop(store);
-    task.await.map_err(|error| refused(error.to_string()))?;
+    task.await.map_err(|error| dir_error(error.to_string()))?;
+
     let (ledgers, entries) =
-        count_indexed(&*disk, report.journal).map_err(|error| refused(error.to_string()))?;
+        count_indexed(&*disk, report.journal).map_err(|error| dir_error(error.to_string()))?;
     Ok(RebuildReport { ledgers, entries, corruptions })
 }
 
@@ -100,11 +105,11 @@ fn count_indexed(disk: &dyn Disk, journal: Uuid) -> Result<(u64, u64), IndexErro
     let index = Index::open(disk, journal, INDEX_CACHE_BYTES)?;
     let mut ledgers = 0;
     let mut entries = 0;
-    let mut after = None;
+    let mut last_ledger = None;
     loop {
-        // Each call visits one ledger.
-        after = index.for_each_location(after, 1, &mut |_, _, _| entries += 1)?;
-        if after.is_none() {
+        // Each call visits the entries of the next ledger, and returns its id, or `None` if no ledger is left.
+        last_ledger = index.for_each_location(last_ledger, 1, &mut |_, _, _| entries += 1)?;
+        if last_ledger.is_none() {
             return Ok((ledgers, entries));
         }
         ledgers += 1;

@@ -50,10 +50,10 @@ pub(crate) async fn run(
         directories,
         has_skipped_store: AtomicBool::new(false),
     };
-    let mut collected = None;
+    let mut earlier_round = None;
     let mut backoff = Backoff::from_millis(2000, 5000);
     loop {
-        match timeout(ROUND, collector.collect_all(&mut collected)).await {
+        match timeout(ROUND, collector.collect_all(&mut earlier_round)).await {
             // A round follows new deletions until it times out, so this is its regular end.
             Err(_) => backoff.reset(),
             Ok(Err(why)) => {
@@ -74,20 +74,22 @@ struct Collector {
 }
 
 impl Collector {
-    /// Collects all ledgers that were deleted, and then follows new deletions. `collected` records the revision that an
-    /// earlier round has reached, and when.
+    /// Collects all ledgers that were deleted, and then follows new deletions. `earlier_round` records the revision
+    /// that an earlier round has reached, and when.
     async fn collect_all(
         &self,
-        collected: &mut Option<(Version, Instant)>,
+        earlier_round: &mut Option<(Version, Instant)>,
     ) -> Result<Infallible, String> {
         let mut deletions = self.catalog.subscribe_to_deletions();
         loop {
             match deletions.next().await.map_err(|error| error.to_string())? {
-                Update::Snapshot((page, read_at)) => {
-                    self.collect_from(page, read_at, collected).await?
+                // A snapshot has only the first page of the existing deletion records.
+                Update::Snapshot((first_page, read_at)) => {
+                    self.collect_from(first_page, read_at, earlier_round).await?
                 }
                 Update::Changes(deleted) => {
                     self.collect(&deleted).await?;
+                    // If a store was skipped, we fail, so that the caller starts a new round.
                     self.check_complete()?;
                 }
             }
@@ -95,38 +97,43 @@ impl Collector {
     }
 
     /// Collects all deleted ledgers, beginning with their first page, which has the revision `read_at`.
+    ///
+    /// `earlier_round` has the revision that an earlier round has collected, and when. It is `None` in the first round.
     async fn collect_from(
         &self,
         mut page: Vec<DeletedLedger>,
         read_at: Version,
-        collected: &mut Option<(Version, Instant)>,
+        earlier_round: &mut Option<(Version, Instant)>,
     ) -> Result<(), String> {
-        let error = |error: CatalogError| error.to_string();
+        let to_message = |error: CatalogError| error.to_string();
         while let Some(last) = page.last() {
             let last = last.ledger;
             self.collect(&page).await?;
-            (page, _) = self.catalog.deleted_ledgers(Some(last)).await.map_err(error)?;
+            (page, _) = self.catalog.deleted_ledgers(Some(last)).await.map_err(to_message)?;
         }
+        // The round does not count if it has skipped a store.
         self.check_complete()?;
 
         // An entry may arrive up to `LATE_MAX` after its ledger was deleted. So a deletion record is given up only when
         // a second round, at least that much later, has collected the ledger again.
-        match *collected {
-            None => *collected = Some((read_at, Instant::now())),
+        match *earlier_round {
+            None => *earlier_round = Some((read_at, Instant::now())),
             Some((earlier_revision, reached_at)) if reached_at.elapsed() >= LATE_MAX => {
-                *collected = Some((read_at, Instant::now()));
-                self.remove_records(earlier_revision).await.map_err(error)?;
+                *earlier_round = Some((read_at, Instant::now()));
+                self.remove_records(earlier_revision).await.map_err(to_message)?;
             }
+            // The earlier round is too recent, so we keep it for a later one.
             Some(_) => {}
         }
         Ok(())
     }
 
     /// Removes the deletion records up to this version that no bookie needs any more.
-    async fn remove_records(&self, upto: Version) -> Result<(), CatalogError> {
+    async fn remove_records(&self, collected_up_to: Version) -> Result<(), CatalogError> {
         // An unavailable directory may still have entries of these ledgers, so the records must stay until it is back.
         if !self.directories.has_unavailable() {
-            self.catalog.set_collected(self.bookie, upto).await?;
+            // Each bookie reports how far it has collected, and a record is removed once all have reached it.
+            self.catalog.set_collected(self.bookie, collected_up_to).await?;
             let records = self.catalog.remove_collected_deletions().await?;
             if records > 0 {
                 tracing::info!(records, "removed deletion records that all bookies have processed");
@@ -151,6 +158,7 @@ impl Collector {
             if due.is_empty() {
                 continue;
             }
+            // A recovery of the metastore needs the mirror to tell whether a log was trimmed or deleted.
             self.wait_for_mirror(&due).await;
             let confirmed = self.catalog.confirm_deletions(&due).await;
             let confirmed = confirmed.map_err(|error| error.to_string())?;
@@ -170,12 +178,12 @@ impl Collector {
     }
 
     /// Returns the deletions that this bookie has not carried out: it has live records of the
-    /// ledger, or would still take some.
+    /// ledger, or would still accept adds to it.
     async fn due(&self, deleted: &[DeletedLedger]) -> Vec<DeletedLedger> {
         let ledgers: Vec<LedgerId> = deleted.iter().map(|deleted| deleted.ledger).collect();
         let mut due = BTreeSet::new();
         // These ids may belong to another ledger in at least one store.
-        let mut kept = BTreeSet::new();
+        let mut ambiguous = BTreeSet::new();
         for store in self.directories.stores() {
             let live = BTreeSet::from_iter(self.live_ledgers(store, ledgers.clone()).await);
             let live_deletions = deleted.iter().filter(|deletion| live.contains(&deletion.ledger));
@@ -184,11 +192,11 @@ impl Collector {
                 if is_same {
                     due.insert(ledger);
                 } else {
-                    kept.insert(ledger);
+                    ambiguous.insert(ledger);
                 }
             }
         }
-        due.retain(|ledger| !kept.contains(ledger));
+        due.retain(|ledger| !ambiguous.contains(ledger));
 
         // A bookie of the ledger that has no record of it needs a tombstone, which refuses late adds.
         for DeletedLedger { ledger, bookies, .. } in deleted {
@@ -234,10 +242,12 @@ impl Collector {
             let live = self.live_ledgers(store, ledgers.clone()).await;
             if !live.is_empty() {
                 try_join_all(live.iter().map(|ledger| store.delete(*ledger))).await?;
+                // The checkpoint lets the store drop the journal segments that have no live records left.
                 store.checkpoint().await?;
                 tracing::info!(ledgers = live.len(), "garbage-collected deleted ledgers");
             }
         }
+
         for ledger in ledgers {
             if let Err(refusal) = self.refuse_late_adds(ledger).await {
                 tracing::debug!(%ledger, %refusal, "cannot write a tombstone, retrying next round");

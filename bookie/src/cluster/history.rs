@@ -45,7 +45,7 @@ struct Known {
 }
 
 impl HistoryCheck {
-    /// Begins with the newest mirror of some directories.
+    /// Creates the check. The newest mirror on `disks` tells what the bookie has seen: nothing, if there is none.
     pub(crate) async fn load(
         metastore: Arc<dyn Metastore>,
         disks: Vec<Arc<dyn Disk>>,
@@ -77,9 +77,11 @@ impl HistoryCheck {
         // a rollback.
         let seen = self.0.known.lock().seen;
         let history = self.0.catalog.history().await?;
-        let is_lacking = !history.includes(seen);
-        if !is_lacking && !history.is_rolled_back {
+        let lacks_seen_state = !history.includes(seen);
+        // A metastore that has all that we have seen may still be flagged, because another bookie has seen more.
+        if !lacks_seen_state && !history.is_rolled_back {
             let mut known = self.0.known.lock();
+            // Concurrent checks may finish in any order, so an older response must not replace a newer one.
             if history.point() >= known.verified.point() {
                 known.seen = known.seen.max(history.point());
                 known.verified = history.clone();
@@ -93,8 +95,8 @@ impl HistoryCheck {
             tracing::error!(?seen, found = ?history.point(), "{ROLLED_BACK}");
         }
         // A bookie that has seen what the metastore lacks has the original history, unless it has followed a rollback.
-        self.remember(seen, is_lacking).await;
-        if is_lacking {
+        self.remember(seen, lacks_seen_state).await;
+        if lacks_seen_state {
             self.0.catalog.report_rollback(seen).await?;
         }
         Err(Error::Invalid(ROLLED_BACK.to_owned()))
@@ -127,9 +129,11 @@ impl HistoryCheck {
         if is_known && !*self.0.is_refusing.borrow() {
             return Ok(());
         }
+
         let history = self.verify().await.map_err(|error| Refusal::Unknown(error.to_string()))?;
-        let is_ours = names_no_era || history.has_era(era) || history.has_forgotten_eras();
-        if is_ours { Ok(()) } else { Err(Refusal::Fenced) }
+        // The history lists a limited number of eras. Once the list is full, an unlisted era may just be old.
+        let may_be_ours = names_no_era || history.has_era(era) || history.has_forgotten_eras();
+        if may_be_ours { Ok(()) } else { Err(Refusal::Fenced) }
     }
 
     /// Notes a state that the mirror has reached.
@@ -161,10 +165,12 @@ impl HistoryCheck {
         } else {
             (FOLLOWED_ROLLBACK, REFUSED_ROLLBACK)
         };
+
         let disks = self.0.disks.lock().clone();
         for disk in disks {
             let write = move || {
-                // A verdict is stored as a revision, and one above `first_ledger` is from after the last restore.
+                // Each verdict has its own file, which stores a revision. `first_ledger` is the number at which
+                // the last restore has continued, so a higher revision means a verdict since that restore.
                 let has_verdict = verdict.read(&*disk) > seen.first_ledger
                     || opposite.read(&*disk) > seen.first_ledger;
                 if has_verdict {

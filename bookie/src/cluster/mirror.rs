@@ -23,8 +23,10 @@ pub(crate) async fn run(catalog: Catalog, history: HistoryCheck, directories: Le
     let mut backoff = Backoff::from_millis(1000, 30_000);
     loop {
         match write_mirror(&catalog, &history, &directories).await {
+            // The mirror is due to be rewritten, which the next iteration does at once.
             Ok(()) => backoff.reset(),
             Err(why) => {
+                // `None` says that the mirror is not kept up to date, so nobody waits for it.
                 let last_mirrored = directories.set_mirrored(None);
                 // We warn only when a working mirror fails, and not at each retry.
                 if last_mirrored.is_some() {
@@ -43,41 +45,43 @@ async fn write_mirror(
     directories: &LedgerDirectories,
 ) -> Result<(), String> {
     let retry_any_error = |_: &Error| true;
-    let began_in = verify(check, retry_any_error).await?;
+    let initial_history = verify(check, retry_any_error).await?;
 
     // We prefer a writable directory, but write the mirror even if all are low on space. That is when operators add
     // bookies, and a restore must know those bookies.
-    let directory = directories.open_directories().min_by_key(|it| it.is_read_only());
+    let directory = directories.open_directories().min_by_key(|directory| directory.is_read_only());
     let directory = directory.ok_or("no data directory is usable")?;
-    let failed = |error| format!("cannot write to {}: {error}", directory.path().display());
-    directories.follow_restore(&began_in, directory.path()).await.map_err(failed)?;
-    let mut writer = directory.on_disk(MirrorWriter::create).await.map_err(failed)?;
+    let write_error = |error| format!("cannot write to {}: {error}", directory.path().display());
+    // If the old mirror has changes that a restore has lost, it is set aside before we replace it.
+    directories.follow_restore(&initial_history, directory.path()).await.map_err(write_error)?;
+    let mut writer = directory.on_disk(MirrorWriter::create).await.map_err(write_error)?;
 
     let mut feed = catalog.mirror();
-    let mut mirrored = History::default();
+    let mut mirrored_history = History::default();
     while !writer.is_bloated()
         && let Some(batch) = feed.next().await.map_err(|error| error.to_string())?
     {
         // We verify the history for every batch, because the watch may have reconnected to a rolled-back or restored
         // metastore.
         let history = verify(check, Error::is_metastore_unavailable).await?;
-        let was_restored = history.point().first_ledger != began_in.point().first_ledger;
+        let was_restored = history.point().first_ledger != initial_history.point().first_ledger;
         if was_restored {
             break;
         }
 
-        batch.advance(&mut mirrored);
+        batch.advance(&mut mirrored_history);
         let revision = batch.revision;
         let is_small = batch.encoded_len() < BACKLOG_BYTES;
         let append = move |_| {
             writer.append(&batch)?;
             Ok(writer)
         };
-        writer = directory.on_disk(append).await.map_err(failed)?;
+        writer = directory.on_disk(append).await.map_err(write_error)?;
 
+        // Batches have the revision 0 until they add up to a consistent copy of the catalog.
         let is_consistent = revision > 0;
         if is_consistent {
-            check.on_mirrored(mirrored.point());
+            check.on_mirrored(mirrored_history.point());
             directories.set_mirrored(Some(revision));
         }
         if is_consistent && is_small {

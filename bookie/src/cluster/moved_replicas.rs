@@ -79,15 +79,16 @@ pub(crate) async fn run(
     let must_scan = vec![false; replicas.directories.stores().count()];
     let mut removal =
         Removal { replicas, claims, departed: BTreeSet::new(), must_scan, backoff: BACKOFF };
-    let mut next_at = Instant::now();
+    let mut next_round_at = Instant::now();
     loop {
-        let ledgers = tokio::select! {
+        let departed = tokio::select! {
             Some(ledger) = abandoned.recv() => vec![ledger],
             update = updates.next() => match update {
-                Ok(Update::Changes(ledgers)) => ledgers,
+                Ok(Update::Changes(departed)) => departed,
+                // The subscription has started afresh, so any ledger may have left this bookie unnoticed.
                 Ok(Update::Snapshot(())) => {
                     removal.must_scan.fill(true);
-                    next_at = Instant::now();
+                    next_round_at = Instant::now();
                     continue;
                 }
                 Err(error) => {
@@ -95,16 +96,18 @@ pub(crate) async fn run(
                     continue;
                 }
             },
-            () = sleep_until(next_at) => {
+            () = sleep_until(next_round_at) => {
                 removal.round().await;
-                next_at = Instant::now() + removal.backoff.next_delay();
+                next_round_at = Instant::now() + removal.backoff.next_delay();
                 continue;
             }
         };
-        if !ledgers.is_empty() {
-            removal.departed.extend(ledgers);
+
+        if !departed.is_empty() {
+            removal.departed.extend(departed);
             removal.backoff.reset();
-            next_at = next_at.min(Instant::now() + DELAY);
+            // We let more departures accumulate, but never postpone a round that is due sooner.
+            next_round_at = next_round_at.min(Instant::now() + DELAY);
         }
     }
 }
@@ -142,39 +145,46 @@ impl Removal {
     /// example because its last round has failed, is scanned in full instead.
     async fn round(&mut self) {
         let departed = Vec::from_iter(mem::take(&mut self.departed));
-        for (number, store) in self.replicas.directories.clone().stores().enumerate() {
+        for (store_number, store) in self.replicas.directories.clone().stores().enumerate() {
             let removing = async {
-                let ledgers =
-                    if self.must_scan[number] { self.scan(store).await? } else { departed.clone() };
+                let ledgers = if self.must_scan[store_number] {
+                    self.scan(store).await?
+                } else {
+                    departed.clone()
+                };
                 for batch in ledgers.chunks(BATCH_LEDGERS) {
                     let live = store.live_ledgers(batch.to_vec()).await?;
                     self.remove(store, live).await?;
                 }
                 Ok::<_, Failure>(())
             };
-            let removed = removing.await;
-            if let Err(error) = &removed {
+
+            let outcome = removing.await;
+            if let Err(error) = &outcome {
                 tracing::warn!(%error, "cannot remove moved replicas, retrying");
             }
-            self.must_scan[number] = removed.is_err();
+            self.must_scan[store_number] = outcome.is_err();
         }
     }
 
     /// Returns the ledgers that a store has entries of, although they do not name this bookie.
     async fn scan(&self, store: &Store) -> Result<Vec<LedgerId>, Failure> {
-        let needed = self.replicas.client.catalog().all_ledgers_of(self.replicas.bookie).await?;
+        let needed_sorted =
+            self.replicas.client.catalog().all_ledgers_of(self.replicas.bookie).await?;
         // The scan reads the index, so we first write the latest entries to it with a checkpoint.
         store.checkpoint().await?;
 
         let mut unneeded = Vec::new();
         let mut after = None;
         loop {
-            let (found, last) = store.ledgers_with_entries(after).await?;
-            unneeded.extend(found.into_iter().filter(|it| needed.binary_search(it).is_err()));
-            if last.is_none() {
+            let (page, next_after) = store.ledgers_with_entries(after).await?;
+            unneeded.extend(
+                page.into_iter().filter(|ledger| needed_sorted.binary_search(ledger).is_err()),
+            );
+            if next_after.is_none() {
                 return Ok(unneeded);
             }
-            after = last;
+            after = next_after;
         }
     }
 
@@ -188,10 +198,13 @@ impl Removal {
         };
         let metadata = &*erasure.ledger;
         match store.verify(metadata.into()).await {
+            // The store's entries belong to another ledger with the same id.
             Err(Refusal::OtherWriter) => return Ok(Decision::Keep),
             verified => verified?,
         }
 
+        // We first keep pulls and repairs of the ledger out, and then confirm that the verdict still holds. Otherwise a
+        // new move to this bookie could rely on the entries that we erase.
         let Some(claim) = self.claims.claim(ledger) else { return Ok(Decision::Retry) };
         let refused_repairs = self.replicas.writers.refuse_repairs(ledger);
         let guards = Guards { _claim: claim, _refused_repairs: Box::new(refused_repairs) };
@@ -209,8 +222,10 @@ impl Removal {
         if ledgers.is_empty() {
             return Ok(());
         }
-        let first = self.replicas.client.catalog().first_ledger_since_restore().await?;
-        ledgers.retain(|ledger| first.is_none_or(|first| *ledger >= first));
+        // Ledgers from before the last restore are kept. `None` means that there was no restore.
+        let first_since_restore =
+            self.replicas.client.catalog().first_ledger_since_restore().await?;
+        ledgers.retain(|ledger| first_since_restore.is_none_or(|first| *ledger >= first));
 
         let removal = &*self;
         let judging = stream::iter(ledgers).map(|ledger| async move {
@@ -220,12 +235,12 @@ impl Removal {
 
         // The metastore may have been restored or rolled back meanwhile.
         let history = self.replicas.history.verify().await?;
-        let first = LedgerId::new(history.point().first_ledger);
+        let first_since_restore = LedgerId::new(history.point().first_ledger);
         let mut spare = Vec::new();
         let mut held_guards = Vec::new();
         let mut moved_bytes = 0;
         for (ledger, decision) in decisions {
-            let is_from_before_restore = first.is_some_and(|first| ledger < first);
+            let is_from_before_restore = first_since_restore.is_some_and(|first| ledger < first);
             if is_from_before_restore {
                 continue;
             }
@@ -252,6 +267,7 @@ impl Removal {
             mem::forget(held_guards);
             return Err(refusal.into());
         }
+        // This tells compaction about how much space it can reclaim.
         store.note_moved(moved_bytes);
         tracing::info!(ledgers = count, "removed replicas that were moved to other bookies");
         Ok(())

@@ -32,11 +32,13 @@ impl NewBookie<'_> {
         if is_down_checked { self.check_down().await } else { Ok(()) }
     }
 
-    /// Fails if a bookie other than `own` runs at one of the addresses: clients would reach only one of them.
-    pub(crate) async fn check_running(&self, own: Option<BookieId>) -> Result<(), Error> {
-        for (bookie, found) in self.catalog.registrations().await? {
-            let addresses = self.shared_addresses(&found);
-            if Some(bookie) != own
+    /// Fails if a bookie other than `own_id` runs at one of the addresses: clients would reach only one of them.
+    ///
+    /// `own_id` is `None` for a new bookie, which has no id yet.
+    pub(crate) async fn check_running(&self, own_id: Option<BookieId>) -> Result<(), Error> {
+        for (bookie, registration) in self.catalog.registrations().await? {
+            let addresses = self.shared_addresses(&registration);
+            if Some(bookie) != own_id
                 && !addresses.is_empty()
                 && is_running_at(self.endpoint, bookie, addresses.clone()).await
             {
@@ -58,40 +60,46 @@ impl NewBookie<'_> {
         let mut down = Vec::new();
         for bookie in self.catalog.bookies().await? {
             let cookie = self.catalog.cookie(bookie).await?;
-            let has_name = !is_name_shared && cookie.is_some_and(|cookie| cookie.name == self.name);
-            let Some(found) = registered.get(&bookie) else {
-                down.push((bookie, has_name));
+            let has_our_name =
+                !is_name_shared && cookie.is_some_and(|cookie| cookie.name == self.name);
+            let Some(registration) = registered.get(&bookie) else {
+                down.push((bookie, has_our_name));
                 continue;
             };
             // A killed bookie stays registered until its lease expires, so a registered one may be down too. If it has
             // one of our addresses, `check_running` has already found that it does not respond.
-            if has_name && is_running_at(self.endpoint, bookie, found.addresses.clone()).await {
+            if has_our_name
+                && is_running_at(self.endpoint, bookie, registration.addresses.clone()).await
+            {
                 is_name_shared = true;
-            } else if has_name || !self.shared_addresses(found).is_empty() {
-                down.push((bookie, has_name));
+            } else if has_our_name || !self.shared_addresses(registration).is_empty() {
+                down.push((bookie, has_our_name));
             }
         }
 
-        for (bookie, has_name) in down {
-            let last = self.catalog.last_registration(bookie).await?.unwrap_or_default();
-            let has_unique_name = has_name && !is_name_shared;
-            let has_address = !self.shared_addresses(&last).is_empty();
-            let is_here = has_unique_name || has_address;
-            if is_here && !self.catalog.ledgers_of(bookie, None).await?.is_empty() {
-                return Err(self.refuse(bookie, &last));
+        // Only now do we know whether a running bookie has our name too. A shared name identifies no bookie.
+        for (bookie, has_our_name) in down {
+            let last_registration =
+                self.catalog.last_registration(bookie).await?.unwrap_or_default();
+            let has_unique_name = has_our_name && !is_name_shared;
+            let has_our_address = !self.shared_addresses(&last_registration).is_empty();
+            let may_have_run_here = has_unique_name || has_our_address;
+            if may_have_run_here && !self.catalog.ledgers_of(bookie, None).await?.is_empty() {
+                return Err(self.refuse(bookie, &last_registration));
             }
         }
         Ok(())
     }
 
-    fn refuse(&self, bookie: BookieId, last: &Registration) -> Error {
-        let place = if last.addresses.is_empty() {
+    /// Returns the error for an empty directory that may be the unmounted or lost disk of `bookie`.
+    fn refuse(&self, bookie: BookieId, last_registration: &Registration) -> Error {
+        let description = if last_registration.addresses.is_empty() {
             format!("named '{}'", self.name)
         } else {
-            format!("last seen at {}", last.addresses.join(", "))
+            format!("last seen at {}", last_registration.addresses.join(", "))
         };
         let why = format!(
-            "the directory is empty, but bookie {bookie} ({place}) is down and stores ledgers. If \
+            "the directory is empty, but bookie {bookie} ({description}) is down and stores ledgers. If \
              its disk is not mounted, mount it. If the disk is lost, use --rejoin-empty {bookie}. \
              To start an additional bookie, use --new-bookie"
         );

@@ -4,6 +4,9 @@
 //! The bookie compares a [replica](inkfast_protocol::replica) with its index, fetches what is missing from other
 //! bookies, and records the result in the metastore. [`replica_checks`](super::replica_checks) decides when.
 //! Corrupt entries that the scrub has found are replaced in the same way.
+//!
+//! The catalog has a *record* of each replica. A *mark* in it, the field `missing`, says that the replica is
+//! incomplete. A *span* is the part of a replica that lies in one fragment.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -63,6 +66,8 @@ pub(super) enum Completion {
 impl OwnReplicas {
     /// Fetches the missing entries of a replica, and records that it is complete. `end` is an entry above all
     /// that are known to be confirmed, if the ledger is not closed.
+    ///
+    /// `known` is the ledger's metadata, as the caller has read it.
     pub(super) async fn complete(
         &self,
         known: &VersionedLedger,
@@ -70,6 +75,7 @@ impl OwnReplicas {
     ) -> Result<Completion, Error> {
         let catalog = self.client.catalog();
         let ledger = known.value.ledger;
+        // Without a record, the ledger no longer names this bookie, so there is nothing to fetch.
         let Some(mut record) = catalog.replica_record(self.bookie, ledger).await? else {
             return Ok(Completion::Final);
         };
@@ -83,6 +89,8 @@ impl OwnReplicas {
             found => found.map_err(|refusal| not_examined(ledger, &refusal))?,
         };
 
+        // The bookie must fetch the entries below `refill_end`; a writer sends any later ones. With `None`, neither the
+        // metadata nor a connected writer tells that end, and we fetch at least all fragments but the last.
         let refill_end = known.value.refill_end(self.bookie, self.writers.resumes_at(ledger));
         let end = end.max(refill_end.unwrap_or_else(|| known.value.last_fragment().first));
         let awaits_end = refill_end.is_none() && store.limbo().contains(ledger);
@@ -99,6 +107,7 @@ impl OwnReplicas {
 
         let is_closed = known.value.entry_count().is_some();
         if !is_closed && let Some(confirmed) = refill_end.and_then(EntryId::previous) {
+            // The store's readers can now get the fetched entries.
             store.note_refilled(ledger, confirmed).await;
         }
         let is_marked = record.missing.is_some();
@@ -110,6 +119,7 @@ impl OwnReplicas {
             return Ok(Completion::NotRecorded);
         }
 
+        // The replica is complete, so the stores may report other entries of the ledger as absent again.
         for store in self.directories.stores() {
             store.limbo().release(ledger);
         }
@@ -122,45 +132,55 @@ impl OwnReplicas {
 
     /// Ends the limbo of the directories. The caller has completed all replicas that it concerns.
     pub(super) async fn leave_limbo(&self) -> Result<(), crate::Error> {
+        // A rolled-back metastore may have forgotten ledgers, whose replicas we would not have refilled.
         self.history.verify().await?;
         self.client.catalog().complete_directories(self.bookie, self.process).await?;
+
         for directory in self.directories.open_directories() {
-            let left = directory.leave_limbo().await;
-            left.map_err(|error| crate::Error::directory(directory.path(), error.to_string()))?;
+            let outcome = directory.leave_limbo().await;
+            outcome
+                .map_err(|error| crate::Error::directory(directory.path(), error.to_string()))?;
         }
         tracing::info!("data directories refilled");
         Ok(())
     }
 
     /// Fetches the entries below `end` that the bookie should have and does not.
+    ///
+    /// Keeps `record` up to date with the marks that it writes.
     async fn fetch_missing(
         &self,
         store: &Store,
-        known: &VersionedLedger,
+        metadata: &VersionedLedger,
         end: EntryId,
         record: &mut ReplicaRecord,
     ) -> Result<(), Error> {
         let catalog = self.client.catalog();
-        let ledger = known.value.ledger;
-        let mut replica = known.value.replica(self.bookie);
+        let ledger = metadata.value.ledger;
+        let mut replica = metadata.value.replica(self.bookie);
         for span in &mut replica.spans {
             span.end = span.end.min(end);
         }
+
+        // The store compares the replica with its index, so that we can skip the prefix that is complete.
         let progress = store.progress(&replica, Instant::now() + COMPARISON_TIME).await;
-        let from = progress.map_err(|refusal| not_examined(ledger, &refusal))?.complete_below;
+        let complete_below =
+            progress.map_err(|refusal| not_examined(ledger, &refusal))?.complete_below;
 
         for span in replica.spans {
-            let mut span = Span { first: span.first.max(from), ..span };
-            while let Some(range) = next_missing(store, &known.value, &mut span).await? {
+            let mut span = Span { first: span.first.max(complete_below), ..span };
+            while let Some(range) = next_missing(store, &metadata.value, &mut span).await? {
                 let entries_left = end.get() - range.start().get();
+                // A long fetch is marked, so that the cluster sees the replica as incomplete meanwhile.
                 if record.missing.is_none() && entries_left > UNMARKED_ENTRIES_MAX {
                     catalog.mark_replica(self.bookie, ledger).await?;
                     // We read the record again to get the version of our mark. If a writer has marked the replica too,
                     // it has also changed the ledger's metadata, so we cannot clear its mark by mistake.
                     *record = catalog.replica_record(self.bookie, ledger).await?.unwrap_or(*record);
                 }
-                let bytes = range_bytes(&known.value, &range);
-                self.fetch(known, span.place, range).await?;
+
+                let bytes = range_bytes(&metadata.value, &range);
+                self.fetch(metadata, span.place, range).await?;
                 self.publish_progress(ledger, record, bytes).await?;
             }
         }
@@ -172,14 +192,15 @@ impl OwnReplicas {
         &self,
         ledger: LedgerId,
         record: &mut ReplicaRecord,
-        bytes: u64,
+        fetched_bytes: u64,
     ) -> Result<(), Error> {
+        // An unmarked replica has no count to lower, and a short range is not worth a write to the metastore.
         let Some(missing) = record.missing else { return Ok(()) };
-        if bytes < RANGE_BYTES / 2 {
+        if fetched_bytes < RANGE_BYTES / 2 {
             return Ok(());
         }
 
-        let missing = MissingEntries { bytes_max: missing.bytes_max.saturating_sub(bytes) };
+        let missing = MissingEntries { bytes_max: missing.bytes_max.saturating_sub(fetched_bytes) };
         let catalog = self.client.catalog();
         // If someone else has marked the replica meanwhile, their mark stays, and the replica is compared once more.
         if let Some(version) =
@@ -208,25 +229,36 @@ impl OwnReplicas {
                     unrepaired.push((ledger, entries));
                 }
             }
+            // Operators see what remains as a fault of the bookie. If nothing remains, this clears the fault.
             self.directories.set_corruption(self.describe(&unrepaired).await);
         }
     }
 
     /// Describes the corrupt entries of some ledgers, with the positions of those in the first.
+    ///
+    /// Returns `None` if there are none.
     async fn describe(&self, unrepaired: &[(LedgerId, Vec<EntryId>)]) -> Option<String> {
-        let ((ledger, entries), others) = unrepaired.split_first()?;
+        let ((ledger, entries), other_ledgers) = unrepaired.split_first()?;
         let first = entries.iter().min()?.get();
         let last = entries.iter().max()?.get();
-        let in_log = async {
+
+        // In a segment that starts at position 100, the entries 3 to 5 are the positions 103 to 105. If the ledger has
+        // no log, or a lookup fails, we name the entries instead.
+        let log_positions = async {
             let catalog = self.client.catalog();
-            let Ok(Some(known)) = catalog.existing_ledger(*ledger).await else { return None };
-            let name = known.value.log?;
+            let Ok(Some(metadata)) = catalog.existing_ledger(*ledger).await else { return None };
+            let name = metadata.value.log?;
             let Ok(Some(log)) = catalog.log(&name).await else { return None };
-            let offset = log.value.link_of(*ledger)?.segment.first;
-            Some(format!("positions {} to {} of log {name}", offset + first, offset + last))
+            let segment_start = log.value.link_of(*ledger)?.segment.first;
+            Some(format!(
+                "positions {} to {} of log {name}",
+                segment_start + first,
+                segment_start + last
+            ))
         };
-        let place = in_log.await.unwrap_or_else(|| format!("entries {first} to {last}"));
-        let and_others = if others.is_empty() { "" } else { " and of others" };
+        let place = log_positions.await.unwrap_or_else(|| format!("entries {first} to {last}"));
+
+        let and_others = if other_ledgers.is_empty() { "" } else { " and of others" };
         Some(format!(
             "corrupt entries of ledger {ledger} (among {place}){and_others} could not be repaired from other replicas \
              yet: start the bookies that are down; if no replica is intact, `{command}` \
@@ -237,23 +269,27 @@ impl OwnReplicas {
 
     /// Fetches those of `entries` whose local replica is still corrupt.
     async fn replace(&self, ledger: LedgerId, entries: &[EntryId]) -> Result<(), Error> {
-        let Some(known) = self.client.catalog().existing_ledger(ledger).await? else {
+        // The entries of a deleted ledger need no repair.
+        let Some(metadata) = self.client.catalog().existing_ledger(ledger).await? else {
             return Ok(());
         };
-        let status = self.store(&known).await?.status(ledger).await;
+        let status = self.store(&metadata).await?.status(ledger).await;
         let confirmed = status.ok().and_then(|status| status.last_add_confirmed);
-        let lost = known.value.lost_entries();
-        for span in known.value.replica(self.bookie).spans {
+        let accepted_as_lost = metadata.value.lost_entries();
+
+        for span in metadata.value.replica(self.bookie).spans {
             // In a fragment that may still grow, we replace only confirmed entries: the others may have no second
             // replica.
             let end = if span.end == EntryId::MAX { EntryId::after(confirmed) } else { span.end };
             let mut in_span = entries.to_vec();
-            in_span.retain(|entry| (span.first..end).contains(entry) && !lost.contains(*entry));
+            in_span.retain(|entry| {
+                (span.first..end).contains(entry) && !accepted_as_lost.contains(*entry)
+            });
             for batch in in_span.chunks(READ_ENTRIES_MAX) {
                 // We fetch consecutive entries as one range, because a single corrupt run can have hundreds of them.
                 let corrupt = self.corrupt(ledger, batch).await;
-                for range in corrupt.chunk_by(|one, next| one.next() == *next) {
-                    self.fetch(&known, span.place, range[0]..=range[range.len() - 1]).await?;
+                for range in corrupt.chunk_by(|entry, next| entry.next() == *next) {
+                    self.fetch(&metadata, span.place, range[0]..=range[range.len() - 1]).await?;
                 }
             }
         }
@@ -261,6 +297,8 @@ impl OwnReplicas {
     }
 
     /// Returns those of `entries` that are corrupt on this bookie.
+    ///
+    /// It reads them to find out. Entries that cannot be located do not count as corrupt.
     async fn corrupt(&self, ledger: LedgerId, entries: &[EntryId]) -> Vec<EntryId> {
         let Ok(store) = self.directories.find(ledger).await else { return Vec::new() };
         let located = store.locate(ledger, entries.to_vec()).await.unwrap_or_default();
@@ -269,10 +307,10 @@ impl OwnReplicas {
         let mut corrupt = Vec::new();
         let mut unread = &runs[..];
         while !unread.is_empty() {
-            let (count, _bytes) = next_read(unread, CHECKED_BYTES_MAX);
-            let (next, rest) = unread.split_at(count);
-            let parts = store.read_runs(ledger, next, ReadOptions::default()).concat().await;
-            let ids = next.iter().flat_map(LocatedRun::ids);
+            let (run_count, _bytes) = next_read(unread, CHECKED_BYTES_MAX);
+            let (batch, rest) = unread.split_at(run_count);
+            let parts = store.read_runs(ledger, batch, ReadOptions::default()).concat().await;
+            let ids = batch.iter().flat_map(LocatedRun::ids);
             for (part, entry) in parts.into_iter().zip(ids) {
                 if matches!(part.bytes, Err(Refusal::Corrupt(_))) {
                     corrupt.push(entry);
@@ -289,16 +327,18 @@ impl OwnReplicas {
     }
 
     /// Copies entries of one fragment from the other bookies.
+    ///
+    /// `place` is this bookie's place in the fragment's ensemble.
     async fn fetch(
         &self,
-        known: &VersionedLedger,
+        metadata: &VersionedLedger,
         place: usize,
         range: RangeInclusive<EntryId>,
     ) -> Result<(), Error> {
         let first = *range.start();
         let last = *range.end();
-        self.fetcher.fetch(known, place, range).await?;
-        tracing::info!(ledger = %known.value.ledger, %first, %last, "missing entries re-replicated");
+        self.fetcher.fetch(metadata, place, range).await?;
+        tracing::info!(ledger = %metadata.value.ledger, %first, %last, "missing entries re-replicated");
         Ok(())
     }
 }

@@ -41,16 +41,18 @@ impl Predecessor {
     /// Waits until no other process of the bookie is registered. Returns the version of the registration that
     /// an ended process has left, if it has left one.
     pub(crate) async fn wait_until_ended(&mut self) -> Result<Option<Version>, Error> {
-        let mut other: Option<(Registration, Remote)> = None;
+        // This is the other process's registration at the previous poll, with our connection to that process.
+        let mut last_seen: Option<(Registration, Remote)> = None;
         loop {
             let found = self.catalog.versioned_registration(self.bookie).await?;
             let Some((version, found)) = found else { return Ok(None) };
             if Uuid::parse_str(&found.process).is_ok_and(|process| self.ended.contains(&process)) {
                 return Ok(Some(version));
             }
+
             // We keep the connection, and warn only once, while the registered addresses stay the same.
-            let remote = match &other {
-                Some((known, remote)) if known.addresses == found.addresses => remote.clone(),
+            let remote = match &last_seen {
+                Some((previous, remote)) if previous.addresses == found.addresses => remote.clone(),
                 _ => {
                     tracing::warn!(
                         bookie = %self.bookie, addresses = found.addresses.join(", "),
@@ -59,7 +61,9 @@ impl Predecessor {
                     remote_of(&self.endpoint, self.bookie, found.addresses.clone())
                 }
             };
-            other = Some((found, remote.clone()));
+            last_seen = Some((found, remote.clone()));
+
+            // We hold the locks of our directories. So a process that still responds must be using other ones.
             if !self.was_running && remote.connection().await.is_ok() {
                 self.was_running = true;
                 tracing::warn!(

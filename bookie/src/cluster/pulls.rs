@@ -1,5 +1,8 @@
 //! Carries out the [moves](inkfast_catalog::moves) that have this bookie as their target.
 //!
+//! To *pull* a replica is to fetch its entries from other bookies. To *publish* it is to put this bookie into the
+//! ledger's ensemble. The *urgency* of a move is 0 unless it replaces a lost or drained bookie.
+//!
 //! A move never takes the bookie below 1.4 times its minimum of free space, summed over its data directories.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,15 +74,16 @@ pub(crate) async fn run(
     let mut tasks = FuturesUnordered::new();
     let mut latest_roster: Option<Arc<Roster>> = None;
     // When the intents are examined next, if anything has changed since the last time.
-    let mut look_at = None;
+    let mut examine_at = None;
     let mut pause = Duration::ZERO;
     loop {
         while let Some(pull) = pulls.next() {
+            // The intent may have been removed since the pull was queued.
             let Some(intent) = intents.borrow().all.get(&pull.ledger).cloned() else { continue };
             let ledger = pull.ledger;
             let version = intent.version;
-            let (pulling, handle) = abortable(replicas.pull(ledger, intent, &claims));
-            pulls.running.insert(ledger, (pull, handle));
+            let (pulling, abort_handle) = abortable(replicas.pull(ledger, intent, &claims));
+            pulls.running.insert(ledger, (pull, abort_handle));
             // The task returns the version of the intent if it has published the replica.
             tasks.push(async move {
                 match pulling.await {
@@ -98,41 +102,45 @@ pub(crate) async fn run(
         }
 
         tokio::select! {
-            Some((ledger, published)) = tasks.next() => {
+            Some((ledger, published_version)) = tasks.next() => {
                 pulls.running.remove(&ledger);
-                if let Some(version) = published {
+                if let Some(version) = published_version {
                     pulls.done.insert(ledger, version);
                 }
             }
             Ok(()) = intents.changed() => {}
             changed = roster.next() => latest_roster = Some(changed),
-            () = sleep_until(look_at.unwrap_or_else(Instant::now)), if look_at.is_some() => {
+            () = sleep_until(examine_at.unwrap_or_else(Instant::now)), if examine_at.is_some() => {
                 let intents = intents.borrow_and_update();
                 // A process can store and publish entries only while it is registered.
                 if let Some(roster) = &latest_roster
-                    && let Some(own) = roster.bookies.get(&pulls.bookie)
-                    && own.is_running
-                    && own.registration.process == replicas.process.to_string()
+                    && let Some(this_bookie) = roster.bookies.get(&pulls.bookie)
+                    && this_bookie.is_running
+                    && this_bookie.registration.process == replicas.process.to_string()
                 {
                     pulls.on_intents(&intents);
                     let running = roster.select(|entry| entry.is_running).count();
                     let share = share(&intents, pulls.bookie, running);
                     replicas.fetcher.set_rate(roster.repair.rate().saturating_mul(share));
                 }
+                // Each examination goes through all intents, so the more there are, the less often we do it.
                 pause = PAUSE_PER_INTENT * u32::try_from(intents.all.len()).unwrap_or(u32::MAX);
-                look_at = None;
+                examine_at = None;
                 continue;
             }
         }
-        if look_at.is_none() {
-            look_at = Some(Instant::now() + pause);
+        if examine_at.is_none() {
+            examine_at = Some(Instant::now() + pause);
         }
     }
 }
 
 /// Returns the multiple of the repair rate that a bookie may use. The cluster's budget is one rate for each running
 /// bookie, but at most one for each ledger in repair. The targets of the repairs share that budget equally.
-fn share(intents: &Intents, bookie: BookieId, running: usize) -> u64 {
+///
+/// For example, with 10 running bookies, 6 ledgers in repair and 2 targets, each target may use 3 times the rate. Every
+/// bookie may use at least the plain rate.
+fn share(intents: &Intents, bookie: BookieId, running_bookies: usize) -> u64 {
     let mut ledgers_in_repair = 0;
     let mut targets = BTreeSet::new();
     for intent in intents.all.values() {
@@ -146,7 +154,7 @@ fn share(intents: &Intents, bookie: BookieId, running: usize) -> u64 {
         return 1;
     }
 
-    let cluster_budget = running.min(ledgers_in_repair);
+    let cluster_budget = running_bookies.min(ledgers_in_repair);
     (cluster_budget / targets.len()).max(1) as u64
 }
 
@@ -155,6 +163,7 @@ impl Pulls {
     fn on_intents(&mut self, intents: &Intents) {
         let is_wanted =
             |intent: &Versioned<Intent>| own_moves(&intent.value, self.bookie).next().is_some();
+        // An intent that has changed since we finished it may have new work for us.
         self.done.retain(|ledger, version| {
             intents.all.get(ledger).is_some_and(|intent| intent.version == *version)
         });
@@ -182,13 +191,15 @@ impl Pulls {
     /// Takes the next pull from the queue, if it may begin.
     fn next(&mut self) -> Option<Pull> {
         let next = self.queue.last()?;
-        let mut rival_bytes: u64 = 0;
+        // The bytes of less urgent pulls do not count, so that a large ordinary move cannot hold up a repair.
+        let mut competing_bytes: u64 = 0;
         for (running, _) in self.running.values() {
             if running.urgency >= next.urgency {
-                rival_bytes = rival_bytes.saturating_add(running.bytes);
+                competing_bytes = competing_bytes.saturating_add(running.bytes);
             }
         }
-        if self.running.len() >= LEDGERS_MAX || rival_bytes >= BYTES_MAX {
+
+        if self.running.len() >= LEDGERS_MAX || competing_bytes >= BYTES_MAX {
             return None;
         }
         self.queue.pop()
@@ -204,55 +215,59 @@ impl OwnReplicas {
         intent: Versioned<Intent>,
         claims: &Claims,
     ) -> Result<bool, Error> {
+        // A timeout is recorded below, like any other failure of the move.
         let claim = timeout(CLAIM_TIMEOUT, claims.wait_for(ledger)).await;
         let catalog = self.client.catalog();
         // If the ledger was deleted, we only clear its intent.
-        let Some(known) = catalog.existing_ledger(ledger).await? else {
+        let Some(metadata) = catalog.existing_ledger(ledger).await? else {
             catalog.replace_intent(ledger, intent.version, &Intent::default()).await?;
             return Ok(false);
         };
 
-        let is_withdrawn = *self.directories.read_only_by_operator().borrow();
+        let is_read_only = *self.directories.read_only_by_operator().borrow();
         let fetched = if claim.is_err() {
             Err(Error::Invalid("the erasure of an earlier replica does not end".to_owned()))
-        } else if is_withdrawn {
+        } else if is_read_only {
             Err(Error::Invalid(BY_OPERATOR.to_owned()))
         } else {
-            self.fetch_moves(&known, &intent.value).await
+            self.fetch_moves(&metadata, &intent.value).await
         };
         let Err(error) = fetched else {
             let target = (self.bookie, self.process);
-            return Ok(catalog.publish_moves(target, &known, &intent).await?);
+            return Ok(catalog.publish_moves(target, &metadata, &intent).await?);
         };
 
         tracing::warn!(%ledger, %error, "cannot pull a replica");
-        let mut failed = intent.value;
-        for planned in &mut failed.moves {
+        let mut failed_intent = intent.value;
+        for planned in &mut failed_intent.moves {
             if planned.target == self.bookie {
                 planned.outcome = Some(Outcome::Failed(format!("bookie {}: {error}", self.bookie)));
             }
         }
-        catalog.replace_intent(ledger, intent.version, &failed).await?;
+        catalog.replace_intent(ledger, intent.version, &failed_intent).await?;
         Ok(false)
     }
 
     /// Fetches the entries of the bookie's moves that it does not have yet.
-    async fn fetch_moves(&self, known: &VersionedLedger, intent: &Intent) -> Result<(), Error> {
-        for planned in own_moves(intent, self.bookie) {
-            let Some(mut span) = planned.span(&known.value) else { continue };
-            let store = self.store(known).await?;
-            let mut has_room = planned.bytes <= self.directories.room_bytes();
-            while let Some(range) = next_missing(&store, &known.value, &mut span).await? {
+    async fn fetch_moves(&self, metadata: &VersionedLedger, intent: &Intent) -> Result<(), Error> {
+        for planned_move in own_moves(intent, self.bookie) {
+            // A move has no span if its source has left the ensemble's place, or the fragment can still grow.
+            let Some(mut span) = planned_move.span(&metadata.value) else { continue };
+            let store = self.store(metadata).await?;
+            let mut has_room = planned_move.bytes <= self.directories.room_bytes();
+            while let Some(range) = next_missing(&store, &metadata.value, &mut span).await? {
                 // If the first missing entry is well inside the fragment, we are resuming a pull. Its earlier entries
                 // already take up space, so we skip the check for room.
-                let ensemble_size = known.value.replication.ensemble() as u64;
-                if range.start().get() > planned.fragment.get() + ensemble_size {
+                let ensemble_size = metadata.value.replication.ensemble() as u64;
+                let fragment_start = planned_move.fragment.get();
+                // Entries are striped, so a new pull misses one of the first `ensemble_size` entries.
+                if range.start().get() > fragment_start + ensemble_size {
                     has_room = true;
                 }
                 if !has_room {
                     return Err(Error::Invalid("too little free space for the replica".to_owned()));
                 }
-                self.fetcher.fetch(known, span.place, range).await?;
+                self.fetcher.fetch(metadata, span.place, range).await?;
             }
         }
         Ok(())

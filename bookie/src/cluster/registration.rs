@@ -78,18 +78,21 @@ impl Registrar {
             let delay = match self.refresh(&mut registered).await {
                 Ok(()) if registered.is_some() => {
                     if let Some(sender) = on_registered.take() {
+                        // The send fails only if nobody waits for the start any more.
                         let _ = sender.send(());
                     }
                     interval
                 }
                 // The registration was lost, so we make a new one at once.
                 Ok(()) => Duration::ZERO,
+                // This error means that a newer process has replaced us.
                 Err(error @ Error::Directory { .. }) => return Err(error),
                 Err(error) => {
                     tracing::warn!(%error, "registration failed, retrying");
                     interval
                 }
             };
+            // Both flags are part of the registration, so a change ends the delay.
             tokio::select! {
                 () = sleep(delay) => {}
                 Ok(()) = self.read_only.changed() => {}
@@ -97,6 +100,7 @@ impl Registrar {
                 _ = &mut stop => break,
             }
         }
+
         if let Some(Registered { lease, .. }) = registered
             && let Err(error) = self.metastore.end_lease(lease).await
         {
@@ -108,13 +112,14 @@ impl Registrar {
     /// Renews the lease, or gets one, and updates the registration. Sets `registered` to none if
     /// the lease was lost.
     async fn refresh(&mut self, registered: &mut Option<Registered>) -> Result<(), Error> {
-        let renewed = match registered {
+        let live_lease = match registered {
             Some(Registered { lease, .. }) => {
                 self.metastore.keep_alive(*lease).await.map(|()| *lease)
             }
             None => self.metastore.grant_lease(self.lease).await,
         };
-        let updated = match renewed {
+
+        let updated = match live_lease {
             // The update may be slow, so we keep renewing the lease while it runs.
             Ok(lease) => {
                 let renewals =
@@ -127,6 +132,8 @@ impl Registrar {
             }
             Err(error) => Err(inkfast::Error::from(error).into()),
         };
+
+        // An expired lease has taken the registration with it. That is no error: the caller registers again.
         match updated {
             Err(Error::Catalog(inkfast::Error::Metastore(inkfast::MetastoreError(
                 StoreError::LeaseNotFound,
@@ -139,6 +146,8 @@ impl Registrar {
     }
 
     /// Writes the registration if it differs notably from the one in the metastore.
+    ///
+    /// `registered` is what this process has last written, or `None` if `lease` is new.
     async fn update(
         &mut self,
         registered: &mut Option<Registered>,
@@ -158,6 +167,7 @@ impl Registrar {
         } else {
             None
         };
+
         let certificate = self.certificate.as_ref().map(Identity::certificate_state);
         let registration = Registration {
             addresses: self.addresses.clone(),
@@ -190,9 +200,9 @@ impl Registrar {
             // We check for a restore only after the lease was granted, so that we cannot miss one: a metastore that is
             // restored after the check does not know the lease, and refuses the registration.
             let was_restored = fence_writers(&catalog, &self.directories).await?;
-            let last = catalog.last_registration(self.bookie).await?;
+            let previous = catalog.last_registration(self.bookie).await?;
             if registration.rack.is_none()
-                && let Some(rack) = last.and_then(|last| last.rack)
+                && let Some(rack) = previous.and_then(|previous| previous.rack)
             {
                 tracing::warn!("the bookie was in rack {rack}, and has started without --rack");
             }
@@ -205,6 +215,7 @@ impl Registrar {
         // An update keeps the lease, so that the bookie is registered all the time.
         let outcome =
             catalog.register_process(self.bookie, &registration, lease, &self.started).await?;
+        // A newer process has started with a copy of the directory that has this journal.
         if let Outcome::Replaced(journal) = outcome {
             let mut directories = self.directories.open_directories();
             let copied = directories.find(|directory| directory.journal() == journal);
@@ -256,18 +267,19 @@ pub(crate) async fn fence_writers(
     catalog: &Catalog,
     directories: &LedgerDirectories,
 ) -> Result<bool, inkfast::Error> {
-    let first = catalog.first_ledger_since_restore().await?;
+    let first_since_restore = catalog.first_ledger_since_restore().await?;
     for directory in directories.open_directories() {
         directory.remember_generation(catalog.newest_generation()).await;
     }
-    if let Some(first) = first {
+
+    if let Some(first_since_restore) = first_since_restore {
         // We only warn, because a hanging disk must not keep the other disks from being used. It may still acknowledge
         // old adds, but a restore that could not fence this bookie has counted it as missing, and so allows for them.
-        if let Err(refusal) = directories.fence_writers_below(first).await {
+        if let Err(refusal) = directories.fence_writers_below(first_since_restore).await {
             tracing::warn!(%refusal, "writers from before a restore may get late acknowledgements");
         }
     }
-    Ok(first.is_some())
+    Ok(first_since_restore.is_some())
 }
 
 /// Writes the cookie of a bookie that has none in the metastore. This fails if the bookie was decommissioned.
@@ -276,16 +288,23 @@ pub(crate) async fn add_cookie(
     id: BookieId,
     name: &str,
 ) -> Result<(), inkfast::Error> {
+    // A restore writes a nameless cookie for a bookie that it finds only in ensembles. That counts as none.
     if catalog.cookie(id).await?.is_some_and(|cookie| cookie.has_name()) {
         return Ok(());
     }
+
     let formatted_at_ms = unix_time_ms();
     Ok(catalog.add_cookie(id, &Cookie { name: name.to_owned(), formatted_at_ms }).await?)
 }
 
 /// Returns whether the difference matters for the placement of ledgers, or for operators.
 fn differs_notably(before: &Registration, now: &Registration) -> bool {
-    let is_nearly_full = |r: &Registration| r.free_bytes < r.capacity_bytes / NEARLY_FULL_PART;
+    let is_nearly_full = |registration: &Registration| {
+        registration.free_bytes < registration.capacity_bytes / NEARLY_FULL_PART
+    };
+
+    // The room is the free space that moves may use. On a disk of 1024 GiB with 80 GiB of room, the room must change by
+    // more than 10 GiB (an eighth, but at least 1 GiB), or the free space by more than 64 GiB.
     let room_before = before.room_bytes.unwrap_or(0);
     let room_change = room_before.abs_diff(now.room_bytes.unwrap_or(0));
     let has_room_changed = room_change > (room_before / 8).max(now.capacity_bytes / ROOM_PART);

@@ -4,6 +4,9 @@
 //! * An open ledger is checked whenever its writer resumes here: the writer sends all later entries. While the
 //!   writer is not connected, the bookie asks the others from time to time how far the ledger has got.
 //! * All ledgers are checked slowly after each start and every hour, for entries that a corrupt journal has lost.
+//!
+//! A replica is *final* once it has all entries and gets no more, and *pending* until a check has shown that. A round
+//! looks only at the pending ledgers that are *awake*. The others have a connected writer that sends all entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -70,10 +73,12 @@ struct Pending {
 /// Checks replicas for as long as the bookie runs. Publishes the ledgers that have to be closed before their
 /// replicas can be refilled.
 pub(crate) async fn run(replicas: OwnReplicas, awaiting_end: watch::Sender<BTreeSet<LedgerId>>) {
-    // A store that has failed never ends its rebuild, and the others must not wait for it.
+    // The checks read the indexes, so we wait until those are rebuilt. The wait is bounded, because a store that has
+    // failed never ends its rebuild.
     let rebuilt = join_all(replicas.directories.stores().map(Store::rebuilt));
     let _ = timeout(SCAN_INTERVAL, rebuilt).await;
-    let (reached, scanned) = mpsc::channel(SCAN_LEDGERS);
+
+    let (scan_sender, scanned) = mpsc::channel(SCAN_LEDGERS);
     let mut checks = Checks {
         replicas: replicas.clone(),
         pending: BTreeMap::new(),
@@ -82,7 +87,7 @@ pub(crate) async fn run(replicas: OwnReplicas, awaiting_end: watch::Sender<BTree
         scanned,
         awaiting_end,
     };
-    tokio::join!(checks.follow_ledgers(), scan(&replicas, reached));
+    tokio::join!(checks.follow_ledgers(), scan(&replicas, scan_sender));
 }
 
 impl Checks {
@@ -91,14 +96,15 @@ impl Checks {
         let mut updates =
             self.replicas.client.catalog().subscribe_to_replicas(self.replicas.bookie);
         // No round may end a limbo before the replicas are known.
-        let mut are_known = false;
-        while !are_known {
-            are_known = self.on_update(updates.next().await);
+        let mut has_snapshot = false;
+        while !has_snapshot {
+            has_snapshot = self.on_update(updates.next().await);
         }
 
         loop {
             let begun_at = Instant::now();
             self.round().await;
+            // A slow round earns a longer pause, so that the checks yield to other work on a busy cluster.
             let pause = (begun_at.elapsed() * PAUSE_FACTOR).clamp(ROUND_INTERVAL_MIN, PAUSE_MAX);
             let resume_at = Instant::now() + pause;
             // Each request of a watch returns a limited number of changes. With one request per pause, the checks would
@@ -122,6 +128,7 @@ impl Checks {
                 self.pending.extend(unverified.iter().map(|ledger| (*ledger, Pending::new())));
                 self.awake.extend(&unverified);
                 // Unmarked replicas are refilled too, because a restored metastore has forgotten the marks.
+                // The limbo covers the ledger ids below its end. `None` means that no directory is in limbo.
                 let limbo_end = self.replicas.directories.limbo_end();
                 let is_in_limbo = |ledger: &LedgerId| limbo_end.is_some_and(|end| *ledger < end);
                 self.to_refill = unverified.into_iter().filter(is_in_limbo).collect();
@@ -141,21 +148,27 @@ impl Checks {
 
     /// Handles new metadata of a ledger; none if it was deleted.
     fn on_change(&mut self, ledger: LedgerId, metadata: Option<&LedgerMetadata>) {
-        let Some(metadata) = metadata.filter(|it| it.bookies().contains(&self.replicas.bookie))
+        // A ledger that was deleted, or no longer names this bookie, needs no check.
+        let Some(metadata) =
+            metadata.filter(|metadata| metadata.bookies().contains(&self.replicas.bookie))
         else {
             self.pending.remove(&ledger);
             return;
         };
+
         let mut pending = Pending::new();
         let is_new = metadata.state == LedgerState::Open && metadata.fragments.len() == 1;
         if is_new && !self.pending.contains_key(&ledger) {
-            // A writer that connects before its first confirmation sends every entry.
+            // A writer that connects before its first confirmation sends every entry. So we act as if a check had
+            // already found the empty replica complete.
             pending.outcome = Some(Completion::Below(EntryId::FIRST));
         }
         let is_closed = metadata.entry_count().is_some();
         if !is_closed {
+            // We give the writer time to connect before we ask other bookies about the ledger.
             pending.poll_at += WRITER_GRACE;
         }
+
         self.pending.insert(ledger, pending);
         self.awake.insert(ledger);
     }
@@ -169,6 +182,8 @@ impl Checks {
 
         let mut due = self.due();
         let due_refills = due.iter().filter(|ledger| self.to_refill.contains(ledger)).count();
+        // The order costs reads of the catalog, so we sort only for several refills. If the reads fail, any order will
+        // do.
         if due_refills > 1
             && let Ok(bookies) = Bookies::read(self.replicas.client.catalog()).await
         {
@@ -179,7 +194,7 @@ impl Checks {
 
         // Checks that have failed take turns behind the others, and end the round when a whole batch fails again.
         let (mut retries, first_attempts): (Vec<_>, _) =
-            due.into_iter().partition(|it| self.is_retry(*it));
+            due.into_iter().partition(|ledger| self.is_retry(*ledger));
         retries.sort_by_key(|ledger| self.pending[ledger].retry_at);
         for batch in first_attempts.chunks(BATCH_LEDGERS) {
             self.check(batch).await;
@@ -192,8 +207,11 @@ impl Checks {
         }
 
         self.to_refill.retain(|ledger| self.pending.contains_key(ledger));
+        // We publish the ledgers that must be closed before their replicas can be refilled.
         let awaits_end = |ledger: &LedgerId| {
-            self.pending.get(ledger).is_some_and(|it| it.outcome == Some(Completion::AwaitsEnd))
+            self.pending
+                .get(ledger)
+                .is_some_and(|pending| pending.outcome == Some(Completion::AwaitsEnd))
         };
         self.awaiting_end.send_replace(self.awake.iter().copied().filter(awaits_end).collect());
 
@@ -222,9 +240,12 @@ impl Checks {
     }
 
     /// Returns the ledgers to check now.
+    ///
+    /// Also updates which ledgers are awake.
     fn due(&mut self) -> Vec<LedgerId> {
         let now = Instant::now();
         let writers = &self.replicas.writers;
+        // A ledger wakes up when a session of its writer has begun or ended.
         for ledger in writers.take_changed() {
             if let Some(pending) = self.pending.get_mut(&ledger) {
                 pending.poll_at = now + WRITER_GRACE;
@@ -258,7 +279,8 @@ impl Checks {
                 self.pending.remove(&ledger);
             }
             Ok(completion @ Completion::Below(_)) => {
-                // A writer that cannot reach this bookie may still append.
+                // A writer that cannot reach this bookie may still append. So we check again soon if the end has
+                // moved since the last check.
                 let is_growing = pending.outcome != Some(completion);
                 let interval = if is_growing { WRITER_GRACE } else { POLL_INTERVAL_MAX };
                 let poll_at = Instant::now() + interval;
@@ -304,25 +326,27 @@ async fn check(
     ledgers: Vec<LedgerId>,
 ) -> Vec<(LedgerId, Result<Completion, Error>)> {
     let catalog = replicas.client.catalog();
-    let read = stream::iter(ledgers)
+    let lookups = stream::iter(ledgers)
         .map(|ledger| async move { (ledger, catalog.existing_ledger(ledger).await) });
-    let read: Vec<_> = read.buffered(LEDGERS_IN_FLIGHT).collect().await;
+    let lookups: Vec<_> = lookups.buffered(LEDGERS_IN_FLIGHT).collect().await;
 
     // If neither the metadata nor a connected writer tells where a replica ends, we ask the ledger's bookies.
-    let mut unbounded = Vec::new();
-    for (_, known) in &read {
-        let Ok(Some(known)) = known else { continue };
-        let resumes_at = replicas.writers.resumes_at(known.value.ledger);
-        if known.value.refill_end(replicas.bookie, resumes_at).is_none() {
-            unbounded.push(known.value.clone());
+    let mut without_end = Vec::new();
+    for (_, metadata) in &lookups {
+        let Ok(Some(metadata)) = metadata else { continue };
+        let resumes_at = replicas.writers.resumes_at(metadata.value.ledger);
+        if metadata.value.refill_end(replicas.bookie, resumes_at).is_none() {
+            without_end.push(metadata.value.clone());
         }
     }
-    let ends = &confirmed_ends(&replicas.client, &unbounded).await;
+    let ends = &confirmed_ends(&replicas.client, &without_end).await;
 
-    let completions = stream::iter(read).map(|(ledger, known)| async move {
+    let completions = stream::iter(lookups).map(|(ledger, metadata)| async move {
+        // Without a response, no entry is known to be confirmed. `complete` raises the end as far as it can tell.
         let end = ends.get(&ledger).copied().unwrap_or(EntryId::FIRST);
-        let completion = match known {
-            Ok(Some(known)) => replicas.complete(&known, end).await,
+        let completion = match metadata {
+            Ok(Some(metadata)) => replicas.complete(&metadata, end).await,
+            // The ledger was deleted.
             Ok(None) => Ok(Completion::Final),
             Err(error) => Err(error.into()),
         };
@@ -332,7 +356,9 @@ async fn check(
 }
 
 /// Sends the ids of all ledgers of the bookie, again and again.
-async fn scan(replicas: &OwnReplicas, reached: mpsc::Sender<LedgerId>) {
+///
+/// The channel is bounded, so the rounds of checks set the pace.
+async fn scan(replicas: &OwnReplicas, to_check: mpsc::Sender<LedgerId>) {
     let mut after = None;
     let mut backoff = Backoff::from_millis(1000, 2000);
     loop {
@@ -340,13 +366,14 @@ async fn scan(replicas: &OwnReplicas, reached: mpsc::Sender<LedgerId>) {
             backoff.wait().await;
             continue;
         };
+        // An empty page ends the scan, and resets `after` to `None`, so that the next scan starts from the beginning.
         after = page.last().copied();
         if page.is_empty() {
             sleep(SCAN_INTERVAL).await;
         }
         for ledger in page {
             // The receiver lives as long as this task.
-            let _ = reached.send(ledger).await;
+            let _ = to_check.send(ledger).await;
         }
     }
 }

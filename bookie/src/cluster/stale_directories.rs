@@ -50,7 +50,8 @@ pub(crate) struct Start {
 /// Compares all directories with the metastore, raises their incarnations, and puts stale ones in
 /// limbo. The bookie must not serve before. After an error the call can be repeated.
 ///
-/// Returns none if another process has registered, or changed the state of a directory, in the meantime.
+/// Returns the new state of each open directory. Returns `None` if another process has registered, or changed the state
+/// of a directory, in the meantime.
 pub(crate) async fn check(
     catalog: &Catalog,
     start: Start,
@@ -70,23 +71,28 @@ pub(crate) async fn check(
 async fn check_directory(
     catalog: &Catalog,
     start: Start,
-    all: &LedgerDirectories,
+    all_directories: &LedgerDirectories,
     directory: &OpenDirectory,
 ) -> Result<Option<DirectoryState>, crate::Error> {
     let Start { bookie, process, registration, is_copy } = start;
     let journal = directory.journal();
+    // `known` is the metastore's state of the directory, with zeros if it has none.
     let (version, known) = catalog.directory(bookie, journal).await?.unzip();
     let known = known.unwrap_or_default();
     let incarnation = directory.incarnation().await?;
     let durable_batch = directory.store.durable_batch();
     let is_behind = incarnation < known.incarnation || durable_batch < known.durable_batch;
+
     let mut state = DirectoryState {
+        // The new incarnation exceeds both, so that every earlier copy of the directory is behind it.
         incarnation: incarnation.max(known.incarnation) + 1,
         durable_batch,
+        // An unfinished limbo continues if either side remembers it. `None`, for no limbo, is the lowest value.
         incomplete_below: known.incomplete_below.max(directory.stored_limbo_end().await),
         marked_at_ms: Some(unix_time_ms()),
     };
-    let record = async |state: &DirectoryState| {
+    // This writes a state to the metastore, and returns false if another process got in first.
+    let try_record = async |state: &DirectoryState| {
         match catalog.start_directory(bookie, journal, version, state, registration).await {
             // The previous process may cause this conflict: it publishes its last durable batches after it has
             // deregistered. The caller retries.
@@ -98,8 +104,9 @@ async fn check_directory(
     if is_behind {
         // This directory may have been replaced earlier, and has come back. We record that it is in use again, so that
         // its replacement counts as stale if that ever returns.
-        let open = all.open_directories().map(OpenDirectory::journal).collect();
-        catalog.replace_lost_directories(bookie, &open, &[]).await?;
+        let open_journals =
+            all_directories.open_directories().map(OpenDirectory::journal).collect();
+        catalog.replace_lost_directories(bookie, &open_journals, &[]).await?;
     }
     if is_behind || is_copy || directory.has_lost_limbo_end().await {
         // Any existing ledger may have lost entries here, and all of them have ids below this new one.
@@ -116,7 +123,7 @@ async fn check_directory(
         state.incomplete_below = Some(complete_from.get());
         // We record the limbo in the metastore first. With its new incarnation the directory looks up to date, so in
         // the other order a crash would hide that it is stale.
-        if !record(&state).await? {
+        if !try_record(&state).await? {
             return Ok(None);
         }
         directory.set_incarnation(state.incarnation, process).await;
@@ -126,9 +133,10 @@ async fn check_directory(
         // the directory look stale.
         let is_written = directory.set_incarnation(state.incarnation, process).await;
         if !is_written {
+            // The metastore must not get ahead of the directory, or the next start would take that for stale.
             state.incarnation = known.incarnation;
         }
-        if !record(&state).await? {
+        if !try_record(&state).await? {
             // Another process got in first. We put the old incarnation back, so that this directory does not look newer
             // than it is at the next start.
             directory.set_incarnation(incarnation, process).await;
@@ -145,8 +153,10 @@ async fn check_directory(
 }
 
 /// Warns of the time within which a rollback of the directory would not have been detected.
-fn warn_of_old_batch(directory: &OpenDirectory, known: &DirectoryState) {
-    let age = known.marked_at_ms.map(|at| Duration::from_millis(unix_time_ms().saturating_sub(at)));
+fn warn_of_old_batch(directory: &OpenDirectory, published: &DirectoryState) {
+    // `marked_at_ms` is when the durable batch was published. It is `None` after a graceful stop, whose batch is final.
+    let age =
+        published.marked_at_ms.map(|at| Duration::from_millis(unix_time_ms().saturating_sub(at)));
     if let Some(age) = age.filter(|age| *age > BATCH_AGE_MAX) {
         tracing::warn!(
             dir = %directory.path().display(),
@@ -168,14 +178,14 @@ pub(crate) async fn publish_batches(
     mut states: Vec<DirectoryState>,
     mut stop: oneshot::Receiver<()>,
 ) -> Result<(), crate::Error> {
-    let mut stops = false;
-    while !stops {
+    let mut is_stopping = false;
+    while !is_stopping {
         tokio::select! {
             () = sleep(INTERVAL) => {}
-            _ = &mut stop => stops = true,
+            _ = &mut stop => is_stopping = true,
         }
         for (directory, state) in directories.open_directories().zip(&mut states) {
-            match publish_batch(&catalog, bookie, directory, state, stops).await {
+            match publish_batch(&catalog, bookie, directory, state, is_stopping).await {
                 Ok(Published::Replaced) => return Err(replaced(directory.path())),
                 Ok(Published::Yes) => {}
                 Err(error) => tracing::debug!(%error, "cannot publish the durable batch, retrying"),
@@ -214,6 +224,7 @@ async fn publish_batch(
     }
 
     let (version, known) = catalog.directory(bookie, directory.journal()).await?.unzip();
+    // Only a start raises the incarnation, so a higher one in the metastore is that of a newer process.
     if known.is_some_and(|known| known.incarnation > state.incarnation) {
         return Ok(Published::Replaced);
     }
@@ -223,12 +234,13 @@ async fn publish_batch(
     // We take `incomplete_below` from the metastore, because the directory may have left limbo meanwhile.
     let incomplete_below = known.incomplete_below;
     let marked_at_ms = if is_final { None } else { Some(unix_time_ms()) };
-    let next = DirectoryState { durable_batch, incomplete_below, marked_at_ms, ..*state };
-    match catalog.replace_directory(bookie, directory.journal(), version, &next).await {
+    let new_state = DirectoryState { durable_batch, incomplete_below, marked_at_ms, ..*state };
+    // A final batch is written without a time, so that the next start does not warn of its age.
+    match catalog.replace_directory(bookie, directory.journal(), version, &new_state).await {
         // The state has changed since we read it. The next round reads it again.
         Err(CatalogError::Conflict { .. }) => {}
         Err(error) => return Err(error.into()),
-        Ok(()) => *state = next,
+        Ok(()) => *state = new_state,
     }
     Ok(Published::Yes)
 }

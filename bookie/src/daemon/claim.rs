@@ -49,6 +49,8 @@ pub(super) async fn claim_directories(
     let rejoined = config.rejoin_empty;
     let check = move || {
         let given = ownership::open(&disks, &dirs)?;
+        // `rejoined` is the bookie whose lost directories the empty ones replace. With `rejoins_in_place`, the
+        // remaining directories can name it instead of the operator.
         let rejoined = if rejoined.is_none() && options.rejoins_in_place {
             ownership::partly_lost(&given)
         } else {
@@ -70,6 +72,7 @@ pub(super) async fn claim_directories(
             Ok(cluster)
         };
         match admitted.await {
+            // The metastore has become unavailable again, so we go back to waiting for it.
             Err(Error::Catalog(error)) if error.is_metastore_unavailable() => {}
             admitted => break admitted?,
         }
@@ -78,6 +81,7 @@ pub(super) async fn claim_directories(
     let own_name = name.clone();
     let claim = move || ownership::claim(checked, cluster, &own_name);
     let claimed = executor.run(claim).await?;
+    // From now on, a rollback of the metastore is recorded in the newly formatted directories too.
     history.record_on(claimed.usable.iter().map(|(it, _)| Arc::clone(&it.disk)).collect());
 
     let mut predecessor = Predecessor {
@@ -119,12 +123,14 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Waits for a metastore that was not rolled back, and serves a restore in the meantime.
+    /// Waits for a metastore that was not rolled back, and responds to `metastore recover` in the meantime.
     async fn stand_by(&self, checked: &CheckedDirectories) -> Result<(), Error> {
         let Self { config, options, endpoint, history, .. } = *self;
-        let finding = async {
+        let until_verified = async {
             loop {
-                self.find_metastore(checked.identity().map(|bookie| bookie.cluster)).await?;
+                // Directories that are all empty belong to no cluster yet.
+                let cluster = checked.identity().map(|bookie| bookie.cluster);
+                self.find_metastore(cluster).await?;
                 match history.verify().await {
                     Ok(_) => return Ok(()),
                     Err(error) => tracing::debug!(%error, "metastore not verified, retrying"),
@@ -132,18 +138,20 @@ impl Search<'_> {
                 sleep(REFUSAL_INTERVAL).await;
             }
         };
-        standby::serve_until(config, options, checked, endpoint, history, finding).await
+        standby::serve_until(config, options, checked, endpoint, history, until_verified).await
     }
 
     /// Waits for the metastore of a cluster, that of the directories if they have one. Members of other clusters,
     /// and those from before the newest restore that the bookie knows, do not count.
     async fn find_metastore(&self, cluster: Option<Uuid>) -> Result<(), Error> {
         if let Some(cluster) = cluster {
+            // The endpoint does the filtering. Each restore gives the metastore a higher generation.
             self.endpoint.adopt_or_match_cluster(cluster);
             self.endpoint.learn_generation(self.generation);
         }
-        let found = self.metastore.wait_until_available().await;
-        found.map_err(|error| match cluster {
+
+        let available = self.metastore.wait_until_available().await;
+        available.map_err(|error| match cluster {
             Some(cluster) => Error::directory(
                 &self.config.dirs[0],
                 format!(
@@ -168,29 +176,32 @@ async fn admit(
 ) -> Result<(), Error> {
     let name = &config.identity.name().name;
     let addresses = config.own_addresses();
+    // If all directories are empty, they replace those of the bookie that last had our address, if there is one.
     if options.rejoins_in_place && checked.bookie().is_none() {
         checked.rejoined = rejoin::last_at(catalog, &addresses).await?;
     }
-    let place = NewBookie { catalog, endpoint, dir: &config.dirs[0], name, addresses };
+    let newcomer = NewBookie { catalog, endpoint, dir: &config.dirs[0], name, addresses };
     let Some(bookie) = checked.bookie() else {
-        return place.check(options.checks_place).await;
+        // This is a new bookie, which must not take the place of another one by mistake.
+        return newcomer.check(options.checks_place).await;
     };
 
     if catalog.is_decommissioned(bookie).await? {
         return Err(Error::Decommissioned { dir: config.dirs[0].clone(), bookie });
     }
-    place.check_running(Some(bookie)).await?;
+    newcomer.check_running(Some(bookie)).await?;
     // A certificate with another name than the directories have is accepted only if the cookie has that name too.
     if checked.renamed(name).is_some()
         && catalog.cookie(bookie).await?.is_none_or(|cookie| cookie.name != *name)
     {
         return Err(checked.other_name(name));
     }
+
     if checked.rejoined.is_some() {
         rejoin::wait_until_absent(catalog, endpoint, bookie, name).await?;
-        let kept = checked.journals();
-        let new = checked.new_journals();
-        catalog.replace_lost_directories(bookie, &kept, &new).await?;
+        let kept_journals = checked.journals();
+        let new_journals = checked.new_journals();
+        catalog.replace_lost_directories(bookie, &kept_journals, &new_journals).await?;
     }
     Ok(())
 }
@@ -206,6 +217,7 @@ pub(super) async fn check_directories(
     directories: &LedgerDirectories,
 ) -> Result<(Vec<DirectoryState>, Writers), Error> {
     let catalog = predecessor.catalog.clone();
+    // A restored metastore may have forgotten fences, so we refuse all writers from before the last restore.
     while let Err(error) = fence_writers(&catalog, directories).await {
         wait_if_unavailable(metastore, error).await?;
     }
@@ -228,6 +240,7 @@ pub(super) async fn check_directories(
             }
         };
         let Predecessor { bookie, was_running, .. } = predecessor;
+        // If another process ran while we held the locks, our directories are copies, and may lack its entries.
         let is_copy = was_running || options.is_rolled_back;
         let start = Start { bookie, process, registration, is_copy };
         match check_start(&catalog, start, directories).await {
@@ -246,11 +259,15 @@ async fn check_start(
     start: Start,
     directories: &LedgerDirectories,
 ) -> Result<Option<(Vec<DirectoryState>, Writers)>, Error> {
-    let is_new = catalog.directories_of(start.bookie).await?.is_empty();
+    // We ask this first, because the check below records the directories in the metastore.
+    let is_first_start = catalog.directories_of(start.bookie).await?.is_empty();
     let Some(states) = stale_directories::check(catalog, start, directories).await? else {
         return Ok(None);
     };
-    let admission = if is_new {
+
+    // A bookie that has run before may have lost the fence of any existing ledger. The new id separates those ledgers
+    // from later ones.
+    let admission = if is_first_start {
         Admission::default()
     } else {
         Admission::after_restart(catalog.next_ledger_id().await?)

@@ -21,17 +21,19 @@ pub(super) async fn last_at(
     addresses: &[String],
 ) -> Result<Option<BookieId>, Error> {
     let roster = catalog.roster().await?;
-    let was_here = roster.select(|entry| {
+    let at_address = roster.select(|entry| {
         entry.registration.addresses.iter().any(|address| addresses.contains(address))
     });
-    let was_here: Vec<_> = was_here.collect();
-    let mut found = Vec::new();
-    for bookie in &was_here {
-        if was_here.len() == 1 || !catalog.ledgers_of(*bookie, None).await?.is_empty() {
-            found.push(*bookie);
+    let at_address: Vec<_> = at_address.collect();
+
+    let mut candidates = Vec::new();
+    for bookie in &at_address {
+        if at_address.len() == 1 || !catalog.ledgers_of(*bookie, None).await?.is_empty() {
+            candidates.push(*bookie);
         }
     }
-    match found[..] {
+
+    match candidates[..] {
         [bookie, other, ..] => {
             let why = format!("bookie {other} had the same address; pass the id of the lost one");
             Err(Error::NotRejoined { bookie, why })
@@ -54,20 +56,23 @@ pub(super) async fn wait_until_absent(
         return refused("no bookie has this id; `inkfast status` lists the ids".to_owned());
     };
     if cookie.name != name {
-        let named = cookie.name;
+        let cookie_name = cookie.name;
         return refused(format!(
-            "the bookie is named '{named}', but the certificate is for '{name}'"
+            "the bookie is named '{cookie_name}', but the certificate is for '{name}'"
         ));
     }
-    let Some(found) = catalog.registration(bookie).await? else { return Ok(()) };
-    let addresses = found.addresses.join(", ");
+
+    let Some(registration) = catalog.registration(bookie).await? else { return Ok(()) };
+    let addresses = registration.addresses.join(", ");
     tracing::warn!(%bookie, addresses, "waiting for the lease of the previous process to expire");
-    if is_running_at(endpoint, bookie, found.addresses).await {
+    if is_running_at(endpoint, bookie, registration.addresses).await {
         return refused(format!(
             "the bookie is still registered at {addresses}, and responds; check that this is the bookie whose disk is \
              lost, and only then stop it"
         ));
     }
+
+    // The process does not respond, so we expect its registration to expire with its lease.
     while catalog.registration(bookie).await?.is_some() {
         sleep(INTERVAL).await;
     }

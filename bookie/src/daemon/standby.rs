@@ -21,23 +21,23 @@ const DELAY: Duration = Duration::from_secs(5);
 /// How often the bookie checks whether its stores have released their directories.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Waits for the future `metastore`. If that takes long, serves the requests of a restore in the meantime. Afterwards
-/// the directories and the listen address are free again.
+/// Waits for the future `metastore_ready`. If that takes long, serves the requests of a restore in the meantime.
+/// Afterwards the directories and the listen address are free again.
 pub(super) async fn serve_until<T>(
     config: &Config,
     options: Options,
     checked: &CheckedDirectories,
     outgoing: &Endpoint,
     history: &HistoryCheck,
-    metastore: impl Future<Output = T>,
+    metastore_ready: impl Future<Output = T>,
 ) -> T {
-    let mut metastore = pin!(metastore);
-    if let Ok(found) = timeout(DELAY, &mut metastore).await {
-        return found;
+    let mut metastore_ready = pin!(metastore_ready);
+    if let Ok(outcome) = timeout(DELAY, &mut metastore_ready).await {
+        return outcome;
     }
 
     let handles_before = disk_handles(checked);
-    let found = match open(config, checked).await {
+    let outcome = match open(config, checked).await {
         Ok(Some((endpoint, OpenedDirectories { directories, .. }))) => {
             tracing::info!(
                 "no usable metastore found yet: serving only `inkfast metastore recover`"
@@ -48,17 +48,18 @@ pub(super) async fn serve_until<T>(
                     .with_metastore(outgoing.clone(), history.clone()),
                 DEFAULT_MAX_CLIENTS,
             );
-            let found = tokio::select! {
-                found = &mut metastore => found,
-                () = serving => metastore.await,
+            let outcome = tokio::select! {
+                outcome = &mut metastore_ready => outcome,
+                () = serving => metastore_ready.await,
             };
             endpoint.close("the bookie is starting").await;
-            found
+            outcome
         }
-        Ok(None) => metastore.await,
+        // No directory is formatted, so there is nothing to serve.
+        Ok(None) => metastore_ready.await,
         Err(error) => {
             tracing::warn!(%error, "cannot serve a restore of the metastore");
-            metastore.await
+            metastore_ready.await
         }
     };
 
@@ -66,7 +67,7 @@ pub(super) async fn serve_until<T>(
     while disk_handles(checked) > handles_before {
         sleep(RELEASE_INTERVAL).await;
     }
-    found
+    outcome
 }
 
 /// Counts the references to the disks of the formatted directories.
@@ -80,6 +81,7 @@ async fn open(
     checked: &CheckedDirectories,
 ) -> Result<Option<(Endpoint, OpenedDirectories)>, Error> {
     let Some(bookie) = checked.identity() else { return Ok(None) };
+    // The standby serves no writers, so the smallest memory budget is enough, and it needs no new ledger ids.
     let opened = LedgerDirectories::open(
         checked.usable(),
         checked.missing(),
@@ -89,5 +91,6 @@ async fn open(
         no_ledger_ids(),
     );
     let opened = opened.await?;
-    Ok(Some((super::listen(config, bookie).await?, opened)))
+    let endpoint = super::listen(config, bookie).await?;
+    Ok(Some((endpoint, opened)))
 }

@@ -52,17 +52,20 @@ impl Assignments {
         self.held.len()
     }
 
-    /// Returns the assignment of a ledger, which may be still to be made.
+    /// Returns the cell for the number of a ledger's directory, which is empty until a request fills it. All requests
+    /// get the same cell for as long as one of them holds it.
     pub(super) fn hold(&mut self, ledger: LedgerId) -> Arc<Assignment> {
         if let Some(assignment) = self.get(ledger) {
             return assignment;
         }
+
         // Requests drop their assignments without notice. The limit doubles, so that pruning costs
         // little per assignment.
         if self.held.len() >= self.prune_at {
             self.held.retain(|_, assignment| assignment.strong_count() > 0);
             self.prune_at = self.held.len() * 2 + 1;
         }
+
         let assignment = Arc::default();
         self.held.insert(ledger, Arc::downgrade(&assignment));
         assignment
@@ -73,38 +76,41 @@ impl Assignments {
 /// Returns none if no directory has any.
 ///
 /// Refuses the ledger if several directories may have it.
+///
+/// `has_unavailable` says whether the bookie has further directories, which could not be opened.
 pub(super) async fn find_ledger(
     directories: &[OpenDirectory],
     ledger: LedgerId,
     has_unavailable: bool,
 ) -> Result<Option<usize>, Refusal> {
-    let asked = directories
+    let lookups = directories
         .iter()
         .enumerate()
         .map(|(number, directory)| async move { (number, directory.presence(ledger).await) });
-    let mut responses: FuturesUnordered<_> = asked.collect();
-    let mut failed = None;
-    let mut unsure = Vec::new();
-    let mut lost = Vec::new();
+    let mut responses: FuturesUnordered<_> = lookups.collect();
+    let mut last_refusal = None;
+    let mut with_omission = Vec::new();
+    let mut rolled_back = Vec::new();
     while let Some((number, presence)) = responses.next().await {
         match presence {
             // The other answers do not matter: a ledger is in one directory only.
             Ok(Presence::Present) => return Ok(Some(number)),
-            Ok(Presence::Unknown) => unsure.push(number),
-            Ok(Presence::Lost) => lost.push(number),
+            Ok(Presence::Unknown) => with_omission.push(number),
+            Ok(Presence::Lost) => rolled_back.push(number),
             Ok(Presence::Absent) => {}
-            Err(refusal) => failed = Some(refusal),
+            Err(refusal) => last_refusal = Some(refusal),
         }
     }
-    if let Some(refusal) = failed {
+    // A directory that could not respond may have the ledger.
+    if let Some(refusal) = last_refusal {
         return Err(refusal);
     }
 
-    match unsure.as_slice() {
+    match with_omission.as_slice() {
         // The ledger may be in the unavailable directory, so we must not pick one that may have lost it.
         [] if has_unavailable => Ok(None),
         // If several directories may have lost the ledger, we take the lowest, so that every lookup gets the same one.
-        [] => Ok(lost.into_iter().min()),
+        [] => Ok(rolled_back.into_iter().min()),
         [only] if !has_unavailable => Ok(Some(*only)),
         _ => {
             let why = "the ledger may be in any of several directories with incomplete indexes; \
@@ -117,8 +123,12 @@ pub(super) async fn find_ledger(
 /// Chooses the directory for a new ledger: the writable one with the most free space.
 pub(super) fn choose(directories: &[OpenDirectory]) -> usize {
     let spaces: Vec<_> = directories.iter().map(|directory| directory.gauge.space()).collect();
-    let largest = spaces.iter().map(|space| space.capacity_bytes).max().unwrap_or_default();
-    let part_bytes = (largest / SPACE_PARTS).max(1);
+    let largest_capacity =
+        spaces.iter().map(|space| space.capacity_bytes).max().unwrap_or_default();
+    // Free space is compared in coarse parts, so that similar directories tie and take turns: with 640 GB, a part is 10
+    // GB, and 101 GB tie with 109 GB. The `max` avoids a division by zero before the first measurement.
+    let part_bytes = (largest_capacity / SPACE_PARTS).max(1);
+
     // The lowest rank wins. Each criterion only breaks the ties of those before it.
     let rank = |number: &usize| {
         let directory = &directories[*number];

@@ -76,11 +76,12 @@ impl DiskProbe {
         }
 
         let disk = Arc::clone(&self.disk);
-        let expected = self.identity_file;
-        let write = self.executor.run(move || match test_write(&*disk, expected) {
+        let identity_file = self.identity_file;
+        let write = self.executor.run(move || match test_write(&*disk, identity_file) {
             Err(error) if !is_shortage(&error) => {
                 Err(format!("has failed a test write ({error}): check its disk and mount"))
             }
+            // A shortage, such as a full disk, does not mean that the disk is faulty.
             _ => Ok(()),
         });
         let current = TestWrite { began: Instant::now(), outcome: write.boxed().shared() };

@@ -87,18 +87,19 @@ impl SpaceGauge {
     /// Bytes that were admitted since the last measurement count as written: a fast writer could
     /// fill a small disk before the next one, and leave no space for a tombstone.
     pub(super) fn admit(&self, source: &AddSource, bytes: usize) -> Result<(), Refusal> {
-        let mut last = self.last.lock();
-        let watermarks = watermarks(self.min_free, last.space.capacity_bytes);
-        let mut free = last.space.free_bytes.saturating_sub(last.admitted_bytes);
-        let seems_short = last.level.next(free, watermarks) != SpaceLevel::Plenty;
-        if seems_short && last.at.is_none_or(|at| at.elapsed() > MEASUREMENT_AGE_MAX) {
+        let mut measurement = self.last.lock();
+        let watermarks = watermarks(self.min_free, measurement.space.capacity_bytes);
+        let mut free = measurement.space.free_bytes.saturating_sub(measurement.admitted_bytes);
+        let seems_short = measurement.level.next(free, watermarks) != SpaceLevel::Plenty;
+        if seems_short && measurement.at.is_none_or(|at| at.elapsed() > MEASUREMENT_AGE_MAX) {
             // The measurement is old, and space may have been freed since. So we stop subtracting the admitted bytes.
-            last.admitted_bytes = 0;
-            free = last.space.free_bytes;
+            measurement.admitted_bytes = 0;
+            free = measurement.space.free_bytes;
         }
 
-        let is_admitted = match last.level.next(free, watermarks) {
+        let is_admitted = match measurement.level.next(free, watermarks) {
             SpaceLevel::Plenty => true,
+            // Writers can use other bookies, so the remaining space is kept for recoveries and repairs.
             SpaceLevel::Low => !source.is_writer(),
             SpaceLevel::Full => !source.is_writer() && bytes == 0,
         };
@@ -109,7 +110,7 @@ impl SpaceGauge {
             );
             return Err(Refusal::ReadOnly(why));
         }
-        last.admitted_bytes += bytes as u64;
+        measurement.admitted_bytes += bytes as u64;
         Ok(())
     }
 
@@ -117,6 +118,7 @@ impl SpaceGauge {
     fn set(&self, space: Space) {
         let mut last = self.last.lock();
         let watermarks = watermarks(self.min_free, space.capacity_bytes);
+        // The level depends on the previous one, because writers are admitted again only above a higher watermark.
         let level = last.level.next(space.free_bytes, watermarks);
         if level != last.level {
             let dir = self.directory.path.display();
@@ -128,6 +130,7 @@ impl SpaceGauge {
             };
             tracing::warn!(%dir, free_bytes, min_free_bytes = watermarks.low_below, "{event}");
         }
+
         *last = Measurement { space, level, at: Some(Instant::now()), admitted_bytes: 0 };
         self.free_space.send_replace(FreeSpace {
             bytes: space.free_bytes,
@@ -140,12 +143,13 @@ impl SpaceGauge {
 pub(super) async fn measure(gauges: &[&SpaceGauge], executor: Executor) {
     let disks = gauges.iter().map(|gauge| (gauge.directory.disk.clone(), gauge.min_free));
     let disks: Vec<_> = disks.collect();
-    let measure = move || {
+    let measure_disks = move || {
         let spaces = disks.iter().map(|(disk, min_free)| free_spares(&**disk, *min_free));
         spaces.collect::<Vec<_>>()
     };
+
     let mut by_device = BTreeMap::new();
-    for (gauge, space) in gauges.iter().zip(executor.run(measure).await) {
+    for (gauge, space) in gauges.iter().zip(executor.run(measure_disks).await) {
         match space {
             Ok(space) => {
                 // All directories of a file system get its first measurement, so that they compare as equal.
@@ -166,11 +170,14 @@ fn free_spares(disk: &dyn Disk, min_free: Option<MinFree>) -> io::Result<Space> 
     if space.free_bytes > watermarks(min_free, space.capacity_bytes).plenty_above {
         return Ok(space);
     }
+
     match journal::discard_spares(disk) {
+        // No file was removed, so the measurement still holds.
         Ok(0) => return Ok(space),
         Ok(removed) => tracing::info!(removed, "free disk space low: removed spare segments"),
         Err(error) => tracing::warn!(%error, "free disk space low: cannot remove spare segments"),
     }
+    // We measure again even after an error, because some files may have been removed before it.
     disk.space()
 }
 

@@ -33,6 +33,8 @@ pub(super) struct HealthMonitor {
 }
 
 impl HealthMonitor {
+    /// Creates a monitor that reports the bookie as writable until its first check. `has_unavailable` says whether
+    /// other directories could not be opened, and `by_operator` whether an operator has made the bookie read-only.
     pub(super) fn new(
         directories: Arc<[OpenDirectory]>,
         has_unavailable: bool,
@@ -65,8 +67,8 @@ impl HealthMonitor {
 
     /// Checks the directories periodically, and publishes a change of the read-only state at once.
     async fn monitor(&self) {
-        let stores = self.directories.iter().map(|directory| directory.store.read_only());
-        let mut read_only: Vec<_> = stores.chain([self.by_operator.clone()]).collect();
+        let store_flags = self.directories.iter().map(|directory| directory.store.read_only());
+        let mut read_only_flags: Vec<_> = store_flags.chain([self.by_operator.clone()]).collect();
         loop {
             tokio::select! {
                 () = sleep(INTERVAL) => {
@@ -77,7 +79,7 @@ impl HealthMonitor {
                     }
                     self.measure_space().await;
                 }
-                () = any_changed(&mut read_only) => self.publish_read_only(),
+                () = any_changed(&mut read_only_flags) => self.publish_read_only(),
             }
         }
     }
@@ -108,6 +110,8 @@ pub(super) fn why_read_only(
     by_operator: bool,
 ) -> Option<&'static str> {
     let has_writable = || directories.iter().any(|directory| !directory.is_read_only());
+    // A ledger must never be in two directories. So a single directory that is unavailable, or cannot tell which
+    // ledgers it has, makes the whole bookie read-only. A full or failed one does so only if no other is writable.
     if has_unavailable {
         Some("a data directory is missing or unusable")
     } else if by_operator {
@@ -128,6 +132,7 @@ async fn any_changed(channels: &mut [watch::Receiver<bool>]) {
     let changes = channels.iter_mut().map(|channel| {
         Box::pin(async {
             if channel.changed().await.is_err() {
+                // A closed channel is always ready, and would make the caller spin.
                 pending().await
             }
         })

@@ -99,10 +99,12 @@ pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<DirectoryIdenti
     let Some(IdentityFiles { identity, corruption, outdated }) = read(disk, dir)? else {
         return Ok(None);
     };
+
     let dir = dir.display();
     if let Some(corruption) = corruption {
         tracing::warn!(%dir, corruption, "identity file unusable, restoring it from its copy");
     }
+    // One intact file is enough, so a failure to rewrite the other is only logged.
     if let Some(name) = outdated
         && let Err(error) = replace_file(disk, name, || encode(&identity))
     {
@@ -122,6 +124,7 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<IdentityFiles>,
                 Err(why @ (Unusable::Corrupt(_) | Unusable::Unreadable(_))) => {
                     Some(format!("the file '{COPY}' {why}"))
                 }
+                // Such a copy is not damaged, so there is nothing to report, even if it has to be rewritten.
                 Ok(_) | Err(Unusable::Missing | Unusable::Refused(_)) => None,
             };
             Ok(Some(IdentityFiles { identity, corruption, outdated }))
@@ -147,11 +150,12 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<IdentityFiles>,
 
 /// Reads and decodes one of the two identity files.
 fn read_file(disk: &dyn Disk, name: &str) -> Result<DirectoryIdentity, Unusable> {
+    // A valid file is far smaller. The limit keeps a corrupt one from exhausting the memory.
     const READ_BYTES_MAX: u64 = 1 << 16;
     let read = || {
         let file = disk.open(name)?;
-        let bytes = file.len_bytes()?.min(READ_BYTES_MAX);
-        let mut contents = vec![0; usize::try_from(bytes).unwrap_or(0)];
+        let length = file.len_bytes()?.min(READ_BYTES_MAX);
+        let mut contents = vec![0; usize::try_from(length).unwrap_or(0)];
         file.read_at(0, &mut contents)?;
         Ok::<_, io::Error>(contents)
     };
@@ -169,13 +173,16 @@ pub(crate) fn format(
     identity: &DirectoryIdentity,
 ) -> Result<(), Error> {
     check_empty(disk, dir)?;
+
     let advice = "make the disk writable, with some free space, and start the bookie again";
     journal::create(disk, identity.journal)
         .map_err(|error| Error::directory(dir, format!("{error}; {advice}")))?;
+    // The identity comes last, so that a directory counts as formatted only once it has a journal.
     write(disk, dir, identity)
 }
 
-/// Refuses a directory with any file that an interrupted formatting does not leave. Blocks.
+/// Fails unless a directory is empty, apart from the leftovers of an interrupted formatting, and system files such as
+/// `lost+found`. Blocks.
 pub(crate) fn check_empty(disk: &dyn Disk, dir: &Path) -> Result<(), Error> {
     let is_left_over = |name: &str| is_of_journal(name) || name == NEW_FILE;
     let names = disk.list().map_err(|error| unusable(dir, &error))?;
@@ -222,16 +229,18 @@ pub(crate) fn write(
 }
 
 /// Replaces a small file as a whole, durably. The contents are asked for when the new file exists as
-/// [`NEW_FILE`]. Blocks.
+/// [`NEW_FILE`], so that they can include the id of the file itself. Blocks.
 pub(super) fn replace_file(
     disk: &dyn Disk,
     name: &str,
     contents: impl FnOnce() -> Vec<u8>,
 ) -> io::Result<()> {
+    // An interrupted replacement may have left the temporary file behind.
     match disk.remove(NEW_FILE) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
+
     let file = disk.create(NEW_FILE)?;
     file.write_at(0, &contents())?;
     file.sync_data()?;
@@ -242,7 +251,8 @@ pub(super) fn replace_file(
 /// Encodes an identity file. A bookie with a single directory gets the older format, which lists no journals.
 fn encode(identity: &DirectoryIdentity) -> Vec<u8> {
     let DirectoryIdentity { bookie, journal, journals } = identity;
-    let is_single = journals.iter().all(|other| other == journal);
+    let is_single = journals.iter().all(|listed| listed == journal);
+    // The message calls journals `log` and `logs`. `usable_from` is the format version that a reader must support.
     let message = proto::Identity {
         usable_from: if is_single { SINGLE_DIRECTORY_VERSION } else { FORMAT_VERSION },
         id: bookie.id.0.as_bytes().to_vec(),
@@ -256,6 +266,7 @@ fn encode(identity: &DirectoryIdentity) -> Vec<u8> {
             journals.iter().map(|journal| journal.as_bytes().to_vec()).collect()
         },
     };
+
     let message = message.encode_to_vec();
     let mut contents = MAGIC.to_vec();
     contents.extend_from_slice(&crc32c::crc32c(&message).to_le_bytes());
@@ -263,6 +274,7 @@ fn encode(identity: &DirectoryIdentity) -> Vec<u8> {
     contents
 }
 
+/// Decodes the contents of an identity file. The text of an error continues the sentence "the file ...".
 fn decode(contents: &[u8]) -> Result<DirectoryIdentity, Unusable> {
     let corrupt = |why: &str| Unusable::Corrupt(why.to_owned());
     let (header, message) =
@@ -273,6 +285,7 @@ fn decode(contents: &[u8]) -> Result<DirectoryIdentity, Unusable> {
     if crc32c::crc32c(message).to_le_bytes() != header[MAGIC.len()..] {
         return Err(corrupt("is corrupt"));
     }
+
     let message = proto::Identity::decode(message).map_err(|_| corrupt("is corrupt"))?;
     if message.usable_from > FORMAT_VERSION {
         return Err(Unusable::Refused(format!(
@@ -285,16 +298,19 @@ fn decode(contents: &[u8]) -> Result<DirectoryIdentity, Unusable> {
 }
 
 impl proto::Identity {
+    /// Converts the stored message. Returns `None` if an id or the key has the wrong length.
     fn into_identity(self) -> Option<DirectoryIdentity> {
-        let uuid = |bytes: &[u8]| Uuid::from_slice(bytes).ok();
-        let journal = uuid(&self.log)?;
+        let parse_uuid = |bytes: &[u8]| Uuid::from_slice(bytes).ok();
+        // The message calls journals `log` and `logs`. The list is empty for a bookie with a single directory.
+        let journal = parse_uuid(&self.log)?;
         let mut journals = BTreeSet::from([journal]);
-        for other in &self.logs {
-            journals.insert(uuid(other)?);
+        for listed in &self.logs {
+            journals.insert(parse_uuid(listed)?);
         }
+
         let bookie = BookieIdentity {
-            id: BookieId(uuid(&self.id)?),
-            cluster: uuid(&self.cluster)?,
+            id: BookieId(parse_uuid(&self.id)?),
+            cluster: parse_uuid(&self.cluster)?,
             name: self.name,
             reset_key: self.reset_key.try_into().ok()?,
         };

@@ -42,6 +42,7 @@ pub(super) fn read(disk: &dyn Disk) -> io::Result<u64> {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
             read => read?,
         }
+        // A damaged copy counts as 0, so the maximum is the value of an intact one.
         incarnation = incarnation.max(decode(contents));
     }
     Ok(incarnation)
@@ -51,18 +52,20 @@ pub(super) fn read(disk: &dyn Disk) -> io::Result<u64> {
 /// the directory. Blocks.
 pub(super) fn ended_process(disk: &dyn Disk) -> Option<Uuid> {
     let file = disk.open(FILE).ok()?;
-    let current_place = place(disk, FILE)?;
+    // This id consists of the boot id, the device and the inode.
+    let current_file_id = place(disk, FILE)?;
     COPIES_AT.iter().find_map(|offset| {
         let mut contents = [0; BYTES_WITH_PROCESS];
         file.read_at(*offset, &mut contents).ok()?;
-        let (checked, checksum) = contents.split_last_chunk()?;
-        if crc32c::crc32c(checked).to_le_bytes() != *checksum {
+        let (fields, checksum) = contents.split_last_chunk()?;
+        if crc32c::crc32c(fields).to_le_bytes() != *checksum {
             return None;
         }
 
         // If the process wrote this very file since the last boot, it held the lock that we hold now.
-        let (process, recorded_place) = checked[BYTES..].split_first_chunk()?;
-        if recorded_place == current_place { Some(Uuid::from_bytes(*process)) } else { None }
+        let after_incarnation = &fields[BYTES..];
+        let (process, recorded_file_id) = after_incarnation.split_first_chunk()?;
+        if recorded_file_id == current_file_id { Some(Uuid::from_bytes(*process)) } else { None }
     })
 }
 
@@ -71,11 +74,14 @@ pub(super) fn write(disk: &dyn Disk, incarnation: u64, process: Uuid) -> io::Res
     replace_file(disk, FILE, || {
         let mut contents = incarnation.to_le_bytes().to_vec();
         contents.extend(crc32c::crc32c(&contents).to_le_bytes());
+        // The place is the boot id, the device and the inode. The temporary file keeps them when it is renamed.
         if let Some(place) = place(disk, NEW_FILE) {
             contents.extend(process.as_bytes());
             contents.extend(place);
             contents.extend(crc32c::crc32c(&contents).to_le_bytes());
         }
+
+        // The second copy starts in its own block, so that one bad block cannot destroy both.
         let copy = contents.clone();
         contents.resize(BLOCK_BYTES, 0);
         contents.extend(copy);

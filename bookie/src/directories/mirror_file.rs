@@ -65,12 +65,15 @@ impl MirrorWriter {
         record.extend(body);
         self.file.write_at(self.bytes, &record)?;
         self.bytes += record.len() as u64;
+
+        // The revision 0 means that the mirror is not consistent yet, so there is nothing worth syncing.
         if batch.revision == 0 {
             return Ok(());
         }
         self.file.sync_data()?;
         // The first batch with a revision makes the new mirror consistent, so it replaces the old one.
-        if self.first_bytes.is_none() {
+        let has_replaced_old = self.first_bytes.is_some();
+        if !has_replaced_old {
             self.disk.rename(NEW_FILE, FILE)?;
             self.disk.sync_names()?;
             self.first_bytes = Some(self.bytes);
@@ -87,14 +90,16 @@ impl MirrorWriter {
 impl MirrorReader {
     /// Opens the mirror of a directory, or one that was set aside. Returns its revision too; none if there is no
     /// consistent one.
-    pub(crate) fn open(disk: &dyn Disk, set_aside: Option<u64>) -> Option<(u64, Self)> {
-        let name = match set_aside {
+    pub(crate) fn open(disk: &dyn Disk, set_aside_revision: Option<u64>) -> Option<(u64, Self)> {
+        let name = match set_aside_revision {
             Some(revision) => format!("{SET_ASIDE}{revision}"),
             None => FILE.to_owned(),
         };
         let mut reader = Self::at_start(disk, &name)?;
         let first_offset = reader.offset;
 
+        // The mirror's revision is that of its last valid batch, so we read all batches and then rewind. The revision 0
+        // means that the mirror is not consistent.
         let mut last_revision = 0;
         while let Some((revision, _)) = reader.next() {
             last_revision = revision;
@@ -129,20 +134,22 @@ impl MirrorReader {
         let mut header = [0; HEADER_BYTES];
         self.file.read_at(self.offset, &mut header).ok()?;
         let (length, rest) = header.split_first_chunk()?;
-        let (revision, expected) = rest.split_first_chunk()?;
+        let (revision, stored_checksum) = rest.split_first_chunk()?;
         let length = u32::from_le_bytes(*length);
-        let start = self.offset + HEADER_BYTES as u64;
-        let end = start + u64::from(length);
-        if end > self.file.len_bytes().ok()? {
+        let body_start = self.offset + HEADER_BYTES as u64;
+        let body_end = body_start + u64::from(length);
+        // The record is truncated, or its length is corrupt. We check that before we allocate the body.
+        if body_end > self.file.len_bytes().ok()? {
             return None;
         }
 
         let mut body = vec![0; length as usize];
-        self.file.read_at(start, &mut body).ok()?;
-        if checksum(&header[..HEADER_BYTES - 4], &body).to_le_bytes() != expected {
+        self.file.read_at(body_start, &mut body).ok()?;
+        let length_and_revision = &header[..HEADER_BYTES - 4];
+        if checksum(length_and_revision, &body).to_le_bytes() != stored_checksum {
             return None;
         }
-        self.offset = end;
+        self.offset = body_end;
         Some((u64::from_le_bytes(*revision), body.into()))
     }
 }
@@ -164,14 +171,20 @@ pub(crate) fn list_set_aside(disk: &dyn Disk) -> io::Result<Vec<u64>> {
 
 /// Sets the mirror aside if it has changes that a restore from a backup alone has lost. Removes such mirrors after a
 /// restore that has asked the bookies.
+///
+/// For example, a backup of revision 100 is restored. A mirror of revision 150 from before that restore is set aside,
+/// so that a later recovery can undo the restore. A mirror of revision 90 has nothing that the backup lacks.
 pub(crate) fn follow_restore(disk: &dyn Disk, history: &History) -> io::Result<()> {
+    // The history has a backup revision only if the last restore has used a backup alone.
     let Some(backup_revision) = history.backup_revision else {
         for revision in list_set_aside(disk)? {
             disk.remove(&format!("{SET_ASIDE}{revision}"))?;
         }
         return Ok(());
     };
+
     let Some(HistoryPoint { revision, first_ledger, .. }) = point(disk) else { return Ok(()) };
+    // `first_ledger` is the first ledger id since the last restore, so each restore raises it.
     let is_from_before_restore = first_ledger < history.point().first_ledger;
     let has_lost_changes = is_from_before_restore && revision > backup_revision;
     if !has_lost_changes {

@@ -1,4 +1,7 @@
 //! An open data directory and its store.
+//!
+//! An *omission* is a store's note that its index may lack records, during a rebuild or because the journal is corrupt.
+//! It concerns the ledgers below some id, or all ledgers until the store has got such an id.
 
 use std::io;
 use std::path::Path;
@@ -52,14 +55,17 @@ impl OpenDirectory {
         // We measure first, because that deletes the spare files if the disk is full, and opening the store needs
         // space.
         measure(&[&gauge], executor).await;
+
         let probe = DiskProbe::new(directory.disk.clone(), executor).await;
         let disk = directory.disk.clone();
         let metrics = DirectoryMetrics::new(&directory.path);
-        let (store, report, task) =
+        let (store, replay_report, task) =
             Store::open(disk, journal, executor, memory, new_ledger_id, metrics.clone())
                 .await
                 .map_err(|error| Error::directory(&directory.path, error.to_string()))?;
-        settle(&store, &report, &directory).await;
+        // A store that has found damage starts as read-only, so we give it a moment to become writable.
+        settle(&store, &replay_report, &directory).await;
+
         let opened = Self {
             store,
             gauge,
@@ -207,6 +213,7 @@ impl OpenDirectory {
         // A store is read-only either because it has failed, or because an omission concerns all ledgers.
         let omission_concerns_all = omission.is_some_and(|omission| omission.concerns_all());
         let has_failed = *self.store.read_only().borrow() && !omission_concerns_all;
+
         let dir = self.path().display();
         if has_failed {
             Some(format!(
@@ -245,6 +252,7 @@ impl OpenDirectory {
         let path = self.directory.path.display();
         let is_removed = self.probe.is_removed().await.unwrap_or_else(|error| {
             tracing::warn!(dir = %path, %error, "cannot check the data directory");
+            // An error does not prove a removal, and the health monitor repeats the check.
             false
         });
         if is_removed {

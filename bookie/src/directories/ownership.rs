@@ -90,6 +90,7 @@ impl CheckedDirectories {
 
     /// Returns the error for directories of a bookie whose certificate has another name than this.
     pub(crate) fn other_name(&self, name: &str) -> Error {
+        // Only a formatted directory has a name that can differ, so callers do not get this fallback.
         let Some((dir, DirectoryIdentity { bookie, .. })) = self.formatted.first() else {
             return Error::no_directory(Vec::new());
         };
@@ -128,12 +129,15 @@ pub(crate) fn open(disks: &Disks, paths: &[PathBuf]) -> Result<GivenDirectories,
         match disks.open(path).and_then(lock) {
             Ok(disk) => given.opened.push(Directory { path: path.clone(), disk }),
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
-                let is_twice = fs::canonicalize(path).is_ok_and(|resolved| {
-                    let mut others =
-                        given.opened.iter().filter_map(|other| fs::canonicalize(&other.path).ok());
-                    others.any(|other| other == resolved)
+                // We may hold the lock ourselves, if an earlier path leads to the same directory.
+                let is_given_twice = fs::canonicalize(path).is_ok_and(|resolved| {
+                    let mut opened_paths = given
+                        .opened
+                        .iter()
+                        .filter_map(|opened| fs::canonicalize(&opened.path).ok());
+                    opened_paths.any(|opened| opened == resolved)
                 });
-                let why = if is_twice {
+                let why = if is_given_twice {
                     "the directory is specified twice".to_owned()
                 } else {
                     error.to_string()
@@ -155,6 +159,7 @@ fn lock(disk: Arc<dyn Disk>) -> io::Result<Arc<dyn Disk>> {
     if may_be_foreign {
         return Ok(disk);
     }
+
     match disk.lock_file(LOCK_FILE) {
         Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Err(error),
         Err(error) => {
@@ -169,13 +174,16 @@ fn lock(disk: Arc<dyn Disk>) -> io::Result<Arc<dyn Disk>> {
 pub(crate) fn partly_lost(given: &GivenDirectories) -> Option<BookieId> {
     let mut formatted = Vec::new();
     for dir in &given.opened {
+        // An empty directory has no identity. After an error we return `None`, and leave it to `check` to report it.
         if let Some(identity) = identity::load(&*dir.disk, &dir.path).ok()? {
             formatted.push((dir.clone(), identity));
         }
     }
+
     let (_, identity) = formatted.first()?;
     let has_empty = formatted.len() < given.opened.len();
     let has_lost = !missing_journals(&formatted).is_empty();
+    // A directory that cannot be opened may still have the missing journal, which is then not lost.
     if given.unavailable.is_empty() && has_empty && has_lost {
         Some(identity.bookie.id)
     } else {
@@ -200,6 +208,7 @@ pub(crate) fn check(
     for dir in opened {
         match identity::load(&*dir.disk, &dir.path) {
             Ok(Some(identity)) => {
+                // The listing only serves the warning, so we ignore its failure.
                 for file in identity::foreign_files(&*dir.disk).unwrap_or_default() {
                     tracing::warn!(dir = %dir.path.display(), file, "unknown file ignored");
                 }
@@ -227,6 +236,7 @@ pub(crate) fn check(
     for dir in &empty {
         identity::check_empty(&*dir.disk, &dir.path)?;
     }
+    // Each empty directory gets the id of its future journal.
     let empty = empty.into_iter().map(|dir| (dir, Uuid::new_v4())).collect();
     Ok(CheckedDirectories { formatted, empty, unavailable, rejoined })
 }
@@ -238,9 +248,12 @@ fn check_rejoined(
     empty: &[Directory],
     unavailable: &mut Vec<Error>,
 ) -> Result<(), Error> {
+    // An unusable directory may still have a journal that we would give up as lost. We fail with its error.
     if !unavailable.is_empty() {
         return Err(unavailable.remove(0));
     }
+
+    // The caller has checked that all formatted directories have the same bookie, so the first stands for all.
     match formatted.first() {
         Some((dir, identity)) if identity.bookie.id != bookie => {
             let why = format!(
@@ -280,11 +293,14 @@ pub(crate) fn claim(
         Some((_, identity)) => identity.bookie.clone(),
         None => {
             let new = BookieIdentity::new(cluster, name.to_owned());
+            // A bookie that rejoins after losing all of its directories keeps its id.
             BookieIdentity { id: rejoined.unwrap_or(new.id), ..new }
         }
     };
+
     if rejoined.is_some() {
-        // Forget the lost journals.
+        // The empty directories replace the lost ones, whose journals must no longer be listed, or they would count as
+        // missing at the next start.
         let journals: BTreeSet<Uuid> =
             formatted.iter().map(|(_, identity)| identity.journal).collect();
         for (_, identity) in &mut formatted {
@@ -292,6 +308,7 @@ pub(crate) fn claim(
         }
     }
 
+    // These earlier processes have certainly exited, so the start need not wait for their leases to expire.
     let ended = formatted.iter().filter_map(|(dir, _)| incarnation::ended_process(&*dir.disk));
     let ended = ended.collect();
     format_empty(&mut formatted, empty, &bookie)?;
@@ -301,33 +318,35 @@ pub(crate) fn claim(
 
 /// Fails if two directories belong to different bookies, or have the same journal.
 fn check_same_bookie(formatted: &[(Directory, DirectoryIdentity)]) -> Result<(), Error> {
-    for (number, (dir, DirectoryIdentity { bookie, journal, .. })) in formatted.iter().enumerate() {
+    for (index, (dir, DirectoryIdentity { bookie, journal, .. })) in formatted.iter().enumerate() {
         let refused = |why: String| Err(Error::directory(&dir.path, why));
-        for (other, identity) in &formatted[..number] {
-            let other = other.path.display();
-            if identity.bookie.id != bookie.id {
+        for (earlier_dir, earlier_identity) in &formatted[..index] {
+            let earlier_dir = earlier_dir.path.display();
+            if earlier_identity.bookie.id != bookie.id {
                 return refused(format!(
-                    "the directory belongs to bookie {}, but {other} to bookie {}; run a separate \
+                    "the directory belongs to bookie {}, but {earlier_dir} to bookie {}; run a separate \
                      process for each",
-                    bookie.id, identity.bookie.id
+                    bookie.id, earlier_identity.bookie.id
                 ));
             }
-            if identity.journal == *journal {
-                return refused(format!("{other} has the same journal, {journal}; one is a copy"));
+            if earlier_identity.journal == *journal {
+                return refused(format!(
+                    "{earlier_dir} has the same journal, {journal}; one is a copy"
+                ));
             }
         }
     }
     Ok(())
 }
 
-/// Returns an error for each journal that is listed and has no directory here.
+/// Returns an error for each journal that an identity file lists, but that none of these directories contains.
 fn missing_journals(formatted: &[(Directory, DirectoryIdentity)]) -> Vec<Error> {
     let present: BTreeSet<Uuid> = formatted.iter().map(|(_, identity)| identity.journal).collect();
-    let mut missing = BTreeSet::new();
+    let mut reported = BTreeSet::new();
     let mut errors = Vec::new();
     for (dir, identity) in formatted {
         for journal in identity.journals.difference(&present) {
-            let is_first_mention = missing.insert(*journal);
+            let is_first_mention = reported.insert(*journal);
             if !is_first_mention {
                 continue;
             }
@@ -344,6 +363,8 @@ fn missing_journals(formatted: &[(Directory, DirectoryIdentity)]) -> Vec<Error> 
 }
 
 /// Formats empty directories, and then lists all journals in all directories.
+///
+/// The new directories are added to `formatted`.
 fn format_empty(
     formatted: &mut Vec<(Directory, DirectoryIdentity)>,
     empty: Vec<(Directory, Uuid)>,
@@ -359,6 +380,8 @@ fn format_empty(
         tracing::info!(bookie = %bookie.id, dir = %dir.path.display(), %journal, "directory formatted");
         formatted.push((dir, identity));
     }
+
+    // The other directories list a new journal only now that it exists. Otherwise a crash would make it look lost.
     for (dir, identity) in
         formatted.iter_mut().filter(|(_, identity)| identity.journals != journals)
     {

@@ -4,6 +4,9 @@
 //! looked up in the index; for each segment, the lengths of the entries that the index locates
 //! correctly are added up. The index then has the same sum, unless it locates entries that are not
 //! there. Only for segments where the sums differ, the missing entries are searched for.
+//!
+//! Here a *segment* is a file of the journal, and a *record* an item in it: entries, a fence, a writer or a tombstone.
+//! The index covers the journal up to the position `indexed`. A start replays the records from there on.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -42,10 +45,12 @@ pub(super) fn examine(directory: &OfflineDirectory) -> Report {
         located_bytes: BTreeMap::new(),
         unindexed: Problem::new("the journal has entries that are missing from the index"),
     };
+    // The label is the directory's identity, which is stored in two files.
     if let Some(corruption) = &directory.label_corruption {
         let description = format!("{corruption}; the next start restores it from its copy");
         examination.add_problem(Problem::new(description));
     }
+
     examination.open_index(directory);
     if let Some(ReplayReport { torn_tail, corruptions }) = examination.read_journal(directory) {
         examination.report.torn_tail = torn_tail;
@@ -57,9 +62,11 @@ pub(super) fn examine(directory: &OfflineDirectory) -> Report {
     for description in directory.disk.unreadable() {
         examination.add_problem(Problem::of_journal(description));
     }
-    let names = Disk::list(&*directory.disk).unwrap_or_default();
+
+    // The number of spare journal files is only informative, so a failed listing counts as none.
+    let file_names = Disk::list(&*directory.disk).unwrap_or_default();
     let mut report = examination.report;
-    report.spares = names.iter().filter(|name| journal::is_spare(name)).count();
+    report.spares = file_names.iter().filter(|name| journal::is_spare(name)).count();
     report
 }
 
@@ -80,6 +87,8 @@ struct Examination {
 }
 
 impl Examination {
+    /// Opens the index, and notes how much of the journal it covers. If the index is unusable, reports that and leaves
+    /// `self.index` as `None`.
     fn open_index(&mut self, directory: &OfflineDirectory) {
         let Some(opened) = directory.index() else {
             let description = "the index is missing; it can be rebuilt from the journal";
@@ -88,17 +97,21 @@ impl Examination {
         let read = opened.and_then(|index| {
             Ok((index.replay_start()?, index.segments()?, index.omission()?, index))
         });
-        let (start, segments, omission, index) = match read {
+        let (replay_start, segments, omission, index) = match read {
             Ok(read) => read,
             Err(error) => return self.on_index_failed(&error),
         };
+
+        // An omission says that the index lacks records: its rebuild is unfinished, or the journal has lost them.
         if omission.is_some_and(IndexOmission::is_rebuilding) {
             let why = "a rebuild was interrupted, and resumes when the bookie starts";
             return self.on_index_failed(&IndexError::Corrupt(why.to_owned()));
         }
-        self.report.index = IndexReport::Sound(start.as_ref().map(|start| start.position));
-        if let Some(start) = start {
-            self.indexed = start.position;
+
+        self.report.index =
+            IndexReport::Sound(replay_start.as_ref().map(|replay_start| replay_start.position));
+        if let Some(replay_start) = replay_start {
+            self.indexed = replay_start.position;
         }
         if omission.is_some() {
             let description = "the index records an earlier loss of journal records";
@@ -109,6 +122,8 @@ impl Examination {
     }
 
     /// Replays the whole journal, like a start without an index.
+    ///
+    /// Returns `None` if the journal cannot be opened, which is reported as a problem.
     fn read_journal(&mut self, directory: &OfflineDirectory) -> Option<ReplayReport> {
         let settings = JournalSettings {
             journal: directory.label.journal,
@@ -119,6 +134,7 @@ impl Examination {
             Ok(())
         };
         let opened = journal::open(directory.disk(), settings, None, &mut visit);
+        // `on_record` looks entries up in batches, and the last batch is still waiting.
         self.look_up();
         let (writer, replayed) = match opened {
             Ok(opened) => opened,
@@ -128,12 +144,14 @@ impl Examination {
                 return None;
             }
         };
+
         for (&number, &bytes) in writer.segments() {
             let indexed = self.indexed_segments.get(&number);
             let report = SegmentReport {
                 bytes,
                 live_bytes: indexed.map(|info| info.live_bytes),
                 verified_at_ms: indexed.and_then(|info| info.verified_at_ms),
+                // `add_corruption` and `check_end` clear this for damaged segments.
                 is_whole: true,
             };
             self.report.segments.insert(number, report);
@@ -144,20 +162,22 @@ impl Examination {
 
     /// Counts a record of the journal. If it precedes the index's position, also checks that the index has it.
     fn on_record(&mut self, location: RecordLocation, kind: u8, payload: &[u8]) {
-        let is_new =
+        let is_beyond_index =
             (location.segment, location.offset) >= (self.indexed.segment, self.indexed.offset);
-        self.report.unindexed += u64::from(is_new);
+        self.report.unindexed += u64::from(is_beyond_index);
+
         match record::decode(kind, payload) {
             Ok((ledger, Record::Entries(batch))) => {
                 self.report.entries += batch.count();
-                if !is_new {
+                if !is_beyond_index {
                     self.lookups.extend(batch.ids().map(|entry| (ledger, entry, location)));
                 }
                 if self.lookups.len() >= LOOKUPS_MAX {
                     self.look_up();
                 }
             }
-            Ok((ledger, state)) if !is_new => self.look_up_state(ledger, &state),
+            // All other records change a ledger's state: a fence, a writer or a tombstone.
+            Ok((ledger, state)) if !is_beyond_index => self.look_up_state(ledger, &state),
             Ok(_) => {}
             Err(why) => {
                 let RecordLocation { segment, offset, .. } = location;
@@ -172,10 +192,12 @@ impl Examination {
     fn look_up(&mut self) {
         let mut lookups = mem::take(&mut self.lookups);
         lookups.sort_unstable();
-        for of_ledger in lookups.chunk_by(|a, b| a.0 == b.0) {
+        for ledger_lookups in
+            lookups.chunk_by(|(ledger, ..), (next_ledger, ..)| ledger == next_ledger)
+        {
             let Some(index) = self.index.clone() else { return };
-            let ledger = of_ledger[0].0;
-            let ids: Vec<EntryId> = of_ledger.iter().map(|(_, entry, _)| *entry).collect();
+            let (ledger, ..) = ledger_lookups[0];
+            let ids: Vec<EntryId> = ledger_lookups.iter().map(|(_, entry, _)| *entry).collect();
             let lookup = index.find(ledger, &ids).and_then(|locations| {
                 // The index rightly lacks the entries of a ledger that was deleted, or moved to other bookies.
                 let is_removed = locations.contains(&None)
@@ -187,13 +209,13 @@ impl Examination {
                 Err(error) => return self.on_index_failed(&error),
             };
 
-            for ((_, entry, location), indexed) in of_ledger.iter().zip(indexed_locations) {
+            for ((_, entry, location), indexed) in ledger_lookups.iter().zip(indexed_locations) {
                 match indexed {
                     Some(found) if found.record == *location => {
                         *self.located_bytes.entry(location.segment).or_default() +=
                             u64::from(found.live_bytes(*entry));
                     }
-                    // The entry was moved, and this is its former copy.
+                    // The index has the entry elsewhere in the journal, so this copy is obsolete.
                     Some(_) => {}
                     None if is_removed => {}
                     None => self.unindexed.add(ledger, *entry),
@@ -209,23 +231,26 @@ impl Examination {
             Ok(stored) => stored.unwrap_or_default(),
             Err(error) => return self.on_index_failed(&error),
         };
-        let (fact, is_known) = match state {
+
+        let (fact, is_indexed) = match state {
             Record::Fence => ("is fenced", stored.fenced),
             Record::Tombstone => ("was deleted", stored.deleted),
             // The caller never passes entries.
             Record::Writer { .. } | Record::Entries(_) => ("has a writer", stored.writer.is_some()),
         };
         // A tombstone replaces the rest of a ledger's state.
-        if !is_known && !stored.deleted {
+        if !is_indexed && !stored.deleted {
             let description = format!("the index does not record that ledger {ledger} {fact}");
             self.add_problem(Problem::new(description));
         }
     }
 
     /// Reports the end of the journal as lost if the index knows records after it.
-    fn check_end(&mut self, end: JournalPosition) {
-        let last = self.report.segments.last_key_value().map(|(number, _)| *number);
-        let is_after_last = |number: SegmentNumber| last.is_none_or(|last| number > last);
+    fn check_end(&mut self, journal_end: JournalPosition) {
+        // Whole segments are lost if the index knows some after the journal's last one.
+        let last_segment = self.report.segments.last_key_value().map(|(number, _)| *number);
+        let is_after_last =
+            |number: SegmentNumber| last_segment.is_none_or(|last_segment| number > last_segment);
         let missing = self.indexed_segments.iter().filter(|(number, _)| is_after_last(**number));
         let missing: Vec<_> = missing.map(|(number, info)| (*number, *info)).collect();
         for (number, info) in missing {
@@ -239,8 +264,10 @@ impl Examination {
             let description = format!("{number} is missing, but the index refers to records in it");
             self.add_problem(Problem::of_journal(description));
         }
-        if self.indexed.segment == end.segment && self.indexed.offset > end.offset {
-            let JournalPosition { segment, offset, .. } = end;
+
+        // The last segment was truncated if the index covers more of it than exists.
+        if self.indexed.segment == journal_end.segment && self.indexed.offset > journal_end.offset {
+            let JournalPosition { segment, offset, .. } = journal_end;
             let description = format!(
                 "{segment} ends at offset {offset}, but the index refers to records up to offset \
                  {}: the rest is lost",
@@ -256,10 +283,12 @@ impl Examination {
         if !self.unindexed.entries.is_empty() {
             self.add_problem(self.unindexed.clone());
         }
+        // A journal or index that was refused has not been read in full, so there are no sums to compare.
         if self.report.refused {
             return;
         }
         let Some(index) = self.index.clone() else { return };
+
         let mut indexed_bytes = BTreeMap::<SegmentNumber, u64>::new();
         let summed = for_each_location(&index, &mut |_, entry, location| {
             *indexed_bytes.entry(location.record.segment).or_default() +=
@@ -269,7 +298,8 @@ impl Examination {
             return self.on_index_failed(&error);
         }
 
-        // If the two sums of a segment differ, the index locates entries there that the journal does not have.
+        // `located_bytes` counts only the indexed entries that the replay has found. If the two sums of a segment
+        // differ, the index locates entries there that the journal does not have.
         indexed_bytes.retain(|number, bytes| self.located_bytes.get(number) != Some(bytes));
         let incomplete: Vec<_> = indexed_bytes.into_keys().collect();
         for segments in incomplete.chunks(SEGMENTS_AT_ONCE) {
@@ -288,6 +318,7 @@ impl Examination {
     fn on_index_failed(&mut self, error: &IndexError) {
         let why = error.to_string();
         if matches!(error, IndexError::Refused(_)) {
+            // A refused index is one that the bookie must not use, so we do not suggest a rebuild.
             self.report.refused = true;
             self.add_problem(Problem::new(&why));
         } else if !matches!(self.report.index, IndexReport::Corrupt(_)) {
@@ -297,6 +328,7 @@ impl Examination {
         self.index = None;
     }
 
+    /// Reports a corruption that the replay has found, and flags the segments that it affects.
     fn add_corruption(&mut self, corruption: JournalCorruption) {
         let mut description = corruption.to_string();
         match corruption {
@@ -335,28 +367,31 @@ fn find_lost_entries(
     segments: &[SegmentNumber],
 ) -> Result<Vec<Problem>, IndexError> {
     let reader = Reader::new(directory.disk(), directory.label.journal, Executor::Inline, 0);
-    let infos = index.segments()?;
-    let mut stored = BTreeMap::new();
+    let indexed_segments = index.segments()?;
+
+    // We first collect the entry ids of each readable record, and then check the index's locations against them.
+    let mut in_journal = BTreeMap::new();
     for number in segments {
-        let end = infos.get(number).map_or(0, |info| info.bytes);
+        let segment_bytes = indexed_segments.get(number).map_or(0, |info| info.bytes);
         let mut visit = |item: ScanItem<'_>| {
             if let ScanItem::Record(location, kind, payload) = item
                 && let Ok((ledger, Record::Entries(batch))) = record::decode(kind, payload)
             {
-                stored.insert((location, ledger), batch.first()..=batch.last());
+                in_journal.insert((location, ledger), batch.first()..=batch.last());
             }
         };
-        let mut from = if end > 0 { Some(0) } else { None };
-        while let Some(offset) = from {
+        let mut next_offset = if segment_bytes > 0 { Some(0) } else { None };
+        while let Some(offset) = next_offset {
             // A read error ends the scan, so the remaining entries of the segment are reported as lost.
-            from = reader.scan(*number, offset..end, SCAN_BYTES, &mut visit).unwrap_or(None);
+            next_offset =
+                reader.scan(*number, offset..segment_bytes, SCAN_BYTES, &mut visit).unwrap_or(None);
         }
     }
 
     let mut problems = BTreeMap::new();
     for_each_location(index, &mut |ledger, entry, location| {
         let segment = location.record.segment;
-        let ids = stored.get(&(location.record, ledger));
+        let ids = in_journal.get(&(location.record, ledger));
         let is_stored = ids.is_some_and(|ids| ids.contains(&entry));
         if segments.contains(&segment) && !is_stored {
             let problem = || Problem::of_journal(format!("entries in {segment} are lost"));
@@ -366,14 +401,16 @@ fn find_lost_entries(
     Ok(problems.into_values().collect())
 }
 
+/// Calls `visit` for every entry of the index, with its location in the journal.
 fn for_each_location(
     index: &Index,
     visit: &mut dyn FnMut(LedgerId, EntryId, EntryLocation),
 ) -> Result<(), IndexError> {
-    let mut after = None;
+    let mut last_ledger = None;
     loop {
-        after = index.for_each_location(after, LEDGERS_AT_ONCE, visit)?;
-        if after.is_none() {
+        // Each call visits a page of ledgers, and returns the last of them, or `None` if no ledger is left.
+        last_ledger = index.for_each_location(last_ledger, LEDGERS_AT_ONCE, visit)?;
+        if last_ledger.is_none() {
             return Ok(());
         }
     }
