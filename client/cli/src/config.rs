@@ -34,19 +34,22 @@ pub(crate) enum User {
 /// has that certificate and names no identity. Otherwise the command remains the client, whose name is stored in
 /// ledgers and can be blocked.
 pub(crate) async fn connect(user: User, file: Option<&Path>) -> Result<Client, CommandError> {
-    let connected = match user {
+    let as_user = match user {
         User::HealthCheck => Client::connect_for_health_checks(required(user, file)?).await,
         User::Client | User::Admin => Client::connect(required(user, file)?).await,
     };
     if user == User::Admin {
-        return Ok(connected?);
+        return Ok(as_user?);
     }
 
+    // There is no admin to switch to if the file names an identity, or the admin's certificate cannot be loaded.
     let Some(admin_config) = path(file).and_then(|file| Config::unnamed_admin_of_file(&file))
     else {
-        return Ok(connected?);
+        return Ok(as_user?);
     };
-    let may_be_restricted = match &connected {
+
+    // If the client cannot find out whether the cluster denies by default, the admin checks that below.
+    let may_be_restricted = match &as_user {
         Ok(client) => match client.catalog().denies_by_default().await {
             Ok(false) => false,
             Ok(true) | Err(_) => true,
@@ -58,10 +61,11 @@ pub(crate) async fn connect(user: User, file: Option<&Path>) -> Result<Client, C
             Ok(admin) if admin.catalog().denies_by_default().await? => return Ok(admin),
             // An outage says nothing about the admin's certificate. As the client, the command would be denied.
             Err(error) if error.is_metastore_unavailable() => return Err(error.into()),
+            // The cluster allows access by default, or the admin cannot connect: remain the client.
             Ok(_) | Err(_) => {}
         }
     }
-    Ok(connected?)
+    Ok(as_user?)
 }
 
 /// Returns a client of the configured cluster's metastore. Sends nothing yet.
@@ -124,10 +128,10 @@ fn with_valid_addresses(mut config: Config) -> Config {
 pub(crate) fn skip_invalid(addresses: &[String]) -> Result<Vec<String>, inkfast_metastore::Error> {
     static WARNED: Once = Once::new();
     let (usable, skipped) = usable_addresses(addresses)?;
-    // A command may read its configuration several times.
+    // A command may read its configuration several times, but should warn only once.
     WARNED.call_once(|| {
         for error in skipped {
-            // Only daemons log warnings by default.
+            // Only daemons log warnings by default. Other commands print them to standard error.
             if tracing::enabled!(tracing::Level::WARN) {
                 tracing::warn!(%error, "ignoring a metastore address");
             } else {

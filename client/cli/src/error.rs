@@ -67,6 +67,7 @@ impl CommandError {
             | Self::Usage(_)
             | Self::Identity(IdentityError::Name { .. })
             | Self::Cluster(ClusterError::Bookies(_) | ClusterError::Metastores(_)) => 2,
+            // Shells report a signal as 128 plus its number, which is 2 for SIGINT.
             Self::Interrupted(_) => 130,
             _ => 1,
         }
@@ -84,6 +85,7 @@ fn next_step(error: &inkfast::Error) -> &'static str {
              crashed"
         }
         Error::Unreadable { .. } => "; `inkfast status` says what to do",
+        // The library's text ends with "read them from an archive that has them".
         Error::Trimmed { .. } => ", with --archive",
         Error::LogNotFound(_) => "; `inkfast log list` shows the existing logs",
         // A member has received the request, so the addresses are right. The cause may be that the client is blocked,

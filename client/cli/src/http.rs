@@ -57,9 +57,12 @@ impl HttpServer {
         };
         let listener = TcpListener::bind(&address).await.map_err(|error| failed(&error))?;
         let metrics = Metrics::install().map_err(|error| failed(&error))?;
+
+        // Requests may name the configured host. The bound address has the actual port, if port 0 was configured.
         let hosts = hosts.with_addresses([&address]);
         let address = listener.local_addr().map_err(|error| failed(&error))?;
         let routes = Arc::new(Routes::new(metrics.clone(), hosts, records));
+
         let mut tasks = JoinSet::new();
         tasks.spawn(listener::serve(listener, Arc::clone(&routes)));
         tasks.spawn(metrics.maintain());
@@ -80,12 +83,12 @@ impl HttpServer {
     /// metastore's cluster, and samples it.
     pub(crate) fn on_ready(
         &mut self,
-        metastore: Vec<String>,
+        metastore_addresses: Vec<String>,
         identity: &Identity,
         readiness: Readiness,
         sampling: Sampling,
     ) -> Result<(), CommandError> {
-        let cluster = Arc::new(Cluster::new(metastore, identity, sampling)?);
+        let cluster = Arc::new(Cluster::new(metastore_addresses, identity, sampling)?);
         self.routes.set_cluster(Arc::clone(&cluster));
         self.tasks.spawn(Arc::clone(&cluster).check_readiness(readiness));
         self.tasks.spawn(cluster.monitor());

@@ -139,6 +139,7 @@ pub(crate) enum MetastoreCommand {
 }
 
 impl MetastoreCommand {
+    /// Runs a subcommand. `config` is the path that was passed with `--config`, if any.
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         match self {
             Self::Recover(args) => args.run(config).await,
@@ -198,12 +199,15 @@ impl MetastoreCommand {
 /// Transfers the leadership. Retries while the member responds: under load it can fall behind, and lose the
 /// election.
 async fn transfer_leader(store: &RemoteMetastore, id: Uuid) -> Result<(), Error> {
+    // The loop makes all attempts but the last, which follows it.
     for _ in 1..TRANSFER_ATTEMPTS {
         let result = store.transfer_leader(id).await;
+        // The metastore reports a problem with the member as `BadRequest`. Any other result is final.
         let Err(Error::BadRequest { .. }) = result else { return result };
+
         let statuses = store.status().await;
         let member_responds =
-            statuses.iter().any(|(_, status)| status.as_ref().is_ok_and(|it| it.id == id));
+            statuses.iter().any(|(_, status)| status.as_ref().is_ok_and(|member| member.id == id));
         if !member_responds {
             return result;
         }

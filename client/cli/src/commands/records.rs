@@ -54,6 +54,7 @@ impl<'a> RecordView<'a> {
         Self::of(record, None, &record.bytes)
     }
 
+    /// Describes `bytes`, which are the whole record, or else the command with the number `index` in a batch record.
     fn of(record: &Record, index: Option<usize>, bytes: &'a [u8]) -> Self {
         let text = std::str::from_utf8(bytes).ok();
         Self {
@@ -72,12 +73,15 @@ impl Printer {
         Self { output: BufWriter::with_capacity(BUFFER_BYTES, io::stdout().lock()), format }
     }
 
+    /// Prints a record. With `--commands`, prints each command that a batch writer has packed into it on its own line.
     pub(crate) fn print(&mut self, record: &Record) -> Result<(), CommandError> {
         if !self.format.commands {
             return Ok(self.print_payload(record, None, &record.bytes)?);
         }
+
         for (index, command) in record.commands()?.iter().enumerate() {
             self.print_payload(record, Some(index), command)?;
+            // `print_payload` ends the line only for JSON.
             if !self.format.json && !command.ends_with(b"\n") {
                 self.output.write_all(b"\n")?;
             }
@@ -96,6 +100,7 @@ impl Printer {
             serde_json::to_writer(&mut self.output, &RecordView::of(record, index, bytes))?;
             return self.output.write_all(b"\n");
         }
+
         if self.format.headers {
             let Record { position, epoch, .. } = record;
             write!(self.output, "{position}\t{epoch}\t{}\t", to_unix_ms(record.time))?;
@@ -111,12 +116,16 @@ impl Printer {
         let positions = log.info().await?.positions;
         let mut ranges = positions.last(count).into_iter().peekable();
         while let Some(range) = ranges.next() {
-            // The positions between this range and the next one are a gap.
-            let from = range.end;
-            let to = ranges.peek().map_or(positions.end, |next| next.start);
+            // Each range has consecutive records. After 5..8, a next range of 20..22 means a gap from 8 to 20.
+            let gap_start = range.end;
+            let gap_end = ranges.peek().map_or(positions.end, |next| next.start);
             self.print_all(log.read(range)).await?;
-            if from < to {
-                let lost = inkfast::Error::Lost { log: log.name().to_owned(), from, to };
+            if gap_start < gap_end {
+                let lost = inkfast::Error::Lost {
+                    log: log.name().to_owned(),
+                    from: gap_start,
+                    to: gap_end,
+                };
                 note(format_args!("warning: {lost}"));
             }
         }

@@ -31,6 +31,7 @@ pub(crate) enum StartCommand {
 }
 
 impl StartCommand {
+    /// Runs a server until it stops. `config` is the server's own configuration file, which its flags override.
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         raise_open_files_limit();
         match self {
@@ -50,8 +51,11 @@ const MACOS_OPEN_FILES_MAX: u64 = 10_240;
 /// Raises the soft limit of open files to the hard limit.
 fn raise_open_files_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let raise_to = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum });
+    let raise_to =
+        |soft_limit| setrlimit(Resource::Nofile, Rlimit { current: soft_limit, maximum });
     let mut raised = if current == maximum { Ok(()) } else { raise_to(maximum) };
+
+    // macOS may reject the hard limit as a soft limit. Try its own maximum then, unless that is no increase.
     let is_low = current.is_some_and(|current| current < MACOS_OPEN_FILES_MAX);
     if cfg!(target_os = "macos") && raised.is_err() && is_low {
         raised = raise_to(Some(MACOS_OPEN_FILES_MAX));
@@ -59,6 +63,7 @@ fn raise_open_files_limit() {
     if let Err(error) = raised {
         tracing::warn!(%error, "cannot raise the open files limit");
     }
+
     // `None` means no limit.
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     tracing::info!(limit, "open files limit");
@@ -101,7 +106,7 @@ fn name_or_names<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::E
 
 /// Reads a value or a list of values. Anything else fails with the message `expected`.
 fn one_or_many<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
-    from: D,
+    deserializer: D,
     expected: &str,
 ) -> Result<Vec<T>, D::Error> {
     #[derive(Deserialize)]
@@ -110,7 +115,7 @@ fn one_or_many<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
         One(T),
         Many(Vec<T>),
     }
-    Ok(match Values::deserialize(from).map_err(|_| D::Error::custom(expected))? {
+    Ok(match Values::deserialize(deserializer).map_err(|_| D::Error::custom(expected))? {
         Values::One(value) => vec![value],
         Values::Many(values) => values,
     })

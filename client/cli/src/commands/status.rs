@@ -35,6 +35,8 @@ pub(crate) struct StatusArgs {
 }
 
 impl StatusArgs {
+    /// Prints the status, and fails if there are problems. With `--wait`, first repeats the check until there are none
+    /// or the time is up.
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         let mut checkup = Checkup::new(config)?;
         let mut wait = Wait::new(self.wait);
@@ -56,11 +58,15 @@ impl StatusArgs {
                         .filter(|finding| finding.severity <= mildest_problem);
                     (Some(ClusterView::new(&health)), problems.map(|it| it.text.clone()).collect())
                 }
+                // The check itself has failed, so there is no status to print.
                 Err(causes) => (None, causes),
             };
+
+            // `pause` sleeps until the next check, or returns false if no time is left.
             let checks_again = !problems.is_empty() && wait.pause(&problems).await;
             if !checks_again {
-                // A closed pipe must not hide a problem.
+                // A closed pipe must not hide a problem, so `fail_with` comes before the result of printing. It
+                // succeeds if there are no problems.
                 let printed = match view {
                     Some(view) => self.output.print(&view),
                     None => Ok(()),
@@ -74,19 +80,19 @@ impl StatusArgs {
     /// Prints the status until the command is interrupted. Fails only if the first check does.
     async fn watch(&self, mut checkup: Checkup<'_>) -> Result<(), CommandError> {
         // The time of the last successful check, and its number of under-replicated ledgers.
-        let mut before: Option<(Instant, usize)> = None;
+        let mut last_check: Option<(Instant, usize)> = None;
         loop {
             match checkup.read(async |client, store| Health::read(client, store).await).await {
                 Ok(health) => {
                     let mut view = ClusterView::new(&health);
                     let now = Instant::now();
                     let under_replicated = health.under_replicated.len();
-                    if let Some((checked_at, under_replicated_before)) = before {
+                    if let Some((checked_at, under_replicated_before)) = last_check {
                         let repaired = under_replicated_before.saturating_sub(under_replicated);
                         let seconds = (now - checked_at).as_secs_f64();
                         view.repaired_per_second = Some(repaired as f64 / seconds);
                     }
-                    before = Some((now, under_replicated));
+                    last_check = Some((now, under_replicated));
 
                     if io::stdout().is_terminal() {
                         // Clears the screen.
@@ -99,7 +105,7 @@ impl StatusArgs {
                         }
                     }
                 }
-                Err(causes) if before.is_none() => return fail_with(causes),
+                Err(causes) if last_check.is_none() => return fail_with(causes),
                 Err(causes) => {
                     for cause in causes {
                         note(format_args!("error: {cause}"));

@@ -44,15 +44,18 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// `metastore` lists some of the members. The others are discovered through them.
+    /// Creates the clients. `member_addresses` lists some of the metastore's members.
+    /// The others are discovered through them.
     pub(super) fn new(
-        metastore: Vec<String>,
+        member_addresses: Vec<String>,
         identity: &Identity,
         sampling: Sampling,
     ) -> Result<Self, CommandError> {
         let endpoint = endpoint_of(&Net::Os, identity)?;
-        let metastore =
-            Arc::new(RemoteMetastore::new(&endpoint, metastore, DEFAULT_TIMEOUT).for_background());
+        // A background client has few requests in flight, so that monitoring takes little of a busy metastore.
+        let metastore = Arc::new(
+            RemoteMetastore::new(&endpoint, member_addresses, DEFAULT_TIMEOUT).for_background(),
+        );
         let catalog = Catalog::new(Arc::clone(&metastore) as _);
         let name = identity.name().name.clone();
         let client = Client::new(endpoint, catalog, name, Deadlines::default(), Budgets::default());
@@ -79,12 +82,12 @@ impl Cluster {
         self.readiness.borrow().clone()
     }
 
-    /// Checks the daemon's readiness, until it is dropped.
-    pub(super) async fn check_readiness(self: Arc<Self>, mut readiness: Readiness) {
+    /// Checks the daemon's readiness repeatedly, and stores each result for the probes, until the future is dropped.
+    pub(super) async fn check_readiness(self: Arc<Self>, mut checker: Readiness) {
         let mut backoff = Backoff::from_millis(100, 2000);
         let mut was_ready = false;
         loop {
-            let checked = readiness.check(&self.client, &self.metastore).await;
+            let checked = checker.check(&self.client, &self.metastore).await;
             // Log only changes of the readiness.
             match (&checked, was_ready) {
                 (Ok(()), false) => tracing::info!("readiness check passed"),
@@ -108,19 +111,23 @@ impl Cluster {
         self.monitor.run(&self.client, &self.metastore).await;
     }
 
-    /// Returns an evaluation that began after this call. Concurrent callers share one.
+    /// Returns the result of a health check that began after this call, and so is never stale.
+    ///
+    /// The lock is held during a check. If B and C call during A's check, both wait. Then B runs a new check, and C
+    /// reuses its result.
     async fn health(&self) -> Evaluation {
-        let called = Instant::now();
+        let called_at = Instant::now();
         let mut latest = self.health.lock().await;
-        if let Some((began, evaluation)) = &*latest
-            && *began >= called
+        if let Some((began_at, evaluation)) = &*latest
+            && *began_at >= called_at
         {
             return evaluation.clone();
         }
-        let began = Instant::now();
+
+        let began_at = Instant::now();
         let health = within(HEALTH_TIMEOUT, Health::read(&self.client, &self.metastore)).await;
         let evaluation = health.map(Arc::new);
-        *latest = Some((began, evaluation.clone()));
+        *latest = Some((began_at, evaluation.clone()));
         evaluation
     }
 
@@ -133,13 +140,16 @@ impl Cluster {
         let run = async {
             let mut permits = &self.queries;
             if query.reads_samples() {
+                // The visit tells the monitor that a page is open, and waits briefly if it has no sample yet.
                 self.monitor.visit().await;
+                // Samples are in memory, so these queries must not queue behind those that wait for the cluster.
                 permits = &self.sample_queries;
             }
-            // The semaphore is never closed.
+            // The semaphore is never closed, so the result always holds a permit.
             let _permit = permits.acquire().await;
             query.run(&self.client, &self.monitor, parameters).await
         };
+
         let unavailable = |_| QueryError::Unavailable(timed_out(QUERY_TIMEOUT));
         timeout(QUERY_TIMEOUT, run).await.map_err(unavailable)?
     }

@@ -11,15 +11,18 @@ pub(super) fn publish(health: Option<&Health>) {
         gauge!("inkfast_cluster_unhealthy").set(1.0);
         return;
     };
-    let count =
+
+    let count_findings =
         |severity| health.findings.iter().filter(|it| it.severity == severity).count() as f64;
-    let unhealthy = count(Severity::Unhealthy);
-    let certificate = count(Severity::Certificate);
-    let warning = count(Severity::Warning);
+    let unhealthy = count_findings(Severity::Unhealthy);
+    let certificate = count_findings(Severity::Certificate);
+    let warning = count_findings(Severity::Warning);
 
     gauge!("inkfast_cluster_unhealthy").set(unhealthy);
+    // A finding about a certificate is a warning. It is a problem too, because it fails `inkfast status`.
     gauge!("inkfast_cluster_warnings").set(certificate + warning);
     gauge!("inkfast_cluster_problems").set(unhealthy + certificate);
+
     gauge!("inkfast_cluster_bookies").set(health.bookies.in_use().count() as f64);
     gauge!("inkfast_cluster_writable_bookies")
         .set(health.bookies.iter().filter(|it| it.is_writable()).count() as f64);

@@ -109,6 +109,7 @@ impl Query {
         )
     }
 
+    /// Returns the body of the response, from the monitor's samples or from requests through `client`.
     pub(super) async fn run(
         self,
         client: &Client,

@@ -38,17 +38,20 @@ impl Gauges {
 
     /// Returns the recent values in the text format of Prometheus.
     pub(super) fn render(&self) -> String {
-        let recent = PrometheusBuilder::new().build_recorder();
+        // A temporary recorder does the formatting. It gets only the values that have not expired.
+        let recorder = PrometheusBuilder::new().build_recorder();
         for (name, help) in &*self.help.lock() {
-            recent.describe_gauge(name.clone(), None, help.clone());
+            recorder.describe_gauge(name.clone(), None, help.clone());
         }
+
+        // `register_gauge` requires this argument, which does not appear in the output.
         let metadata = Metadata::new(module_path!(), Level::INFO, None);
         for (key, value) in &*self.values.lock() {
             if let Some(value) = value.recent() {
-                recent.register_gauge(key, &metadata).set(value);
+                recorder.register_gauge(key, &metadata).set(value);
             }
         }
-        recent.handle().render()
+        recorder.handle().render()
     }
 }
 

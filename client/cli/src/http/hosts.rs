@@ -12,17 +12,19 @@ pub(crate) struct Hosts(Vec<String>);
 impl Hosts {
     /// Accepts `localhost`, the machine's name, and the values of `--http-host`.
     pub(crate) fn new(configured: &[String]) -> Result<Self, CommandError> {
-        let is_allowed = |char: char| char.is_ascii_alphanumeric() || "-._".contains(char);
-        let is_name = |host: &str| !host.is_empty() && host.chars().all(is_allowed);
+        let is_name_char = |char: char| char.is_ascii_alphanumeric() || "-._".contains(char);
+        let is_name = |host: &str| !host.is_empty() && host.chars().all(is_name_char);
         let is_valid = |host: &str| is_name(host) || is_address(host);
+        // A value may have a port, which `host_of` removes.
         if let Some(value) = configured.iter().find(|value| !is_valid(host_of(value))) {
             return Err(CommandError::Usage(format!(
                 "--http-host {value:?} is not a host name: specify one name such as \
                  inkfast.example.com, without a scheme, path or wildcard"
             )));
         }
-        let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        Ok(Self(vec!["localhost".to_owned(), machine]).with_addresses(configured))
+
+        let machine_name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        Ok(Self(vec!["localhost".to_owned(), machine_name]).with_addresses(configured))
     }
 
     /// Also accepts the hosts of these addresses.

@@ -28,6 +28,7 @@ struct Connection {
     used_at: Arc<Mutex<Instant>>,
 }
 
+/// Serves each connection in a task of its own. Dropping the future closes them all.
 pub(super) async fn serve(listener: TcpListener, routes: Arc<Routes>) {
     let mut tasks = JoinSet::new();
     let mut connections = Vec::<Connection>::new();
@@ -42,6 +43,7 @@ pub(super) async fn serve(listener: TcpListener, routes: Arc<Routes>) {
             }
         };
         backoff.reset();
+
         // Forget the connections that have ended.
         while tasks.try_join_next().is_some() {}
         connections.retain(|connection| !connection.task.is_finished());
@@ -49,15 +51,18 @@ pub(super) async fn serve(listener: TcpListener, routes: Arc<Routes>) {
             // Close the connection that has gone longest without a request.
             connections.sort_by_cached_key(|connection| *connection.used_at.lock());
             connections.remove(0).task.abort();
-            // Waits until a socket is closed.
+            // An abort takes effect later. Wait until a task has ended, so that open sockets cannot pile up.
             tasks.join_next().await;
         }
+
         let used_at = Arc::new(Mutex::new(Instant::now()));
         let served = serve_connection(stream, peer, Arc::clone(&routes), Arc::clone(&used_at));
         connections.push(Connection { task: tasks.spawn(served), used_at });
     }
 }
 
+/// Responds to the requests of one connection, until it closes or reaches its deadline. Sets `used_at` at each request,
+/// so that the listener can tell which connection has been idle longest.
 async fn serve_connection(
     stream: TcpStream,
     peer: SocketAddr,
@@ -69,9 +74,11 @@ async fn serve_connection(
         let routes = Arc::clone(&routes);
         async move { Ok::<_, Infallible>(routes.respond(&request, peer).await) }
     };
+
     let mut http = http1::Builder::new();
+    // Hyper needs a timer to enforce its timeout for reading the headers.
     http.timer(TokioTimer::new());
     let served = http.serve_connection(TokioIo::new(stream), service_fn(respond));
-    // A client may disconnect or send invalid HTTP.
+    // The result is ignored: a disconnect, invalid HTTP and the deadline all just end this connection.
     let _ = timeout(CONNECTION_DEADLINE, served).await;
 }

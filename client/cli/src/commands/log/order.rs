@@ -21,32 +21,37 @@ pub(crate) enum StatsOrder {
 
 impl StatsOrder {
     /// Compares two logs. Unknown figures come last, and names break ties.
-    pub(crate) fn compare(self, one: &LogStats, other: &LogStats) -> Ordering {
+    pub(crate) fn compare(self, left: &LogStats, right: &LogStats) -> Ordering {
+        // An unknown rate counts as -1, which is below every real rate, as `None` is below every other figure.
         let rate = |log: &LogStats| log.records_per_second.unwrap_or(-1.0);
+        // The operands are swapped, so that the larger figure comes first.
         let by_figure = match self {
             Self::Name => Ordering::Equal,
-            Self::Size => other.bytes.cmp(&one.bytes),
-            Self::Rate => rate(other).total_cmp(&rate(one)),
-            Self::Lag => other.lag.cmp(&one.lag),
-            Self::RecordsBehind => other.records_behind.cmp(&one.records_behind),
+            Self::Size => right.bytes.cmp(&left.bytes),
+            Self::Rate => rate(right).total_cmp(&rate(left)),
+            Self::Lag => right.lag.cmp(&left.lag),
+            Self::RecordsBehind => right.records_behind.cmp(&left.records_behind),
         };
-        by_figure.then_with(|| one.log.cmp(&other.log))
+        by_figure.then_with(|| left.log.cmp(&right.log))
     }
 
-    /// Returns a page of the sorted logs, without sorting those after it.
+    /// Returns up to `count` of the sorted logs, after skipping the first `offset`.
     pub(crate) fn page(
         self,
         mut logs: Vec<&LogStats>,
-        from: usize,
+        offset: usize,
         count: usize,
     ) -> Vec<&LogStats> {
-        let end = from.saturating_add(count);
-        if end < logs.len() {
-            logs.select_nth_unstable_by(end, |one, other| self.compare(one, other));
-            logs.truncate(end);
+        let page_end = offset.saturating_add(count);
+        if page_end < logs.len() {
+            // This moves the logs up to the page's end to the front, so that the later ones need no sorting.
+            logs.select_nth_unstable_by(page_end, |left, right| self.compare(left, right));
+            logs.truncate(page_end);
         }
-        logs.sort_unstable_by(|one, other| self.compare(one, other));
-        logs.split_off(from.min(logs.len()))
+        logs.sort_unstable_by(|left, right| self.compare(left, right));
+
+        // An offset beyond the last log gives an empty page.
+        logs.split_off(offset.min(logs.len()))
     }
 }
 

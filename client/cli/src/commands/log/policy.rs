@@ -30,7 +30,7 @@ impl PolicyView {
         Some(Self { held_by: status.held_by.clone(), paused, ..Self::of(status.retention)? })
     }
 
-    /// Like [`new`](Self::new), for a policy that is not in force.
+    /// Describes a policy alone, without what holds it back. Returns `None` if it has no limit and no archiver.
     pub(crate) fn of(retention: Retention) -> Option<Self> {
         let has_limit = retention.age.is_some() || retention.bytes.is_some();
         if !has_limit && retention.archived_by.is_none() {
@@ -46,7 +46,7 @@ impl PolicyView {
         })
     }
 
-    /// Returns the limits as one word.
+    /// Returns the limits as one word for a table, such as `7d,100GiB`, or `-` if there are none.
     pub(super) fn limits(&self) -> String {
         let mut limits = Vec::new();
         if let Some(age) = self.age() {
@@ -65,15 +65,16 @@ impl PolicyView {
             let paused = "paused since a restore, until `inkfast metastore resume-retention`";
             obstacles.push(paused.to_owned());
         }
-        if let Some(holder) = self.holder() {
+        if let Some(holder) = self.describe_holding_cursor() {
             obstacles.push(holder);
         }
         obstacles.into_iter()
     }
 
     /// Says which cursor holds the policy back.
-    fn holder(&self) -> Option<String> {
+    fn describe_holding_cursor(&self) -> Option<String> {
         let cursor = self.held_by.as_ref()?;
+        // `ANY_ARCHIVE` is a placeholder for the cursor that the archiver has not created yet.
         if cursor == ANY_ARCHIVE
             && let Some(archiver) = &self.archived_by
         {
@@ -90,7 +91,9 @@ impl PolicyView {
 }
 
 impl fmt::Display for PolicyView {
+    /// Completes the sentence "the log keeps its records", for example with "for 7d, whatever its cursors need".
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // A policy without limits deletes nothing itself. Its archiver only restricts manual trims.
         if let (None, None, Some(archiver)) = (self.age_ms, self.bytes, &self.archived_by) {
             let consumed = "`log trim --consumed` deletes only what";
             return write!(f, "until a trim; {consumed} the client {archiver} has archived");
@@ -123,7 +126,7 @@ pub(super) fn duration(duration: Duration) -> String {
     in_largest_unit(duration.as_millis(), &units)
 }
 
-/// Formats a size as `--bytes` takes it.
+/// Formats a size as `--bytes` takes it, without rounding: 2048 is `2KiB`, and 2049 is `2049B`.
 pub(super) fn size(bytes: u64) -> String {
     let units = [
         (1 << 40, "TiB"),
@@ -132,6 +135,7 @@ pub(super) fn size(bytes: u64) -> String {
         (1_000_000_000_000, "TB"),
         (1_000_000_000, "GB"),
         (1_000_000, "MB"),
+        // The first unit that divides the size wins. KiB follows the decimal units, or 16MB would be 15625KiB.
         (1 << 10, "KiB"),
         (1, "B"),
     ];

@@ -40,12 +40,13 @@ impl PropertyChanges {
         self.property.is_empty() && self.delete_property.is_empty()
     }
 
-    /// Changes the properties that are named, unless this is a dry run. Returns all of them.
+    /// Applies the changes, and returns all resulting properties of the log. A dry run does not store them.
     pub(super) async fn apply(&self, log: &Log, is_dry_run: bool) -> Result<PropertiesView, Error> {
         let mut tries = 0;
         loop {
             let mut properties = log.properties().await?;
-            let before = properties.values.clone();
+            let old_values = properties.values.clone();
+
             for name in &self.delete_property {
                 let removed = properties.values.remove(name);
                 if removed.is_none() {
@@ -56,11 +57,13 @@ impl PropertyChanges {
                 properties.values.insert(name.clone(), value.clone().into());
             }
             properties.check_size()?;
-            if !is_dry_run && properties.values != before {
+
+            if !is_dry_run && properties.values != old_values {
                 tries += 1;
                 match log.set_properties(&mut properties).await {
+                    // Another client has changed the properties since the read above, so start from its values.
                     Err(Error::PropertiesChanged(_)) if tries < TRIES_MAX => continue,
-                    stored => stored?,
+                    outcome => outcome?,
                 }
             }
             return Ok(PropertiesView::new(properties.values));

@@ -70,41 +70,45 @@ struct RetainView {
 }
 
 impl RetainArgs {
+    /// Sets the policy of the selected logs, and prints its effect. Without a new policy, prints the stored one.
     pub(super) async fn run(&self, client: &Client) -> Result<(), CommandError> {
-        let new = self.policy()?;
+        let new_policy = self.policy()?;
         self.warn_of_missing_units();
-        let to_store = if self.logs.dry_run { None } else { new };
+        let to_store = if self.logs.dry_run { None } else { new_policy };
 
-        let printed = match &self.logs.name {
+        let outcome = match &self.logs.name {
             Some(name) => {
-                let view = self.preview(client, name, new).await?;
-                if let Some(new) = to_store {
+                let view = self.preview(client, name, new_policy).await?;
+                if let Some(new_policy) = to_store {
+                    // For a single log, only a user at a terminal is asked. A script needs no `--yes`.
                     if view.expired_records > 0 && !self.yes && io::stdin().is_terminal() {
                         confirm(format_args!("with this policy, {view}"), self.yes)?;
                     }
-                    client.log(name).set_retention(new).await?;
+                    client.log(name).set_retention(new_policy).await?;
                 }
                 self.output.print(&view).map_err(Into::into)
             }
-            None => self.run_matching(client, new, to_store).await,
+            None => self.run_matching(client, new_policy, to_store).await,
         };
         self.logs.note_dry_run();
-        printed
+        outcome
     }
 
-    /// Previews the policy for all logs that match, and then stores it.
+    /// Previews `new_policy`, or else each log's stored policy, for all logs that match. Then stores `to_store`, which
+    /// equals `new_policy` except in a dry run, where it is `None`.
     async fn run_matching(
         &self,
         client: &Client,
-        new: Option<Retention>,
+        new_policy: Option<Retention>,
         to_store: Option<Retention>,
     ) -> Result<(), CommandError> {
         let names = self.logs.matches(client).await?;
         let mut batch = Batch::default();
-        let previews = names.iter().map(|name| (name.clone(), self.preview(client, name, new)));
+        let previews =
+            names.iter().map(|name| (name.clone(), self.preview(client, name, new_policy)));
         let mut views = batch.run(previews).await;
 
-        if let Some(new) = to_store {
+        if let Some(new_policy) = to_store {
             let records: u64 = views.iter().map(|view| view.expired_records).sum();
             let unprotected = views.iter().filter(|view| view.drops_protection).count();
             if records > 0 || unprotected > 0 {
@@ -118,8 +122,10 @@ impl RetainArgs {
                     self.yes,
                 )?;
             }
+
+            // A log whose preview has failed is not in `views`, and keeps its policy.
             let store = async |view: RetainView| {
-                client.log(&view.log).set_retention(new).await?;
+                client.log(&view.log).set_retention(new_policy).await?;
                 Ok(view)
             };
             views = batch.run(views.into_iter().map(|view| (view.log.clone(), store(view)))).await;
@@ -132,20 +138,24 @@ impl RetainArgs {
         &self,
         client: &Client,
         name: &str,
-        new: Option<Retention>,
+        new_policy: Option<Retention>,
     ) -> Result<RetainView, CommandError> {
         let log = client.log(name);
-        let right = if new.is_some() { Right::Delete } else { Right::Read };
-        let old = log.needing(&[right], log.retention()).await?;
+        // A policy deletes records, so setting one needs that permission. `needing` names it in a denial.
+        let right = if new_policy.is_some() { Right::Delete } else { Right::Read };
+        let old_policy = log.needing(&[right], log.retention()).await?;
         // A dry run never stores the policy, and a batch only after all previews. So they check the permission here.
         let is_batch = self.logs.name.is_none();
-        if new.is_some() && (self.logs.dry_run || is_batch) {
+        if new_policy.is_some() && (self.logs.dry_run || is_batch) {
             log.check_permission(right).await?;
         }
-        let status = log.retention_status(new.unwrap_or(old)).await?;
+
+        let status = log.retention_status(new_policy.unwrap_or(old_policy)).await?;
         let is_paused = client.catalog().is_retention_paused().await?;
+
         warn_of_large_segments(&log, &status).await;
-        let will_wait_for_cursors = !self.forever && new.is_some_and(|new| !new.ignores_cursors);
+        let will_wait_for_cursors =
+            !self.forever && new_policy.is_some_and(|new_policy| !new_policy.ignores_cursors);
         match status.retention.archived_by {
             Some(archiver) => {
                 for_advice(warn_of_archiver(client, name, archiver)).await;
@@ -156,19 +166,22 @@ impl RetainArgs {
             None => {}
         }
 
+        // A new policy replaces the whole old one. `--forever` deletes nothing, so it needs no warning about that.
         let mut drops_protection = false;
-        if let Some(new) = new
+        if let Some(new_policy) = new_policy
             && !self.forever
         {
-            for warning in removal_warnings(old, new) {
+            for warning in removal_warnings(old_policy, new_policy) {
                 note(format_args!("warning: log {name}: {warning}"));
             }
-            let stops_waiting_for_cursors =
-                new.ignores_cursors && !old.ignores_cursors && !log.cursors().await?.is_empty();
+            let stops_waiting_for_cursors = new_policy.ignores_cursors
+                && !old_policy.ignores_cursors
+                && !log.cursors().await?.is_empty();
             if stops_waiting_for_cursors {
                 note(format_args!("warning: log {name}: the policy does not wait for its cursors"));
             }
-            let drops_archiver = old.archived_by.is_some() && new.archived_by != old.archived_by;
+            let drops_archiver = old_policy.archived_by.is_some()
+                && new_policy.archived_by != old_policy.archived_by;
             drops_protection = stops_waiting_for_cursors || drops_archiver;
         }
 
@@ -194,6 +207,7 @@ impl RetainArgs {
             return Ok(None);
         }
 
+        // `--forever` excludes the other options, and so gives the default policy, which keeps all records.
         let mut retention = Retention::default().with_ignored_cursors(self.ignore_cursors);
         retention.archived_by = self.archived_by;
         retention.age = self.age.map(|age| age.value);
@@ -214,7 +228,7 @@ impl RetainArgs {
 
 /// Returns a warning for each part of a policy that the new one lacks.
 fn removal_warnings(old: Retention, new: Retention) -> Vec<String> {
-    let removed = |option: &str, limit: String| {
+    let limit_warning = |option: &str, limit: String| {
         format!("the limit of {limit} is removed; to keep it, also pass {option} {limit}")
     };
 
@@ -222,12 +236,12 @@ fn removal_warnings(old: Retention, new: Retention) -> Vec<String> {
     if let Some(age) = old.age
         && new.age.is_none()
     {
-        warnings.push(removed("--age", duration(age)));
+        warnings.push(limit_warning("--age", duration(age)));
     }
     if let Some(bytes) = old.bytes
         && new.bytes.is_none()
     {
-        warnings.push(removed("--bytes", size(bytes)));
+        warnings.push(limit_warning("--bytes", size(bytes)));
     }
     if let Some(archiver) = old.archived_by
         && new.archived_by != old.archived_by
@@ -241,9 +255,11 @@ fn removal_warnings(old: Retention, new: Retention) -> Vec<String> {
 
 /// Warns if segments from before the policy keep a log far above its size limit.
 async fn warn_of_large_segments(log: &Log, status: &RetentionStatus) {
+    // If a cursor holds the policy back, the size of the segments is not the cause.
     if status.held_by.is_some() {
         return;
     }
+
     let Some(limit) = status.retention.bytes else { return };
     let Some(info) = for_advice(log.info()).await else { return };
     let expired_bytes = status.bytes;
@@ -271,27 +287,29 @@ async fn note_archive_cursors(log: &Log) {
 }
 
 /// Warns of what keeps a policy that waits for an archiver from deleting anything.
+/// Either the archiver has no cursor on the log yet, or a bookie is too old to know such policies.
 async fn warn_of_archiver(client: &Client, log: &str, archiver: ClientName) -> Result<(), Error> {
     let catalog = client.catalog();
-    let Some(known) = catalog.log(log).await? else { return Ok(()) };
-    let owners = catalog.cursor_owners(known.value.id).await?;
-    let mut archivers = Vec::new();
+    let Some(metadata) = catalog.log(log).await? else { return Ok(()) };
+    let owners = catalog.cursor_owners(metadata.value.id).await?;
+    let mut archive_cursor_owners = Vec::new();
     for (cursor, owner) in owners {
         if is_archive_cursor(&cursor) {
-            archivers.push(owner);
+            archive_cursor_owners.push(owner);
         }
     }
 
-    if !archivers.iter().any(|owner| owner == archiver.as_str()) {
-        let other = match archivers.first() {
+    if !archive_cursor_owners.iter().any(|owner| owner == archiver.as_str()) {
+        let other_archiver_hint = match archive_cursor_owners.first() {
             Some(owner) => format!(", but the client {owner} has"),
             None => String::new(),
         };
         note(format_args!(
-            "warning: the client {archiver} has not archived log {log} yet{other}; nothing is deleted until {archiver} runs \
-             `inkfast archive copy`"
+            "warning: the client {archiver} has not archived log {log} yet{other_archiver_hint}; nothing is deleted \
+             until {archiver} runs `inkfast archive copy`"
         ));
     }
+
     if catalog.registrations().await?.iter().any(|(_, bookie)| !bookie.knows_archivers) {
         note(
             "warning: a bookie of an earlier release is running, so this policy may delete nothing: upgrade it",
@@ -314,6 +332,7 @@ impl fmt::Display for RetainView {
         let Some(retention) = retention else {
             return write!(f, "log {log} keeps its records forever");
         };
+
         writeln!(f, "log {log} keeps its records {retention}")?;
         match records {
             0 => write!(f, "the policy deletes no records now")?,

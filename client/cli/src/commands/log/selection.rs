@@ -51,7 +51,8 @@ impl Selection {
                 return Err(CommandError::Failed(why));
             }
         }
-        names.retain(|name| self.matching.iter().any(|it| it.matches(name)));
+
+        names.retain(|name| self.matching.iter().any(|pattern| pattern.matches(name)));
         Ok(names)
     }
 
@@ -65,14 +66,17 @@ impl Selection {
 
 impl Batch {
     /// Runs a step for each log, and reports those that fail. Returns the results of the others, in their order.
+    /// Each of `steps` is a log's name, and the work on that log.
     pub(super) async fn run<T>(
         &mut self,
         steps: impl IntoIterator<Item = (String, impl Future<Output = Result<T, CommandError>>)>,
     ) -> Vec<T> {
         let steps = stream::iter(steps).map(async |(name, step)| (name, step.await));
+        let outcomes = steps.buffered(LOGS_MAX).collect::<Vec<_>>().await;
+
         let mut results = Vec::new();
-        for (name, result) in steps.buffered(LOGS_MAX).collect::<Vec<_>>().await {
-            match result {
+        for (name, outcome) in outcomes {
+            match outcome {
                 Ok(result) => results.push(result),
                 Err(error) => {
                     self.failed += 1;
@@ -89,7 +93,7 @@ impl Batch {
         output: &Output,
         views: Vec<impl Serialize + fmt::Display>,
     ) -> Result<(), CommandError> {
-        // A closed pipe must not turn a failure into a success.
+        // A failed log takes precedence over an error in printing, because a closed pipe would count as success.
         let printed = output.print(&Views(views));
         match self.failed {
             0 => Ok(printed?),

@@ -42,21 +42,22 @@ pub(crate) struct StatsArgs {
 struct StatsView<'a>(Vec<&'a LogStats>);
 
 impl StatsArgs {
+    /// Prints the sizes and rates of the matching logs that the client may read.
     pub(super) async fn run(
         self,
         client: &Client,
         config: Option<&Path>,
     ) -> Result<(), CommandError> {
         let survey = survey(client, config, Some(self.interval)).await?;
-        let find = self.find.unwrap_or_default();
-        let found = survey.logs.iter().filter(|it| it.log.contains(&find));
-        let logs = readable(client, found, |it| &it.log).await?;
+        let name_part = self.find.unwrap_or_default();
+        let matching = survey.logs.iter().filter(|stats| stats.log.contains(&name_part));
+        let logs = readable(client, matching, |stats| &stats.log).await?;
         let logs = self.sort.page(logs, 0, self.limit.unwrap_or(usize::MAX));
         Ok(self.output.print(&StatsView(logs))?)
     }
 }
 
-/// Surveys the cluster. With an interval, it does so twice, and has the rates.
+/// Collects the figures of all logs. With an interval, does so twice, and derives the rates from the difference.
 pub(super) async fn survey(
     client: &Client,
     config: Option<&Path>,
@@ -64,13 +65,19 @@ pub(super) async fn survey(
 ) -> Result<Survey, CommandError> {
     let is_admin = client.certificate_name().role == Role::Admin;
     let store = config::metastore(if is_admin { User::Admin } else { User::Client }, config)?;
-    let first = Census::read(client, &store).await?.complete(client, None).await?;
-    let Some(interval) = interval else { return Ok(first) };
-    sleep_until(first.taken_at + interval).await;
-    Ok(Census::read(client, &store).await?.complete(client, Some(Arc::new(first))).await?)
+
+    // A census has the health and the metadata. `complete` turns it into a survey, given the previous one, if any.
+    let first_survey = Census::read(client, &store).await?.complete(client, None).await?;
+    let Some(interval) = interval else { return Ok(first_survey) };
+
+    sleep_until(first_survey.taken_at + interval).await;
+    let second_census = Census::read(client, &store).await?;
+    Ok(second_census.complete(client, Some(Arc::new(first_survey))).await?)
 }
 
-/// Returns the items whose logs the client may read, and warns of the others. The metastore checks no permission for scans.
+/// Returns the items whose logs the client may read, and warns of the others.
+///
+/// The items come from scans, for which the metastore checks no permissions, so the command filters them itself.
 pub(super) async fn readable<'a, T: 'a>(
     client: &Client,
     items: impl Iterator<Item = &'a T>,
@@ -79,6 +86,7 @@ pub(super) async fn readable<'a, T: 'a>(
     let permissions = Permissions::read(client).await?;
     let may_read = |item: &&T| permissions.may_read(&Subject::Log(log_of(item).clone()));
     let (allowed, denied): (Vec<_>, Vec<_>) = items.partition(may_read);
+
     if !denied.is_empty() {
         let denied_logs: BTreeSet<_> = denied.into_iter().map(log_of).collect();
         let logs = counted(denied_logs.len(), "log");
@@ -97,6 +105,7 @@ impl fmt::Display for StatsView<'_> {
             None => "?".to_owned(),
         };
         let row = |log: &&LogStats| {
+            // A log without cursors has no lag, and shows "-". An unknown figure shows "?".
             let lag = if log.slowest_cursor.is_some() {
                 figure(log.records_behind)
             } else {
@@ -112,11 +121,15 @@ impl fmt::Display for StatsView<'_> {
                 log.log.clone(),
             ]
         };
+
         let heads = ["RECORDS", "BYTES", "RECORDS/S", "BYTES/S", "LAG", "REPLICAS", "LOG"];
-        f.write_str(&table(heads, 5, &self.0.iter().map(row).collect::<Vec<_>>()))
+        let numeric_columns = 5;
+        let rows: Vec<_> = self.0.iter().map(row).collect();
+        f.write_str(&table(heads, numeric_columns, &rows))
     }
 }
 
+/// Returns a log's cell in the column REPLICAS. An unavailable segment is the worst state, and hides the others.
 const fn describe_replicas(log: &LogStats) -> &'static str {
     let is_under_replicated = log.under_replicated_segments > 0;
     let is_misplaced = log.misplaced_segments > 0;

@@ -26,31 +26,41 @@ struct TakeoverView {
 }
 
 impl TakeoversView {
+    /// Derives one takeover from the first segment of each epoch. Segments with the epochs 5, 5 and 9 give two.
     pub(crate) fn new(segments: &[SegmentInfo]) -> Self {
-        let firsts = segments.chunk_by(|one, next| one.epoch == next.epoch).map(|it| &it[0]);
-        let view = |first: &SegmentInfo| TakeoverView {
-            epoch: first.epoch,
-            position: first.first,
-            time_ms: to_unix_ms(first.created_at),
-            // An epoch is the id of its writer's first ledger.
-            trimmed: first.ledger.get() != first.epoch,
-            writer: first.metadata.as_ref().map(|ledger| ledger.owner.clone()),
+        let first_of_each_epoch = segments
+            .chunk_by(|previous, next| previous.epoch == next.epoch)
+            .map(|same_epoch| &same_epoch[0]);
+        let view = |segment: &SegmentInfo| TakeoverView {
+            epoch: segment.epoch,
+            position: segment.first,
+            time_ms: to_unix_ms(segment.created_at),
+            // An epoch is the id of its writer's first ledger. If this is another ledger, the first one is gone.
+            trimmed: segment.ledger.get() != segment.epoch,
+            writer: segment.metadata.as_ref().map(|ledger| ledger.owner.clone()),
         };
-        Self(firsts.map(view).collect())
+        Self(first_of_each_epoch.map(view).collect())
     }
 }
 
 impl fmt::Display for TakeoversView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let row = |it: &TakeoverView| {
+        let row = |takeover: &TakeoverView| {
             [
-                it.epoch.to_string(),
-                it.position.to_string(),
-                format!("{}{}", if it.trimmed { "before " } else { "" }, date(it.time_ms)),
-                it.writer.as_deref().unwrap_or("?").to_owned(),
+                takeover.epoch.to_string(),
+                takeover.position.to_string(),
+                format!(
+                    "{}{}",
+                    if takeover.trimmed { "before " } else { "" },
+                    date(takeover.time_ms)
+                ),
+                takeover.writer.as_deref().unwrap_or("?").to_owned(),
             ]
         };
+
         let heads = ["EPOCH", "POSITION", "TIME (UTC)", "WRITER"];
-        f.write_str(&table(heads, 2, &self.0.iter().map(row).collect::<Vec<_>>()))
+        let numeric_columns = 2;
+        let rows: Vec<_> = self.0.iter().map(row).collect();
+        f.write_str(&table(heads, numeric_columns, &rows))
     }
 }

@@ -68,10 +68,14 @@ impl TrimArgs {
     pub(super) async fn run(&self, client: &Client) -> Result<(), CommandError> {
         let name = &self.name;
         let log = client.log(name);
+
+        // Read the state before the trim, to warn afterwards of what consumers and archives have lost. If the read is
+        // denied, `needing` advises the permission that the trim needs.
         let cursors = log.needing(&[Right::Delete], log.cursors()).await?;
-        let known = client.catalog().log(name).await?.filter(|known| !known.value.deleting);
-        let known = known.ok_or_else(|| Error::LogNotFound(name.clone()))?.value;
-        let archived = match archived_before(client, name, known.id).await? {
+        let metadata =
+            client.catalog().log(name).await?.filter(|metadata| !metadata.value.deleting);
+        let metadata = metadata.ok_or_else(|| Error::LogNotFound(name.clone()))?.value;
+        let archived = match archived_before(client, name, metadata.id).await? {
             Some(before) => {
                 Some(Archived { before, positions: log.info_of_metadata().await?.positions })
             }
@@ -80,11 +84,12 @@ impl TrimArgs {
         if !self.consumed {
             // The warning needs the bookies and the permission to read. The trim needs neither, so a failure is
             // ignored.
-            for_advice(self.before.warn_if_total(&log, &known)).await;
+            for_advice(self.before.warn_if_all_records(&log, &metadata)).await;
         }
 
+        // `first` is the first position that remains. `holder` says who has kept `--consumed` from deleting more.
         let Remainder { first, holder } = if self.consumed || self.dry_run {
-            self.trim_consumed_or_preview(&log, known).await?
+            self.trim_consumed_or_preview(&log, metadata).await?
         } else {
             let first = match self.before {
                 Before::Position(position) => log.trim(position).await?,
@@ -119,34 +124,38 @@ impl TrimArgs {
     async fn trim_consumed_or_preview(
         &self,
         log: &Log,
-        known: LogMetadata,
+        metadata: LogMetadata,
     ) -> Result<Remainder, Error> {
-        let (known, before) = match self.before {
-            Before::Position(position) => (known, position),
+        let (metadata, before) = match self.before {
+            Before::Position(position) => (metadata, position),
             Before::Age(age) => {
                 let (current, position) = log.older_than(time_before(age)).await?;
                 (current.value, position)
             }
         };
-        // A trim deletes only whole segments.
+
+        // A trim deletes only whole segments: if they begin at 0, 100 and 200, a trim before 150 keeps the records from
+        // 100 on. A position that is already trimmed has no segment, and leaves the log as it is.
         let segment_start = |position| {
-            let index = known.segment_of(position).unwrap_or(0);
-            known.segments[index].first
+            let index = metadata.segment_of(position).unwrap_or(0);
+            metadata.segments[index].first
         };
-        let requested = segment_start(before);
+        let requested_first = segment_start(before);
         if !self.consumed {
             // Without `--consumed`, this is a dry run.
-            return Ok(Remainder { first: requested, holder: None });
+            return Ok(Remainder { first: requested_first, holder: None });
         }
 
-        let holders = log.holders(known.id).await?;
+        // The slowest cursor, or a pause of retention after a restore, can make the trim stop earlier.
+        let holders = log.holders(metadata.id).await?;
         let first = if self.dry_run {
             segment_start(holders.limit(before))
         } else {
-            log.trim_consumed_of(known.id, before).await?
+            log.trim_consumed_of(metadata.id, before).await?
         };
 
-        let holder = if first >= requested {
+        // The text completes the sentence "the records are kept for".
+        let holder = if first >= requested_first {
             None
         } else if holders.is_paused {
             Some("now: run `inkfast metastore resume-retention`".to_owned())
@@ -156,7 +165,8 @@ impl TrimArgs {
         Ok(Remainder { first, holder })
     }
 
-    /// Warns of the records before `first` that an archive or a consumer has not got.
+    /// Warns of trimmed records that were not archived or not consumed. `first` is the first position that remains,
+    /// and `archived` is `None` if the log has no archive.
     fn warn_of_losses(
         &self,
         first: u64,
@@ -165,19 +175,20 @@ impl TrimArgs {
     ) {
         if let Some(archived) = archived {
             let trimmed = Positions { end: first, ..archived.positions };
-            let missing = trimmed.records_from(archived.before);
-            if missing > 0 && self.dry_run {
+            let unarchived = trimmed.records_from(archived.before);
+            if unarchived > 0 && self.dry_run {
                 note(format_args!(
-                    "warning: {missing} of these records are not archived; --consumed keeps them"
+                    "warning: {unarchived} of these records are not archived; --consumed keeps them"
                 ));
-            } else if missing > 0 {
-                note(format_args!("warning: {missing} trimmed records were not archived"));
+            } else if unarchived > 0 {
+                note(format_args!("warning: {unarchived} trimmed records were not archived"));
             }
         }
 
         let is = if self.dry_run { "would be" } else { "is" };
         let misses = if self.dry_run { "would miss" } else { "misses" };
         for (cursor, position) in cursors {
+            // The warning above covers the cursors of archives.
             if position >= first || is_archive_cursor(&cursor) {
                 continue;
             }
@@ -199,10 +210,10 @@ fn describe_cursor(cursor: &str, position: u64) -> String {
 
 impl Before {
     /// Warns if no record is meant to remain, as after a mistyped position or age.
-    async fn warn_if_total(self, log: &Log, known: &LogMetadata) -> Result<(), Error> {
-        // A trim never deletes the last segment.
-        let last_segment_start = known.last().first;
-        if known.first() == last_segment_start {
+    async fn warn_if_all_records(self, log: &Log, metadata: &LogMetadata) -> Result<(), Error> {
+        // A trim never deletes the last segment, so a log that begins with it loses nothing.
+        let last_segment_start = metadata.last().first;
+        if metadata.first() == last_segment_start {
             return Ok(());
         }
 
@@ -210,9 +221,11 @@ impl Before {
             Self::Position(position) => position,
             Self::Age(age) => log.position_at(time_before(age)).await?,
         };
+        // Such a position is before the log's end, so the bookies need not be asked for that.
         if before < last_segment_start {
             return Ok(());
         }
+
         let end = log.end().await?;
         if before >= end {
             let except =

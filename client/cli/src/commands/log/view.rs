@@ -108,6 +108,9 @@ pub(super) async fn all_logs(client: &Client, format: Format) -> Result<Vec<List
     let permissions = Permissions::read(client).await?;
     let mut logs = Vec::new();
     let mut to_read_individually = Vec::new();
+
+    // One scan summarizes most logs. It has no `info` for those that need requests of their own, such as a log with a
+    // retention policy. So the logs that it does summarize have no policy.
     let with_announcements = matches!(format, Format::Json);
     for (name, info) in scan_logs(client, with_announcements).await? {
         match info {
@@ -123,6 +126,7 @@ pub(super) async fn all_logs(client: &Client, format: Format) -> Result<Vec<List
             }
         }
     }
+
     logs.extend(read_logs(client, to_read_individually).await);
     logs.sort_by(|one, other| one.name().cmp(other.name()));
     Ok(logs)
@@ -133,6 +137,7 @@ pub(crate) async fn read_logs(client: &Client, names: Vec<String>) -> Vec<Listed
     let read = |name: String| {
         let log = client.log(&name);
         async move {
+            // The outer result is that of the timeout, and the inner one that of the read.
             let error = match timeout(READ_TIMEOUT, LogView::read(client, &log, END_TIMEOUT)).await
             {
                 Ok(Ok(view)) => return Some(ListedLog::Read(Box::new(view))),
@@ -145,6 +150,7 @@ pub(crate) async fn read_logs(client: &Client, names: Vec<String>) -> Vec<Listed
             Some(ListedLog::Unreadable { log: name, error })
         }
     };
+
     let logs: Vec<_> = stream::iter(names).map(read).buffered(READS_MAX).collect().await;
     logs.into_iter().flatten().collect()
 }
@@ -163,11 +169,17 @@ pub(super) fn log_table(logs: &[ListedLog]) -> String {
         "HELD BY",
         "LOG",
     ];
+    let numeric_columns = 5;
     let rows = logs.iter().map(ListedLog::row);
+
     if logs.iter().filter_map(ListedLog::view).any(|log| log.retention.is_some()) {
-        return table(heads, 5, &rows.collect::<Vec<_>>());
+        return table(heads, numeric_columns, &rows.collect::<Vec<_>>());
     }
-    table(without_retention(heads), 5, &rows.map(without_retention).collect::<Vec<_>>())
+    table(
+        without_retention(heads),
+        numeric_columns,
+        &rows.map(without_retention).collect::<Vec<_>>(),
+    )
 }
 
 fn without_retention<T>(row: [T; 10]) -> [T; 8] {
@@ -230,9 +242,9 @@ impl LogView {
     pub(crate) async fn read(
         client: &Client,
         log: &Log,
-        patience: Duration,
+        end_timeout: Duration,
     ) -> Result<Self, Error> {
-        let (info, retention) = tokio::join!(timeout(patience, log.info()), log.retention());
+        let (info, retention) = tokio::join!(timeout(end_timeout, log.info()), log.retention());
         let retention = retention?;
         let policy = if retention == Retention::default() {
             None
@@ -242,22 +254,25 @@ impl LogView {
             PolicyView::new(&status, is_paused)
         };
 
+        // The outer result is that of the timeout. Only a failure of the bookies continues below.
         let error = match info {
             Ok(Err(error @ (Error::NotEnoughBookies(_) | Error::Unreadable { .. }))) => {
                 error.to_string()
             }
             Ok(Err(error)) => return Err(error),
             Ok(Ok(info)) => return Ok(Self::new(log.name(), &info, policy)),
-            Err(_) => format!("the bookies have not reported the end within {patience:?}"),
+            Err(_) => format!("the bookies have not reported the end within {end_timeout:?}"),
         };
-        let known = Self::new(log.name(), &log.info_of_metadata().await?, policy);
+
+        // The metadata counts an open segment as empty, so the figures that depend on that segment are left out.
+        let from_metadata = Self::new(log.name(), &log.info_of_metadata().await?, policy);
         Ok(Self {
             next: None,
             records: None,
             positions: None,
             bytes: None,
             error: Some(error),
-            ..known
+            ..from_metadata
         })
     }
 
@@ -313,6 +328,8 @@ impl fmt::Display for LogView {
         for GapView { from, to } in &self.gaps {
             writeln!(f, "gap       from position {from}; the log continues at {to}")?;
         }
+
+        // The line of an unfinished restore says itself what a takeover does.
         if self.gap_at_takeover && self.restore.is_none() {
             writeln!(
                 f,
@@ -327,6 +344,7 @@ impl fmt::Display for LogView {
                 "restore   unfinished, {copied} of {records} records; a takeover {takeover}"
             )?;
         }
+
         let created = date(self.segment_created_at_ms);
         writeln!(f, "segments  {}, {} bytes", self.segments, figure(self.bytes))?;
         writeln!(f, "          the last one was created {created} UTC")?;
@@ -334,6 +352,7 @@ impl fmt::Display for LogView {
             let lost = self.deleted_segments;
             writeln!(f, "lost      the records of {lost} segments, whose ledgers were deleted")?;
         }
+
         match &self.retention {
             Some(policy) => writeln!(f, "retention {policy}")?,
             None => writeln!(f, "retention forever")?,
@@ -341,6 +360,7 @@ impl fmt::Display for LogView {
         for obstacle in self.retention.iter().flat_map(PolicyView::obstacles) {
             writeln!(f, "          {obstacle}")?;
         }
+
         writeln!(f, "epoch     {}", self.epoch)?;
         let state = if self.open { "open" } else { "closed or fenced" };
         write!(f, "writer    {}, {state}", self.writer)?;

@@ -37,31 +37,38 @@ impl WriteArgs {
         check_chunk_bytes(self.chunk_bytes)
     }
 
+    /// Takes the log over, appends standard input, and closes the writer.
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
         let mut log = client.log(&self.name);
         if !self.options.is_empty() {
+            // The flags override the stored options. A missing log has none: the takeover will create it.
             let stored = match log.needing(&[Right::Write], log.options()).await {
                 Err(Error::LogNotFound(_)) => LogOptions::default(),
                 stored => stored?,
             };
             log = log.with_options(self.options.apply(&self.name, stored)?);
         }
-        let what = format!("waiting to take over log {}", self.name);
-        let writer = say_if_long(&what, log.take_over()).await?;
-        let (position, warning) =
+
+        let waiting_message = format!("waiting to take over log {}", self.name);
+        let writer = say_if_long(&waiting_message, log.take_over()).await?;
+
+        // `ensure_linearizable` is called for its result, the position of the next record.
+        let (start_position, warning) =
             tokio::join!(writer.ensure_linearizable(), for_advice(log.replication_warning()));
         let epoch = writer.epoch();
-        let position = position?;
+        let start_position = start_position?;
+        // The warning is about inherited replication settings, so it does not apply if the flags choose them.
         if !self.options.has_replication()
             && let Some(warning) = warning.flatten()
         {
             note(format_args!("warning: {warning}"));
         }
-        print_line(format_args!("log {} epoch {epoch} position {position}", self.name))?;
+        print_line(format_args!("log {} epoch {epoch} position {start_position}", self.name))?;
+
         self.append_all(&writer).await?;
         let end = writer.close().await?;
         if stderr().is_terminal() {
-            note(format_args!("wrote {}", records_at(position..end)));
+            note(format_args!("wrote {}", records_at(start_position..end)));
         }
         Ok(())
     }
@@ -71,7 +78,7 @@ impl WriteArgs {
     async fn append_all(&self, writer: &LogWriter) -> Result<(), CommandError> {
         let (sender, appends) = mpsc::channel(IN_FLIGHT_MAX);
         let print = self.confirmations;
-        let mut fates = Fates { appends, next: None, print, confirmed: 0, unknown: 0 };
+        let mut outcomes = Outcomes { appends, next: None, print, confirmed: 0, unknown: 0 };
         // The closure owns the sender, so the channel closes at the end of the input.
         let append = async move |record: Bytes| {
             let unconfirmed = writer.append(record).await?;
@@ -79,22 +86,26 @@ impl WriteArgs {
             drop(sender.send(unconfirmed).await);
             Ok(())
         };
+
         let ended = tokio::select! {
             biased;
-            ended = try_join(append_stdin(self.chunk_bytes, append), fates.confirm_all()) => {
-                ended.and_then(|(input, ())| input.map_err(CommandError::Failed))
+            ended = try_join(append_stdin(self.chunk_bytes, append), outcomes.confirm_all()) => {
+                // An error in the input is an inner result, so that `try_join` still awaits the earlier appends.
+                ended.and_then(|(input_result, ())| input_result.map_err(CommandError::Failed))
             }
             // Watch the writer too, because the futures above do not notice its failure while they wait for input.
             error = writer.closed() => Err(error.into()),
         };
         let Err(error) = ended else { return Ok(()) };
-        fates.settle().await;
-        Err(CommandError::Failed(format!("{error}; {fates}")))
+
+        // Wait for the appends in flight, so that the counts in the message are final.
+        outcomes.settle().await;
+        Err(CommandError::Failed(format!("{error}; {outcomes}")))
     }
 }
 
 /// Tracks the outcome of each append, in order.
-struct Fates {
+struct Outcomes {
     appends: mpsc::Receiver<Append>,
     /// The first append whose outcome is not known yet.
     next: Option<Append>,
@@ -105,11 +116,11 @@ struct Fates {
     unknown: u64,
 }
 
-impl Fates {
+impl Outcomes {
     /// Waits until all records are confirmed, or one is not.
     async fn confirm_all(&mut self) -> Result<(), CommandError> {
-        while let Some(fate) = self.settle_next().await {
-            fate?;
+        while let Some(outcome) = self.settle_next().await {
+            outcome?;
         }
         Ok(())
     }
@@ -126,15 +137,17 @@ impl Fates {
         if self.next.is_none() {
             self.next = self.appends.recv().await;
         }
-        let fate = self.next.as_mut()?.await;
+        let outcome = self.next.as_mut()?.await;
         self.next = None;
-        match fate {
+
+        match outcome {
             Ok(_) => self.confirmed += 1,
             Err(Error::Unknown { .. }) => self.unknown += 1,
+            // After any other error, the record is not in the log.
             Err(_) => {}
         }
 
-        Some(match fate {
+        Some(match outcome {
             Ok(position) if self.print => {
                 print_line(format_args!("confirmed {position}")).map_err(Into::into)
             }
@@ -144,7 +157,7 @@ impl Fates {
     }
 }
 
-impl fmt::Display for Fates {
+impl fmt::Display for Outcomes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the first {} records of the input are in the log", self.confirmed)?;
         match self.unknown {

@@ -47,8 +47,9 @@ impl ScheduledName {
 
 /// Returns the backup at a path, if there is one. Fails if anything else is there.
 pub(super) async fn existing(file: &Path) -> Result<Option<BackupSummary>, CommandError> {
+    // A symbolic link is not followed, because a new backup would replace the link instead of its target.
     match fs::symlink_metadata(file).await {
-        Ok(found) if found.is_file() => match check_backup(file).await {
+        Ok(metadata) if metadata.is_file() => match check_backup(file).await {
             Ok(summary) => Ok(Some(summary)),
             Err(inkfast_metastore_server::Error::Backup { why, .. }) => Err(refused(file, &why)),
             Err(error) => Err(error.into()),
@@ -63,19 +64,21 @@ pub(super) async fn existing(file: &Path) -> Result<Option<BackupSummary>, Comma
 /// incomplete.
 pub(super) async fn run(store: &RemoteMetastore, file: &Path) -> Result<(), CommandError> {
     let mut backup = store.backup().await.map_err(request_error)?;
-    let part = part_of(file);
-    let written = match receive(&mut backup, &part, Readers::Owner).await {
-        Ok(bytes) => put_in_place(&part, file).await.map(|()| bytes),
+    let temporary_file = part_of(file);
+    let written = match receive(&mut backup, &temporary_file, Readers::Owner).await {
+        Ok(bytes) => put_in_place(&temporary_file, file).await.map(|()| bytes),
         Err(error) => Err(error),
     };
     if written.is_err() {
-        // The first error is the one to report.
-        let _ = fs::remove_file(&part).await;
+        // A failure of this cleanup is ignored, so that the error in `written` is reported.
+        let _ = fs::remove_file(&temporary_file).await;
     }
-    Ok(print_line(format_args!("backup {} {} bytes", file.display(), written?))?)
+
+    let bytes = written?;
+    Ok(print_line(format_args!("backup {} {bytes} bytes", file.display()))?)
 }
 
-/// Writes a backup to `part`, which it replaces, and gives it its [`ScheduledName`]. Returns its path.
+/// Writes a backup to the temporary file `part`, and renames that to its [`ScheduledName`]. Returns the new path.
 pub(crate) async fn write_scheduled(
     store: &RemoteMetastore,
     part: &Path,
@@ -84,6 +87,7 @@ pub(crate) async fn write_scheduled(
     // Remove the file of an earlier attempt. If that fails, `receive` reports that it cannot create the file.
     let _ = fs::remove_file(part).await;
     receive(&mut store.backup().await.map_err(request_error)?, part, readers).await?;
+
     let summary = check_backup(part).await?;
     let name = ScheduledName { cluster: summary.cluster, revision: summary.revision.get() };
     let file = part.with_file_name(name.file_name());
@@ -98,7 +102,7 @@ pub(super) async fn of_directory(dir: &Path, file: &Path) -> Result<(), CommandE
     Ok(print_line(format_args!("log ends at term {term}, entry {entry}"))?)
 }
 
-/// Writes the whole backup to disk and returns its size in bytes.
+/// Writes the whole backup to the new temporary file `part`, fsyncs it, and returns its size in bytes.
 async fn receive(backup: &mut Backup, part: &Path, readers: Readers) -> Result<u64, CommandError> {
     let unwritable = |error| CommandError::unwritable(part, &error);
     let mut options = File::options();
@@ -108,11 +112,13 @@ async fn receive(backup: &mut Backup, part: &Path, readers: Readers) -> Result<u
         // Unlike the mode at the creation, this one does not depend on the umask.
         file.set_permissions(Permissions::from_mode(0o640)).await.map_err(unwritable)?;
     }
+
     let mut bytes = 0;
     while let Some(piece) = backup.next().await.map_err(request_error)? {
         file.write_all(&piece).await.map_err(unwritable)?;
         bytes += piece.len() as u64;
     }
+
     file.flush().await.map_err(unwritable)?;
     file.sync_all().await.map_err(unwritable)?;
     Ok(bytes)
@@ -123,17 +129,18 @@ async fn put_in_place(part: &Path, file: &Path) -> Result<(), CommandError> {
     if let Some(old) = existing(file).await? {
         let new = check_backup(part).await?;
         check_replacement(&old, &new).map_err(|why| refused(file, &why))?;
-        // A leap of the revision means that the metastore was restored between the two backups. The old one may have
+
+        // Only a restore advances the revision by `LEAP` or more between two backups. The old backup may then have
         // data that the restore has lost, so it is kept.
         if new.revision.get() - old.revision.get() >= LEAP {
-            let mut kept = file.as_os_str().to_owned();
-            kept.push(format!(".before-restore-{}", old.revision));
-            fs::rename(file, &kept)
+            let mut kept_path = file.as_os_str().to_owned();
+            kept_path.push(format!(".before-restore-{}", old.revision));
+            fs::rename(file, &kept_path)
                 .await
                 .map_err(|error| CommandError::unwritable(file, &error))?;
             print_line(format_args!(
                 "kept the backup from before the restore as {}",
-                kept.display()
+                kept_path.display()
             ))?;
         }
     }

@@ -52,17 +52,21 @@ struct LogView {
 pub(super) async fn run(source: PathBuf, output: &Output) -> Result<(), CommandError> {
     let unreadable =
         || CommandError::Failed(format!("no backup in {} can be read", source.display()));
-    let backup = best_of(vec![source.clone()], &mut Vec::new()).await?.ok_or_else(unreadable)?;
+    // Only a recovery needs the outlines that `best_of` collects.
+    let mut unused_outlines = Vec::new();
+    let backup =
+        best_of(vec![source.clone()], &mut unused_outlines).await?.ok_or_else(unreadable)?;
+
     let Settings { time_ms, logs, .. } = backup.settings()?;
     let Backup { path, summary, snapshot, .. } = backup;
-    let access = InForce::of(&snapshot).access.into_iter();
+    let acls = InForce::of(&snapshot).access.into_iter();
     let view = BackupView {
         file: path.display().to_string(),
         cluster: summary.cluster.to_string(),
         revision: summary.revision.get(),
         last_change_ms: time_ms,
         bookies: snapshot.addresses().map(|(id, addresses)| (id.to_string(), addresses)).collect(),
-        access: access
+        access: acls
             .map(|(client, acl)| (client.clone(), describe_acl(&client, Some(acl))))
             .collect(),
         logs: logs
@@ -82,7 +86,7 @@ impl LogView {
             known_end: log.end(),
             segments: log.metadata.segments.len(),
             sealed: log.metadata.sealed,
-            options: options.map(|it| OptionsView::new(&it, log.last.as_ref())),
+            options: options.map(|options| OptionsView::new(&options, log.last.as_ref())),
             retention: PolicyView::of(Retention::of_message(&log.policy())?),
             properties: PropertiesView::new(log.properties()),
             cursors: log.cursors,
@@ -94,6 +98,7 @@ impl fmt::Display for BackupView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "backup         {}", self.file)?;
         writeln!(f, "cluster        {}, revision {}", self.cluster, self.revision)?;
+        // The creation of the newest segment or bookie is a lower bound for the backup's time. It is 0 without any.
         match self.last_change_ms {
             0 => write!(f, "taken          before the first bookie was started")?,
             time_ms => write!(f, "taken          after {} UTC", date(time_ms))?,
@@ -126,6 +131,7 @@ impl fmt::Display for LogView {
         for (cursor, position) in &self.cursors {
             write!(f, "\ncursor         {} at {position}", escaped(cursor))?;
         }
+        // Each property begins its own line.
         write!(f, "{}", self.properties)
     }
 }

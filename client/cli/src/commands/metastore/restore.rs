@@ -71,20 +71,24 @@ struct Recovered {
 }
 
 impl RecoverArgs {
+    /// Recovers the metastore, and prints the steps that remain for the operator.
     pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         if self.sources.is_empty() && self.bookies.is_empty() {
             let why = "pass a backup or a member's directory, or else --bookies with the address of a bookie \
                        that was running when the metastore was lost";
             return Err(CommandError::Usage(why.to_owned()));
         }
+
         let endpoint = config::endpoint(User::Admin, config)?;
         match self.recover(&endpoint, "recovered").await? {
             Some(Recovered { dir, report, .. }) => print_steps(&dir, &report),
+            // A dry run has created nothing, so no steps remain.
             None => Ok(()),
         }
     }
 
-    /// Asks the bookies, and creates the member unless this is a dry run.
+    /// Works out the metadata from the sources and the bookies, and creates the new member's directory with it. A dry
+    /// run only prints the findings, and returns `None`. `verb` begins the line of success, as in "recovered DIR".
     async fn recover(
         self,
         endpoint: &Endpoint,
@@ -93,6 +97,7 @@ impl RecoverArgs {
         let Self { sources, dir, bookies, dry_run, accept_loss } = self;
         let mut request = Request {
             bookies: addresses("--bookies", bookies)?,
+            // The numbers that the new metastore issues, such as ledger ids, start at one that is based on the time.
             // A wrong clock does no harm here: if the bookies have seen a higher number, the recovery starts above
             // that.
             first_number: first_number(SystemTime::now()).unwrap_or(0),
@@ -100,14 +105,15 @@ impl RecoverArgs {
             accepts_loss: accept_loss,
             ..Request::default()
         };
+
         let progress = Progress::spinner("asking the bookies".to_owned());
-        let mut source = None;
+        let mut backup_path = None;
         if let Some(Backup { path, summary, snapshot, .. }) =
             best_of(sources, &mut request.outlines).await?
         {
             // Bind the endpoint to the backup's cluster, so that bookies of another cluster are refused.
             endpoint.adopt_or_match_cluster(summary.cluster);
-            source = Some(path);
+            backup_path = Some(path);
             request.backup = snapshot;
         }
 
@@ -118,10 +124,12 @@ impl RecoverArgs {
             None => None,
         };
 
-        let found = prepare(endpoint, request).await?;
-        let report = found.plan.report();
+        // This asks the bookies, and fences the writers unless it is a dry run.
+        let prepared = prepare(endpoint, request).await?;
+        let report = prepared.plan.report();
         drop(progress);
-        print_prepared(&found, &report, source.as_deref())?;
+        print_prepared(&prepared, &report, backup_path.as_deref())?;
+
         if report.is_contested && !accept_loss {
             return Err(CommandError::Failed(
                 "the bookies have followed two histories of the metastore, and none has seen which one was rolled \
@@ -142,7 +150,7 @@ impl RecoverArgs {
             print_dry_run(&report)?;
             return Ok(None);
         };
-        let Prepared { plan, first_number, .. } = found;
+        let Prepared { plan, first_number, .. } = prepared;
         let create = move || member.create(cluster, first_number, |rows| plan.write(rows));
         let summary = blocking(create).await?;
 
@@ -162,9 +170,11 @@ impl RestoreArgs {
     ) -> Result<(), CommandError> {
         reject_config(config, "metastore restore without --bookies")?;
         let Backup { snapshot, .. } = Backup::read(file.to_owned()).await?;
+        // These are the backup's ACLs and retention policies, which are printed for review.
         let in_force = InForce::of(&snapshot);
         // If the backup's metastore was itself restored without the bookies, keep the revision of that earlier backup.
         let backup_revision = snapshot.history().backup_revision.unwrap_or(snapshot.revision);
+
         let warning = "warning: without --bookies, records in segments from after the backup become unreadable, as \
                        can those of ledgers that have moved to other bookies since, every log gets a gap, and logs from \
                        after the backup are missing, so that their writers start again at position 0; use `inkfast \
@@ -179,19 +189,22 @@ impl RestoreArgs {
                 "this was a dry run, and nothing was changed: a restore would leave a gap in every log",
             )?);
         };
+
         let _progress = Progress::spinner(format!("restoring {}", file.display()));
+        // The closure edits the backup's rows for the new member.
         let summary = restore(file, &dir, move |rows| {
             fence_writers(rows)?;
             note_backup(rows, backup_revision)
         })
         .await?;
+
         let RestoreSummary { rows, revision, .. } = &summary;
         print_line(format_args!("restored {} {rows} rows, revision {revision}", dir.display()))?;
         print_in_force(&in_force)?;
         print_next_step(&summary, &in_force)
     }
 
-    /// Recovers from the bookies, and from a backup if there is one.
+    /// Runs `restore --bookies` if there is a backup `file`, and otherwise `rebuild`. Both are forms of `recover`.
     pub(super) async fn with_bookies(
         self,
         file: Option<&Path>,
@@ -210,6 +223,7 @@ impl RestoreArgs {
             }
             endpoint => endpoint?,
         };
+
         let Self { dir, dry_run, accept_loss, .. } = self;
         let sources = Vec::from_iter(file.map(Path::to_owned));
         let args = RecoverArgs { sources, dir, bookies, dry_run, accept_loss };

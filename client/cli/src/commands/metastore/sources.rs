@@ -42,6 +42,7 @@ impl Backup {
 
     /// Like [`read`](Self::read), but names the source in the error. One of a directory's backups is skipped if it is
     /// corrupt, and added to `unreadable` if it may not be read.
+    /// The result is `None` in both cases. A source that the user has named is never skipped.
     async fn read_source(
         source: Source,
         unreadable: &mut Vec<Unreadable>,
@@ -51,6 +52,7 @@ impl Backup {
             unreadable.push(file);
             return Ok(None);
         }
+
         let name = path.display().to_string();
         match Self::read(path).await {
             Ok(backup) => Ok(Some(backup)),
@@ -61,6 +63,7 @@ impl Backup {
             Err(error) if Path::new(&name).is_dir() => Err(CommandError::Failed(format!(
                 "{name} has no file named *.backup, and cannot be read as a member's directory ({error})"
             ))),
+            // This error names the source already.
             Err(error) if error.to_string().contains(&name) => Err(error),
             Err(error) => Err(CommandError::Failed(format!("cannot read {name}: {error}"))),
         }
@@ -93,7 +96,9 @@ impl Backup {
     }
 }
 
-/// Reads all sources, adds their outlines to a list, and returns the newest. Fails if they belong to several clusters.
+/// Reads all sources and returns the newest, or `None` if there is none. Fails if they belong to several clusters.
+///
+/// Adds an outline of each source to `outlines`: the state of its catalog, and the bookies that may have its records.
 pub(super) async fn best_of(
     sources: Vec<PathBuf>,
     outlines: &mut Vec<Outline>,
@@ -101,23 +106,25 @@ pub(super) async fn best_of(
     let mut best = None::<Backup>;
     let mut unreadable = Vec::new();
     for source in sources.into_iter().flat_map(expand) {
-        let Some(next) = Backup::read_source(source, &mut unreadable).await? else {
+        let Some(backup) = Backup::read_source(source, &mut unreadable).await? else {
             continue;
         };
-        if let Some(other) = &best
-            && other.summary.cluster != next.summary.cluster
+        if let Some(best_so_far) = &best
+            && best_so_far.summary.cluster != backup.summary.cluster
         {
             return Err(CommandError::Failed(format!(
                 "{} and {} belong to different clusters: pass only the sources of the lost one",
-                other.path.display(),
-                next.path.display()
+                best_so_far.path.display(),
+                backup.path.display()
             )));
         }
-        outlines.push(Outline::of(&next.snapshot));
-        if best.as_ref().is_none_or(|best| next.rank() > best.rank()) {
-            best = Some(next);
+        outlines.push(Outline::of(&backup.snapshot));
+        if best.as_ref().is_none_or(|best| backup.rank() > best.rank()) {
+            best = Some(backup);
         }
     }
+
+    // A file that this user may not read could be newer than `best`. Fail unless that can be ruled out.
     if !unreadable.is_empty() {
         check_superseded(&unreadable, best.as_ref().map(Backup::as_chosen))?;
     }
@@ -130,22 +137,24 @@ pub(crate) async fn settings_in(
     source: PathBuf,
     current: Option<Uuid>,
 ) -> Result<(PathBuf, Settings), CommandError> {
-    // The newest backup of each cluster.
-    let mut best = BTreeMap::<Uuid, Backup>::new();
+    let mut newest_by_cluster = BTreeMap::<Uuid, Backup>::new();
     let mut unreadable = Vec::new();
     for file in expand(source.clone()) {
-        let Some(next) = Backup::read_source(file, &mut unreadable).await? else {
+        let Some(backup) = Backup::read_source(file, &mut unreadable).await? else {
             continue;
         };
-        if best.get(&next.summary.cluster).is_none_or(|best| next.rank() > best.rank()) {
-            best.insert(next.summary.cluster, next);
+        if newest_by_cluster
+            .get(&backup.summary.cluster)
+            .is_none_or(|newest| backup.rank() > newest.rank())
+        {
+            newest_by_cluster.insert(backup.summary.cluster, backup);
         }
     }
 
-    let mut all = Vec::new();
-    for backup in best.into_values() {
+    let mut candidates = Vec::new();
+    for backup in newest_by_cluster.into_values() {
         let settings = backup.settings()?;
-        all.push((backup, settings));
+        candidates.push((backup, settings));
     }
     // Prefer a backup with logs. A newer cluster may have been started for a restore, and lost while still empty.
     let rank = |settings: &Settings| {
@@ -153,11 +162,14 @@ pub(crate) async fn settings_in(
         let has_logs = !settings.logs.is_empty();
         (is_of_other_cluster, has_logs, settings.time_ms)
     };
-    let Some((backup, settings)) = all.into_iter().max_by_key(|(_, settings)| rank(settings))
+    let Some((backup, settings)) =
+        candidates.into_iter().max_by_key(|(_, settings)| rank(settings))
     else {
         check_superseded(&unreadable, None)?;
         return Err(CommandError::Failed(format!("no backup in {} can be read", source.display())));
     };
+
+    // Fail if a file that this user may not read could have been the better choice.
     let is_of_current = Some(settings.cluster) == current;
     if current.is_some() && !is_of_current {
         // No backup of the current cluster would have been chosen, however new it is.
@@ -171,6 +183,7 @@ pub(crate) async fn settings_in(
 /// Returns the backups in a directory, or else the path itself.
 fn expand(path: PathBuf) -> Vec<Source> {
     let mut sources = Vec::new();
+    // A path that cannot be listed, such as a file, becomes a source itself. Reading it later reports any error.
     if let Ok(entries) = fs::read_dir(&path) {
         for entry in entries.flatten() {
             let file = entry.path();

@@ -32,13 +32,15 @@ pub(super) struct Chosen {
 }
 
 impl Unreadable {
-    /// Returns none if the file may be read, or no longer exists.
+    /// Describes a file that cannot be opened. Returns `None` if it can be opened, or no longer exists.
     pub(super) fn examine(path: &Path) -> Option<Self> {
         // Without `NONBLOCK`, opening a named pipe would wait for its writer.
         let error = match open(path, OFlags::RDONLY | OFlags::NONBLOCK, Mode::empty()) {
             Ok(_) | Err(Errno::NOENT) => return None,
             Err(error) => error,
         };
+
+        // The modification time needs no permission to read the file.
         let modified = fs::metadata(path).and_then(|metadata| metadata.modified());
         Some(Self {
             path: path.to_owned(),
@@ -65,14 +67,15 @@ impl Unreadable {
     }
 }
 
-/// Fails unless all unreadable backups are known to be superseded.
+/// Fails if an unreadable backup could be a better choice than `chosen`, and otherwise warns that each is skipped.
+/// `chosen` is `None` if no backup could be read: then any unreadable one is a failure.
 pub(super) fn check_superseded(
     unreadable: &[Unreadable],
     chosen: Option<Chosen>,
 ) -> Result<(), CommandError> {
-    let doubtful =
+    let possibly_better =
         unreadable.iter().filter(|file| chosen.is_none_or(|chosen| !file.is_superseded_by(chosen)));
-    if let Some(newest) = doubtful.max_by_key(|file| file.modified_ms) {
+    if let Some(newest) = possibly_better.max_by_key(|file| file.modified_ms) {
         return Err(CommandError::Failed(format!(
             "cannot read {}, which may be the newest backup: {}; repeat the command as a user who may read it, or \
              pass the file of another backup in place of the directory",
@@ -80,6 +83,7 @@ pub(super) fn check_superseded(
             io::Error::from(newest.error)
         )));
     }
+
     for file in unreadable {
         note(format_args!(
             "warning: skipping {}, which is not newer than the chosen backup: {}",

@@ -46,7 +46,8 @@ struct MemberView {
 
 impl StatusView {
     pub(crate) fn new(members: &Members) -> Self {
-        let view = |Member { id, address, is_voter, report }: &Member| {
+        let member_view = |Member { id, address, is_voter, report }: &Member| {
+            // An unreachable member has no report, so all values that come from it are `None`.
             let report = report.as_ref().ok();
             let status = report.map(|report| &report.status);
             let role = if !is_voter {
@@ -76,7 +77,7 @@ impl StatusView {
             leader: members.leader.map(|id| id.to_string()),
             term: members.term,
             revision: members.revision.map(|revision| revision.get()),
-            members: members.all.iter().map(view).collect(),
+            members: members.all.iter().map(member_view).collect(),
             warnings: members.problems.clone(),
         }
     }
@@ -94,6 +95,7 @@ impl fmt::Display for StatusView {
         writeln!(f, "leader    {}", self.leader.as_deref().unwrap_or("none"))?;
         writeln!(f, "term      {}", self.term)?;
         writeln!(f, "revision  {}\n", or_dash(self.revision))?;
+
         write!(f, "ROLE      REACHABLE    TERM           LOG       APPLIED  ADDRESS, ID")?;
         for member in &self.members {
             let MemberView { id, address, role, reachable, .. } = member;
@@ -113,8 +115,8 @@ impl fmt::Display for StatusView {
 
 /// Returns the id of the only member at an address, or an error text.
 pub(super) fn member_at(members: &Members, address: &str) -> Result<Uuid, String> {
-    let found = members.all.iter().filter(|member| member.address == address);
-    match found.collect::<Vec<_>>().as_slice() {
+    let at_address = members.all.iter().filter(|member| member.address == address);
+    match at_address.collect::<Vec<_>>().as_slice() {
         [] => Err(format!(
             "no member has the address {address}; `inkfast metastore status` shows the members"
         )),

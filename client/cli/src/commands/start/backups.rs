@@ -42,10 +42,10 @@ impl Schedule {
     pub(super) async fn run(
         self,
         store: RemoteMetastore,
-        address: String,
+        member_address: String,
         report: impl Fn(BackupState),
     ) {
-        let publish = async {
+        let publish_gauges = async {
             loop {
                 // Without a backup, the age counts from the start of the schedule.
                 let age = self.newest.lock().unwrap_or(self.started).elapsed().unwrap_or_default();
@@ -54,16 +54,19 @@ impl Schedule {
                 sleep(PUBLISH_INTERVAL).await;
             }
         };
+
         // Name the partial file after this member, because members may share the directory. After a crash, the member
         // overwrites its own leftover file.
-        let part = self.dir.join(address.replace(['/', ':'], "-") + ".part");
-        let write = async {
+        let part = self.dir.join(member_address.replace(['/', ':'], "-") + ".part");
+        let write_backups = async {
             loop {
                 let written = timeout(BACKUP_TIMEOUT, self.write_if_due(&store, &part)).await;
                 let timed_out = |_| Err(CommandError::Failed("timed out".to_owned()));
                 let written = written.unwrap_or_else(timed_out);
+
                 let failure = written.as_ref().err().map(ToString::to_string);
                 report(BackupState { failure, newest_at_ms: self.newest.lock().map(to_unix_ms) });
+
                 let pause = match written {
                     Ok(until_due) => until_due,
                     Err(error) => {
@@ -74,7 +77,7 @@ impl Schedule {
                 sleep(pause).await;
             }
         };
-        tokio::join!(publish, write);
+        tokio::join!(publish_gauges, write_backups);
     }
 
     /// Writes a backup and deletes the oldest ones, unless the newest is younger than the interval. Returns the time
@@ -82,28 +85,30 @@ impl Schedule {
     async fn write_if_due(
         &self,
         store: &RemoteMetastore,
-        part: &Path,
+        temporary_file: &Path,
     ) -> Result<Duration, CommandError> {
         tokio::fs::create_dir_all(&self.dir).await.map_err(|error| self.failed(&error))?;
         let cluster = store.cluster().await.map_err(inkfast::Error::from)?;
-        if let Some((_, written)) = self.list(cluster).await?.pop() {
-            *self.newest.lock() = Some(written);
+
+        if let Some((_, newest_written_at)) = self.list(cluster).await?.pop() {
+            *self.newest.lock() = Some(newest_written_at);
             // A time in the future is from a wrong clock, and must not postpone the backup.
-            if let Ok(age) = written.elapsed()
-                && let Some(left) = self.interval.checked_sub(age)
+            if let Ok(age) = newest_written_at.elapsed()
+                && let Some(until_due) = self.interval.checked_sub(age)
             {
-                return Ok(left);
+                return Ok(until_due);
             }
         }
 
         let began = Instant::now();
-        let file = write_scheduled(store, part, self.readers).await?;
+        let file = write_scheduled(store, temporary_file, self.readers).await?;
         *self.newest.lock() = Some(SystemTime::now());
         tracing::info!(file = %file.display(), "backup written");
 
         let backups = self.list(cluster).await?;
         let newest_first = backups.iter().rev();
         for (old, _) in newest_first.skip(self.kept) {
+            // The order is by revision, so after a rollback the backup just written can be among the oldest.
             if *old != file {
                 tokio::fs::remove_file(old).await.map_err(|error| self.failed(&error))?;
             }
@@ -122,9 +127,11 @@ impl Schedule {
                     backups.push((entry.path(), entry.metadata()?.modified()?));
                 }
             }
+            // The names have the revision with leading zeros, so the order of the paths is that of the revisions.
             backups.sort();
             Ok(backups)
         };
+
         let listed =
             spawn_blocking(list).await.unwrap_or_else(|error| Err(io::Error::other(error)));
         listed.map_err(|error| self.failed(&error))

@@ -137,6 +137,7 @@ impl BookieSettings {
         let dirs = file.dir.into_iter().map(|dir| relative_to(path, dir)).collect();
         Ok(Self {
             dir: or_list(self.dir, dirs),
+            // These three are only flags: the file cannot set them.
             rejoin_empty: self.rejoin_empty,
             rolled_back: self.rolled_back,
             new_bookie: self.new_bookie,
@@ -161,6 +162,7 @@ impl BookieSettings {
         })
     }
 
+    /// Starts the bookie, and runs it until it fails or a signal stops it.
     pub(super) async fn run(self) -> Result<(), CommandError> {
         let group =
             self.group.as_deref().map(str::parse).transpose().map_err(CommandError::Usage)?;
@@ -169,9 +171,11 @@ impl BookieSettings {
             let why = "--max-clients-per-name must be at least 2, because a takeover needs two connections";
             return Err(CommandError::Usage(why.to_owned()));
         }
+
         let default = Options::default();
         let options = Options {
             lease: self.lease.unwrap_or(default.lease),
+            // The check refuses empty directories while a bookie with the same name or address is down.
             checks_place: !self.new_bookie,
             max_clients: self.max_clients.map_or(default.max_clients, |limit| limit.get() as usize),
             max_clients_per_name: per_name,
@@ -184,6 +188,8 @@ impl BookieSettings {
         // The outer option is the flag, and the inner one is its optional value.
         let rejoin_empty = self.rejoin_empty.clone();
         let config = self.config()?;
+
+        // The HTTP server starts before the bookie, because it installs the metrics recorder.
         let mut signals = StopSignals::new()?;
         let mut http = serve_http(http, config.advertise.iter().chain([&config.listen])).await?;
 
@@ -203,11 +209,13 @@ impl BookieSettings {
                 return Ok(());
             }
         };
+
         if let Some(http) = &mut http {
             let readiness = Readiness::of_bookie(bookie.id());
             http.on_ready(metastore, &identity, readiness, Sampling::WhileVisited)?;
         }
         print_ready(format_args!("ready bookie {} {}", bookie.address(), bookie.id()))?;
+
         tokio::select! {
             error = bookie.failed() => return Err(error.into()),
             () = signals.received() => {}
@@ -218,6 +226,7 @@ impl BookieSettings {
         Ok(())
     }
 
+    /// Validates the settings, and loads the bookie's certificate.
     fn config(self) -> Result<Config, CommandError> {
         let certs = required(self.certs, "certs")?;
         for dir in &self.dir {
@@ -227,9 +236,12 @@ impl BookieSettings {
         // If no address is usable, `addresses` gets all of them, and reports the first.
         let usable = crate::config::skip_invalid(&self.metastore);
         let metastore = addresses("--metastore", usable.unwrap_or(self.metastore))?;
+
+        // An empty list becomes `None`, so that `required` reports the setting as missing.
         let metastore = if metastore.is_empty() { None } else { Some(metastore) };
         let dirs = if self.dir.is_empty() { None } else { Some(self.dir) };
         Ok(Config {
+            // `LostBookie::apply` sets this later, because it may have to ask the metastore.
             rejoin_empty: None,
             min_free: self.min_free,
             memory_bytes: self.memory,
@@ -249,6 +261,7 @@ impl BookieSettings {
 /// Fails if a missing directory looks like a list, or has a `~` that the shell did not expand.
 fn check_dir(dir: &Path) -> Result<(), CommandError> {
     let text = dir.to_string_lossy();
+    // An existing directory is taken as intended, however odd its name is.
     if dir.exists() {
         return Ok(());
     }
@@ -272,8 +285,10 @@ fn path_or_paths<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<PathBuf>, D::
     one_or_many(from, "`dir` must be a path, or a list of paths")
 }
 
+/// Reads a size in a configuration file, such as `1024`, `"16GiB"` or `"5%"`. The result is always `Some`: it is an
+/// `Option` only to match the type of the setting.
 pub(super) fn bytes_or_percent<'de, D: Deserializer<'de>>(
-    from: D,
+    deserializer: D,
 ) -> Result<Option<MinFree>, D::Error> {
     #[derive(Deserialize)]
     #[serde(
@@ -284,7 +299,7 @@ pub(super) fn bytes_or_percent<'de, D: Deserializer<'de>>(
         Bytes(u64),
         Text(String),
     }
-    match Value::deserialize(from)? {
+    match Value::deserialize(deserializer)? {
         Value::Bytes(bytes) => Ok(Some(MinFree::Bytes(bytes))),
         Value::Text(text) => text.parse().map(Some).map_err(D::Error::custom),
     }

@@ -44,21 +44,27 @@ pub(crate) struct ClusterArgs {
 }
 
 impl ClusterArgs {
+    /// Runs the cluster until it fails, a signal stops it, or the input of `--controlled` ends.
     pub(super) async fn run(self) -> Result<(), CommandError> {
         let Self { dir, bookies, metastores, http, http_host, controlled } = self;
         let hosts = Hosts::new(&http_host)?;
         let is_temporary = dir.is_none();
         let mut signals = StopSignals::new()?;
+
+        // The HTTP server starts before the cluster, because it installs the metrics recorder.
         let http = HttpConfig { address: http, hosts, records: RecordAccess::Loopback };
         let mut http = HttpServer::start(http).await?;
         let mut cluster = tokio::select! {
             started = Cluster::start_with(Options { dir, bookies, metastores }) => started?,
             () = signals.received() => return Ok(()),
         };
+
+        // The readiness of the first metastore member stands for that of the whole process.
         let inkfast::Config { metastore, identity, .. } = cluster.config();
         let readiness = Readiness::of_member(metastore.first().cloned().unwrap_or_default());
         http.on_ready(metastore, &identity, readiness, Sampling::Continuous)?;
         print_usage(&cluster, is_temporary, http.address())?;
+
         let mut commands = controlled.then(read_lines);
         loop {
             // A signal or the end of the input gives `None`. Without `--controlled`, the last branch is disabled.
@@ -72,10 +78,12 @@ impl ClusterArgs {
                 Ok(result) => print_line(format_args!("ok{result}")),
                 Err(why) => print_line(format_args!("error {why}")),
             };
+            // The controlling program can no longer get responses, so the cluster stops.
             if printed.is_err() {
                 break;
             }
         }
+
         // Stop the HTTP server first, so that readiness probes fail during the shutdown.
         drop(http);
         cluster.stop().await;
@@ -90,8 +98,9 @@ const LINE_BYTES_MAX: u64 = 4096;
 fn read_lines() -> Receiver<String> {
     let (sender, lines) = channel(1);
     thread::spawn(move || {
-        let read = || stdin().lock().take(LINE_BYTES_MAX).lines().next()?.ok();
-        while let Some(line) = read() {
+        // The closure returns `None` at the end of the input, and after an error.
+        let read_line = || stdin().lock().take(LINE_BYTES_MAX).lines().next()?.ok();
+        while let Some(line) = read_line() {
             // A line that reaches the limit is not a command, and ends the input.
             if line.len() as u64 >= LINE_BYTES_MAX {
                 break;
@@ -107,14 +116,16 @@ fn read_lines() -> Receiver<String> {
 /// Executes a command of `--controlled`, and returns what follows `ok` in the response.
 async fn execute(cluster: &mut Cluster, command: &str) -> Result<String, String> {
     let (verb, argument) = command.split_once(' ').unwrap_or((command, ""));
-    let count = cluster.bookies().count();
+    let bookie_count = cluster.bookies().count();
     // An invalid index fails only the commands that use it.
     let index = match argument.parse::<usize>() {
-        Ok(index) if index < count => Ok(index),
-        Ok(_) | Err(_) => {
-            Err(format!("there is no bookie '{argument}': use an index from 0 to {}", count - 1))
-        }
+        Ok(index) if index < bookie_count => Ok(index),
+        Ok(_) | Err(_) => Err(format!(
+            "there is no bookie '{argument}': use an index from 0 to {}",
+            bookie_count - 1
+        )),
     };
+
     match verb {
         "config" => return Ok(format!(" {}", cluster.client_file().display())),
         "stop" => cluster.stop_bookie(index?).await,
@@ -122,7 +133,11 @@ async fn execute(cluster: &mut Cluster, command: &str) -> Result<String, String>
         "pause" => cluster.pause_bookie(index?).await,
         "resume" => cluster.resume_bookie(index?),
         "start" => {
-            cluster.start_bookie(index?).await.map_err(|it| it.to_string().replace('\n', " "))?
+            // A response must be a single line.
+            cluster
+                .start_bookie(index?)
+                .await
+                .map_err(|error| error.to_string().replace('\n', " "))?
         }
         _ => return Err(format!("unknown command '{verb}': see `inkfast start cluster --help`")),
     }
@@ -140,22 +155,25 @@ fn print_usage(
     // The path that this command was started with, so that the examples can be pasted.
     let inkfast = shell::word(std::env::args().next().as_deref().unwrap_or("inkfast"));
     let config = shell::word(cluster.client_file().display());
+    let members = match metastores.len() {
+        1 => "one metastore member".to_owned(),
+        many => format!("{many} metastore members"),
+    };
+    let deletion_notice = if is_temporary {
+        "The data is deleted when the cluster stops. Use --dir DIR to keep it.\n"
+    } else {
+        ""
+    };
+
     print_line(format_args!(
         "A cluster of {} and {} bookies is running in {}.\n{}Use it from another terminal:\n\n  \
          export INKFAST_CONFIG={config}\n  seq 100000 | {inkfast} log write numbers\n  \
          {inkfast} log list\n  {inkfast} log read numbers | tail\n\n\
          Web console: http://{http}\n",
-        match metastores.len() {
-            1 => "one metastore member".to_owned(),
-            many => format!("{many} metastore members"),
-        },
+        members,
         bookies.len(),
         cluster.dir().display(),
-        if is_temporary {
-            "The data is deleted when the cluster stops. Use --dir DIR to keep it.\n"
-        } else {
-            ""
-        },
+        deletion_notice,
     ))?;
     print_ready(format_args!(
         "ready metastore {} bookies {}",

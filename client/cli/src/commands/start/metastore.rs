@@ -129,6 +129,7 @@ impl MetastoreSettings {
         })
     }
 
+    /// Starts the member and its scheduled backups, and runs them until the member fails or a signal stops it.
     pub(super) async fn run(self) -> Result<(), CommandError> {
         let options = Options {
             round_trip: self.round_trip,
@@ -136,11 +137,14 @@ impl MetastoreSettings {
             guard: Some(&CatalogGuard),
             max_clients: self.max_clients.map(|limit| limit.get() as usize),
             max_clients_per_name: self.max_clients_per_name.map(|limit| limit.get() as usize),
+            // The options need a `&'static str`. The name is leaked only once per process.
             rack: rack(self.rack.as_deref())?.map(|rack| &*rack.leak()),
         };
         let http = http_config(self.http.as_ref(), &self.http_host, self.http_records)?;
         let schedule = self.schedule()?;
         let config = self.config()?;
+
+        // The HTTP server starts before the member, because it installs the metrics recorder.
         let mut signals = StopSignals::new()?;
         let mut http = serve_http(http, config.advertise.iter().chain([&config.listen])).await?;
 
@@ -154,10 +158,14 @@ impl MetastoreSettings {
                 return Ok(());
             }
         };
+
+        // The backups and the HTTP server are clients of the metastore. Their list of members begins with this one.
         let address = advertise.unwrap_or_else(|| metastore.address().to_string());
         // Keep the other members as a fallback, because this member's own name may not resolve to it yet.
         members.retain(|member| *member != address);
         members.insert(0, address.clone());
+
+        // This future never completes. It runs in the `select!` below, and stops with the member.
         let backups = match schedule {
             Some(schedule) => {
                 let endpoint = Endpoint::client(&Net::Os, &identity, Uuid::new_v4(), None);
@@ -167,6 +175,7 @@ impl MetastoreSettings {
             }
             None => pending().boxed(),
         };
+
         if let Some(http) = &mut http {
             http.on_ready(members, &identity, Readiness::of_member(address), Sampling::Continuous)?;
         }
@@ -184,23 +193,23 @@ impl MetastoreSettings {
 
     /// Validates the backup settings, and returns their schedule. There is none without `--backup-dir`.
     fn schedule(&self) -> Result<Option<Schedule>, CommandError> {
-        let usage = |why: &str| Err(CommandError::Usage(why.to_owned()));
-        let Some(dir) = &self.backup_dir else {
+        let usage_error = |why: &str| Err(CommandError::Usage(why.to_owned()));
+        let Some(backup_dir) = &self.backup_dir else {
             if self.backup_group_readable {
-                return usage("--backup-group-readable needs --backup-dir");
+                return usage_error("--backup-group-readable needs --backup-dir");
             }
             if self.backup_interval.is_some() || self.backup_keep.is_some() {
-                return usage("--backup-interval and --backup-keep need --backup-dir");
+                return usage_error("--backup-interval and --backup-keep need --backup-dir");
             }
             return Ok(None);
         };
 
         let interval = self.backup_interval.unwrap_or(backups::DEFAULT_INTERVAL);
         if interval < Duration::from_secs(1) {
-            return usage("--backup-interval must be at least 1s");
+            return usage_error("--backup-interval must be at least 1s");
         }
-        if self.dir.as_ref().is_some_and(|data| dir.starts_with(data)) {
-            return usage(
+        if self.dir.as_ref().is_some_and(|data_dir| backup_dir.starts_with(data_dir)) {
+            return usage_error(
                 "--backup-dir must be outside the data directory, with which it would be lost",
             );
         }
@@ -208,11 +217,13 @@ impl MetastoreSettings {
         let kept = self.backup_keep.map_or(backups::DEFAULT_KEPT, NonZeroUsize::get);
         let readers =
             if self.backup_group_readable { Readers::OwnerAndGroup } else { Readers::Owner };
-        Ok(Some(Schedule::new(dir.clone(), interval, kept, readers)))
+        Ok(Some(Schedule::new(backup_dir.clone(), interval, kept, readers)))
     }
 
+    /// Validates the settings, and loads the member's certificate.
     fn config(self) -> Result<Config, CommandError> {
         let certs = required(self.certs, "certs")?;
+        // `addresses` validates a list, so the single optional address passes through it as one.
         let advertise = addresses("--advertise", self.advertise.into_iter().collect())?;
         Ok(Config {
             dir: required(self.dir, "dir")?,

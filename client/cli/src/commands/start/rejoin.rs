@@ -32,22 +32,23 @@ impl LostBookie {
 
     /// Sets which bookie is replaced: by default the one at the same address. Waits for the metastore to look up the
     /// address of another machine.
+    /// `lost` is the value of `--rejoin-empty`, and `None` if the flag was passed without one.
     pub(super) async fn apply(
         lost: Option<Self>,
         config: Config,
         options: Options,
     ) -> Result<(Config, Options), CommandError> {
-        let own = config.own_addresses();
-        let id = match lost {
-            Some(Self::Id(id)) => id,
-            Some(Self::Address(address)) if !own.contains(&address) => {
+        let own_addresses = config.own_addresses();
+        let lost_id = match lost {
+            Some(Self::Id(lost_id)) => lost_id,
+            Some(Self::Address(address)) if !own_addresses.contains(&address) => {
                 note(format_args!(
                     "warning: {address} is not this bookie's address, so it takes the identity of the bookie that ran \
                      there; if that is another machine with intact disks, stop now and omit the address"
                 ));
                 look_up(&config, &address).await?
             }
-            None if own.is_empty() => {
+            None if own_addresses.is_empty() => {
                 let why = "--rejoin-empty needs the bookie's id or last address, unless there is --advertise or \
                            --listen has an IP address and a port";
                 return Err(CommandError::Usage(why.to_owned()));
@@ -57,7 +58,7 @@ impl LostBookie {
                 return Ok((config, Options { rejoins_in_place: true, ..options }));
             }
         };
-        Ok((Config { rejoin_empty: Some(id), ..config }, options))
+        Ok((Config { rejoin_empty: Some(lost_id), ..config }, options))
     }
 }
 
@@ -69,8 +70,9 @@ async fn look_up(config: &Config, address: &str) -> Result<BookieId, CommandErro
     loop {
         store.wait_until_available().await.map_err(inkfast::Error::from)?;
         match resolve(&Catalog::new(Arc::clone(&store) as _), address).await {
+            // The metastore has become unavailable again since the wait.
             Err(CommandError::Client(error)) if error.is_metastore_unavailable() => {}
-            found => return found,
+            outcome => return outcome,
         }
     }
 }

@@ -77,22 +77,27 @@ struct DegradedLedgers {
 
 impl ClusterView {
     pub(crate) fn new(health: &Health) -> Self {
+        // Count the ledgers by how many of their bookies are down: {1: 40, 2: 3} means 40 with one, and 3 with two.
         let down = health.bookies.iter().filter(|bookie| bookie.is_down());
         let down: BTreeSet<_> = down.map(|bookie| bookie.id).collect();
         let mut ledgers_by_bookies_down = BTreeMap::<usize, usize>::new();
-        for under_replicated in health.under_replicated.values() {
-            let bookies_down = under_replicated.intersection(&down).count();
+        for lacking_bookies in health.under_replicated.values() {
+            let bookies_down = lacking_bookies.intersection(&down).count();
             *ledgers_by_bookies_down.entry(bookies_down).or_default() += 1;
         }
         // Leave out the ledgers that have incomplete replicas, but no bookie that is down.
         ledgers_by_bookies_down.remove(&0);
         let degraded = |(bookies_away, ledgers)| DegradedLedgers { bookies_away, ledgers };
-        let all_except = |severity| {
+
+        let findings_except = |severity| {
             let findings = health.findings.iter().filter(|it| it.severity != severity);
             findings.map(|finding| finding.text.clone()).collect()
         };
+
         let mut archived_logs = health.archived_logs.clone();
+        // A log whose lag is unknown counts as the furthest behind.
         archived_logs.sort_by_key(|log| Reverse(log.unarchived_records.unwrap_or(u64::MAX)));
+
         let rebalance = if health.rebalances.is_empty() {
             None
         } else {
@@ -106,6 +111,7 @@ impl ClusterView {
             archived_logs,
             archive_lag_ms: health.archive_lag.as_ref().map(|lag| to_ms(lag.age)),
             backup_age_ms: health.members.backup_age().map(to_ms),
+            // The first finding is the most severe.
             health: match health.findings.first().map(|finding| finding.severity) {
                 None => "healthy",
                 Some(Severity::Unhealthy) => "unhealthy",
@@ -127,13 +133,15 @@ impl ClusterView {
                 .map(|it| it.to_string())
                 .collect(),
             metadata_mirrors: health.bookies.iter().filter(|it| it.has_mirror).count(),
-            problems: all_except(Severity::Warning),
-            warnings: all_except(Severity::Unhealthy),
+            // A finding of the third severity, `Certificate`, is in both lists.
+            problems: findings_except(Severity::Warning),
+            warnings: findings_except(Severity::Unhealthy),
             repaired_per_second: None,
             down: health.bookies.describe_down(),
         }
     }
 
+    /// Writes a line such as `archive   5 logs, 2 behind`, and then one for each of the logs that are furthest behind.
     fn write_archive(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let behind: Vec<_> = self.archived_logs.iter().filter(|log| log.is_behind()).collect();
         if !self.archived_logs.is_empty() {
@@ -155,12 +163,14 @@ impl fmt::Display for ClusterView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}\n", self.metastore)?;
         writeln!(f, "{}\n", self.bookies)?;
+
         write!(f, "VERSION  DAEMON")?;
         let members = self.metastore.versions().map(|daemon| ("metastore", daemon));
         let bookies = self.bookies.versions().map(|daemon| ("bookie", daemon));
         for (kind, (name, version)) in members.chain(bookies) {
             write!(f, "\n{:<7}  {kind} {name}", version.unwrap_or("-"))?;
         }
+
         for DegradedLedgers { bookies_away, ledgers } in &self.degraded_ledgers {
             let ledgers = counted(*ledgers, "ledger");
             let down = counted(*bookies_away, "bookie");
@@ -172,6 +182,7 @@ impl fmt::Display for ClusterView {
         if self.blocked_logs > 0 {
             write!(f, "\n\n{} cannot be taken over", counted(self.blocked_logs, "log"))?;
         }
+
         let IncompleteLedgers { count, missing_bytes } = self.incomplete_ledgers;
         if count > 0 {
             let ledgers = counted(count, "ledger");
@@ -191,15 +202,18 @@ impl fmt::Display for ClusterView {
         for warning in &self.warnings {
             write!(f, "\n\nWARNING: {warning}")?;
         }
+
+        // A ledger can both have a bookie down and be incomplete, so the estimate takes the larger count, not the sum.
         let degraded: usize = self.degraded_ledgers.iter().map(|degraded| degraded.ledgers).sum();
         let under_replicated = degraded.max(self.incomplete_ledgers.count);
         if let Some(rate) = self.repaired_per_second
             && rate > 0.0
             && under_replicated > 0
         {
-            let left = under_replicated as f64 / rate;
-            write!(f, "\nrepairing {rate:.0} ledgers/s, {left:.0} s left")?;
+            let seconds_left = under_replicated as f64 / rate;
+            write!(f, "\nrepairing {rate:.0} ledgers/s, {seconds_left:.0} s left")?;
         }
+
         match self.metadata_mirrors {
             0 => write!(f, "\n\nmirrors   none yet: only a backup protects the metadata")?,
             count => write!(

@@ -46,31 +46,35 @@ struct LoadView {
     read_bytes: u64,
 }
 
-/// Describes the bookie `id`, with its ledgers from number `from` on.
+/// Describes the bookie in the parameter `id`, with a page of its ledgers. The page skips the newest `from` ledgers.
 pub(super) fn bookie(monitor: &Monitor, parameters: &Parameters) -> Json {
     let missing = || QueryError::BadRequest("the parameter `id` is missing".to_owned());
     let id = BookieId(parameters.get("id", "the id of a bookie")?.ok_or_else(missing)?);
+
     let survey = survey(monitor)?;
     let health = &survey.health;
-    let unknown = || {
+    let not_found = || {
         QueryError::NotFound(format!(
             "the cluster has no bookie {id}: it may have been decommissioned"
         ))
     };
-    let bookie = health.bookies.get(id).ok_or_else(unknown)?;
-    let replica = |ledger: &LedgerId| {
-        let known = survey.ledgers.get(ledger)?;
-        let under_replicated = health.under_replicated.get(ledger);
+    let bookie = health.bookies.get(id).ok_or_else(not_found)?;
+
+    // A ledger that the survey does not describe is left out of the page.
+    let replica_view = |ledger: &LedgerId| {
+        let surveyed = survey.ledgers.get(ledger)?;
+        let lacking_bookies = health.under_replicated.get(ledger);
         Some(ReplicaView {
             ledger: ledger.get(),
-            log: known.log.as_deref(),
-            open: !matches!(known.state, LedgerState::Closed { .. }),
-            bytes: if known.size.is_some() { Some(known.bytes_on(id)) } else { None },
-            missing: under_replicated.is_some_and(|bookies| bookies.contains(&id)),
-            under_replicated: under_replicated.is_some(),
+            log: surveyed.log.as_deref(),
+            open: !matches!(surveyed.state, LedgerState::Closed { .. }),
+            bytes: if surveyed.size.is_some() { Some(surveyed.bytes_on(id)) } else { None },
+            missing: lacking_bookies.is_some_and(|bookies| bookies.contains(&id)),
+            under_replicated: lacking_bookies.is_some(),
             misplaced: health.misplaced.contains_key(ledger),
         })
     };
+
     let page = bookie.ledgers.iter().rev().skip(parameters.from()).take(PAGE);
     let load = monitor.state().loads.bookies.get(&id).cloned();
     json(&BookieDetails {
@@ -78,26 +82,26 @@ pub(super) fn bookie(monitor: &Monitor, parameters: &Parameters) -> Json {
         certificate_renew_at_ms: bookie.entry.registration.certificate_renew_at_ms,
         load,
         ledger_count: bookie.ledgers.len(),
-        ledgers: page.filter_map(replica).collect(),
+        ledgers: page.filter_map(replica_view).collect(),
     })
 }
 
-/// Queries all running bookies concurrently. Those that do not respond are null.
+/// Returns the counters of all running bookies by their ids, with null for a bookie that does not respond.
 pub(super) async fn loads(client: &Client) -> Json {
     let bookies = client.catalog().registrations().await?;
-    let asking = bookies.iter().map(async |(bookie, _)| {
-        let view =
-            loads::sample(client, *bookie).await.map(|Sample { load, response_time, .. }| {
-                LoadView {
-                    answer_ms: response_time.as_secs_f64() * 1000.0,
-                    added_entries: load.added_entries,
-                    added_bytes: load.added_bytes,
-                    adds: load.adds,
-                    add_micros: load.add_micros,
-                    read_bytes: load.read_bytes,
-                }
-            });
+    let requests = bookies.iter().map(async |(bookie, _)| {
+        let sample = loads::sample(client, *bookie).await;
+        let view = sample.map(|Sample { load, response_time, .. }| LoadView {
+            answer_ms: response_time.as_secs_f64() * 1000.0,
+            added_entries: load.added_entries,
+            added_bytes: load.added_bytes,
+            adds: load.adds,
+            add_micros: load.add_micros,
+            read_bytes: load.read_bytes,
+        });
         (bookie.to_string(), view)
     });
-    json(&join_all(asking).await.into_iter().collect::<BTreeMap<_, _>>())
+
+    let loads_by_bookie: BTreeMap<_, _> = join_all(requests).await.into_iter().collect();
+    json(&loads_by_bookie)
 }

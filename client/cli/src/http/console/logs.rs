@@ -73,7 +73,8 @@ struct ShownRecord<'a> {
     truncated: bool,
 }
 
-/// Lists the figures of the logs whose names contain `find`, in the order `sort`, from number `from` on.
+/// Returns a page of the logs' figures from the last survey. The parameters `find` and `only` filter by a part of the
+/// name and by the state of the replicas. `sort` is the order, and `from` the number of logs to skip.
 pub(super) async fn stats(monitor: &Monitor, parameters: &Parameters) -> Json {
     let sort = parameters.text("sort").unwrap_or("name");
     let ignore_case = false;
@@ -85,30 +86,39 @@ pub(super) async fn stats(monitor: &Monitor, parameters: &Parameters) -> Json {
         "misplaced" => |log| log.misplaced_segments > 0,
         other => return Err(invalid("only", other, "under-replicated or misplaced")),
     };
-    let find = parameters.text("find").unwrap_or_default().to_owned();
-    let from = parameters.from();
+    let name_part = parameters.text("find").unwrap_or_default().to_owned();
+    let offset = parameters.from();
     let survey = survey(monitor)?;
+
     // Filtering and sorting 100,000 logs takes too long for the daemon's async worker threads.
     spawn_blocking(move || {
-        let logs: Vec<_> =
-            survey.logs.iter().filter(|it| is_wanted(it) && it.log.contains(&find)).collect();
-        json(&LogsView { count: logs.len(), logs: order.page(logs, from, PAGE) })
+        let logs: Vec<_> = survey
+            .logs
+            .iter()
+            .filter(|stats| is_wanted(stats) && stats.log.contains(&name_part))
+            .collect();
+        json(&LogsView { count: logs.len(), logs: order.page(logs, offset, PAGE) })
     })
     .await
     .map_err(|error| QueryError::Unavailable(error.to_string()))?
 }
 
-/// Lists the cursors whose names or logs contain `find`, with the largest lag first, from number `from` on.
+/// Returns a page of the cursors whose names or logs contain the parameter `find`, after skipping `from` of them. The
+/// survey has already sorted them, with the largest lag first.
 pub(super) async fn cursors(monitor: &Monitor, parameters: &Parameters) -> Json {
-    let find = parameters.text("find").unwrap_or_default().to_owned();
-    let from = parameters.from();
+    let name_part = parameters.text("find").unwrap_or_default().to_owned();
+    let offset = parameters.from();
     let survey = survey(monitor)?;
+
+    // Searching many cursors would block one of the daemon's async worker threads.
     spawn_blocking(move || {
-        let found =
-            survey.cursors.iter().filter(|it| it.log.contains(&find) || it.cursor.contains(&find));
+        let matching = survey
+            .cursors
+            .iter()
+            .filter(|stats| stats.log.contains(&name_part) || stats.cursor.contains(&name_part));
         json(&CursorsPage {
-            count: found.clone().count(),
-            cursors: found.skip(from).take(PAGE).collect(),
+            count: matching.clone().count(),
+            cursors: matching.skip(offset).take(PAGE).collect(),
         })
     })
     .await
@@ -125,13 +135,16 @@ pub(super) async fn list(client: &Client, parameters: &Parameters) -> Json {
     json(&LogsView { count, logs: read_logs(client, page.collect()).await })
 }
 
-/// Describes the log `name`.
+/// Describes the log in the parameter `name`. Its rates and the health of its replicas come from the monitor's last
+/// survey, if there is one. The rest is read from the cluster now.
 pub(super) async fn log(client: &Client, monitor: &Monitor, parameters: &Parameters) -> Json {
     let log = client.log(name(parameters)?);
     let (view, segments, options) =
         tokio::try_join!(LogView::read(client, &log, END_TIMEOUT), log.segments(), log.options())?;
     let cursors = CursorsView::read(client, &log, view.positions.as_ref(), view.held_by()).await?;
     let survey = monitor.state().survey.clone();
+
+    // Only the newest segments are shown. The earlier ones are just counted.
     let earlier_segments = segments.len().saturating_sub(SEGMENTS_MAX);
     let shown = segments[earlier_segments..].iter();
     json(&LogDetails {
@@ -153,26 +166,34 @@ pub(super) async fn records(client: &Client, parameters: &Parameters) -> Json {
     let log = client.log(name(parameters)?);
     let limit = parameters.get("limit", "a number of records")?.unwrap_or(PAGE).min(PAGE);
     let time_ms: Option<u64> = parameters.get("time_ms", "a Unix time in milliseconds")?;
-    let from = match time_ms.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms))) {
-        Some(time) => log.position_at(time).await?,
-        None => parameters.from(),
-    };
-    let mut records = log.read(from..from.saturating_add(limit as u64));
+    let first_position =
+        match time_ms.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms))) {
+            Some(time) => log.position_at(time).await?,
+            None => parameters.from(),
+        };
+
+    let mut records = log.read(first_position..first_position.saturating_add(limit as u64));
     let mut shown = Vec::new();
     while let Some(record) = records.next().await {
         let mut record = record?;
         let bytes = record.bytes.len();
         // Truncate text at a character boundary, so that it stays valid UTF-8.
         let text = std::str::from_utf8(&record.bytes);
-        let end = text.map_or(SHOWN_BYTES_MAX, |text| text.floor_char_boundary(SHOWN_BYTES_MAX));
-        record.bytes.truncate(end);
-        let view = ShownRecord { record: RecordView::new(&record), bytes, truncated: bytes > end };
+        let shown_bytes_max =
+            text.map_or(SHOWN_BYTES_MAX, |text| text.floor_char_boundary(SHOWN_BYTES_MAX));
+        record.bytes.truncate(shown_bytes_max);
+        let view = ShownRecord {
+            record: RecordView::new(&record),
+            bytes,
+            truncated: bytes > shown_bytes_max,
+        };
         shown.push(serde_json::to_value(view).unwrap_or_default());
     }
     json(&shown)
 }
 
 impl<'a> SegmentView<'a> {
+    /// Describes a segment. Without a survey of the cluster, no replica is reported as missing or misplaced.
     fn new(segment: &'a SegmentInfo, survey: Option<&Survey>) -> Self {
         let health = survey.map(|survey| &survey.health);
         let missing_on = health.and_then(|health| health.under_replicated.get(&segment.ledger));

@@ -82,11 +82,13 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
     };
     let findings = match (&state.failure, survey) {
         (None, Some(survey)) => survey.health.findings.clone(),
+        // Without a current survey, only the problems of the metastore's members can be known.
         (Some(_), _) | (None, None) => {
             members.map(|members| members.findings()).unwrap_or_default()
         }
     };
-    let summary = |bookie: &Bookie| BookieSummary {
+
+    let bookie_summary = |bookie: &Bookie| BookieSummary {
         view: BookieView::new(bookie),
         down: bookie.is_down(),
         unresponsive: state.loads.unresponsive.contains(&bookie.id),
@@ -94,6 +96,7 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
         stored_bytes: survey.map_or(0, |survey| survey.totals.stored_bytes(bookie.id)),
         load: state.loads.bookies.get(&bookie.id).map(|load| load.rates),
     };
+
     json(&Overview {
         now_ms: to_unix_ms(SystemTime::now()),
         surveyed_at_ms: survey.map(|survey| survey.time_ms),
@@ -103,7 +106,11 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
         findings: findings.into_iter().map(FindingView::new).collect(),
         metastore: members.map(StatusView::new),
         member_loads: state.member_loads.iter().map(|(id, load)| (id.to_string(), *load)).collect(),
-        bookies: survey.into_iter().flat_map(|it| it.health.bookies.iter()).map(summary).collect(),
+        bookies: survey
+            .into_iter()
+            .flat_map(|it| it.health.bookies.iter())
+            .map(bookie_summary)
+            .collect(),
         totals: survey.map(|survey| &survey.totals),
         backups: survey.map(|survey| Backups::new(&survey.health)),
         tasks: state.tasks.views(),

@@ -14,6 +14,7 @@ use crate::output::{note, print_line};
 /// How many names a line lists.
 const LISTED_MAX: usize = 20;
 
+/// Prints what a recovery has found: warnings, the source of its metadata, and the affected bookies, logs and ledgers.
 pub(super) fn print_prepared(
     prepared: &Prepared,
     report: &Report,
@@ -34,6 +35,7 @@ pub(super) fn print_prepared(
              and `inkfast ledger recover --all` must close the ledgers"
         ));
     }
+
     match (&prepared.mirror, backup) {
         (Some(bookie), _) => print_line(format_args!("metadata: the mirror on bookie {bookie}"))?,
         (None, Some(backup)) => {
@@ -43,25 +45,32 @@ pub(super) fn print_prepared(
             print_line("metadata: none; access rules, policies and cursors are unknown")?
         }
     }
-    let unsure =
-        report.unsure_bookies.iter().map(|(id, at)| at.clone().unwrap_or_else(|| id.to_string()));
-    list("bookies that are down or have lost entries", unsure)?;
-    list(
+
+    // A bookie is shown by its last address, or by its id if that is unknown.
+    let unsure_bookies = report
+        .unsure_bookies
+        .iter()
+        .map(|(id, address)| address.clone().unwrap_or_else(|| id.to_string()));
+    print_list("bookies that are down or have lost entries", unsure_bookies)?;
+    print_list(
         "bookies that have followed another history, whose changes are dropped",
         &report.foreign_bookies,
     )?;
-    list("logs rolled forward", &report.rolled_forward)?;
-    list("logs that the metadata did not know", &report.new_logs)?;
-    list("ledgers whose deletion was completed", &report.deleted_ledgers)?;
-    list("ledgers that no bookie stores any more", &report.vanished_ledgers)?;
-    list("logs with a possible gap", &report.gaps)?;
-    list("ledgers that may lose confirmed entries", &report.uncertain_ledgers)?;
-    list(
+    print_list("logs rolled forward", &report.rolled_forward)?;
+    print_list("logs that the metadata did not know", &report.new_logs)?;
+    print_list("ledgers whose deletion was completed", &report.deleted_ledgers)?;
+    print_list("ledgers that no bookie stores any more", &report.vanished_ledgers)?;
+    print_list("logs with a possible gap", &report.gaps)?;
+    print_list("ledgers that may lose confirmed entries", &report.uncertain_ledgers)?;
+    print_list(
         "ledgers that cannot be rebuilt, because all their original bookies are lost",
         &report.unknown_ledgers,
     )?;
-    list(&format!("segments without a log, now in namespace {LOST_AND_FOUND}"), &report.orphans)?;
-    list(
+    print_list(
+        &format!("segments without a log, now in namespace {LOST_AND_FOUND}"),
+        &report.orphans,
+    )?;
+    print_list(
         "ACLs to review, because they were different before the restore that is undone",
         &report.changed_acls,
     )?;
@@ -76,7 +85,7 @@ pub(super) fn print_in_force(InForce { access, policies }: &InForce) -> Result<(
         let acl = describe_acl(client, Some(acl.clone()));
         print_line(format_args!("ACL of client {client}: {acl}"))?;
     }
-    list(
+    print_list(
         "retention policies",
         policies.iter().map(|it| format!("{} ({})", it.log, describe_limits(it))),
     )
@@ -92,9 +101,9 @@ pub(super) fn print_pause(in_force: &InForce) -> Result<(), CommandError> {
 
 /// Prints the conclusion of a dry run that would succeed.
 pub(super) fn print_dry_run(report: &Report) -> Result<(), CommandError> {
-    let is_exact =
+    let is_lossless =
         report.gaps.is_empty() && report.unknown_ledgers.is_empty() && !report.risks_loss();
-    let outcome = if is_exact {
+    let outcome = if is_lossless {
         "a recovery would bring back every confirmed record, without a gap"
     } else {
         "a recovery would succeed, with the gaps and losses that are listed above"
@@ -104,17 +113,18 @@ pub(super) fn print_dry_run(report: &Report) -> Result<(), CommandError> {
 
 /// Prints what is left to do after a recovery.
 pub(super) fn print_steps(dir: &Path, report: &Report) -> Result<(), CommandError> {
-    let bookies = match report.unsure_count {
+    // A bookie is unsure if it has not responded, or has lost entries.
+    let bookies_step = match report.unsure_count {
         0 => "Run `inkfast status --wait 10m`. The bookies need no restart.",
         _ => {
             "Start each bookie that is down: one whose disk is lost with an empty directory and --rejoin-empty ADDR. \
              Then run `inkfast status --wait 10m`."
         }
     };
-    let start = CommandLine::new("start metastore").option("--dir", dir.display());
+    let start_command = CommandLine::new("start metastore").option("--dir", dir.display());
     let mut steps = vec![
-        format!("Start the new member at the address of an old one: `{start} ...`"),
-        bookies.to_owned(),
+        format!("Start the new member at the address of an old one: `{start_command} ...`"),
+        bookies_step.to_owned(),
         "Start the other members with empty directories and --join. Never start an old directory again.".to_owned(),
         "Let the applications take over their logs, and open their consumers again.".to_owned(),
     ];
@@ -129,13 +139,16 @@ pub(super) fn print_steps(dir: &Path, report: &Report) -> Result<(), CommandErro
     Ok(())
 }
 
-/// Prints the number of items and the first ones, unless there are none.
-fn list(title: &str, items: impl IntoIterator<Item = impl Display>) -> Result<(), CommandError> {
-    let mut items = items.into_iter();
-    let first: Vec<_> = items.by_ref().take(LISTED_MAX).map(|item| item.to_string()).collect();
-    let count = first.len() + items.count();
+/// Prints a line such as `title (2): a, b`, with at most `LISTED_MAX` of the items. Prints nothing if there are none.
+fn print_list(
+    title: &str,
+    items: impl IntoIterator<Item = impl Display>,
+) -> Result<(), CommandError> {
+    let mut remaining = items.into_iter();
+    let listed: Vec<_> = remaining.by_ref().take(LISTED_MAX).map(|item| item.to_string()).collect();
+    let count = listed.len() + remaining.count();
     if count > 0 {
-        let names = first.join(", ");
+        let names = listed.join(", ");
         let more = if count > LISTED_MAX { ", ..." } else { "" };
         print_line(format_args!("{title} ({count}): {names}{more}"))?;
     }
