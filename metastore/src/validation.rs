@@ -65,20 +65,22 @@ pub fn check_address(address: &str) -> Result<(), Error> {
 /// surrounding spaces, and adds missing brackets to IPv6 addresses. Fails if all are invalid.
 pub fn usable_addresses(list: &[String]) -> Result<(Vec<String>, Vec<Error>), Error> {
     let mut usable = Vec::new();
-    let mut skipped = Vec::new();
+    let mut errors = Vec::new();
     for address in list.iter().map(|address| address.trim()) {
+        // For example, `::1:7000` becomes `[::1]:7000`.
         let address = match address.rsplit_once(':') {
             Some((host, port)) if host.parse::<Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),
             _ => address.to_owned(),
         };
         match check_address(&address) {
             Ok(()) => usable.push(address),
-            Err(error) => skipped.push(error),
+            Err(error) => errors.push(error),
         }
     }
-    match skipped.first() {
+
+    match errors.first() {
         Some(error) if usable.is_empty() => Err(error.clone()),
-        _ => Ok((usable, skipped)),
+        _ => Ok((usable, errors)),
     }
 }
 
@@ -118,6 +120,7 @@ pub fn check_operation(operation: &Operation) -> Result<(), Error> {
     }
 }
 
+/// Rejects a transaction that exceeds a limit, has an invalid key, or writes a key twice.
 fn check_transaction(transaction: &Transaction) -> Result<(), Error> {
     let operations = transaction.conditions.len() + transaction.writes.len();
     if operations > TRANSACTION_OPERATIONS_MAX {
@@ -126,15 +129,18 @@ fn check_transaction(transaction: &Transaction) -> Result<(), Error> {
              {TRANSACTION_OPERATIONS_MAX}"
         )));
     }
+
+    // Each condition and each write counts a fixed overhead, in addition to its key and value.
     let mut bytes = operations * OPERATION_BYTES;
     for condition in &transaction.conditions {
         check_key(condition.key())?;
         bytes += condition.key().len();
     }
-    let mut written = BTreeSet::new();
+
+    let mut written_keys = BTreeSet::new();
     for write in &transaction.writes {
         check_key(write.key())?;
-        if !written.insert(write.key()) {
+        if !written_keys.insert(write.key()) {
             return Err(Error::bad_request(format!(
                 "the transaction writes the key {:?} twice: write each key once",
                 write.key()
@@ -151,6 +157,7 @@ fn check_transaction(transaction: &Transaction) -> Result<(), Error> {
             bytes += value.len();
         }
     }
+
     if bytes > TRANSACTION_BYTES_MAX {
         return Err(Error::bad_request(format!(
             "the transaction has {bytes} bytes: the limit is {TRANSACTION_BYTES_MAX}, split it"

@@ -87,6 +87,8 @@ impl ChangeFeed {
     }
 
     /// Creates a feed with limits on the number and the bytes of its recent changes, and on its watchers.
+    ///
+    /// `recent_max` is the pair (changes, bytes). The feed has only the changes after `revision`.
     pub(crate) fn with_limits(
         revision: Version,
         recent_max: (usize, usize),
@@ -116,8 +118,9 @@ impl ChangeFeed {
             state.wake(&change);
             state.remember(change);
         }
+
         state.latest = state.latest.max(revision);
-        state.forget();
+        state.compact_to_limits();
     }
 
     /// Removes all changes after the store was replaced by a snapshot of this revision. The changes
@@ -126,13 +129,15 @@ impl ChangeFeed {
         let mut state = self.0.lock();
         let latest = state.latest;
         for watcher in state.watchers.values_mut() {
-            let seen = watcher.after.max(latest);
+            // A watcher with nothing pending has seen all that was published, or has begun even later.
+            let seen_up_to = watcher.after.max(latest);
             // A pending revision that is compacted makes the watcher's next read fail.
-            if watcher.pending.is_none() && seen < revision {
-                watcher.pending = Some(Version::new(seen.get() + 1));
+            if watcher.pending.is_none() && seen_up_to < revision {
+                watcher.pending = Some(Version::new(seen_up_to.get() + 1));
             }
             watcher.wake.notify_one();
         }
+
         state.recent.clear();
         state.recent_changes = 0;
         state.recent_bytes = 0;
@@ -153,6 +158,7 @@ impl ChangeFeed {
                  {revision}; was {after} read in another cluster?"
             )));
         }
+
         let mut state = self.0.lock();
         if after < state.compacted {
             return Err(Error::Compacted);
@@ -163,14 +169,16 @@ impl ChangeFeed {
                 state.watchers_max
             )));
         }
+
         let prefix: Arc<str> = prefix.into();
         let wake = Arc::new(Notify::new());
         let id = state.next_watcher;
         state.next_watcher += 1;
+        // If revisions after `after` are published already, the watcher has to search them first.
         let pending = (after < state.latest).then(|| Version::new(after.get() + 1));
         state.watchers.insert(id, Registration { after, pending, wake: wake.clone() });
-        let same_length = state.by_prefix.entry(prefix.len()).or_default();
-        same_length.entry(prefix.clone()).or_default().insert(id);
+        let prefixes_of_length = state.by_prefix.entry(prefix.len()).or_default();
+        prefixes_of_length.entry(prefix.clone()).or_default().insert(id);
         drop(state);
         Ok(Watcher { feed: self.clone(), id, prefix, wake })
     }
@@ -179,9 +187,11 @@ impl ChangeFeed {
 impl State {
     /// Wakes the watchers whose prefix begins the key.
     fn wake(&mut self, change: &Change) {
+        // If prefixes of 2 and 5 bytes are watched, the key `logs/a` is looked up as `lo` and as `logs/`.
         for (length, prefixes) in self.by_prefix.range(..=change.key.len()) {
             let watchers = change.key.get(..*length).and_then(|prefix| prefixes.get(prefix));
             for id in watchers.into_iter().flatten() {
+                // A watcher with a pending revision keeps it: the search from there finds this change too.
                 if let Some(watcher) = self.watchers.get_mut(id)
                     && watcher.pending.is_none()
                     && watcher.after < change.revision
@@ -211,7 +221,9 @@ impl State {
     }
 
     /// Removes the oldest changes beyond the limits.
-    fn forget(&mut self) {
+    ///
+    /// It removes whole revisions, so that no watcher gets only a part of one.
+    fn compact_to_limits(&mut self) {
         let (changes_max, bytes_max) = self.recent_max;
         while (self.recent_changes > changes_max || self.recent_bytes > bytes_max)
             && let Some(oldest) = self.recent.pop_front()
@@ -226,28 +238,31 @@ impl State {
     /// while [`pending`](Self::pending) is set there may be more, even if it returned none.
     fn take(&mut self, id: WatcherId, prefix: &str) -> Result<Vec<Change>, Error> {
         let watcher = self.watchers.get_mut(&id).expect(REGISTERED);
-        let Some(from) = watcher.pending else { return Ok(Vec::new()) };
-        if from <= self.compacted {
+        let Some(first_pending) = watcher.pending else { return Ok(Vec::new()) };
+        if first_pending <= self.compacted {
             return Err(Error::Compacted);
         }
-        let start = self.recent.partition_point(|revision| revision.number < from);
-        let mut taken = Vec::new();
-        let mut bytes = 0;
-        let mut searched = 0;
+
+        let start = self.recent.partition_point(|revision| revision.number < first_pending);
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
+        let mut searched_changes = 0;
+        // The watcher is up to date afterwards, unless the loop stops early.
         watcher.pending = None;
         for revision in self.recent.range(start..) {
             let matching = revision.changes.iter().filter(|change| change.key.starts_with(prefix));
             let matching_bytes = matching.clone().map(change_bytes).sum::<usize>();
-            let full = !taken.is_empty() && bytes + matching_bytes > BATCH_BYTES_MAX;
-            if full || searched >= SEARCHED_CHANGES_MAX {
+            // An empty batch accepts a revision of any size, because a revision is never split.
+            let is_batch_full = !batch.is_empty() && batch_bytes + matching_bytes > BATCH_BYTES_MAX;
+            if is_batch_full || searched_changes >= SEARCHED_CHANGES_MAX {
                 watcher.pending = Some(revision.number);
                 break;
             }
-            taken.extend(matching.cloned());
-            bytes += matching_bytes;
-            searched += revision.changes.len();
+            batch.extend(matching.cloned());
+            batch_bytes += matching_bytes;
+            searched_changes += revision.changes.len();
         }
-        Ok(taken)
+        Ok(batch)
     }
 
     /// Returns the first revision that may have a change for a watcher; none if it is up to date.
@@ -266,14 +281,14 @@ impl State {
     /// Removes a watcher, and the entries of `by_prefix` that become empty.
     fn unregister(&mut self, id: WatcherId, prefix: &str) {
         self.watchers.remove(&id);
-        if let Some(same_length) = self.by_prefix.get_mut(&prefix.len()) {
-            if let Some(same) = same_length.get_mut(prefix) {
-                same.remove(&id);
-                if same.is_empty() {
-                    same_length.remove(prefix);
+        if let Some(prefixes_of_length) = self.by_prefix.get_mut(&prefix.len()) {
+            if let Some(watchers_of_prefix) = prefixes_of_length.get_mut(prefix) {
+                watchers_of_prefix.remove(&id);
+                if watchers_of_prefix.is_empty() {
+                    prefixes_of_length.remove(prefix);
                 }
             }
-            if same_length.is_empty() {
+            if prefixes_of_length.is_empty() {
                 self.by_prefix.remove(&prefix.len());
             }
         }
@@ -304,15 +319,16 @@ impl Watcher {
         loop {
             // Listen before the search, so that a change right after it wakes this call.
             let woken = self.wake.notified();
-            let (changes, seen, more) = {
+            let (changes, seen, has_more_to_search) = {
                 let mut state = self.feed.0.lock();
                 let changes = state.take(self.id, &self.prefix)?;
                 (changes, state.seen(self.id), state.pending(self.id).is_some())
             };
+
             if !changes.is_empty() {
                 return Ok(ChangeBatch { changes, seen });
             }
-            if more {
+            if has_more_to_search {
                 // The search continues, after other tasks had their turn.
                 yield_now().await;
             } else {

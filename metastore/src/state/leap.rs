@@ -21,37 +21,42 @@ pub const LEAP: u64 = 1 << 32;
 /// All keys get the new revision as their version, so conditions on older versions fail. All leases
 /// are revoked and their keys deleted, so their holders notice the restore.
 pub fn leap(rows: &mut impl RowsMut, floor: u64) -> Result<(), StateError> {
-    let raised = |what: &str, number: u64| {
+    let advance = |what: &str, number: u64| {
         let overflow =
             || StateError(format!("cannot advance {what} by {LEAP}: {number} is too high"));
-        number.checked_add(LEAP).map(|raised| raised.max(floor)).ok_or_else(overflow)
+        number.checked_add(LEAP).map(|sum| sum.max(floor)).ok_or_else(overflow)
     };
+
     let mut counters = read::<Counters>(rows, COUNTERS)?.unwrap_or_default();
-    let revision = raised("the revision", counters.revision)?;
+    let new_revision = advance("the revision", counters.revision)?;
     for lease in leases(rows)? {
         // No watch exists before the state is used, so the changes are not needed.
         let _ = end_lease(rows, &mut counters, lease, &mut Vec::new())?;
     }
-    counters.revision = revision;
-    counters.last_lease = raised("the last lease id", counters.last_lease)?;
-    counters.new_sequence = raised("the first number of new sequences", counters.new_sequence)?;
+
+    counters.revision = new_revision;
+    counters.last_lease = advance("the last lease id", counters.last_lease)?;
+    counters.new_sequence = advance("the first number of new sequences", counters.new_sequence)?;
     write(rows, COUNTERS, &counters)?;
+
     let number = floor.max(generation(rows)? + 1);
     write(rows, GENERATION, &StoredGeneration { number })?;
+
     for row in rows_with_prefix(rows, SEQUENCES.to_vec())? {
         let sequence = read::<StoredSequence>(rows, &row)?.unwrap_or_default();
         let what = format!("the sequence {:?}", text(&row, SEQUENCES.len())?);
-        write(rows, &row, &StoredSequence { next: raised(&what, sequence.next)? })?;
+        write(rows, &row, &StoredSequence { next: advance(&what, sequence.next)? })?;
     }
-    renew_versions(rows, revision)
+    renew_versions(rows, new_revision)
 }
 
 /// Sets the version of all keys. No key has a lease at this point.
 fn renew_versions(rows: &mut impl RowsMut, version: u64) -> Result<(), StateError> {
-    let mut next = Scan::new("");
+    // The empty prefix matches all keys.
+    let mut next_scan = Scan::new("");
     loop {
-        let page = scan(rows, &next)?;
-        next.after = page.entries.last().map(|last| last.key.clone());
+        let page = scan(rows, &next_scan)?;
+        next_scan.after = page.entries.last().map(|last| last.key.clone());
         for KeyValue { key, value, .. } in page.entries {
             write(rows, &key_row(&key), &StoredKey { version, lease: None, value })?;
         }

@@ -72,11 +72,13 @@ impl LeaseDeadlines {
 
     /// Keeps a lease from expiring until it is [released](Self::release). Returns false if it does not exist, or
     /// belongs to another certificate than the one with this name. Without a name, the owner does not matter.
-    pub fn hold(&mut self, id: LeaseId, name: Option<&str>) -> bool {
+    ///
+    /// A keep-alive holds its lease from its arrival to its response. Several may do so at a time.
+    pub fn hold(&mut self, id: LeaseId, certificate_name: Option<&str>) -> bool {
         let Some(lease) = self.by_lease.get_mut(&id) else { return false };
         if let Some(owner) = lease.terms.owner.as_deref()
-            && let Some(name) = name
-            && owner != name
+            && let Some(certificate_name) = certificate_name
+            && owner != certificate_name
         {
             return false;
         }

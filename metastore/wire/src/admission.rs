@@ -87,37 +87,40 @@ impl ConnectionLimits {
 
     /// Takes a connection slot. The error is the reason for rejecting the peer.
     pub(crate) fn take_slot(&self, peer: &PeerName, is_health_check: bool) -> Result<Slot, String> {
+        // Health checks have slots of their own. If none is free, the check counts like any other connection.
         if is_health_check && let Ok(slot) = Arc::clone(&self.health_checks).try_acquire_owned() {
             return Ok(Slot { _permit: slot, _name: None });
         }
 
-        let name = match self.clients.per_name {
+        let name_reference = match self.clients.per_name {
             Some(limit) if peer.role == Role::Client => Some(self.count_name(&peer.name, limit)?),
             _ => None,
         };
         let permit = self.take_permit(peer.role)?;
-        Ok(Slot { _permit: permit, _name: name })
+        Ok(Slot { _permit: permit, _name: name_reference })
     }
 
     /// Counts a connection towards the limit of its name, until the returned reference is dropped.
     fn count_name(&self, name: &str, limit: usize) -> Result<Arc<()>, String> {
         let mut names = self.names.lock();
-        // The map holds one reference itself.
-        let connections = |count: &Arc<()>| Arc::strong_count(count) - 1;
-        names.retain(|_, count| connections(count) > 0);
-        let count = names.entry(name.to_owned()).or_default();
-        if connections(count) >= limit {
+        // Each connection holds one reference to the `Arc` of its name, and the map holds one more.
+        let connections = |counter: &Arc<()>| Arc::strong_count(counter) - 1;
+        names.retain(|_, counter| connections(counter) > 0);
+
+        let counter = names.entry(name.to_owned()).or_default();
+        if connections(counter) >= limit {
             return Err(format!(
                 "too many clients with the certificate '{name}' are connected: the limit is \
                  --max-clients-per-name {limit}"
             ));
         }
-        Ok(Arc::clone(count))
+        Ok(Arc::clone(counter))
     }
 
+    /// Takes one of the connection slots of a role. The error is the reason for rejecting the peer.
     fn take_permit(&self, role: Role) -> Result<OwnedSemaphorePermit, String> {
-        let free = Arc::clone(&self.free[role as usize]);
-        free.try_acquire_owned().map_err(|_| match role {
+        let free_slots = Arc::clone(&self.free[role as usize]);
+        free_slots.try_acquire_owned().map_err(|_| match role {
             Role::Client => {
                 format!(
                     "too many clients are connected: the limit is --max-clients {}",
@@ -138,15 +141,19 @@ pub(crate) struct Handshakes(Arc<Mutex<BTreeMap<Option<IpAddr>, usize>>>);
 
 impl Handshakes {
     /// Takes a handshake slot, if one is free. An unvalidated address is `None`.
+    ///
+    /// An address is validated once the client has proved that it receives packets there. The other addresses may be
+    /// forged, so they share one limit.
     pub(crate) fn begin(&self, address: Option<IpAddr>) -> Option<Handshake> {
         let mut counts = self.0.lock();
-        let max =
+        let address_limit =
             if address.is_some() { ADDRESS_HANDSHAKES_MAX } else { UNVALIDATED_HANDSHAKES_MAX };
-        let count = counts.get(&address).copied().unwrap_or_default();
-        if count >= max || counts.values().sum::<usize>() >= HANDSHAKES_MAX {
+        let address_count = counts.get(&address).copied().unwrap_or_default();
+        if address_count >= address_limit || counts.values().sum::<usize>() >= HANDSHAKES_MAX {
             return None;
         }
-        counts.insert(address, count + 1);
+
+        counts.insert(address, address_count + 1);
         Some(Handshake { address, handshakes: self.clone() })
     }
 }

@@ -27,29 +27,36 @@ pub(crate) fn explain_unsupported_key(certificate: &CertificateDer<'_>) -> Optio
 
 /// Explains an unsupported signature in a chain, or an unsupported key of a CA that signed in it.
 /// The text continues a sentence about the first certificate.
+///
+/// `authorities` are the trusted CAs. Returns `None` if it finds no unsupported algorithm.
 pub(crate) fn explain_unsupported_chain(
     chain: &[CertificateDer<'_>],
     authorities: &[CertificateDer<'_>],
 ) -> Option<String> {
+    // The first certificate is that of the process, which issues no others.
     let issuers = chain.iter().skip(1).chain(authorities).filter_map(|der| parse(der).ok());
     let issuers: Vec<_> = issuers.collect();
+
     for der in chain {
-        let Ok(signed) = parse(der) else { continue };
+        let Ok(certificate) = parse(der) else { continue };
         // The signature of a root is never verified.
-        if signed.issuer() == signed.subject() {
+        if certificate.issuer() == certificate.subject() {
             continue;
         }
 
-        let ca = common_name(signed.issuer());
-        let mut named = issuers.iter().filter(|issuer| issuer.subject() == signed.issuer());
-        if let Some(key) = named.find_map(|issuer| unsupported_key(issuer, CA_RSA_BITS_MAX)) {
+        let ca_name = common_name(certificate.issuer());
+        let mut possible_issuers =
+            issuers.iter().filter(|issuer| issuer.subject() == certificate.issuer());
+        if let Some(key) =
+            possible_issuers.find_map(|issuer| unsupported_key(issuer, CA_RSA_BITS_MAX))
+        {
             return Some(format!(
-                "depends on the CA {ca:?}, which has an unsupported key ({key}): use {SUPPORTED_KEYS}"
+                "depends on the CA {ca_name:?}, which has an unsupported key ({key}): use {SUPPORTED_KEYS}"
             ));
         }
-        if let Some(signature) = unsupported_signature(&signed) {
+        if let Some(signature) = unsupported_signature(&certificate) {
             return Some(format!(
-                "depends on an unsupported signature ({signature}) by the CA {ca:?}: sign with \
+                "depends on an unsupported signature ({signature}) by the CA {ca_name:?}: sign with \
                  {SUPPORTED_SIGNATURES}"
             ));
         }
@@ -65,8 +72,9 @@ fn unsupported_key(certificate: &X509Certificate<'_>, rsa_bits_max: usize) -> Op
         let is_supported = (RSA_BITS_MIN..=rsa_bits_max).contains(&bits);
         return (!is_supported).then(|| format!("RSA of {bits} bits"));
     }
-    // The parameter of an elliptic-curve key is its curve.
-    let curve = key.algorithm.parameters.as_ref().and_then(|it| it.as_oid().ok());
+
+    // The parameter of an elliptic-curve key is its curve. Other keys are identified by their algorithm.
+    let curve = key.algorithm.parameters.as_ref().and_then(|parameter| parameter.as_oid().ok());
     let oid = curve.as_ref().unwrap_or(&key.algorithm.algorithm).to_id_string();
     match oid.as_str() {
         // Ed25519, P-256, P-384
@@ -90,6 +98,7 @@ fn unsupported_signature(certificate: &X509Certificate<'_>) -> Option<String> {
     }
 }
 
+/// Returns a readable name for the object identifier (OID) of an unsupported algorithm, for error messages.
 fn algorithm_name(oid: &str) -> String {
     let name = match oid {
         "1.3.132.0.35" => "ECDSA P-521",

@@ -54,31 +54,33 @@ impl CertificateAuthority {
     /// key.
     pub fn open_or_create(dir: &Path, cluster: &str) -> Result<Self, IdentityError> {
         check_label(cluster)?;
-        let path = dir.join("ca.pem");
-        if !path.exists() {
+        let certificate_path = dir.join("ca.pem");
+        if !certificate_path.exists() {
             fs::create_dir_all(dir).map_err(|error| write_error(dir, &error))?;
             create(dir, cluster, &[])?;
         }
+
         let authority = Self::open(dir)?;
         if authority.cluster != cluster {
-            let found = authority_name(&authority.cluster);
-            let name = authority_name(cluster);
+            let stored_name = authority_name(&authority.cluster);
+            let expected_name = authority_name(cluster);
             let why = format!(
-                "the certificate belongs to the CA {found}, not {name}; choose another directory"
+                "the certificate belongs to the CA {stored_name}, not {expected_name}; choose another directory"
             );
-            return Err(IdentityError::bad(&path, why));
+            return Err(IdentityError::bad(&certificate_path, why));
         }
         Ok(authority)
     }
 
     /// Opens the CA in a directory, regardless of its cluster.
     pub fn open(dir: &Path) -> Result<Self, IdentityError> {
-        let path = dir.join("ca.pem");
+        let certificate_path = dir.join("ca.pem");
         let key_path = dir.join("ca.key");
-        let bad = |error: String| IdentityError::bad(&path, error);
-        let certificates = read_certificates(&path)?;
-        let key = normalise_pem(&key_path, &read(&key_path)?);
-        let key = KeyPair::from_pem(&key).map_err(|_| {
+        let bad_certificate = |error: String| IdentityError::bad(&certificate_path, error);
+        let certificates = read_certificates(&certificate_path)?;
+        let key_pem = normalise_pem(&key_path, &read(&key_path)?);
+        // The parser's error is dropped, because it may quote the private key.
+        let key = KeyPair::from_pem(&key_pem).map_err(|_| {
             IdentityError::bad(
                 &key_path,
                 format!("no unencrypted PKCS #8 key in PEM: {PEM_ADVICE}"),
@@ -88,12 +90,15 @@ impl CertificateAuthority {
         // The file may also contain older CAs. Find the certificate that belongs to the key.
         for certificate in certificates {
             let decoded = webpki::EndEntityCert::try_from(&certificate)
-                .map_err(|error| bad(error.to_string()))?;
+                .map_err(|error| bad_certificate(error.to_string()))?;
             if decoded.subject_public_key_info().as_ref() != key.subject_public_key_info() {
                 continue;
             }
-            let cluster = cluster_of(&certificate).ok_or_else(|| bad(NO_CLUSTER.into()))?;
-            let params = authority_params(&cluster).map_err(|error| bad(error.to_string()))?;
+
+            let cluster =
+                cluster_of(&certificate).ok_or_else(|| bad_certificate(NO_CLUSTER.into()))?;
+            let params =
+                authority_params(&cluster).map_err(|error| bad_certificate(error.to_string()))?;
             let issuer = Issuer::new(params, key);
             return Ok(Self { dir: dir.into(), cluster, issuer, certificate, validity: VALIDITY });
         }
@@ -121,8 +126,8 @@ impl CertificateAuthority {
         if let Some(name) = name {
             check_label(name)?;
         }
-        let certificate = self.dir.join(format!("{}.pem", file_stem(role, name)));
-        if certificate.exists() {
+        let certificate_path = self.dir.join(format!("{}.pem", file_stem(role, name)));
+        if certificate_path.exists() {
             return Ok(());
         }
         self.renew(role, name)
@@ -135,18 +140,21 @@ impl CertificateAuthority {
         if let Some(name) = name {
             check_label(name)?;
         }
+
         let stem = file_stem(role, name);
-        let path = self.dir.join(format!("{stem}.pem"));
+        let certificate_path = self.dir.join(format!("{stem}.pem"));
         let name = name.map_or_else(|| role.to_string(), str::to_string);
         let peer = PeerName { cluster: self.cluster.clone(), role, name };
-        let bad = |error| IdentityError::bad(&path, error);
-        let key = new_key().map_err(bad)?;
+
+        let certificate_error = |error| IdentityError::bad(&certificate_path, error);
+        let key = new_key().map_err(certificate_error)?;
         let certificate = process_params(&peer, self.validity)
             .and_then(|params| params.signed_by(&key, &self.issuer))
-            .map_err(bad)?;
+            .map_err(certificate_error)?;
+
         // The certificate is written last: its presence means that the identity is complete.
         let key_path = self.dir.join(format!("{stem}.key"));
-        write([(&key_path, key.serialize_pem()), (&path, certificate.pem())])
+        write([(&key_path, key.serialize_pem()), (&certificate_path, certificate.pem())])
     }
 
     /// Starts a CA rotation: creates a new CA, which signs from now on, and keeps the old CA's certificate
@@ -158,11 +166,13 @@ impl CertificateAuthority {
         let path = dir.join("ca.pem");
         let certificates = read_certificates(&path)?;
         if !dir.join("ca.key").exists() {
+            // Without the key, it is unknown which CA was the current one, so all their certificates are kept.
             let cluster = certificates.iter().find_map(cluster_of);
             let cluster = cluster.ok_or_else(|| IdentityError::bad(&path, NO_CLUSTER))?;
             create(dir, &cluster, &certificates)?;
             return Ok(true);
         }
+
         let authority = Self::open(dir)?;
         // The first certificate normally belongs to the key. If not, a crash has left a new certificate without its
         // key, and the rotation begins again.
@@ -184,7 +194,9 @@ impl CertificateAuthority {
         if read_certificates(&path)?.len() == 1 {
             return Ok(false);
         }
+
         for certificate in StoredCertificate::list(dir)? {
+            // The list includes the CAs themselves, which have no role.
             let is_of_process = certificate.role.is_some();
             if is_of_process && certificate.signer != Signer::Current {
                 let why =
@@ -192,25 +204,31 @@ impl CertificateAuthority {
                 return Err(IdentityError::bad(&dir.join(&certificate.file), why));
             }
         }
+
         write([(&path, pem(&authority.certificate))])?;
         Ok(true)
     }
 }
 
 /// Creates a CA. Its `ca.pem` also contains the certificates of older CAs.
-fn create(dir: &Path, cluster: &str, older: &[CertificateDer<'_>]) -> Result<(), IdentityError> {
-    let path = dir.join("ca.pem");
-    let bad = |error| IdentityError::bad(&path, error);
-    let key = new_key().map_err(bad)?;
-    let certificate =
-        authority_params(cluster).and_then(|params| params.self_signed(&key)).map_err(bad)?;
-    let mut certificates = certificate.pem();
-    certificates.extend(older.iter().map(pem));
+fn create(
+    dir: &Path,
+    cluster: &str,
+    older_cas: &[CertificateDer<'_>],
+) -> Result<(), IdentityError> {
+    let certificate_path = dir.join("ca.pem");
+    let certificate_error = |error| IdentityError::bad(&certificate_path, error);
+    let key = new_key().map_err(certificate_error)?;
+    let certificate = authority_params(cluster)
+        .and_then(|params| params.self_signed(&key))
+        .map_err(certificate_error)?;
+    let mut certificates_pem = certificate.pem();
+    certificates_pem.extend(older_cas.iter().map(pem));
 
     let key_path = dir.join("ca.key");
     let key_file = (&key_path, key.serialize_pem());
-    let certificate_file = (&path, certificates);
-    if older.is_empty() {
+    let certificate_file = (&certificate_path, certificates_pem);
+    if older_cas.is_empty() {
         // The certificate is written last: a key without one has signed nothing and is replaced.
         write([key_file, certificate_file])
     } else {
@@ -266,18 +284,19 @@ fn process_params(peer: &PeerName, validity: Duration) -> Result<CertificatePara
 /// Returns the parameters that the certificates of CAs and of processes have in common.
 fn params(
     common_name: String,
-    names: Vec<String>,
+    dns_names: Vec<String>,
     validity: Duration,
 ) -> Result<CertificateParams, rcgen::Error> {
-    let mut params = CertificateParams::new(names)?;
+    let mut params = CertificateParams::new(dns_names)?;
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.serial_number = Some(serial_number()?);
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let epoch = rcgen::date_time_ymd(1970, 1, 1);
+
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let unix_epoch = rcgen::date_time_ymd(1970, 1, 1);
     // Valid from yesterday, because the clocks of the machines may differ.
-    params.not_before = epoch + now.saturating_sub(DAY);
-    params.not_after = epoch + now + validity;
+    params.not_before = unix_epoch + since_epoch.saturating_sub(DAY);
+    params.not_after = unix_epoch + since_epoch + validity;
     Ok(params)
 }
 
@@ -314,6 +333,7 @@ fn write_new(path: &Path, content: &str) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
+
     let mut options = fs::File::options();
     options.write(true).create_new(true);
     #[cfg(unix)]

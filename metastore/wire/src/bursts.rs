@@ -32,6 +32,7 @@ impl Runtime for BurstRuntime {
     fn spawn(&self, mut task: Pin<Box<dyn Future<Output = ()> + Send>>) {
         let mut has_yielded = false;
         tokio::spawn(poll_fn(move |context| {
+            // The writer that woke this task has usually just run on this thread. Taking its flag also clears it.
             let is_burst_expected = IS_BURST_EXPECTED.take();
             // Never yield twice in a row, so that the task cannot starve.
             if is_burst_expected && !has_yielded {
@@ -40,6 +41,7 @@ impl Runtime for BurstRuntime {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
+
             has_yielded = false;
             task.as_mut().poll(context)
         }));

@@ -25,16 +25,17 @@ impl CertificateState {
     /// Returns what needs attention, and what to do. Each text is a predicate that continues "the
     /// certificate of bookie b1".
     pub fn warnings(&self, now_ms: u64) -> Vec<String> {
-        let expiry = self.expiry_warning(now_ms).map(|warning| {
+        // The warning ends in "renew it", which this text continues.
+        let expiry_warning = self.expiry_warning(now_ms).map(|warning| {
             format!("{warning} with `inkfast certs renew`, or renew its chain at your external CA")
         });
-        let rejected = self.rejected.as_ref().map(|why| {
+        let reload_warning = self.rejected.as_ref().map(|why| {
             format!(
                 "was not reloaded, and the previous one stays in use: {why}; check the files with \
                  `inkfast certs show`"
             )
         });
-        expiry.into_iter().chain(rejected).collect()
+        expiry_warning.into_iter().chain(reload_warning).collect()
     }
 
     /// Returns whether the certificate in use has expired, so that new connections fail.

@@ -34,6 +34,8 @@ impl Chain<'_> {
     /// Checks all that a peer checks: the name, the signatures, the dates and the key usages.
     ///
     /// The error is a sentence that begins with "the certificate". It calls the CAs `authority_file`.
+    ///
+    /// If `role` is given, the certificate must be for it. Returns the name in the certificate, and its path to a CA.
     pub(crate) fn verify(
         self,
         role: Option<Role>,
@@ -45,6 +47,7 @@ impl Chain<'_> {
         {
             return Err(format!("the certificate is for the role {}, not {role}", name.role));
         }
+
         let now = UnixTime::now();
         let path_for = |usage, usage_name| {
             self.path(usage, now).map_err(|error| {
@@ -56,6 +59,8 @@ impl Chain<'_> {
         if matches!(name.role, Role::Client | Role::Admin) {
             return Ok((name, client_path));
         }
+
+        // Bookies and members accept connections too.
         let server_path = path_for(KeyUsage::server_auth(), "serverAuth")?;
         let server_name = role_name(&name.cluster, name.role);
         if !self.has_name(&server_name) {
@@ -64,6 +69,8 @@ impl Chain<'_> {
                  with both {server_name} and {name}"
             ));
         }
+
+        // The two usages may have different paths. A server needs both, so the earlier expiry counts.
         let server_expires_first = server_path.state.ends_at_ms < client_path.state.ends_at_ms;
         Ok((name, if server_expires_first { server_path } else { client_path }))
     }
@@ -72,11 +79,11 @@ impl Chain<'_> {
     pub(crate) fn path_at_any_time(self) -> Option<CertificationPath> {
         // If the certificates of a path are ever valid together, they are valid at the latest of their start times. So
         // it is enough to try the start time of each certificate.
-        let starts = self.certificates.iter().filter_map(|certificate| {
+        let start_times = self.certificates.iter().filter_map(|certificate| {
             let start = unix_seconds(parse(certificate).ok()?.validity().not_before);
             Some(UnixTime::since_unix_epoch(Duration::from_secs(start)))
         });
-        [UnixTime::now()].into_iter().chain(starts).find_map(|time| {
+        [UnixTime::now()].into_iter().chain(start_times).find_map(|time| {
             let path = self.path(KeyUsage::client_auth(), time);
             path.or_else(|_| self.path(KeyUsage::server_auth(), time)).ok()
         })
@@ -86,22 +93,32 @@ impl Chain<'_> {
     fn path(self, usage: KeyUsage, time: UnixTime) -> Result<CertificationPath, webpki::Error> {
         let provider = crypto_provider();
         let algorithms = provider.signature_verification_algorithms.all;
-        let anchors = self.authorities.iter().map(webpki::anchor_from_trusted_cert);
-        let anchors: Vec<TrustAnchor<'_>> = anchors.collect::<Result<_, _>>()?;
-        let own = EndEntityCert::try_from(&self.certificates[0])?;
-        let others = &self.certificates[1..];
-        let path = own.verify_for_usage(algorithms, &anchors, others, time, usage, None, None)?;
+        let trusted_cas = self.authorities.iter().map(webpki::anchor_from_trusted_cert);
+        let trusted_cas: Vec<TrustAnchor<'_>> = trusted_cas.collect::<Result<_, _>>()?;
+        let own_certificate = EndEntityCert::try_from(&self.certificates[0])?;
+        let intermediates = &self.certificates[1..];
+        // The two `None`s mean no revocation lists, and no additional check of the path.
+        let path = own_certificate.verify_for_usage(
+            algorithms,
+            &trusted_cas,
+            intermediates,
+            time,
+            usage,
+            None,
+            None,
+        )?;
 
-        // The chain expires with the first of its certificates, which may be an intermediate one.
+        // The chain expires as soon as any of its certificates does, which may be an intermediate one.
         let parsed = parse(&self.certificates[0]).map_err(|_| webpki::Error::BadDer)?;
         let mut state = CertificateState::of_certificate(&parsed);
         let mut limited_by = None;
         for intermediate in path.intermediate_certificates().map(Cert::der) {
             let parsed = parse(&intermediate).map_err(|_| webpki::Error::BadDer)?;
-            let issuer = CertificateState::of_certificate(&parsed);
-            state.renew_at_ms = state.renew_at_ms.min(issuer.renew_at_ms);
-            if issuer.ends_at_ms < state.ends_at_ms {
-                state.ends_at_ms = issuer.ends_at_ms;
+            let intermediate_state = CertificateState::of_certificate(&parsed);
+            // `of_certificate` always sets this field, so `min` picks the earlier of two times.
+            state.renew_at_ms = state.renew_at_ms.min(intermediate_state.renew_at_ms);
+            if intermediate_state.ends_at_ms < state.ends_at_ms {
+                state.ends_at_ms = intermediate_state.ends_at_ms;
                 limited_by = Some(common_name(parsed.subject()));
             }
         }
@@ -120,6 +137,7 @@ impl Chain<'_> {
         match error {
             Error::CertExpired { not_after, .. } => {
                 let expired = format!("expired on {}: renew it", date(not_after.as_secs()));
+                // The error does not say which certificate has expired. The path shows if it is an intermediate one.
                 let path = self.path_at_any_time();
                 of_intermediate(path.and_then(|path| path.limited_by).as_deref(), expired)
             }

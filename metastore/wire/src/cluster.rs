@@ -73,16 +73,21 @@ impl KnownCluster {
 
     /// Checks that a server belongs to our cluster, if that is known. With `checks_generation`, a metastore
     /// must also have the newest generation. The error says what is wrong.
+    ///
+    /// Each restore of the metastore begins a higher generation.
     pub(crate) fn check(&self, server: &Origin, checks_generation: bool) -> Result<(), String> {
-        let Some(ours) = self.id() else { return Ok(()) };
-        let cluster = server.cluster;
-        if ours != cluster {
-            return Err(format!("the server belongs to cluster {cluster}, the client to {ours}"));
+        let Some(our_cluster) = self.id() else { return Ok(()) };
+        let server_cluster = server.cluster;
+        if our_cluster != server_cluster {
+            return Err(format!(
+                "the server belongs to cluster {server_cluster}, the client to {our_cluster}"
+            ));
         }
         if !server.is_metastore {
             return Ok(());
         }
 
+        // A member reports the generation of its data, and the newest that it has heard of. We keep the highest.
         self.learn(server.newest.unwrap_or(0).max(server.generation.unwrap_or(0)));
         if checks_generation {
             self.check_generation(server)?;
@@ -92,24 +97,29 @@ impl KnownCluster {
 
     /// Fails if a metastore lacks the data of the newest generation. Outdated data is logged once per newest
     /// generation.
+    ///
+    /// Each restore of the metastore begins a higher generation.
     fn check_generation(&self, server: &Origin) -> Result<(), String> {
         let newest = self.newest();
         // An earlier release reports neither field, and counts as generation 0.
         let has_no_data = server.generation.is_none() && server.newest.is_some();
+        // In generation 0 nothing was ever restored, and a member without data is accepted.
         if has_no_data && newest > 0 {
             return Err("this metastore has not joined its cluster yet".into());
         }
+
         let generation = server.generation.unwrap_or(0);
         if generation >= newest {
             return Ok(());
         }
+
         let why = format!(
             "this metastore has data from before a restore: generation {generation}, but the \
              newest is {newest}; if that member still runs, stop it, empty its directory, \
              and start it with --join; if no newer member is left, run `inkfast metastore recover`"
         );
-        let last_logged = self.logged.swap(newest, Ordering::Relaxed);
-        if last_logged != newest {
+        let newest_at_last_log = self.logged.swap(newest, Ordering::Relaxed);
+        if newest_at_last_log != newest {
             tracing::error!(why, "outdated metastore rejected");
         }
         Err(why)

@@ -78,6 +78,7 @@ impl ControllerFactory for LossTolerantFactory {
             cubic: Cubic::new(Arc::new(config), now, mtu),
             mtu: mtu.into(),
             acknowledged: 0,
+            // `Duration::MAX` stands for no sample yet: the first round-trip time replaces it.
             rtt_min: Duration::MAX,
             previous_rtt_min: Duration::MAX,
             current_rtt_min: Duration::MAX,
@@ -127,45 +128,52 @@ impl LossTolerant {
 }
 
 impl Controller for LossTolerant {
+    /// Updates the two signs of congestion: the recent round-trip time (RTT) against the lowest ever, which shows a
+    /// growing queue, and the share of lost packets.
     fn on_ack(
         &mut self,
         now: Instant,
-        sent: Instant,
+        sent_at: Instant,
         bytes: u64,
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
         self.acknowledged += 1;
         self.rtt_min = self.rtt_min.min(rtt.get());
-        self.current_rtt_min = self.current_rtt_min.min(now.saturating_duration_since(sent));
+        self.current_rtt_min = self.current_rtt_min.min(now.saturating_duration_since(sent_at));
         self.samples += 1;
+
         // Begin the next sampling period once this one has enough packets and has lasted a round trip.
         if self.samples >= SAMPLES_MIN && now >= self.period_end {
             self.previous_rtt_min = mem::replace(&mut self.current_rtt_min, Duration::MAX);
             self.samples = 0;
             self.period_end = now + rtt.get();
         }
+
         // An acknowledged packet lowers the moving average of the loss.
         self.loss -= self.loss / LOSS_PACKETS;
-        self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
+        self.cubic.on_ack(now, sent_at, bytes, app_limited, rtt);
     }
 
+    /// Lets CUBIC reduce the window, unless the link seems to be only lossy and not full.
     fn on_congestion_event(
         &mut self,
         now: Instant,
-        sent: Instant,
+        sent_at: Instant,
         is_persistent_congestion: bool,
         lost_bytes: u64,
     ) {
+        // `loss` is the share of lost packets, as a moving average over about `LOSS_PACKETS` packets.
         let lost_packets = lost_bytes as f64 / self.mtu as f64;
         self.loss += lost_packets / LOSS_PACKETS;
+
         // An event without a loss is an ECN mark, by which a router reports that its queue grows.
         let is_marked = lost_bytes == 0;
         if is_marked || is_persistent_congestion || self.is_congested() {
             // This reduction answers the loss so far. Without the cap, the next lost packet would
             // reduce the window again.
             self.loss = self.loss.min(self.loss_max / 2.0);
-            self.cubic.on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
+            self.cubic.on_congestion_event(now, sent_at, is_persistent_congestion, lost_bytes);
         }
     }
 

@@ -43,25 +43,30 @@ pub(crate) async fn connect(
     });
 
     let connection = first_connection(attempts).await?;
+    // The handshakes with the other addresses would otherwise continue in the background.
     dialer.clear();
     Ok(connection)
 }
 
 /// Starts the attempts a little apart, and returns the first connection.
+///
+/// If all fail, returns the error that explains most.
 async fn first_connection<F>(attempts: impl Iterator<Item = F>) -> Result<Connection, Error>
 where
     F: Future<Output = Result<Connection, Error>> + Send + 'static,
 {
     let mut running = JoinSet::new();
-    let mut start = Instant::now();
+    let mut start_at = Instant::now();
     for attempt in attempts.take(ADDRESSES_MAX) {
         running.spawn(async move {
-            sleep_until(start).await;
+            sleep_until(start_at).await;
             attempt.await
         });
-        start += ADDRESS_HEAD_START;
+        start_at += ADDRESS_HEAD_START;
     }
-    let mut failure = Error::Unreachable {
+
+    // This error has the lowest rank, so the error of any attempt replaces it.
+    let mut best_error = Error::Unreachable {
         address: "the peer".into(),
         why: "no address is configured; specify at least one".into(),
     };
@@ -69,18 +74,18 @@ where
         match outcome {
             Ok(Ok(connection)) => return Ok(connection),
             Ok(Err(error)) => {
-                if information(&error) >= information(&failure) {
-                    failure = error;
+                if explanation_rank(&error) >= explanation_rank(&best_error) {
+                    best_error = error;
                 }
             }
             Err(_panicked_or_cancelled) => {}
         }
     }
-    Err(failure)
+    Err(best_error)
 }
 
 /// Ranks errors by how much they explain: a peer's response most, a timeout least.
-fn information(error: &Error) -> u8 {
+fn explanation_rank(error: &Error) -> u8 {
     match error {
         Error::Refused { .. } | Error::WrongPeer { .. } => 2,
         Error::TimedOut { .. } | Error::Unreachable { .. } => 0,

@@ -91,16 +91,20 @@ impl Connection {
     ) -> Result<Frame, Error> {
         let exchange = async {
             let mut stream = self.open_stream().await?;
+            // A new stream has the priority 0 already.
             if priority != 0 {
                 stream.sender.set_priority(priority);
             }
             stream.sender.send(&frame).await?;
+
             // Dropping this future while it waits must still reset the stream, so that the server
             // stops its work.
             stream.sender.finish_or_reset_on_drop();
-            let answer = stream.receiver.next().await?;
+            let response = stream.receiver.next().await?;
+            // The exchange is over, so dropping the stream must no longer reset it.
             stream.sender.finish();
-            answer.ok_or_else(|| Error::malformed("the peer closed the stream without a response"))
+            response
+                .ok_or_else(|| Error::malformed("the peer closed the stream without a response"))
         };
         timeout(deadline, exchange).await.map_err(|_| {
             let role = self.peer.name.role;

@@ -47,6 +47,8 @@ pub(crate) struct VerifiedChain<'a> {
 
 impl<'a> VerifiedChain<'a> {
     /// Fails if peers would reject the certificate at this time, or if it is not for the given role.
+    ///
+    /// `authority` has the certificates of the trusted CAs. Without a `role`, any role is accepted.
     pub(crate) fn new(
         authority: Part<'_>,
         certificate: Part<'a>,
@@ -61,23 +63,24 @@ impl<'a> VerifiedChain<'a> {
         let path = certificate.path;
         let certificates = certificate.certificates()?;
         let chain = Chain { certificates: &certificates, authorities: &authorities };
-        let (name, verified) = chain
+        let (name, path_to_ca) = chain
             .verify(role, &file_name(authority.path))
             .map_err(|why| IdentityError::bad(path, why))?;
-        Ok(Self { path, name, state: verified.state, roots, certificates })
+        Ok(Self { path, name, state: path_to_ca.state, roots, certificates })
     }
 
     /// Fails if TLS cannot sign with the key, or if it is not the certificate's.
     pub(crate) fn with_key(self, key: Part<'_>) -> Result<Credentials, IdentityError> {
-        let path = self.path;
-        let own = self.certificates[0].clone();
+        let certificate_path = self.path;
+        let own_certificate = self.certificates[0].clone();
         self.configure(key.key()?).map_err(|error| {
-            if let Some(why) = explain_unsupported_key(&own) {
-                return IdentityError::bad(path, format!("the certificate {why}"));
+            // An unsupported algorithm is reported for the certificate, because another key alone would not fix it.
+            if let Some(why) = explain_unsupported_key(&own_certificate) {
+                return IdentityError::bad(certificate_path, format!("the certificate {why}"));
             }
             let why = match error {
                 rustls::Error::InconsistentKeys(_) => {
-                    format!("the key does not match {}", file_name(path))
+                    format!("the key does not match {}", file_name(certificate_path))
                 }
                 _ => format!("{error}; use an unencrypted key: {SUPPORTED_KEYS}"),
             };
@@ -94,11 +97,13 @@ impl<'a> VerifiedChain<'a> {
         // Move it to the front: `false` sorts first.
         provider.cipher_suites.sort_by_key(|suite| suite.suite() != fastest);
         let provider = Arc::new(provider);
+
         let versions = &[&rustls::version::TLS13];
         let roots = Arc::new(roots);
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
-            .build()
-            .map_err(|error| rustls::Error::General(error.to_string()))?;
+        let client_verifier =
+            WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
+                .build()
+                .map_err(|error| rustls::Error::General(error.to_string()))?;
 
         let mut client = rustls::ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(versions)?
@@ -110,9 +115,10 @@ impl<'a> VerifiedChain<'a> {
 
         let mut server = rustls::ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(versions)?
-            .with_client_cert_verifier(verifier)
+            .with_client_cert_verifier(client_verifier)
             .with_single_cert(chain, key)?;
         server.alpn_protocols = vec![ALPN.to_vec()];
+        // Tickets only serve to resume sessions.
         server.send_tls13_tickets = 0;
 
         let no_cipher =
@@ -141,8 +147,10 @@ impl Part<'_> {
         if self.is_der() {
             return Ok(vec![CertificateDer::from(self.bytes.to_vec())]);
         }
+
         let certificates: Result<Vec<_>, _> =
             CertificateDer::pem_slice_iter(self.pem().as_bytes()).collect();
+        // The parser's error is dropped, because it quotes the file, which may hold a private key.
         let certificates = certificates
             .map_err(|_| IdentityError::bad(self.path, format!("invalid PEM: {PEM_ADVICE}")))?;
         if certificates.is_empty() {
@@ -151,6 +159,7 @@ impl Part<'_> {
         Ok(certificates)
     }
 
+    /// Decodes a private key from DER or PEM. The PEM parser's error is dropped, because it may quote the key.
     fn key(self) -> Result<PrivateKeyDer<'static>, IdentityError> {
         if self.is_der() {
             return PrivateKeyDer::try_from(self.bytes.to_vec())

@@ -45,18 +45,21 @@ impl Dialer {
         role: Role,
         instance: Option<Uuid>,
     ) -> Outcome {
-        let mut outcome = {
+        let mut outcome_receiver = {
             let mut dials = self.0.lock();
+            // A dial is the series of handshakes with one address. A usable one is shared, and any other is replaced.
             dials.retain(|_, dial| dial.is_usable(&endpoint));
             let dial = dials.entry(address).or_insert_with(|| {
                 let outcome = watch::Sender::new(None);
+                // A `JoinSet` aborts its task when the dial is dropped.
                 let mut task = JoinSet::new();
                 task.spawn(repeat_handshake(endpoint, address, role, instance, outcome.clone()));
                 Dial { outcome, task }
             });
             dial.outcome.subscribe()
         };
-        match outcome.wait_for(Option::is_some).await.as_deref() {
+
+        match outcome_receiver.wait_for(Option::is_some).await.as_deref() {
             Ok(Some(outcome)) => outcome.clone(),
             _ => Err(cancelled()),
         }
@@ -72,9 +75,10 @@ impl Dial {
     /// Returns whether the handshakes are in progress, or have led to a connection that is still good.
     fn is_usable(&mut self, endpoint: &Endpoint) -> bool {
         match &*self.outcome.borrow() {
-            // The task may have been dropped together with its runtime.
+            // Without an outcome, the task is still running, unless it was dropped together with its runtime.
             None => self.task.try_join_next().is_none(),
             Some(Ok(connection)) => {
+                // Since the handshake, the server may have turned out to be of another cluster, or outdated.
                 !connection.is_closed() && endpoint.check_origin(connection.origin()).is_ok()
             }
             Some(Err(_)) => false,
@@ -94,17 +98,18 @@ async fn repeat_handshake(
     handshakes.spawn(handshake(endpoint.clone(), address, role, instance));
     let mut backoff = BACKOFF;
     let mut next = Instant::now() + backoff.next_delay();
-    let ended = loop {
+    let first_outcome = loop {
         tokio::select! {
             biased;
             Some(joined) = handshakes.join_next() => match joined {
-                Ok(Some(ended)) => break ended,
+                Ok(Some(first_outcome)) => break first_outcome,
                 // This handshake got no response. Another one may.
                 Ok(None) => {}
                 Err(_) => break Err(cancelled()),
             },
             () = sleep_until(next) => {
                 next = Instant::now() + backoff.next_delay();
+                // Each waiting caller holds a receiver of the channel.
                 let is_caller_waiting = !outcome.is_closed();
                 if is_caller_waiting {
                     handshakes.spawn(handshake(endpoint.clone(), address, role, instance));
@@ -114,7 +119,7 @@ async fn repeat_handshake(
             }
         }
     };
-    outcome.send_replace(Some(ended));
+    outcome.send_replace(Some(first_outcome));
 }
 
 /// Makes one handshake. Returns none if the server does not respond in time.
@@ -128,7 +133,7 @@ async fn handshake(
     let connecting = timeout(HANDSHAKE_DEADLINE, endpoint.connect(address, role, instance));
     let Ok(outcome) = connecting.await else { return None };
     match outcome {
-        // QUIC's idle timeout has ended the handshake.
+        // Such a late failure is QUIC's idle timeout, so it also means that the server has not responded.
         Err(Error::Unreachable { .. }) if started_at.elapsed() > OUTSTANDING => None,
         outcome => Some(outcome),
     }

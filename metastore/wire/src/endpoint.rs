@@ -91,6 +91,8 @@ pub struct ServerConfig {
 /// Fails if the address is still in use after 10 s, or if it is a wildcard address (such as
 /// `0.0.0.0:7000`) and `is_advertised` is false. The address is released again. Use this to fail
 /// early in a server that has work to do before it listens.
+///
+/// `is_advertised` says whether the server has a separate address to advertise.
 pub async fn check_listen_address(
     net: &Net,
     listen: &str,
@@ -103,31 +105,32 @@ pub async fn check_listen_address(
     }
 
     let addresses = Resolver::new(net).resolve(listen).await?;
-    if let [address, others @ ..] = &addresses[..]
-        && !others.is_empty()
+    if let [address, unused_addresses @ ..] = &addresses[..]
+        && !unused_addresses.is_empty()
     {
-        // Such as `localhost` in both families. A client that knows only another address gets no answer.
-        tracing::info!(%listen, %address, not = ?others, "listening only on the host name's first address");
+        // For example, `localhost` has an IPv4 and an IPv6 address. A client that uses the other one gets no response.
+        tracing::info!(%listen, %address, not = ?unused_addresses, "listening only on the host name's first address");
     }
     bind(net, listen).await.map(drop)
 }
 
 /// Opens a socket on an address, and waits for some seconds if it is in use.
 async fn bind(net: &Net, listen: &str) -> Result<Arc<dyn quinn::AsyncUdpSocket>, Error> {
+    // A name resolves to at least one address, and a server listens only on the first.
     let address = Resolver::new(net).resolve(listen).await?[0];
     let deadline = Instant::now() + BIND_DEADLINE;
-    let mut is_waiting = false;
+    let mut has_logged_wait = false;
     let mut backoff = BIND_BACKOFF;
     loop {
         match net.bind(address) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < deadline => {
-                if !is_waiting {
+                if !has_logged_wait {
                     tracing::info!(%address, "address in use, waiting");
-                    is_waiting = true;
+                    has_logged_wait = true;
                 }
                 backoff.wait().await;
             }
-            bound => return bound.map_err(|error| bind_error(listen, &error)),
+            result => return result.map_err(|error| bind_error(listen, &error)),
         }
     }
 }
@@ -144,11 +147,13 @@ impl Endpoint {
         instance: Uuid,
         cluster: Option<Uuid>,
     ) -> Result<Self, Error> {
-        let failed = |error| bind_error("any port", &error);
-        let socket = net.bind_any().map_err(failed)?;
+        let bind_failed = |error| bind_error("any port", &error);
+        let socket = net.bind_any().map_err(bind_failed)?;
+        // A client accepts no connections, so it has no reset key, no server configuration and no accepted roles.
         let endpoint = Self::new(socket, endpoint_config(None), None, net, identity, instance, &[])
-            .map_err(failed)?;
+            .map_err(bind_failed)?;
         if let Some(cluster) = cluster {
+            // The new endpoint has no cluster id yet, so it always adopts this one.
             endpoint.adopt_or_match_cluster(cluster);
         }
         Ok(endpoint)
@@ -165,14 +170,18 @@ impl Endpoint {
     ) -> Result<Self, Error> {
         let ServerConfig { listen, instance, cluster, reset_key, roles } = config;
         let socket = bind(net, &listen).await?;
-        let quic = endpoint_config(Some(&reset_key));
-        let server = Some((*identity.credentials().server).clone());
-        let endpoint = Self::new(socket, quic, server, net, identity, instance, roles)
-            .map_err(|error| bind_error(&listen, &error))?;
+        let quic_config = endpoint_config(Some(&reset_key));
+        let server_config = Some((*identity.credentials().server).clone());
+        let endpoint =
+            Self::new(socket, quic_config, server_config, net, identity, instance, roles)
+                .map_err(|error| bind_error(&listen, &error))?;
+
+        // The new endpoint has no cluster id yet, so it always adopts this one.
         endpoint.adopt_or_match_cluster(cluster);
         Ok(endpoint)
     }
 
+    /// Creates an endpoint on a bound socket. With a `server` configuration, it accepts peers that have one of `roles`.
     fn new(
         socket: Arc<dyn quinn::AsyncUdpSocket>,
         config: quinn::EndpointConfig,
@@ -183,9 +192,11 @@ impl Endpoint {
         roles: &'static [Role],
     ) -> io::Result<Self> {
         let address = socket.local_addr()?;
+        // The weak reference lets `close` see when quinn has dropped the socket.
         let weak_socket = Arc::downgrade(&socket);
         let runtime = net.runtime();
         let quinn = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)?;
+
         let inner = Arc::new(Inner {
             quinn: RwLock::new(Some(quinn)),
             socket: weak_socket,
@@ -290,6 +301,7 @@ impl Endpoint {
     /// endpoint.
     pub async fn close(&self, reason: &str) {
         let quinn = self.inner.quinn.write().take();
+        // `None` means that another call has closed the endpoint.
         let Some(quinn) = quinn else { return };
         quinn.close(CLOSE_DONE, reason.as_bytes());
         if timeout(CLOSE_DEADLINE, quinn.wait_idle()).await.is_err() {
@@ -298,10 +310,12 @@ impl Endpoint {
             // sockets take its place to free the address: two, since quinn keeps the previous one.
             let replacements = [self.inner.net.bind_any(), self.inner.net.bind_any()];
             for socket in replacements.into_iter().flatten() {
+                // After a failure, the address merely stays in use for longer.
                 let _ = quinn.rebind_abstract(socket);
             }
         }
         drop(quinn);
+
         // Quinn's tasks end by themselves now, but there is no way to wait for them.
         let socket_closed = async {
             while self.inner.socket.strong_count() > 0 {
@@ -321,9 +335,11 @@ impl Endpoint {
         role: Role,
         instance: Option<Uuid>,
     ) -> Result<Connection, Error> {
+        // TLS verifies this name, and so the server's role and the name of its cluster.
         let server_name = role_name(&self.name().cluster, role);
         let unreachable = |why| Error::Unreachable { address: address.to_string(), why };
         let quinn = self.quinn().ok_or_else(|| unreachable("this endpoint is closed".into()))?;
+
         let mut config = self.inner.identity.credentials().client.clone();
         config.transport_config(client_transport(self.loss_limit));
         let connecting = quinn
@@ -331,6 +347,7 @@ impl Endpoint {
             .map_err(|error| unreachable(error.to_string()))?;
         // A handle would keep the socket open while the endpoint closes.
         drop(quinn);
+
         handshake::connect(self, connecting, instance).await
     }
 

@@ -126,10 +126,12 @@ impl Error {
     /// Explains the end of an established connection.
     pub(crate) fn connection_lost(error: ConnectionError) -> Self {
         Self::lost(match error {
+            // A peer can also refuse us after the handshake, for example because it denies us access.
             ConnectionError::ApplicationClosed(close) if close.error_code == CLOSE_REFUSED => {
                 let why = String::from_utf8_lossy(&close.reason).into_owned();
                 return Self::Refused { by: "the peer".into(), why, temporary: false };
             }
+            // A peer sends a stateless reset for a connection that it no longer knows.
             ConnectionError::Reset => "the peer has restarted".into(),
             ConnectionError::TimedOut => "the peer sent nothing until the idle timeout".into(),
             ConnectionError::LocallyClosed => "closed by this process".into(),
@@ -147,6 +149,8 @@ impl Error {
         own_end_ms: u64,
     ) -> Self {
         let address = address.to_string();
+        // `ApplicationClosed` comes from the peer's Inkfast code, `ConnectionClosed` from its TLS or QUIC layer, and
+        // `TransportError` from our own.
         match error {
             ConnectionError::ApplicationClosed(close)
                 if [CLOSE_REFUSED, CLOSE_BUSY].contains(&close.error_code) =>
@@ -157,6 +161,7 @@ impl Error {
             ConnectionError::ConnectionClosed(close)
                 if u64::from(close.error_code) == CERTIFICATE_EXPIRED =>
             {
+                // If our own clock shows that the certificate is far from its expiry, the two clocks must differ.
                 let why = match certificate_warning(own_end_ms) {
                     Some(warning) => format!("our certificate {warning}"),
                     None => {

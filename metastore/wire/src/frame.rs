@@ -102,13 +102,15 @@ impl FrameBatch {
     pub fn push_in_place(&mut self, kind: u8, mut frame: BytesMut) {
         let header = encode_header(kind, frame.len() - FRAME_HEADER_BYTES);
         frame[..FRAME_HEADER_BYTES].copy_from_slice(&header);
+
+        // The frame joins the open chunk, which is the batch's last. Closing that first avoids a large copy.
         let is_adjacent = self.open_chunk.as_ptr_range().end == frame.as_ptr();
         // Growing a large chunk would copy all of it.
         let would_grow_large_chunk = self.open_chunk.len() > COPY_BYTES_MAX && !is_adjacent;
         if frame.len() > COPY_BYTES_MAX || would_grow_large_chunk {
             self.close_chunk();
         }
-        // Copies only if the two are not neighbours in memory, and neither of them is empty.
+        // `unsplit` appends the frame. It copies only if the two are not adjacent, and neither is empty.
         self.open_chunk.unsplit(frame);
     }
 

@@ -37,26 +37,31 @@ impl FrameBudget {
     }
 
     /// Waits until the rest of a frame may arrive. Returns none for a frame that is not counted.
+    ///
+    /// The permit reserves the frame's whole length until it is dropped.
     pub(crate) async fn reserve(
         &self,
         frame_bytes: usize,
         received_bytes: usize,
     ) -> Result<Option<OwnedSemaphorePermit>, Error> {
+        // A short frame takes no more memory than its stream does anyway.
         if frame_bytes <= UNCOUNTED_BYTES_MAX {
             return Ok(None);
         }
+
         let permits =
             |bytes: usize| u32::try_from(bytes).expect("a frame's length fits into 32 bits");
-        let frame = permits(frame_bytes);
-        let received = permits(received_bytes);
-        if let Ok(permit) = Arc::clone(&self.arriving).try_acquire_many_owned(frame) {
+        let frame_permits = permits(frame_bytes);
+        let received_permits = permits(received_bytes);
+        if let Ok(permit) = Arc::clone(&self.arriving).try_acquire_many_owned(frame_permits) {
             return Ok(Some(permit));
         }
+
         // The frame has to wait. Meanwhile, its received part counts towards the budget of waiting frames.
-        let _waiting = self.waiting.try_acquire_many(received).map_err(|_| {
+        let _waiting = self.waiting.try_acquire_many(received_permits).map_err(|_| {
             Error::lost("too many partially received frames from clients with this certificate")
         })?;
-        let permit = Arc::clone(&self.arriving).acquire_many_owned(frame).await;
+        let permit = Arc::clone(&self.arriving).acquire_many_owned(frame_permits).await;
         Ok(Some(permit.expect("the semaphore is never closed")))
     }
 }

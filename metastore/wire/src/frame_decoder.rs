@@ -30,25 +30,26 @@ impl FrameDecoder {
         // A frame that lies within the first chunk needs no copy.
         if self.partial.is_empty()
             && let Some(chunk) = self.chunks.front_mut()
-            && let Some(length) = chunk.first_chunk()
+            && let Some(length_field) = chunk.first_chunk()
         {
-            let end = LENGTH_BYTES + decode_length(*length)?;
-            if chunk.len() >= end {
-                let frame = chunk.split_to(end);
+            let frame_end = LENGTH_BYTES + decode_length(*length_field)?;
+            if chunk.len() >= frame_end {
+                let frame = chunk.split_to(frame_end);
                 if chunk.is_empty() {
                     self.chunks.pop_front();
                 }
                 return Ok(Some(split_frame(frame)));
             }
-            self.collect(end);
+            // The length is known already, so `partial` gets one allocation for all that has arrived of the frame.
+            self.collect(frame_end);
         }
 
         // Any other frame is collected in `partial`: first its length field, then the rest.
         self.collect(LENGTH_BYTES);
-        let Some(length) = self.partial.first_chunk() else { return Ok(None) };
-        let end = LENGTH_BYTES + decode_length(*length)?;
-        self.collect(end);
-        if self.partial.len() < end {
+        let Some(length_field) = self.partial.first_chunk() else { return Ok(None) };
+        let frame_end = LENGTH_BYTES + decode_length(*length_field)?;
+        self.collect(frame_end);
+        if self.partial.len() < frame_end {
             return Ok(None);
         }
         Ok(Some(split_frame(mem::take(&mut self.partial).freeze())))
@@ -69,14 +70,16 @@ impl FrameDecoder {
 
     /// Moves received data to `partial` until `partial` has `end` bytes.
     fn collect(&mut self, end: usize) {
-        let received: usize = self.chunks.iter().map(Bytes::len).sum();
-        let missing = end.saturating_sub(self.partial.len());
-        self.partial.reserve(received.min(missing));
+        let received_bytes: usize = self.chunks.iter().map(Bytes::len).sum();
+        let missing_bytes = end.saturating_sub(self.partial.len());
+        // Only received data gets memory, so that a peer cannot use it up by announcing a large frame.
+        self.partial.reserve(received_bytes.min(missing_bytes));
+
         while self.partial.len() < end
             && let Some(chunk) = self.chunks.front_mut()
         {
-            let count = chunk.len().min(end - self.partial.len());
-            self.partial.extend_from_slice(&chunk.split_to(count));
+            let moved_bytes = chunk.len().min(end - self.partial.len());
+            self.partial.extend_from_slice(&chunk.split_to(moved_bytes));
             if chunk.is_empty() {
                 self.chunks.pop_front();
             }

@@ -36,18 +36,20 @@ pub(crate) async fn connect(
     expected_instance: Option<Uuid>,
 ) -> Result<Connection, Error> {
     let address = canonical(connecting.remote_address()).to_string();
-    let failed =
+    let explain_failure =
         |error| Error::connecting_failed(&address, error, endpoint.certificate_ends_at_ms());
-    let quinn = connecting.await.map_err(failed)?;
+    let quinn = connecting.await.map_err(explain_failure)?;
+
     let welcome = match exchange_hello(endpoint, &quinn, expected_instance).await {
         Ok(welcome) => welcome,
         Err(error) => {
             // A server that rejects us closes the connection, and its reason explains more than
             // the broken stream.
             let reason = quinn.close_reason();
-            return Err(reason.map_or(error, failed));
+            return Err(reason.map_or(error, explain_failure));
         }
     };
+
     match check_welcome(endpoint, &quinn, &welcome, expected_instance) {
         Ok((peer, origin)) => Ok(Connection::new(quinn, peer, origin, welcome.release)),
         Err(why) => {
@@ -65,6 +67,7 @@ async fn exchange_hello(
 ) -> Result<Welcome, Error> {
     let versions = endpoint.versions();
     let hello = Hello {
+        // A test may limit the endpoint to an older version. The `min` keeps the range from being empty then.
         version_min: OFFERED_VERSION_MIN.min(*versions.end()),
         version_max: *versions.end(),
         cluster: endpoint.cluster().map(encode_uuid),
@@ -72,6 +75,7 @@ async fn exchange_hello(
         expected_instance: expected_instance.map(encode_uuid),
         is_health_check: endpoint.is_health_check(),
     };
+
     let mut stream = Stream::new(quinn.open_bi().await.map_err(Error::connection_lost)?);
     stream.sender.send(&Frame::message(KIND_HELLO, &hello)).await?;
     stream.sender.finish();
@@ -79,11 +83,15 @@ async fn exchange_hello(
 }
 
 /// Receives one message of the handshake.
-async fn receive<M: prost::Message + Default>(stream: &mut Stream, kind: u8) -> Result<M, Error> {
+async fn receive<M: prost::Message + Default>(
+    stream: &mut Stream,
+    expected_kind: u8,
+) -> Result<M, Error> {
     match stream.receiver.next().await? {
-        Some(frame) if frame.kind == kind => frame.decode(),
+        Some(frame) if frame.kind == expected_kind => frame.decode(),
         Some(frame) => {
-            let why = format!("frame of kind {} in the handshake, expected {kind}", frame.kind);
+            let why =
+                format!("frame of kind {} in the handshake, expected {expected_kind}", frame.kind);
             Err(Error::malformed(why))
         }
         None => Err(Error::malformed("handshake without a frame")),
@@ -102,14 +110,16 @@ fn check_welcome(
     if !endpoint.versions().contains(&version) {
         return Err(format!("the server chose protocol version {version}, which was not offered"));
     }
+
     let instance = decode_uuid(&welcome.instance)?;
     if let Some(expected) = expected_instance
         && expected != instance
     {
         return Err(format!("the server has the instance id {instance}, expected {expected}"));
     }
-    // Last, because an endpoint without a cluster id adopts that of a server which has passed all
-    // other checks.
+
+    // The cluster is checked last, because an endpoint without a cluster id adopts that of a server which has passed
+    // all other checks.
     let origin = Origin {
         cluster: decode_uuid(&welcome.cluster)?,
         is_metastore: name.role == Role::Metastore,
@@ -131,8 +141,10 @@ pub(crate) async fn accept(
         quinn.close(code, why.as_bytes());
         Error::refused_here(why)
     };
+
     let name = certified_name(quinn).map_err(|why| refuse(CLOSE_REFUSED, why))?;
     let stream = quinn.accept_bi().await.map_err(Error::connection_lost)?;
+    // Even a partly received `Hello` counts towards the memory limit of the client's certificate.
     let mut stream = Stream::new(stream).with_budget(limits.frame_budget(&name));
     let received = receive::<Hello>(&mut stream, KIND_HELLO).await;
     let hello = received.map_err(|error| refuse(CLOSE_REFUSED, error.to_string()))?;
@@ -142,6 +154,7 @@ pub(crate) async fn accept(
     let slot = limits
         .take_slot(&peer.name, hello.is_health_check)
         .map_err(|why| refuse(CLOSE_BUSY, why))?;
+
     let welcome = Welcome {
         version: peer.version,
         cluster: encode_uuid(cluster),
@@ -157,22 +170,32 @@ pub(crate) async fn accept(
 
 /// Checks a client, and returns it with our cluster's id. The error is the reason for rejecting it.
 fn check_hello(endpoint: &Endpoint, name: PeerName, hello: &Hello) -> Result<(Peer, Uuid), String> {
-    let ours = endpoint.name();
-    if name.cluster != ours.cluster {
-        return Err(format!("the certificate of {name} is not for the cluster {}", ours.cluster));
+    let server_name = endpoint.name();
+    if name.cluster != server_name.cluster {
+        return Err(format!(
+            "the certificate of {name} is not for the cluster {}",
+            server_name.cluster
+        ));
     }
     if !endpoint.roles().contains(&name.role) {
-        return Err(format!("the role {} may not connect to a {}", name.role, ours.role));
+        return Err(format!("the role {} may not connect to a {}", name.role, server_name.role));
     }
+
     let offered_versions = hello.version_min..=hello.version_max;
     let version = common_version(&offered_versions, &endpoint.versions())?;
-    let their_cluster = hello.cluster.as_deref().map(decode_uuid).transpose()?;
+
+    // A client that does not know its cluster's id yet sends none.
+    let client_cluster = hello.cluster.as_deref().map(decode_uuid).transpose()?;
     let cluster = endpoint.cluster().ok_or("the server does not know its cluster id yet")?;
-    if let Some(theirs) = their_cluster
-        && theirs != cluster
+    if let Some(client_cluster) = client_cluster
+        && client_cluster != cluster
     {
-        return Err(format!("the client belongs to cluster {theirs}, the server to {cluster}"));
+        return Err(format!(
+            "the client belongs to cluster {client_cluster}, the server to {cluster}"
+        ));
     }
+
+    // The instance id identifies a server's data, so it reveals another server at the expected one's address.
     let instance = endpoint.instance();
     let expected_instance = hello.expected_instance.as_deref().map(decode_uuid).transpose()?;
     if let Some(expected) = expected_instance
@@ -184,13 +207,17 @@ fn check_hello(endpoint: &Endpoint, name: PeerName, hello: &Hello) -> Result<(Pe
 }
 
 /// Returns the highest version that both sides speak.
-fn common_version(theirs: &RangeInclusive<u32>, ours: &RangeInclusive<u32>) -> Result<u32, String> {
-    let highest = *theirs.end().min(ours.end());
-    if theirs.contains(&highest) && ours.contains(&highest) {
+fn common_version(
+    client_versions: &RangeInclusive<u32>,
+    server_versions: &RangeInclusive<u32>,
+) -> Result<u32, String> {
+    // For 1..=3 and 2..=5, this is 3. For 1..=1 and 2..=5, it is 1, which the server does not speak.
+    let highest = *client_versions.end().min(server_versions.end());
+    if client_versions.contains(&highest) && server_versions.contains(&highest) {
         return Ok(highest);
     }
     Err(format!(
-        "no common protocol version: the client supports {theirs:?}, the server {ours:?}; upgrade \
+        "no common protocol version: the client supports {client_versions:?}, the server {server_versions:?}; upgrade \
          the older one"
     ))
 }

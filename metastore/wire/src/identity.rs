@@ -35,8 +35,9 @@ impl Identity {
             check_label(name)?;
         }
         let files = CredentialFiles::new(dir, role, name);
+        // The user may have forgotten to give the name. That deserves better advice than a missing file.
         if name.is_none() && !files.certificate.exists() {
-            check_unnamed(dir, role, &files.certificate)?;
+            fail_if_named_certificates_exist(dir, role, &files.certificate)?;
         }
         CurrentCredentials::of_files(files).map(|current| Self(Arc::new(current)))
     }
@@ -51,6 +52,7 @@ impl Identity {
         certificate: &[u8],
         key: &[u8],
     ) -> Result<Self, IdentityError> {
+        // The paths only name the parts in errors. `None` accepts a certificate of any role.
         let credentials = VerifiedChain::new(
             Part { path: Path::new("the CA certificate"), bytes: authority },
             Part { path: Path::new("the certificate"), bytes: certificate },
@@ -88,22 +90,28 @@ impl fmt::Debug for Identity {
 }
 
 /// Explains a missing `<role>.pem`: fails with advice if the directory has any `<role>-<name>.pem` instead.
-fn check_unnamed(dir: &Path, role: Role, missing: &Path) -> Result<(), IdentityError> {
+fn fail_if_named_certificates_exist(
+    dir: &Path,
+    role: Role,
+    missing_path: &Path,
+) -> Result<(), IdentityError> {
     let name_of = |file: OsString| {
         let name = file.to_str()?.strip_suffix(".pem")?.strip_prefix(&format!("{role}-"))?;
         Some(name.to_owned())
     };
+    // Errors are ignored: without this advice, the caller still reports the missing file.
     let files = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut names: Vec<_> = files.filter_map(|file| name_of(file.file_name())).collect();
     names.sort();
-    let Some(first) = names.first() else { return Ok(()) };
+
+    let Some(first_name) = names.first() else { return Ok(()) };
     Err(IdentityError::bad(
-        missing,
+        missing_path,
         format!(
             "no such file, but there are certificates with these names: {}; choose one with \
              {option}, or with `identity` in the configuration file",
             names.join(", "),
-            option = shell::option("--identity", first)
+            option = shell::option("--identity", first_name)
         ),
     ))
 }

@@ -21,39 +21,42 @@ const ADVERTISED_DEADLINE: Duration = Duration::from_secs(1);
 pub async fn loopback_warning(net: &Net, listen: &str, advertised: &[String]) -> Option<String> {
     let resolver = Resolver::new(net);
     // A server listens on the first address of its name.
-    let bound = resolver.resolve(listen).await.ok()?[0];
-    if bound.ip().is_unspecified() {
+    let bound_address = resolver.resolve(listen).await.ok()?[0];
+    if bound_address.ip().is_unspecified() {
         return None;
     }
+
     let advice = |name: &str, address: &str| {
         format!(
             "use `--listen 0.0.0.0:{} {advertise}`, or give {name} this machine's network \
              address in /etc/hosts",
-            bound.port(),
+            bound_address.port(),
             advertise = shell::option("--advertise", address)
         )
     };
 
-    if let Some(name) = public_name(listen)
-        && is_loopback(&bound)
+    if let Some(name) = name_unless_localhost(listen)
+        && is_loopback(&bound_address)
     {
         let advice = advice(name, advertised.first().map_or(listen, String::as_str));
         return Some(format!(
             "the listen address {listen} resolves to the loopback address {}, which other machines \
              cannot reach: {advice}",
-            bound.ip()
+            bound_address.ip()
         ));
     }
 
     let deadline = Instant::now() + ADVERTISED_DEADLINE;
     for address in advertised {
-        let Some(name) = public_name(address) else { continue };
+        let Some(name) = name_unless_localhost(address) else { continue };
         let Ok(resolved) = resolver.resolve_until(deadline, address).await else { continue };
         if resolved.iter().all(is_loopback) {
-            let who = if is_loopback(&bound) { "other machines" } else { "local processes" };
+            // Local processes resolve the name to loopback, so they miss a server on a network address.
+            let affected =
+                if is_loopback(&bound_address) { "other machines" } else { "local processes" };
             return Some(format!(
                 "the advertised address {address} resolves to the loopback address {} and this \
-                 server listens on {bound}, so {who} cannot reach it: {}",
+                 server listens on {bound_address}, so {affected} cannot reach it: {}",
                 resolved[0].ip(),
                 advice(name, address)
             ));
@@ -63,7 +66,7 @@ pub async fn loopback_warning(net: &Net, listen: &str, advertised: &[String]) ->
 }
 
 /// Returns the host name of an address, unless it is a form of `localhost`.
-fn public_name(host_port: &str) -> Option<&str> {
+fn name_unless_localhost(host_port: &str) -> Option<&str> {
     let (name, _) = host_name(host_port)?;
     let is_localhost = name.split(['.', '-']).any(|part| part.eq_ignore_ascii_case("localhost"));
     (!is_localhost).then_some(name)

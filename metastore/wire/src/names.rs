@@ -76,8 +76,9 @@ impl PeerName {
     pub(crate) fn of_certificate(certificate: &CertificateDer<'_>) -> Result<Self, String> {
         let certificate = webpki::EndEntityCert::try_from(certificate)
             .map_err(|error| format!("the certificate cannot be decoded: {error}"))?;
-        let mut names = certificate.valid_dns_names().filter_map(|name| name.parse().ok());
-        match (names.next(), names.next()) {
+        // Other DNS names, such as the role's `bookie.prod.inkfast`, do not parse and are skipped.
+        let mut peer_names = certificate.valid_dns_names().filter_map(|name| name.parse().ok());
+        match (peer_names.next(), peer_names.next()) {
             (Some(name), None) => Ok(name),
             _ => Err(format!(
                 "the certificate must have exactly one name <name>.<role>.<cluster>.{SUFFIX}"
@@ -114,7 +115,9 @@ pub(crate) fn role_name(cluster: &str, role: Role) -> String {
 
 /// Checks that a cluster's or a process's name can be a DNS label.
 pub fn check_label(label: &str) -> Result<(), IdentityError> {
+    // The error below quotes the label, so a private key that was passed by mistake is rejected first.
     check_no_key("the name", label)?;
+
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let has_outer_hyphen = label.starts_with('-') || label.ends_with('-');
     let has_valid_length = (1..=LABEL_BYTES_MAX).contains(&label.len());

@@ -60,9 +60,10 @@ impl Net {
     ) {
         let net = self.clone();
         match self {
-            // Not a blocking task: a runtime that shuts down waits for those.
+            // The lookup gets a thread, because a runtime that shuts down would wait for a blocking task.
             Self::Os => {
                 let thread = thread::Builder::new().name("inkfast-dns".into());
+                // If the thread cannot start, `done` is dropped, which tells the caller.
                 let _ = thread.spawn(move || done(net.resolve_now(&host_port)));
             }
             Self::Given(sockets, _) => {
@@ -119,6 +120,7 @@ pub fn socket_buffer_bytes() -> io::Result<usize> {
     request_buffers(&socket, &UdpSocketState::new((&socket).into())?)
 }
 
+/// Opens a socket of the operating system with large buffers. Warns once per process if it gets smaller ones.
 fn bind_os(address: SocketAddr) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
     static WARNED: Once = Once::new();
     let socket = open_socket(address)?;
@@ -141,9 +143,10 @@ fn open_socket(address: SocketAddr) -> io::Result<UdpSocket> {
     if !is_ipv6_wildcard {
         return UdpSocket::bind(address);
     }
+
     let socket = Socket::new(Domain::IPV6, Type::DGRAM, Some(Protocol::UDP))?;
     // The default is a setting of the system (on Linux `net.ipv6.bindv6only`), and some systems have only
-    // one family for a socket.
+    // one family for a socket. The call fails there, and the socket still serves IPv6.
     let _ = socket.set_only_v6(false);
     socket.bind(&address.into())?;
     Ok(socket.into())

@@ -22,7 +22,7 @@ const IDLE_TIMEOUT_MS: u32 = 6000;
 /// Above about 6550 bytes, Linux silently drops batches of them.
 const DATAGRAM_BYTES_MAX: u16 = 6500;
 
-/// The received and unread data of one stream: several of the largest frames.
+/// The received and unread data of one stream.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 
 /// The received and unread data of all streams of a connection.
@@ -81,17 +81,19 @@ pub(crate) fn server_config(tls: Arc<QuicServerConfig>) -> quinn::ServerConfig {
 
 /// Returns the parameters of a connection whose peer may open `peer_streams_max` streams.
 fn transport_config(peer_streams_max: u32, loss_limit: LossLimit) -> TransportConfig {
-    let mut discovery = MtuDiscoveryConfig::default();
-    discovery.upper_bound(DATAGRAM_BYTES_MAX);
+    let mut mtu_discovery = MtuDiscoveryConfig::default();
+    mtu_discovery.upper_bound(DATAGRAM_BYTES_MAX);
+
     let mut config = TransportConfig::default();
     config
         .congestion_controller_factory(Arc::new(LossTolerantFactory(loss_limit)))
         .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(IDLE_TIMEOUT_MS))))
-        .mtu_discovery_config(Some(discovery))
+        .mtu_discovery_config(Some(mtu_discovery))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(RECEIVE_WINDOW_BYTES))
         .send_window(SEND_WINDOW_BYTES)
         .max_concurrent_bidi_streams(VarInt::from_u32(peer_streams_max))
+        // The protocol uses neither unidirectional streams nor datagrams, so both are disabled.
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(None);
     config

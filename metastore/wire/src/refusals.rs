@@ -53,12 +53,14 @@ impl RefusalLog {
 
     /// Returns whether a refusal is to be logged as a warning. If so, records it as logged.
     fn record_if_due(&self, client: IpAddr, why: &str) -> bool {
-        let mut logged = self.logged.lock();
-        logged.retain(|_, at| at.elapsed() < LOG_INTERVAL);
+        let mut recently_logged = self.logged.lock();
+        recently_logged.retain(|_, logged_at| logged_at.elapsed() < LOG_INTERVAL);
+
         let refusal = (client, why.to_owned());
-        let is_due = logged.len() < LOGGED_MAX && !logged.contains_key(&refusal);
+        // The limit keeps many different refusals from flooding the log and this map.
+        let is_due = recently_logged.len() < LOGGED_MAX && !recently_logged.contains_key(&refusal);
         if is_due {
-            logged.insert(refusal, Instant::now());
+            recently_logged.insert(refusal, Instant::now());
         }
         is_due
     }
@@ -68,6 +70,7 @@ impl RefusalLog {
 /// connection has ended for another reason: mostly, the client has given up.
 pub(crate) fn certificate_refusal(error: &ConnectionError) -> Option<String> {
     match error {
+        // Our TLS layer has rejected the client. Its message shows whether the certificate was the cause.
         ConnectionError::TransportError(error) if is_tls_alert(error.code) => {
             Some(if error.reason.contains("certificate") {
                 format!("the client's certificate {}", validity::explain_peer(&error.reason))
@@ -75,6 +78,7 @@ pub(crate) fn certificate_refusal(error: &ConnectionError) -> Option<String> {
                 format!("the client's protocol is not valid: {}", error.reason)
             })
         }
+        // The client's TLS layer has rejected us.
         ConnectionError::ConnectionClosed(close) if is_tls_alert(close.error_code) => {
             let why = match u64::from(close.error_code) {
                 CERTIFICATE_EXPIRED => "expired or not yet valid by the client's clock".into(),

@@ -163,6 +163,8 @@ impl Remote {
 
     /// Returns the attempt that is in progress or has led to a live connection, or starts a new
     /// one.
+    ///
+    /// The channel holds `None` until the attempt has an outcome. `has_changed` fails once its sender is gone.
     fn attempt(&self) -> watch::Receiver<Option<Outcome>> {
         let mut state = self.0.state.lock();
         let is_usable = match &*state.attempt.borrow() {
@@ -171,10 +173,11 @@ impl Remote {
             Some(Ok(connection)) => !connection.is_closed() && self.0.still_accepts(connection),
             Some(Err(_)) => false,
         };
+
         if !is_usable {
             let (sender, receiver) = watch::channel(None);
             state.attempt = receiver;
-            // A task of its own, so that it outlives the caller that needed it first.
+            // The attempt has a task of its own, so that it outlives the caller that needed it first.
             tokio::spawn(maintain_connection(self.0.clone(), state.next_attempt_at, sender));
         }
         state.attempt.clone()
@@ -193,14 +196,16 @@ impl Shared {
     }
 
     /// Schedules the next attempt after the outcome of this one.
+    ///
+    /// A success or a timeout resets the backoff, and any other failure lengthens it.
     fn schedule_next_attempt(&self, outcome: &Outcome) {
         let mut state = self.state.lock();
         let delay = if matches!(outcome, Ok(_) | Err(Error::TimedOut { .. })) {
             // An attempt that timed out has waited long enough. The delay is never zero, so that a
             // peer that accepts connections and then crashes is not called in a tight loop.
-            let mut shortest = BACKOFF;
+            let mut fresh_backoff = BACKOFF;
             state.backoff.reset();
-            shortest.next_delay()
+            fresh_backoff.next_delay()
         } else {
             state.backoff.next_delay()
         };
@@ -211,21 +216,24 @@ impl Shared {
 /// Connects, publishes the outcome, and then replaces the connection whenever its peer is silent.
 async fn maintain_connection(
     shared: Arc<Shared>,
-    start: Instant,
-    current: watch::Sender<Option<Outcome>>,
+    start_at: Instant,
+    outcome_sender: watch::Sender<Option<Outcome>>,
 ) {
-    sleep_until(start).await;
+    sleep_until(start_at).await;
     let outcome = connect(&shared.endpoint, &shared.target, &shared.dialer).await;
     shared.schedule_next_attempt(&outcome);
-    current.send_replace(Some(outcome));
+    outcome_sender.send_replace(Some(outcome));
+
     // The connection must close with the last remote, so this task holds none from now on.
-    let remote = Arc::downgrade(&shared);
+    let weak_shared = Arc::downgrade(&shared);
     drop(shared);
-    replace_when_silent(remote, current).await;
+    replace_when_silent(weak_shared, outcome_sender).await;
 }
 
 /// Replaces the current connection whenever its peer is silent and a new connection succeeds.
 /// Returns once the connection is closed or the last remote is dropped.
+///
+/// A peer is silent if it has stopped acknowledging packets. Callers get their connection from `current`.
 async fn replace_when_silent(shared: Weak<Shared>, current: watch::Sender<Option<Outcome>>) {
     let mut detector = SilenceDetector::default();
     let dialer = Dialer::default();
@@ -239,12 +247,15 @@ async fn replace_when_silent(shared: Weak<Shared>, current: watch::Sender<Option
             return;
         }
         let Some(shared) = shared.upgrade() else { return };
+
         let is_silent = detector.is_silent(&connection);
         shared.is_silent.store(is_silent, Ordering::Relaxed);
         if !is_silent {
+            // Any handshakes that an earlier silence has started are no longer needed.
             dialer.clear();
             continue;
         }
+
         let outcome = tokio::select! {
             outcome = connect(&shared.endpoint, &shared.target, &dialer) => outcome,
             _ = connection.closed() => return,

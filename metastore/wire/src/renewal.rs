@@ -108,18 +108,20 @@ impl CurrentCredentials {
                 let ends = date(credentials.state.ends_at_ms / 1000);
                 tracing::info!(name = %self.name, %ends, "certificates reloaded");
                 state.credentials = Arc::new(credentials);
+                // A later change of the files is detected by comparing with these versions.
                 state.versions = versions;
                 state.rejected = None;
             }
             Err(error) => {
-                let rejected = Some(error.to_string());
-                if state.rejected != rejected {
+                let rejection = Some(error.to_string());
+                // Every new connection retries the reload, so only a new reason is logged.
+                if state.rejected != rejection {
                     tracing::warn!(
                         name = %self.name, %error,
                         "cannot reload the certificates, keeping the previous ones"
                     );
                 }
-                state.rejected = rejected;
+                state.rejected = rejection;
             }
         }
     }
@@ -129,16 +131,17 @@ impl CurrentCredentials {
     fn check_name<T>(
         &self,
         files: &CredentialFiles,
-        read: (Credentials, T),
+        loaded: (Credentials, T),
     ) -> Result<(Credentials, T), IdentityError> {
-        let (credentials, _) = &read;
-        let found = &credentials.name;
-        let name = &self.name;
-        if found == name {
-            return Ok(read);
+        let (credentials, _) = &loaded;
+        let certificate_name = &credentials.name;
+        let process_name = &self.name;
+        if certificate_name == process_name {
+            return Ok(loaded);
         }
         let why = format!(
-            "the certificate is for {found}, but this process is {name}: restart it to change its name"
+            "the certificate is for {certificate_name}, but this process is {process_name}: restart it \
+             to change its name"
         );
         Err(IdentityError::bad(&files.certificate, why))
     }

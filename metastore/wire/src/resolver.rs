@@ -69,6 +69,7 @@ impl Resolver {
     ) -> Result<Vec<SocketAddr>, Error> {
         let failed = |why: String| Error::Resolve { address: host_port.to_owned(), why };
         let Some((name, port)) = host_name(host_port) else {
+            // A literal or invalid address needs no lookup, so this call does not block.
             let addresses = self.net.resolve_now(host_port);
             return addresses.map_err(|error| failed(error.to_string()));
         };
@@ -88,12 +89,14 @@ impl Resolver {
 
         let host = updates.borrow();
         if !host.addresses.is_empty() {
+            // The addresses are stored by host name, and may come from a lookup with another port.
             let mut addresses = host.addresses.clone();
             for address in &mut addresses {
                 address.set_port(port);
             }
             return Ok(addresses);
         }
+        // If this lookup has not completed, the stored failure is that of an earlier one.
         match &host.failure {
             Some(why) if is_complete => Err(failed(why.clone())),
             _ => Err(timed_out(name)),
@@ -109,6 +112,8 @@ impl Resolver {
     }
 
     /// Starts a lookup unless one is in flight. Also returns how many had completed before it.
+    ///
+    /// The lookup is over when the receiver shows a higher count.
     fn join_lookup(
         &self,
         name: &str,
@@ -127,38 +132,39 @@ impl Resolver {
         }
 
         let host = hosts.entry(name.to_owned()).or_insert_with(|| watch::Sender::new(Host::new()));
-        let mut completed = 0;
-        let mut is_new = false;
+        let mut completed_before = 0;
+        let mut starts_lookup = false;
         host.send_if_modified(|host| {
-            completed = host.completed;
-            is_new = !host.is_in_flight;
-            if is_new {
+            completed_before = host.completed;
+            starts_lookup = !host.is_in_flight;
+            if starts_lookup {
                 host.is_in_flight = true;
                 host.started_at = Instant::now();
             }
-            // Nobody waits for the start of a lookup.
+            // Nobody waits for the start of a lookup, so `false` notifies no receiver.
             false
         });
         let host = host.clone();
         drop(hosts);
 
-        if is_new {
+        if starts_lookup {
             let lookup = Lookup { name: name.to_owned(), host: host.clone(), outcome: None };
             self.net.spawn_lookup(host_port.to_owned(), move |outcome| lookup.complete(outcome));
         }
-        Ok((host.subscribe(), completed))
+        Ok((host.subscribe(), completed_before))
     }
 }
 
 /// Returns this process's table of host names, and creates it on first use.
 fn os_hosts() -> Arc<Hosts> {
     let mut shared = OS_HOSTS.lock();
-    let process = process::id();
+    let process_id = process::id();
     // After `fork`, the parent's table may be locked, and its lookups never complete.
-    let inherited = shared.take_if(|(owner, _)| *owner != process);
-    mem::forget(inherited);
+    let parent_table = shared.take_if(|(owner_id, _)| *owner_id != process_id);
+    // Even dropping the table could wait for a lock that a thread of the parent held.
+    mem::forget(parent_table);
 
-    let (_, hosts) = shared.get_or_insert_with(|| (process, Arc::default()));
+    let (_, hosts) = shared.get_or_insert_with(|| (process_id, Arc::default()));
     Arc::clone(hosts)
 }
 
@@ -183,6 +189,7 @@ impl Lookup {
 }
 
 impl Drop for Lookup {
+    /// Publishes the outcome to the callers that wait. A failure keeps the addresses of the last successful lookup.
     fn drop(&mut self) {
         let outcome = self.outcome.take();
         let outcome = outcome.unwrap_or_else(|| Err(io::Error::other("the lookup could not run")));

@@ -86,29 +86,35 @@ pub async fn serve_with<S: Service>(
     let mut connections = JoinSet::new();
     let mut certificate_check = interval(CERTIFICATE_CHECK_INTERVAL);
     let mut certificate_warnings = LoggedWarnings { warnings: Vec::new(), at: Instant::now() };
+
     loop {
         let incoming = tokio::select! {
             incoming = endpoint.accept() => incoming,
+            // Joining frees the task of a connection that has closed.
             Some(_) = connections.join_next() => continue,
             _ = certificate_check.tick() => {
                 warn_of_certificate(&endpoint, &mut certificate_warnings);
                 continue;
             }
         };
+        // `None` means that the endpoint is closed.
         let Some(incoming) = incoming else { return };
+
         let address = incoming.remote_address();
-        let validated = incoming.remote_address_validated().then(|| address.ip());
-        match handshakes.begin(validated) {
-            Some(handshake) => {
+        // An address is validated once the client has proved that it receives packets there. The others may be forged,
+        // so they share a few handshake slots.
+        let validated_ip = incoming.remote_address_validated().then(|| address.ip());
+        match handshakes.begin(validated_ip) {
+            Some(handshake_slot) => {
                 let endpoint = endpoint.clone();
                 let service = service.for_connection();
                 let limits = limits.clone();
                 let refusals = refusals.clone();
                 let serving =
-                    serve_connection(endpoint, incoming, service, handshake, limits, refusals);
+                    serve_connection(endpoint, incoming, service, handshake_slot, limits, refusals);
                 connections.spawn(serving);
             }
-            None if validated.is_none() => {
+            None if validated_ip.is_none() => {
                 // Ask the client to prove its address. This fails only for an address that is validated already.
                 let _ = incoming.retry();
             }
@@ -127,15 +133,15 @@ struct LoggedWarnings {
 }
 
 /// Logs the warnings about this process's certificate if they are new, or due to be repeated.
-fn warn_of_certificate(endpoint: &Endpoint, logged: &mut LoggedWarnings) {
+fn warn_of_certificate(endpoint: &Endpoint, last_logged: &mut LoggedWarnings) {
     let warnings = endpoint.identity().certificate_state().warnings(now_ms());
-    if warnings == logged.warnings && logged.at.elapsed() < CERTIFICATE_WARNING_INTERVAL {
+    if warnings == last_logged.warnings && last_logged.at.elapsed() < CERTIFICATE_WARNING_INTERVAL {
         return;
     }
     for warning in &warnings {
         tracing::warn!(name = %endpoint.name(), "the certificate of this process {warning}");
     }
-    *logged = LoggedWarnings { warnings, at: Instant::now() };
+    *last_logged = LoggedWarnings { warnings, at: Instant::now() };
 }
 
 /// Completes the handshake, asks the service to admit the peer, and serves each stream in a task until the connection
@@ -144,12 +150,12 @@ async fn serve_connection<S: Service>(
     endpoint: Endpoint,
     incoming: quinn::Incoming,
     service: S,
-    handshake: Handshake,
+    handshake_slot: Handshake,
     limits: Arc<ConnectionLimits>,
     refusals: Arc<RefusalLog>,
 ) {
     let address = incoming.remote_address();
-    let (quinn, peer, _slot) = match accept(&endpoint, incoming, &limits).await {
+    let (quinn, peer, _connection_slot) = match accept(&endpoint, incoming, &limits).await {
         Ok(accepted) => accepted,
         Err(Error::Refused { why, .. }) => return refusals.log(address, &why),
         // Clients begin several handshakes at a time, and continue with the first that succeeds.
@@ -158,7 +164,8 @@ async fn serve_connection<S: Service>(
             return;
         }
     };
-    drop(handshake);
+    drop(handshake_slot);
+
     let refuse = |why: String| {
         quinn.close(CLOSE_REFUSED, why.as_bytes());
         refusals.log_peer(&peer.name, address, &why);
@@ -171,22 +178,24 @@ async fn serve_connection<S: Service>(
         _ = quinn.closed() => return,
     }
     tracing::debug!(%address, peer = %peer.name, "connection accepted");
-    let frames = limits.frame_budget(&peer.name);
+
+    let frame_budget = limits.frame_budget(&peer.name);
     let mut streams = JoinSet::new();
     let mut streams_max = FIRST_STREAMS_MAX;
-    let mut accompanying = pin!(service.accompany(peer.clone()));
+    // This future resolves, with a reason, when the service wants the connection closed.
+    let mut closed_by_service = pin!(service.accompany(peer.clone()));
     let error = loop {
         tokio::select! {
             biased;
-            why = &mut accompanying => return refuse(why),
+            why = &mut closed_by_service => return refuse(why),
             Some(_) = streams.join_next() => {}
             stream = quinn.accept_bi() => match stream {
                 Ok(stream) => {
                     let service = service.clone();
                     let peer = peer.clone();
-                    let stream = Stream::accepted(stream, quinn.remote_address()).with_budget(frames.clone());
+                    let stream = Stream::accepted(stream, quinn.remote_address()).with_budget(frame_budget.clone());
                     streams.spawn(async move { service.serve(peer, stream).await });
-                    // Each permitted stream takes memory and time, so the limit follows the use.
+                    // Each permitted stream takes memory and time, so the limit doubles only once over half is used.
                     if streams.len() * 2 > streams_max as usize && streams_max < STREAMS_MAX {
                         streams_max *= 2;
                         quinn.set_max_concurrent_bi_streams(streams_max.into());
@@ -208,14 +217,16 @@ async fn accept(
 ) -> Result<(quinn::Connection, Arc<Peer>, Slot), Error> {
     let timed_out = || Error::TimedOut { what: "the handshake".into() };
     let deadline = Instant::now() + HANDSHAKE_DEADLINE;
-    let ended = |error| match certificate_refusal(&error) {
+    let explain_failure = |error| match certificate_refusal(&error) {
         Some(why) => Error::refused_here(why),
         None => Error::connection_lost(error),
     };
-    let connecting = incoming.accept_with(endpoint.server_config()).map_err(ended)?;
-    let connected = timeout_at(deadline, connecting).await.map_err(|_| timed_out())?;
-    let quinn = connected.map_err(ended)?;
 
+    let connecting = incoming.accept_with(endpoint.server_config()).map_err(explain_failure)?;
+    let connected = timeout_at(deadline, connecting).await.map_err(|_| timed_out())?;
+    let quinn = connected.map_err(explain_failure)?;
+
+    // After TLS, the client has only a short time for its `Hello`, because it occupies a handshake slot.
     // The round trip includes the time for which an overloaded machine leaves packets unread.
     let deadline = deadline.min(Instant::now() + HELLO_DEADLINE + 4 * quinn.rtt());
     match timeout_at(deadline, handshake::accept(endpoint, &quinn, limits)).await {

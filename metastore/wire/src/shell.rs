@@ -71,6 +71,7 @@ impl CommandLine {
 impl Display for CommandLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "inkfast {}", self.subcommand)?;
+        // The separator is `--`. After it, an argument that begins with a dash is not parsed as an option.
         let mut after_separator = Vec::new();
         for Argument { text, is_positional } in &self.arguments {
             if self.has_separator && *is_positional {
@@ -107,6 +108,8 @@ pub fn is_unprintable(character: char) -> bool {
 }
 
 /// Puts a value in single quotes, which are closed around each character that cannot be within them.
+///
+/// For example, `it's` becomes `'it'\''s'`.
 fn in_quotes(value: &str) -> String {
     let mut text = String::from("'");
     for character in value.chars() {
@@ -118,6 +121,7 @@ fn in_quotes(value: &str) -> String {
             text += r"'$'\n''";
         } else if character == '`' || is_unprintable(character) {
             // A backtick would end the advice within its message, and the output would escape the other characters.
+            // So the shell's `printf` produces the character from its bytes, such as `\140` for a backtick.
             let octal: String =
                 character.to_string().bytes().map(|byte| format!(r"\{byte:03o}")).collect();
             text += &format!(r#"'"$(printf '{octal}')"'"#);

@@ -28,6 +28,7 @@ impl SilenceDetector {
     pub(crate) fn is_silent(&mut self, connection: &Connection) -> bool {
         let (acknowledged, sent) = connection.acknowledged_and_sent();
         if acknowledged != self.acknowledged {
+            // The peer has acknowledged something since the last call, so the measurement starts again.
             *self = Self { acknowledged, sent, unacknowledged_since: None };
             return false;
         }
@@ -35,7 +36,9 @@ impl SilenceDetector {
             // Nothing was sent since the last acknowledgement.
             return false;
         }
-        let since = *self.unacknowledged_since.get_or_insert_with(Instant::now);
-        since.elapsed() > SILENCE_MIN + 3 * connection.round_trip()
+
+        // The silence counts from the first call that saw unacknowledged data. A distant peer gets more time.
+        let silent_since = *self.unacknowledged_since.get_or_insert_with(Instant::now);
+        silent_since.elapsed() > SILENCE_MIN + 3 * connection.round_trip()
     }
 }

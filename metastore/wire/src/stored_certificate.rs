@@ -54,28 +54,33 @@ impl StoredCertificate {
     /// Each certificate is verified as [`Identity::load`](crate::Identity::load) does. Its key is
     /// checked only if the key's file is present and readable.
     pub fn list(dir: &Path) -> Result<Vec<Self>, IdentityError> {
-        let path = dir.join("ca.pem");
-        let authorities = read_certificates(&path)?;
+        let ca_path = dir.join("ca.pem");
+        let authorities = read_certificates(&ca_path)?;
         let mut list = Vec::new();
         for (index, authority) in authorities.iter().enumerate() {
+            // This only checks that TLS can use the certificate as a CA.
             webpki::anchor_from_trusted_cert(authority)
-                .map_err(|error| IdentityError::bad(&path, error))?;
-            list.push(Self { signer: Signer::at(index), ..Self::decode(&path, authority)? });
+                .map_err(|error| IdentityError::bad(&ca_path, error))?;
+            list.push(Self { signer: Signer::at(index), ..Self::decode(&ca_path, authority)? });
         }
+
         let files = fs::read_dir(dir).into_iter().flatten().flatten();
-        let mut files: Vec<_> = files.filter_map(|it| it.file_name().into_string().ok()).collect();
+        let mut files: Vec<_> =
+            files.filter_map(|entry| entry.file_name().into_string().ok()).collect();
         files.sort();
         for file in files {
+            // Only `<role>.pem` and `<role>-<name>.pem` are certificates of processes.
             let Some((role, name)) = file.strip_suffix(".pem").and_then(identity_of) else {
                 continue;
             };
             let certificate_path = dir.join(&file);
-            let found = Self::of_chain(&certificate_path, &authorities)?;
-            let warning = match load(&path, &certificate_path, role) {
-                Ok(()) => found.warning,
+            let description = Self::of_chain(&certificate_path, &authorities)?;
+            // A reason why the process could not load the certificate replaces the warning about its expiry.
+            let warning = match check_loadable(&ca_path, &certificate_path, role) {
+                Ok(()) => description.warning,
                 Err(error) => Some(predicate(error)),
             };
-            list.push(Self { role: Some(role), name, warning, ..found });
+            list.push(Self { role: Some(role), name, warning, ..description });
         }
         Ok(list)
     }
@@ -83,30 +88,37 @@ impl StoredCertificate {
     /// Describes the first certificate of a file, with the dates of its path to a CA if there is one.
     fn of_chain(file: &Path, authorities: &[CertificateDer<'_>]) -> Result<Self, IdentityError> {
         let certificates = &read_certificates(file)?;
-        let found = Self::decode(file, &certificates[0])?;
-        let signed = authorities.iter().enumerate().find_map(|(index, authority)| {
+        let description = Self::decode(file, &certificates[0])?;
+
+        // The CAs may have the same name, so each is tried alone to find the one that has signed.
+        let signer_and_path = authorities.iter().enumerate().find_map(|(index, authority)| {
             let chain = Chain { certificates, authorities: slice::from_ref(authority) };
             Some((Signer::at(index), chain.path_at_any_time()?))
         });
-        let Some((signer, path)) = signed else { return Ok(found) };
-        let warning = path.state.expiry_warning(now_ms());
-        let warning = warning.map(|warning| of_intermediate(path.limited_by.as_deref(), warning));
-        Ok(Self { signer, ends_at_ms: path.state.ends_at_ms, warning, ..found })
+        let Some((signer, path_to_ca)) = signer_and_path else { return Ok(description) };
+
+        let warning = path_to_ca.state.expiry_warning(now_ms());
+        let warning =
+            warning.map(|warning| of_intermediate(path_to_ca.limited_by.as_deref(), warning));
+        Ok(Self { signer, ends_at_ms: path_to_ca.state.ends_at_ms, warning, ..description })
     }
 
     /// Describes one certificate without its chain. The caller fills in the role, the name and the signer.
     fn decode(path: &Path, certificate: &CertificateDer<'_>) -> Result<Self, IdentityError> {
         let parsed = parse(certificate).map_err(|error| IdentityError::bad(path, error))?;
-        let peer = PeerName::of_certificate(certificate).ok().map(|name| name.to_string());
+        // The subject is the name of a process. A CA has none, and is shown by its DNS name or its common name.
+        let peer_name = PeerName::of_certificate(certificate).ok().map(|name| name.to_string());
         // This fails for a root of X.509 version 1, which has no DNS names anyway.
         let decoded = EndEntityCert::try_from(certificate).ok();
-        let dns_name = decoded.and_then(|it| it.valid_dns_names().last().map(str::to_owned));
+        let dns_name =
+            decoded.and_then(|decoded| decoded.valid_dns_names().last().map(str::to_owned));
+
         let state = CertificateState::of_certificate(&parsed);
         Ok(Self {
             file: file_name(path),
             role: None,
             name: None,
-            subject: peer.or(dns_name).unwrap_or_else(|| common_name(parsed.subject())),
+            subject: peer_name.or(dns_name).unwrap_or_else(|| common_name(parsed.subject())),
             issuer: common_name(parsed.issuer()),
             signer: Signer::Unknown,
             ends_at_ms: state.ends_at_ms,
@@ -123,21 +135,25 @@ impl Signer {
 }
 
 /// Loads a certificate as its process would, but without the key if that cannot be read.
-fn load(authority: &Path, certificate: &Path, role: Role) -> Result<(), IdentityError> {
-    let authority_bytes = read(authority)?;
-    let certificate_bytes = read(certificate)?;
+fn check_loadable(
+    ca_path: &Path,
+    certificate_path: &Path,
+    role: Role,
+) -> Result<(), IdentityError> {
+    let authority_bytes = read(ca_path)?;
+    let certificate_bytes = read(certificate_path)?;
     let chain = VerifiedChain::new(
-        Part { path: authority, bytes: &authority_bytes },
-        Part { path: certificate, bytes: &certificate_bytes },
+        Part { path: ca_path, bytes: &authority_bytes },
+        Part { path: certificate_path, bytes: &certificate_bytes },
         Some(role),
     )?;
 
-    let key = certificate.with_extension("key");
-    if fs::File::open(&key).is_err() {
+    let key_path = certificate_path.with_extension("key");
+    if fs::File::open(&key_path).is_err() {
         return Ok(());
     }
-    let bytes = read(&key)?;
-    chain.with_key(Part { path: &key, bytes: &bytes })?;
+    let key_bytes = read(&key_path)?;
+    chain.with_key(Part { path: &key_path, bytes: &key_bytes })?;
     Ok(())
 }
 

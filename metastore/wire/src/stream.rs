@@ -184,7 +184,8 @@ impl FrameReceiver {
             if let Some(frame) = self.next_buffered()? {
                 return Ok(Some(frame));
             }
-            if !self.receive().await? {
+            let is_open = self.receive().await?;
+            if !is_open {
                 return Ok(None);
             }
         }
@@ -199,27 +200,30 @@ impl FrameReceiver {
         let read = if self.is_between_frames() {
             self.stream.read_chunks(&mut chunks).await
         } else {
-            self.reserve().await?;
+            self.reserve_frame_memory().await?;
             // The start time is kept across calls, so that a trickle of bytes from a client extends no deadline.
-            let began = *self.frame_began.get_or_insert_with(Instant::now);
+            let began_at = *self.frame_began.get_or_insert_with(Instant::now);
             let read = self.stream.read_chunks(&mut chunks);
-            timeout_at(began + FRAME_DEADLINE, read).await.map_err(|_| Error::TimedOut {
+            timeout_at(began_at + FRAME_DEADLINE, read).await.map_err(|_| Error::TimedOut {
                 what: format!("receiving the rest of a frame (limit {FRAME_DEADLINE:?})"),
             })?
         };
-        let count = read.map_err(|error| match error {
+
+        let chunk_count = read.map_err(|error| match error {
             ReadError::Reset(_) => Error::lost("the peer reset this stream"),
             ReadError::ConnectionLost(error) => Error::connection_lost(error),
             other => Error::lost(other.to_string()),
         })?;
-        match count {
-            Some(count) => {
+        // `None` means that the peer has finished its direction.
+        match chunk_count {
+            Some(chunk_count) => {
                 // A server's large frames may share a slow link, so only its silence counts.
+                // Only the streams that a server has accepted from its clients have a budget.
                 let is_from_server = self.budget.is_none();
                 if is_from_server {
                     self.frame_began = None;
                 }
-                self.decoder.push(chunks.into_iter().take(count));
+                self.decoder.push(chunks.into_iter().take(chunk_count));
             }
             None if self.is_between_frames() => return Ok(false),
             None => return Err(Error::malformed("the stream ended in the middle of a frame")),
@@ -234,7 +238,10 @@ impl FrameReceiver {
     }
 
     /// Waits until there is memory for the rest of the current frame. The time for it to arrive begins then.
-    async fn reserve(&mut self) -> Result<(), Error> {
+    ///
+    /// Does nothing in a client, which has no budget, if the memory is reserved already, or if the frame's length has
+    /// not arrived yet.
+    async fn reserve_frame_memory(&mut self) -> Result<(), Error> {
         if let Some(budget) = &self.budget
             && self.reserved.is_none()
             && let Some((frame_bytes, received_bytes)) = self.decoder.incomplete_frame()

@@ -12,11 +12,12 @@ const BEGIN: &str = "-----BEGIN";
 /// Reads a file of at most 4 MiB.
 pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
+    // One extra byte tells a file that is too large from one that is exactly at the limit.
     File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        let limit = FILE_BYTES_MAX >> 20;
+        let limit_mib = FILE_BYTES_MAX >> 20;
         return Err(io::Error::other(format!(
-            "it is larger than the limit of {limit} MiB: check the path"
+            "it is larger than the limit of {limit_mib} MiB: check the path"
         )));
     }
     Ok(bytes)
@@ -30,14 +31,14 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 /// Decodes text as UTF-16 if it begins with the byte order mark or an ASCII character of UTF-16, and otherwise as
 /// UTF-8.
 fn decode(bytes: &[u8]) -> Result<String, String> {
-    // Without a byte order mark, the first character is taken to be ASCII.
+    // Without a byte order mark, the first character is taken to be ASCII: `A` is 41 00 or 00 41 in UTF-16.
     let decode_unit: fn([u8; 2]) -> u16 = match bytes {
         [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => u16::from_be_bytes,
         _ => {
             return str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-                let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-                format!("line {line} is not valid UTF-8: save the file as UTF-8")
+                let line_number = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
+                format!("line {line_number} is not valid UTF-8: save the file as UTF-8")
             });
         }
     };
@@ -52,8 +53,8 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
 
 /// Returns PEM in the form that parsers expect, and warns of each block that they will skip, unless it is a key.
 pub fn normalise_pem(path: &Path, bytes: &[u8]) -> String {
-    let (pem, skipped) = split_blocks(bytes);
-    for line in skipped {
+    let (pem, skipped_block_lines) = split_blocks(bytes);
+    for line in skipped_block_lines {
         tracing::warn!(
             "{}, line {line}: ignoring a PEM block; a certificate must begin with the line \
              `{BEGIN} CERTIFICATE-----`",
@@ -64,6 +65,9 @@ pub fn normalise_pem(path: &Path, bytes: &[u8]) -> String {
 }
 
 /// Returns the normalised text, and the numbers of the lines that begin a block of no use.
+///
+/// In that text, each BEGIN and END marker of a block has its own line. A block is of no use if other text precedes its
+/// marker, or if it is not a key, parameters or a plain certificate.
 fn split_blocks(bytes: &[u8]) -> (String, Vec<usize>) {
     // PEM is ASCII. So dropping the zero bytes decodes UTF-16, and dropping 0xfe and 0xff removes its byte order marks.
     // This works even if files of different encodings were concatenated.
@@ -72,13 +76,14 @@ fn split_blocks(bytes: &[u8]) -> (String, Vec<usize>) {
     let text = String::from_utf8_lossy(&bytes).replace('\u{feff}', "").replace("\r\n", "\n");
 
     let mut pem = String::new();
-    let mut skipped = Vec::new();
-    for (number, line) in (1..).zip(text.split(['\n', '\r'])) {
+    let mut skipped_block_lines = Vec::new();
+    for (line_number, line) in (1..).zip(text.split(['\n', '\r'])) {
         let (end_marker, line) = split_end_marker(line.trim());
         let label = line.strip_prefix(BEGIN).map(str::trim_start);
         if line.contains(BEGIN) && !label.is_some_and(is_used_label) {
-            skipped.push(number);
+            skipped_block_lines.push(line_number);
         }
+
         for part in [end_marker, line] {
             if !part.is_empty() {
                 pem.push_str(part.trim());
@@ -86,10 +91,12 @@ fn split_blocks(bytes: &[u8]) -> (String, Vec<usize>) {
             }
         }
     }
-    (pem, skipped)
+    (pem, skipped_block_lines)
 }
 
 /// Splits a line on which one block ends and the next begins. For any other line, the first part is empty.
+///
+/// `cat` produces `-----END CERTIFICATE----------BEGIN CERTIFICATE-----` if a file lacks its final newline.
 fn split_end_marker(line: &str) -> (&str, &str) {
     if let Some(begin) = line.find(BEGIN) {
         let (before, block) = line.split_at(begin);

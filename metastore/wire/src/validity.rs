@@ -31,17 +31,18 @@ pub(crate) fn common_name(name: &X509Name<'_>) -> String {
 ///
 /// Takes the error's text, because QUIC keeps nothing else. The text has the times in Unix seconds.
 pub(crate) fn explain(tls_error: &str) -> Option<String> {
-    let time_after = |words: &str| {
+    let date_following = |words: &str| {
         let (_, rest) = tls_error.split_once(words)?;
         let digits = rest.split(|c: char| !c.is_ascii_digit()).next()?;
         let seconds = digits.parse().ok()?;
         Some(date(seconds))
     };
-    if let Some(end) = time_after("certificate is not valid after ") {
+
+    if let Some(end) = date_following("certificate is not valid after ") {
         return Some(format!("expired on {end}: renew it"));
     }
-    let start = time_after("certificate is not valid before ")?;
-    let now = time_after("verification time ")?;
+    let start = date_following("certificate is not valid before ")?;
+    let now = date_following("verification time ")?;
     Some(not_valid_yet(&start, &now))
 }
 
@@ -57,12 +58,15 @@ pub(crate) fn explain_peer(tls_error: &str) -> String {
     if ["UnknownIssuer", "BadSignature"].iter().any(|error| tls_error.contains(error)) {
         return "was not issued by a CA in our ca.pem".to_owned();
     }
+
+    // In an error such as the following, A is the name that we expect, and B the peer's:
     // "certificate not valid for name "A"; certificate is only valid for DnsName("B") or DnsName("C")"
     if let Some((_, names)) = tls_error.split_once("certificate not valid for name ") {
-        let mut quoted = names.split('"').skip(1).step_by(2);
-        if let (Some(expected), Some(found)) = (quoted.next(), quoted.next()) {
+        // Every second piece between the quotes is a name.
+        let mut quoted_names = names.split('"').skip(1).step_by(2);
+        if let (Some(expected), Some(actual)) = (quoted_names.next(), quoted_names.next()) {
             return format!(
-                "is for {found}, not {expected}: check the address and the cluster's name"
+                "is for {actual}, not {expected}: check the address and the cluster's name"
             );
         }
     }

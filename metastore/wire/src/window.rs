@@ -41,6 +41,9 @@ impl Window {
     }
 
     /// Waits for something that depends on the work in progress, like [`enter_within`](Self::enter_within).
+    ///
+    /// Returns the output, and the time since work last succeeded, or since the call if that is later. Returns `None`
+    /// once that time reaches `timeout`.
     pub async fn unless_stalled<T>(
         &self,
         timeout: Duration,
@@ -48,12 +51,13 @@ impl Window {
     ) -> Option<(T, Duration)> {
         let called_at = Instant::now();
         let time_without_progress = || called_at.max(*self.progressed_at.lock()).elapsed();
+
         let mut awaited = pin!(awaited);
         loop {
-            let left = timeout.saturating_sub(time_without_progress());
-            match tokio::time::timeout(left, &mut awaited).await {
+            let time_left = timeout.saturating_sub(time_without_progress());
+            match tokio::time::timeout(time_left, &mut awaited).await {
                 Ok(output) => return Some((output, time_without_progress())),
-                Err(_) if left.is_zero() => return None,
+                Err(_) if time_left.is_zero() => return None,
                 // Some work may have succeeded meanwhile, which restarts the timeout.
                 Err(_) => {}
             }
