@@ -196,7 +196,9 @@ impl LogWriter {
     ) -> Result<u64, Error> {
         self.runtime.block_on(async {
             match self.writer.append_all(records).await?.pop() {
-                Some(last) => last.await.map(|last| last + 1),
+                // Records are confirmed in order, so it is enough to await the last one.
+                Some(last_append) => last_append.await.map(|position| position + 1),
+                // There were no records. This call also returns the position of the next record.
                 None => self.writer.ensure_linearizable().await,
             }
         })

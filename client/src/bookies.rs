@@ -72,6 +72,8 @@ struct Shared {
 }
 
 impl Bookies {
+    /// Creates the state that all ledgers of a client share. A budget for unconfirmed entries that is below the minimum
+    /// is raised to it.
     pub(crate) fn new(
         endpoint: Endpoint,
         catalog: Catalog,
@@ -83,6 +85,7 @@ impl Bookies {
             connections: Connections::new(endpoint, catalog, deadlines, budgets.connections),
             add_streams: Mutex::default(),
             budgets: Budgets { unconfirmed_bytes, ..budgets },
+            // Each permit is one byte of that budget.
             in_flight: Arc::new(Semaphore::new(unconfirmed_bytes)),
             backlog_bytes: Arc::default(),
             active_writers: AtomicU32::new(0),
@@ -107,6 +110,7 @@ impl Bookies {
 
     /// Begins to add the entries of a queue to a bookie.
     pub(crate) fn open_session(&self, bookie: BookieId, session: AddSession<'_>) {
+        // A lane is one of the parallel connections to a bookie. A ledger always uses the same one.
         let lane = self.0.connections.lane(session.request.ledger);
         let mut streams_by_connection = self.0.add_streams.lock();
         let streams = streams_by_connection.entry((bookie, lane)).or_default();
@@ -116,14 +120,16 @@ impl Bookies {
             return;
         }
 
+        // No stream has room for the session. The new stream's backlog, the confirmed entries that it has yet to send,
+        // counts towards the client's total.
         let backlog = Backlog::new(&self.0.backlog_bytes);
         let stream = AddStream::start(self.0.connections.clone(), bookie, lane, backlog);
         stream.open(session);
         streams.push(stream);
     }
 
-    /// Begins to write entries of a ledger back to a bookie, for a recovery or a repair. Their queue has one
-    /// place.
+    /// Opens an add session that writes entries of a ledger back to a bookie, for a recovery or a repair. Returns the
+    /// queue into which the caller pushes the entries. `on_event` gets the acknowledgements, and any failure.
     pub fn write_back(
         &self,
         bookie: BookieId,
@@ -131,6 +137,7 @@ impl Bookies {
         on_event: impl Fn(AddEvent) + Send + Sync + 'static,
     ) -> SendQueue {
         assert!(request.writer.is_none(), "the bookie would take the session for the writer's");
+        // The queue has one place, because it serves only this bookie.
         let queue = SendQueue::new(1);
         self.open_session(bookie, AddSession::single(request, &queue, Arc::new(on_event)));
         queue
@@ -138,20 +145,26 @@ impl Bookies {
 
     /// Gives up the bookie that is furthest behind if more confirmed entries wait for bookies than
     /// the budget allows.
+    ///
+    /// This ends the add stream with the largest backlog, which frees the entries that wait for it.
     pub(crate) fn bound_backlog(&self) {
         if self.0.backlog_bytes.load(Ordering::Relaxed) <= self.0.budgets.backlog_bytes {
             return;
         }
+
         let streams = self.0.add_streams.lock();
         // If a stream was already given up, its backlog is about to be dropped. That may free enough of the budget.
         let is_ending = |stream: &AddStream| stream.is_given_up() && stream.backlog_bytes() > 0;
         if streams.values().flatten().any(is_ending) {
             return;
         }
-        let all = streams.iter().flat_map(|((bookie, _), lane_streams)| {
+
+        let bookie_streams = streams.iter().flat_map(|((bookie, _), lane_streams)| {
             lane_streams.iter().map(move |stream| (bookie, stream))
         });
-        if let Some((bookie, slowest)) = all.max_by_key(|(_, stream)| stream.backlog_bytes()) {
+        if let Some((bookie, slowest)) =
+            bookie_streams.max_by_key(|(_, stream)| stream.backlog_bytes())
+        {
             let backlog_bytes = slowest.backlog_bytes();
             let address = self.connections().registry().address(*bookie);
             tracing::warn!(%bookie, address, backlog_bytes, "bookie too slow, dropped from its ledgers");

@@ -103,19 +103,24 @@ impl Client {
         if config.metastore.is_empty() {
             return Err(Error::Invalid("no metastore address is configured".to_owned()));
         }
-        let (addresses, skipped) = usable_addresses(&config.metastore)?;
-        for error in skipped {
+        let (addresses, address_errors) = usable_addresses(&config.metastore)?;
+        for error in address_errors {
             tracing::warn!(%error, "metastore address ignored");
         }
+
         let endpoint = Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None)?;
         let endpoint = adapt(endpoint.with_loss_limit(config.budgets.loss_limit));
         let store = RemoteMetastore::new(&endpoint, addresses, config.deadlines.metastore);
+
+        // The response is not needed. The request shows that the metastore is reachable and accepts this client.
         store.cluster().await?;
+
         let catalog = Catalog::new(Arc::new(store));
         let name = config.identity.name().name.clone();
         let client = Self::new(endpoint, catalog, name, config.deadlines, config.budgets);
         if let Some(rack) = rack_label(rack) {
             client.set_rack(rack);
+            // The registry has the bookies' racks, which the first reads need in order to prefer this rack.
             client.connections().registry().until_loaded().await;
         }
         Ok(client)
@@ -174,6 +179,7 @@ impl Client {
         let disconnect = async move {
             // Errors are ignored, because a lease that cannot be revoked expires anyway.
             join_all(leases.into_iter().map(|lease| client.catalog.end_announcements(lease))).await;
+
             // Limit the wait: the endpoint waits for its socket to close, but clones of the client keep that open.
             let closing = client.connections().endpoint().close("the client is closed");
             let _ = timeout(DISCONNECT_TIME, closing).await;
@@ -220,13 +226,14 @@ impl Client {
     /// writer.
     async fn create(&self, options: CreateOptions) -> Result<LedgerWriter, Error> {
         let request = options.request;
-        let writer = match request {
+        // Tries with the same request id share a writer id, by which a retry recognizes its ledger.
+        let writer_id = match request {
             Some(request) => self.writer_id_for(request),
             None => new_writer_id(),
         };
         let placement = Placement { strict_racks: options.strict_racks, ..options.placement() };
         let rule = Rule { replication: options.replication, placement };
-        let PreparedLedger { metadata, unwritable } = self.prepare_ledger(writer, rule).await?;
+        let PreparedLedger { metadata, unwritable } = self.prepare_ledger(writer_id, rule).await?;
 
         // The caller may have copied the custom metadata of another ledger, whose lost ranges must not be inherited.
         let mut custom = options.custom_metadata;
@@ -237,15 +244,20 @@ impl Client {
             custom: placement.added_to(custom),
             ..metadata
         };
+
+        // `unwritable` lists the ensemble's bookies that are down or read-only. The result is `None` if an earlier
+        // creation has used the request id or the ledger id.
         let new_version = self.catalog.create_without(&unwritable, &metadata).await?;
         let created = match (new_version, request) {
             (Some(version), _) => VersionedLedger { version, value: metadata },
-            (None, Some(request)) => self.created_before(request, writer).await?,
+            (None, Some(request)) => self.created_before(request, writer_id).await?,
             (None, None) => return Err(Error::Invalid("a ledger id was used twice".to_owned())),
         };
+
+        // A ledger must have a single writer, so only the call that removes the pending request starts one.
         if let Some(request) = request {
             let pending_writer = self.pending_requests.lock().remove(&request);
-            if pending_writer != Some(writer) {
+            if pending_writer != Some(writer_id) {
                 // A concurrent call with this request id has returned the writer already.
                 return Err(Error::AlreadyCreated { request, ledger: created.value.ledger });
             }
@@ -340,32 +352,39 @@ impl Client {
 
     /// Permanently gives up the lost entries of a closed ledger. Requires an admin certificate.
     pub async fn accept_losses(&self, remains: &Remains) -> Result<LedgerReader, Error> {
-        let close = async {
-            // Rewind twice. The rewind before the change covers a crash of this process right after the change. The
+        let accept = async {
+            // Entries that were marked as lost earlier may be readable again, so the archivers must reread them.
+            // The rewind before the change covers a crash of this process right after the change. The
             // rewind after it covers an archiver that has skipped the entries again in between.
             self.rewind_archives(remains).await?;
+            // The ledger is already closed, so this only stores its lost entries. `None` records no forced end.
             let closed = forced_end::close(&self.catalog, remains, &self.name, None).await?;
             self.rewind_archives(remains).await?;
             Ok(closed)
         };
-        Ok(self.reader(self.runtime().run(close).await?))
+        Ok(self.reader(self.runtime().run(accept).await?))
     }
 
     /// Makes the archivers reread the entries that were marked as lost. They have skipped these entries, but some may
     /// be readable again.
+    ///
+    /// Does nothing unless the client is an admin, and the ledger has lost entries and is a segment of a log.
     async fn rewind_archives(&self, remains: &Remains) -> Result<(), Error> {
         let ledger = &remains.metadata.value;
         if self.certificate_name().role != Role::Admin {
             return Ok(());
         }
-        let Some(name) = &ledger.log else { return Ok(()) };
-        let Some(lost_range) = ledger.lost_entries().hole_from(EntryId::FIRST) else {
+        let Some(log_name) = &ledger.log else { return Ok(()) };
+        let Some(first_lost_range) = ledger.lost_entries().hole_from(EntryId::FIRST) else {
             return Ok(());
         };
 
-        let Some(log) = self.catalog.log(name).await? else { return Ok(()) };
+        // The log may have been deleted, or the segment trimmed.
+        let Some(log) = self.catalog.log(log_name).await? else { return Ok(()) };
         let Some(link) = log.value.link_of(ledger.ledger) else { return Ok(()) };
-        let position = link.segment.first + lost_range.start.get();
+
+        // Entry ids count from the segment's start: entry 5 of a segment that starts at 100 is at position 105.
+        let position = link.segment.first + first_lost_range.start.get();
         Ok(self.catalog.rewind_archives(log.value.id, position).await?)
     }
 
@@ -440,8 +459,8 @@ impl Client {
         LedgerReader::new(self.connections().clone(), metadata)
     }
 
-    /// Returns the ledger that an earlier call with this request id has created, if the call was
-    /// ours.
+    /// Returns the ledger that an earlier call with this request id has created, if that call used the same writer id.
+    /// Otherwise the ledger belongs to another writer, and this fails with `AlreadyCreated`.
     async fn created_before(
         &self,
         request: Uuid,
@@ -455,6 +474,8 @@ impl Client {
         if created.value.writer == writer {
             return Ok(created);
         }
+
+        // No retry of this request can succeed, so its writer id need not be remembered.
         self.pending_requests.lock().remove(&request);
         Err(Error::AlreadyCreated { request, ledger })
     }

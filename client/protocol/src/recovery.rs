@@ -81,6 +81,7 @@ impl Recovery {
             version,
             metadata,
             round: Round::default(),
+            // This is a placeholder: `begin` sets the phase from the ledger's state.
             phase: Phase::TakingOver,
             backing_off: false,
             actions: VecDeque::new(),
@@ -89,7 +90,8 @@ impl Recovery {
         recovery
     }
 
-    /// Handles the outcome of [`RecoveryAction::Cas`].
+    /// Handles the outcome of the compare-and-set ([`RecoveryAction::Cas`]) that marks the ledger as in recovery, or of
+    /// the one that closes it.
     pub fn on_cas(&mut self, outcome: CasOutcome) {
         match (outcome, &self.phase) {
             (CasOutcome::Won(version), Phase::TakingOver) => {
@@ -102,34 +104,43 @@ impl Recovery {
                 end.put_into(&mut self.metadata);
                 self.finish();
             }
+            // Only the stored metadata can show whose change has taken effect.
             (CasOutcome::Lost | CasOutcome::Unknown, Phase::TakingOver | Phase::Closing(_)) => {
                 self.actions.push_back(RecoveryAction::ReadMetadata);
             }
+            // These phases wait for no compare-and-set.
             (_, Phase::Fencing(_) | Phase::ForwardRead(_) | Phase::Failing(_) | Phase::Ended) => {}
         }
     }
 
     /// Handles the metadata that [`RecoveryAction::ReadMetadata`] requested.
     pub fn on_metadata(&mut self, version: MetadataVersion, metadata: LedgerMetadata) {
-        let is_same_fragment = self.metadata.last_fragment() == metadata.last_fragment();
+        let has_same_last_fragment = self.metadata.last_fragment() == metadata.last_fragment();
         self.version = version;
         self.metadata = metadata;
+
         match (&self.phase, self.metadata.state) {
             // Either re-replication has changed an earlier fragment, or our compare-and-set is
             // still on its way and can be repeated. The end that was found remains valid in both
             // cases.
-            (Phase::Closing(_), LedgerState::InRecovery) if is_same_fragment => self.close(),
+            (Phase::Closing(_), LedgerState::InRecovery) if has_same_last_fragment => self.close(),
+            // Otherwise, the recovery starts again from the ledger's current state.
             (Phase::TakingOver | Phase::Closing(_), _) => self.begin(),
+            // Another recovery has closed the ledger, so this one succeeds after all.
             (Phase::Failing(_), LedgerState::Closed { .. }) => self.finish(),
             (Phase::Failing(error), _) => {
                 self.actions.push_back(RecoveryAction::Fail(error.clone()));
                 self.phase = Phase::Ended;
             }
+            // These phases have not requested the metadata.
             (Phase::Fencing(_) | Phase::ForwardRead(_) | Phase::Ended, _) => {}
         }
     }
 
     /// Handles a successful fence at a place. `confirmed` is that bookie's last add confirmed.
+    ///
+    /// Once enough bookies are fenced to stop the writer, the recovery starts reading. A response that comes later, or
+    /// from an earlier round (an earlier attempt of this recovery), is ignored.
     pub fn on_fenced(&mut self, round: Round, place: usize, confirmed: Option<EntryId>) {
         if let Phase::Fencing(fencing) = &mut self.phase
             && round == self.round
@@ -166,6 +177,8 @@ impl Recovery {
 
     /// Handles a failed read at a place. Only [`Absent`](Refusal::Absent) proves that the bookie never stored
     /// the entry.
+    ///
+    /// A response is ignored if the reading is over, or if it is from an earlier round (an earlier attempt).
     pub fn on_read_refused(
         &mut self,
         round: Round,
@@ -182,6 +195,9 @@ impl Recovery {
     }
 
     /// Handles a bookie's acknowledgement of all write-backs in this range that were sent to it.
+    ///
+    /// `round` and `tenure` come from the write-back's action. They identify the recovery's attempt and the bookie's
+    /// term at the place, so that outdated responses are ignored.
     pub fn on_written(
         &mut self,
         round: Round,
@@ -198,6 +214,9 @@ impl Recovery {
     }
 
     /// Handles a bookie's refusal of write-backs in this tenure.
+    ///
+    /// `round` and `tenure` come from the write-back's action. They identify the recovery's attempt and the bookie's
+    /// term at the place, so that outdated refusals are ignored.
     pub fn on_write_refused(
         &mut self,
         round: Round,
@@ -302,7 +321,8 @@ impl Recovery {
         }
     }
 
-    /// Starts a new round, depending on the ledger's state.
+    /// Starts a new round (an attempt) at the first step that the ledger still needs. Responses to earlier rounds are
+    /// ignored from now on.
     fn begin(&mut self) {
         self.round.0 += 1;
         match self.metadata.state {
@@ -328,6 +348,7 @@ impl Recovery {
         let needs_retry = match &mut self.phase {
             Phase::Fencing(fencing) => fencing.advance(),
             Phase::ForwardRead(forward_read) => match forward_read.advance(&mut self.actions) {
+                // The ledger's end is not known yet, or write-backs are outstanding.
                 Ok(None) => Ok(forward_read.needs_retry()),
                 Ok(Some(end)) => {
                     self.phase = Phase::Closing(end);
@@ -337,11 +358,13 @@ impl Recovery {
             },
             Phase::TakingOver | Phase::Closing(_) | Phase::Failing(_) | Phase::Ended => return,
         };
+
         match needs_retry {
             Ok(true) if !self.backing_off => {
                 self.backing_off = true;
                 self.actions.push_back(RecoveryAction::Backoff);
             }
+            // No retry is needed, or one is already scheduled.
             Ok(_) => {}
             Err(error) => self.fail(error),
         }

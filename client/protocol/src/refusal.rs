@@ -73,6 +73,7 @@ impl Refusal {
 
     /// Converts the refusal to its wire format.
     pub fn to_message(&self) -> Refused {
+        // The codes are part of the wire protocol, and must match those in `from_message`.
         let (code, why) = match self {
             Self::Absent => (1, ""),
             Self::Unknown(why) => (2, why.as_str()),
@@ -99,6 +100,7 @@ impl Refusal {
             7 => Self::ReadOnly(message.why),
             8 => Self::BadRequest(message.why),
             9 => Self::Deleted,
+            // This includes 2, the code of `Unknown` itself.
             _ => Self::Unknown(message.why),
         }
     }

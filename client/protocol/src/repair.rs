@@ -33,27 +33,36 @@ impl LedgerMetadata {
     /// Returns the impact on the ledger if these bookies are down, or `None` if it uses none of them.
     pub fn impact_without(&self, down: &BTreeSet<BookieId>) -> Option<Impact> {
         let is_closed = matches!(self.state, LedgerState::Closed { .. });
-        let impact = |fragment: &Fragment| {
-            let left = (0..fragment.ensemble.len())
+        let impact_on = |fragment: &Fragment| {
+            let live_places = (0..fragment.ensemble.len())
                 .filter(|place| !down.contains(&fragment.ensemble[*place]))
                 .collect();
             let is_last = fragment.first == self.last_fragment().first;
-            if places_of(fragment, down) == Places::default() {
+            let is_unaffected = places_of(fragment, down) == Places::default();
+
+            if is_unaffected {
                 None
-            } else if !self.replication.is_readable_on(left) {
+            } else if !self.replication.is_readable_on(live_places) {
                 Some(Impact::Unreadable)
-            } else if is_last && !is_closed && !self.replication.is_fenced_by(left) {
+            } else if is_last && !is_closed && !self.replication.is_fenced_by(live_places) {
+                // A recovery must fence enough bookies of the last fragment to stop the writer.
                 Some(Impact::Unrecoverable)
             } else {
                 Some(Impact::FewerCopies)
             }
         };
-        self.fragments.iter().filter_map(impact).max()
+
+        // Impacts are ordered by severity, so the worst fragment decides.
+        self.fragments.iter().filter_map(impact_on).max()
     }
 
     /// Returns the fragments that cannot grow any more, each with its last entry unless it is empty.
+    ///
+    /// For example, fragments start at 0 and 10. While the ledger is open, only the first is returned, with entry 9. If
+    /// the ledger is closed at entry 9, the second is returned too, with `None`.
     pub fn fixed_fragments(&self) -> impl Iterator<Item = (&Fragment, Option<EntryId>)> {
         self.fragments.iter().enumerate().map_while(|(index, fragment)| {
+            // A fragment ends before the next one or with the ledger, whichever comes first.
             let last = match (self.fragments.get(index + 1), self.state) {
                 (Some(next), LedgerState::Closed { last, .. }) => last.min(next.first.previous()),
                 (Some(next), LedgerState::Open | LedgerState::InRecovery) => next.first.previous(),

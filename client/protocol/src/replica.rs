@@ -81,6 +81,7 @@ impl LedgerMetadata {
     /// from confirmed entries, so they count too, up to the first entry that no bookie reports and no ack
     /// quorum can have.
     pub fn confirmed_end_max(&self, progress: &BTreeMap<BookieId, Progress>) -> EntryId {
+        // Only a closed ledger has an entry count, and all of its entries are confirmed.
         if let Some(count) = self.entry_count() {
             return EntryId::new(count);
         }
@@ -91,6 +92,7 @@ impl LedgerMetadata {
         for bookie in &fragment.ensemble {
             let Some(reported) = progress.get(bookie) else { continue };
             last_stored = last_stored.max(reported.last);
+            // If `is_missing` is set, this is the first entry that the bookie lacks.
             let entry = reported.complete_below;
             if reported.is_missing
                 && entry >= fragment.first
@@ -99,7 +101,11 @@ impl LedgerMetadata {
                 first_unwritten = first_unwritten.min(entry);
             }
         }
+
         let stored_end = EntryId::after(last_stored);
+
+        // Entries are confirmed in order, so none after an unwritten one is. All entries before the last fragment are
+        // confirmed, whatever the bookies report.
         stored_end.min(first_unwritten).max(fragment.first)
     }
 
@@ -110,17 +116,19 @@ impl LedgerMetadata {
         progress: &BTreeMap<BookieId, Progress>,
     ) -> bool {
         let ensemble = &self.last_fragment().ensemble;
-        let mut missing = Places::default();
+        let mut missing_at = Places::default();
         for place in self.replication.write_set(entry.get()) {
+            // A bookie without a report may have the entry, so it does not count as missing it.
             let Some(reported) = progress.get(&ensemble[place]) else { continue };
-            if reported.complete_below > entry {
+            let has_entry = reported.complete_below > entry;
+            if has_entry {
                 return false;
             }
             if reported.is_missing && reported.complete_below == entry {
-                missing.insert(place);
+                missing_at.insert(place);
             }
         }
-        self.replication.is_unwritten(entry.get(), missing)
+        self.replication.is_unwritten(entry.get(), missing_at)
     }
 
     /// Returns the entry below which a bookie that lost data must refill its replica before it may report
@@ -131,6 +139,8 @@ impl LedgerMetadata {
     /// [`Applicant`](crate::admission::Applicant). Without it, the writer or a recovery may still count an
     /// acknowledgement from the lost disk for any entry of the last fragment.
     pub fn refill_end(&self, bookie: BookieId, resumes_at: Option<EntryId>) -> Option<EntryId> {
+        // Only the last fragment can still grow. The earlier ones must always be refilled, and are all that a bookie
+        // outside the last ensemble has to refill.
         let fragment = self.last_fragment();
         match self.state {
             LedgerState::Closed { last, .. } => Some(EntryId::after(last)),

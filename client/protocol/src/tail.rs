@@ -87,7 +87,7 @@ impl Tail {
     /// before that entry, the tail finishes immediately. Bookies in `near` are preferred.
     ///
     /// # Panics
-    /// Unless there are E stripes, or one and E = Qw.
+    /// Unless `stripes` is the ensemble size (E), or is 1 while the ensemble size equals the write quorum (Qw).
     pub fn new(
         metadata: LedgerMetadata,
         from: EntryId,
@@ -99,9 +99,11 @@ impl Tail {
             stripes == replication.ensemble() || (stripes == 1 && !replication.is_striped()),
             "no bookie would have all entries of a stripe"
         );
+
         let stripes = stripes as u64;
         let new_stripe = |stripe: u64| Stripe {
-            // The stripe's lowest entry that is not below `from`.
+            // This is the stripe's lowest entry that is not below `from`. With 3 stripes and `from` = 7, the stripes
+            // 0, 1 and 2 start at the entries 9, 7 and 8.
             next: EntryId::new(
                 from.get().saturating_add((stripe + stripes - from.get() % stripes) % stripes),
             ),
@@ -124,6 +126,8 @@ impl Tail {
             actions: VecDeque::new(),
             metadata,
         };
+
+        // Nothing can be delivered yet, but this call ends the tail if the ledger is closed before `from`.
         tail.deliver();
         for stripe in 0..tail.stripes.len() {
             tail.open_stream(stripe);
@@ -133,10 +137,13 @@ impl Tail {
 
     /// Handles verified entries that a stream has pushed.
     pub fn on_entries(&mut self, stream: StreamId, entries: RunSlice) {
+        // A stream that was replaced has no source, and is ignored.
         let Some((stripe, bookie)) = self.source_of(stream) else { return };
         let ids = entries.ids();
-        let stripes = self.stripes.len() as u64;
-        let spans_stripes = stripes > 1 && entries.count() > 1;
+        let stripe_count = self.stripes.len() as u64;
+
+        // Consecutive entries belong to different stripes, unless there is only one stripe.
+        let spans_stripes = stripe_count > 1 && entries.count() > 1;
         if ids.start != self.stripes[stripe].next || spans_stripes {
             return self.on_failed(stream, &format!("pushed entry {} out of order", ids.start));
         }
@@ -144,12 +151,15 @@ impl Tail {
         self.unresponsive.remove(&bookie);
         self.note_confirmed(entries.run().last_add_confirmed());
         let Stripe { next, held, tried, refusals, overdue, .. } = &mut self.stripes[stripe];
-        // The stripe's next entry is `stripes` after the last one received.
-        *next = EntryId::new(ids.end.get().saturating_add(stripes - 1));
+        // The stripe's next entry is `stripe_count` after the last one received, which is `ids.end - 1`.
+        *next = EntryId::new(ids.end.get().saturating_add(stripe_count - 1));
         held.push_back(entries);
+
+        // The recorded failures concerned the entry that has now arrived.
         tried.clear();
         refusals.clear();
         *overdue = false;
+
         self.deliver();
         self.check_stream(stripe);
     }
@@ -184,7 +194,9 @@ impl Tail {
                 self.stripes[self.stripe_of(entry)].source
         {
             self.on_failed(stream, "timed out waiting for the entry");
-            // A near bookie may push all stripes. Move them all now, instead of waiting for each to be late.
+
+            // A near bookie (one in the client's rack) is preferred, and so may push all stripes. They all move now,
+            // so that the tail does not wait for each to be late.
             for stripe in 0..self.stripes.len() {
                 if let StripeSource::Stream { bookie: source, .. } = self.stripes[stripe].source
                     && source == bookie
@@ -202,32 +214,40 @@ impl Tail {
         if self.ended {
             return;
         }
-        let old = mem::replace(&mut self.metadata, metadata);
+
+        let old_metadata = mem::replace(&mut self.metadata, metadata);
         let was_requested = mem::take(&mut self.reading_metadata);
         self.note_confirmed(confirmed_by(&self.metadata));
         self.deliver();
+
         for stripe in 0..self.stripes.len() {
             let next = self.stripes[stripe].next;
-            let has_moved =
-                old.fragment_of(next).ensemble != self.metadata.fragment_of(next).ensemble;
-            if has_moved {
+            let has_new_ensemble =
+                old_metadata.fragment_of(next).ensemble != self.metadata.fragment_of(next).ensemble;
+            if has_new_ensemble {
                 self.stripes[stripe].tried.clear();
                 self.stripes[stripe].refusals.clear();
             }
+
             match self.stripes[stripe].source {
                 StripeSource::Stream { .. } => self.check_stream(stripe),
                 // A stripe without a stream tries its new bookies, or ends if the ledger has no more entries for it.
-                _ if has_moved || self.is_beyond_end(next) => self.open_stream(stripe),
+                _ if has_new_ensemble || self.is_beyond_end(next) => self.open_stream(stripe),
+                // All of the stripe's bookies have failed, and metadata requested after that names no others.
                 StripeSource::Exhausted { metadata_requested: true } if was_requested => {
                     self.decide_exhausted(stripe)
                 }
                 StripeSource::Exhausted { .. } | StripeSource::Pausing | StripeSource::Ended => {}
             }
         }
+
+        // A stripe whose last bookie failed after this metadata was requested needs another request.
         self.read_metadata();
     }
 
     /// Signals that the requested metadata could not be read.
+    ///
+    /// The stripes that waited for it, because all their bookies had failed, retry these bookies after a backoff.
     pub fn on_metadata_unavailable(&mut self) {
         self.reading_metadata = false;
         for stripe in 0..self.stripes.len() {
@@ -236,6 +256,8 @@ impl Tail {
                 self.pause(stripe);
             }
         }
+
+        // A stripe whose last bookie failed during the request still needs a request of its own.
         self.read_metadata();
     }
 
@@ -263,6 +285,7 @@ impl Tail {
         if let Some(entry) = self.awaited_entry() {
             let stripe = self.stripe_of(entry);
             let Stripe { tried, overdue, .. } = &mut self.stripes[stripe];
+            // Clearing `tried` makes every bookie eligible again. Repeated calls must not restart that last attempt.
             if !*overdue {
                 *overdue = true;
                 tried.clear();
@@ -274,10 +297,14 @@ impl Tail {
     pub fn on_near(&mut self, near: Vec<BookieId>) {
         self.unresponsive.retain(|bookie| !near.contains(bookie));
         self.near = near;
+
         for stripe in 0..self.stripes.len() {
             let Stripe { next, source, tried, .. } = &self.stripes[stripe];
-            let is_far = matches!(source, StripeSource::Stream { bookie, .. } if !self.near.contains(bookie));
-            if is_far && tried.is_empty() && self.write_set(*next).any(|it| self.near.contains(&it))
+            let has_far_source = matches!(source, StripeSource::Stream { bookie, .. } if !self.near.contains(bookie));
+            // A stripe stays where it is if some bookies have already failed to push its next entry.
+            if has_far_source
+                && tried.is_empty()
+                && self.write_set(*next).any(|bookie| self.near.contains(&bookie))
             {
                 self.open_stream(stripe);
             }
@@ -299,7 +326,9 @@ impl Tail {
     /// near bookies push, or a single one, they may lag unnoticed while the writer continues without them, so the rest
     /// of the ensemble are witnesses. Otherwise, and for a closed ledger, the list is empty.
     pub fn witnesses(&self) -> Vec<BookieId> {
-        let is_suspect = |bookie: &BookieId| match &self.stripes[..] {
+        // The bookies that may lag cannot be their own witnesses. The last arm rules out every bookie, because no
+        // witness is needed then. Nor does a closed ledger need one; only such a ledger has an entry count.
+        let is_ruled_out = |bookie: &BookieId| match &self.stripes[..] {
             _ if self.is_pushed_from_near() => self.near.contains(bookie),
             [Stripe { source: StripeSource::Stream { bookie: only, .. }, .. }] => bookie == only,
             _ => true,
@@ -307,10 +336,12 @@ impl Tail {
         if self.metadata.entry_count().is_some() {
             return Vec::new();
         }
+
         let ensemble = self.metadata.last_fragment().ensemble.iter();
-        let mut others: Vec<_> = ensemble.filter(|bookie| !is_suspect(bookie)).copied().collect();
-        others.sort_by_key(|bookie| self.unresponsive.contains(bookie));
-        others
+        let mut witnesses: Vec<_> =
+            ensemble.filter(|bookie| !is_ruled_out(bookie)).copied().collect();
+        witnesses.sort_by_key(|bookie| self.unresponsive.contains(bookie));
+        witnesses
     }
 
     /// Returns whether only near bookies push, although the ensemble has others.
@@ -346,6 +377,8 @@ impl Tail {
     }
 
     /// Delivers the received entries in order, as far as they are confirmed.
+    ///
+    /// Ends the tail once it has reached the end of a closed ledger.
     fn deliver(&mut self) {
         let confirmed_end = EntryId::after(self.confirmed);
         while self.next < confirmed_end {
@@ -359,6 +392,7 @@ impl Tail {
             self.next = entries.ids().end;
             self.actions.push_back(TailAction::Deliver(entries));
         }
+
         if self.is_beyond_end(self.next) {
             self.end(TailAction::Done);
         }
@@ -372,8 +406,12 @@ impl Tail {
         else {
             return;
         };
-        let has_next = self.write_set(next).any(|other| other == bookie);
-        if !has_next || self.end_of_fragment(next) != to || self.is_beyond_end(next) {
+
+        let stores_next = self.write_set(next).any(|member| member == bookie);
+
+        // `to` is where the fragment ended when the stream was opened. An ensemble change or a close gives the fragment
+        // an end, and only a new stream tells the bookie of it.
+        if !stores_next || self.end_of_fragment(next) != to || self.is_beyond_end(next) {
             self.open_stream(stripe);
         }
     }
@@ -383,19 +421,22 @@ impl Tail {
         if self.ended {
             return;
         }
+
         let from = self.stripes[stripe].next;
         let tried = &self.stripes[stripe].tried;
         let ensemble = &self.metadata.fragment_of(from).ensemble;
         let replication = self.metadata.replication;
-        let is_single = self.stripes.len() == 1;
+        let is_single_stripe = self.stripes.len() == 1;
 
         // Single stripes are spread over the bookies by their ledger's id.
-        let rotation = if is_single { self.metadata.ledger.get() } else { from.get() };
+        let rotation = if is_single_stripe { self.metadata.ledger.get() } else { from.get() };
         let mut write_set = replication.write_set(rotation).map(|place| ensemble[place]).peekable();
         // The first bookie of the write set does not store the next entry, so it is the last one to learn that this
         // entry is confirmed.
-        let informed_last = if is_single { None } else { write_set.peek().copied() };
+        let informed_last = if is_single_stripe { None } else { write_set.peek().copied() };
         let untried = write_set.filter(|bookie| !tried.contains(bookie));
+
+        // `false` sorts first, so responsiveness matters most, then nearness, and then being informed early.
         let best = untried.min_by_key(|bookie| {
             let is_far = !self.near.contains(bookie);
             (self.unresponsive.contains(bookie), is_far, Some(*bookie) == informed_last)
@@ -412,6 +453,8 @@ impl Tail {
         } else {
             StripeSource::Exhausted { metadata_requested: false }
         };
+
+        // This requests the metadata only if a stripe has no bookie left to try.
         self.read_metadata();
     }
 
@@ -425,16 +468,21 @@ impl Tail {
     }
 
     /// Requests the metadata if all bookies of a stripe have failed.
+    ///
+    /// Newer metadata may name other bookies. One request is in flight at a time, and serves all such stripes.
     fn read_metadata(&mut self) {
         if self.reading_metadata || self.ended {
             return;
         }
+
         for stripe in &mut self.stripes {
             if let StripeSource::Exhausted { metadata_requested } = &mut stripe.source {
                 *metadata_requested = true;
                 self.reading_metadata = true;
             }
         }
+
+        // The flag is set only if the loop has found such a stripe.
         if self.reading_metadata {
             self.actions.push_back(TailAction::ReadMetadata);
         }
@@ -442,13 +490,19 @@ impl Tail {
 
     /// Decides whether the next entry of a stripe is unreadable, after its whole write set has
     /// failed and the metadata names no other bookies.
+    ///
+    /// If the entry is unreadable, the tail fails. Otherwise the stripe retries after a backoff.
     fn decide_exhausted(&mut self, stripe: usize) {
         let Stripe { next, tried, refusals, overdue, .. } = &self.stripes[stripe];
         let is_definite =
             |refusal: &Refusal| matches!(refusal, Refusal::Absent | Refusal::Corrupt(_));
-        let is_overdue = *overdue && self.write_set(*next).all(|bookie| tried.contains(&bookie));
+
+        // After the entry's deadline, every bookie gets one more attempt: see `on_overdue`.
+        let has_failed_last_attempt =
+            *overdue && self.write_set(*next).all(|bookie| tried.contains(&bookie));
+
         // With only definite refusals there is nothing to wait for.
-        if is_overdue || refusals.iter().all(|(_, refusal)| is_definite(refusal)) {
+        if has_failed_last_attempt || refusals.iter().all(|(_, refusal)| is_definite(refusal)) {
             let unreadable = UnreadableEntry { entry: *next, refusals: refusals.clone() };
             self.end(TailAction::Fail(unreadable.into()));
         } else {
@@ -464,7 +518,8 @@ impl Tail {
         }
     }
 
-    fn end(&mut self, last: TailAction) {
+    /// Ends the tail with `final_action`, which is `Done` or `Fail`. Only the first call has an effect.
+    fn end(&mut self, final_action: TailAction) {
         if self.ended {
             return;
         }
@@ -472,7 +527,7 @@ impl Tail {
         for stripe in &mut self.stripes {
             stripe.source = StripeSource::Ended;
         }
-        self.actions.push_back(last);
+        self.actions.push_back(final_action);
     }
 
     fn write_set(&self, entry: EntryId) -> impl Iterator<Item = BookieId> + '_ {

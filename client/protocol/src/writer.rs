@@ -101,16 +101,17 @@ enum Phase {
 }
 
 impl PlaceState {
-    /// Returns the places of a ledger that begins without the bookies in `failed`.
+    /// Returns the initial state of each place of a new ledger. `failed` maps the places whose bookies are not writable
+    /// to the reasons.
     fn of_ensemble(
         metadata: &LedgerMetadata,
         tenure: Tenure,
         failed: &BTreeMap<usize, Refusal>,
     ) -> ByPlace<Self> {
         let places = 0..metadata.replication.ensemble();
-        let place =
+        let initial_state =
             |place| Self { tenure, failure: failed.get(&place).cloned(), acknowledged: None };
-        places.map(place).collect()
+        places.map(initial_state).collect()
     }
 }
 
@@ -131,6 +132,7 @@ impl Writer {
         writer
     }
 
+    /// Creates the writer of an empty ledger. Unlike `new`, it requests no replacements for failed bookies.
     fn with_places(
         places: ByPlace<PlaceState>,
         version: MetadataVersion,
@@ -142,9 +144,11 @@ impl Writer {
             written_at_ms: metadata.created_at_ms,
             metadata,
             pending: SmallQueue::new(),
+            // No ledger reaches this length, so no entries are held back until the caller sets a limit.
             hold_after: u64::MAX,
             held_from: None,
             staged: RunBuilder::default(),
+            // These are the id of the next entry, and the ledger's length before it.
             end: (EntryId::FIRST, 0),
             last_add_confirmed: None,
             confirmed_length: 0,
@@ -178,6 +182,7 @@ impl Writer {
     /// that it shares a [run](crate::Run) with the entries that follow.
     pub fn stage(&mut self, payload: &[u8], now_ms: u64) -> Result<EntryId, WriteError> {
         match &self.phase {
+            // A detached writer is between two ledgers of a log, and keeps the entry for the next one.
             Phase::Writing | Phase::Detached => {}
             Phase::Failed(error) => return Err(error.clone()),
             Phase::Closing | Phase::Closed => return Err(WriteError::Closed),
@@ -186,6 +191,7 @@ impl Writer {
             return Err(WriteError::TooLarge(payload.len()));
         }
 
+        // Timestamps must never decrease, even if the clock is set back.
         self.written_at_ms = self.written_at_ms.max(now_ms);
         let (entry, length_before) = self.end;
         let length = length_before + payload.len() as u64;
@@ -198,13 +204,15 @@ impl Writer {
             written_at_ms: self.written_at_ms,
         };
 
-        let mut finished = SmallVec::<[_; 2]>::new();
-        self.staged.push(header, payload, |run| finished.push(run));
-        if !finished.is_empty() {
-            for run in finished {
+        // The runs that this entry completes are collected first, because sending them borrows the whole writer.
+        let mut finished_runs = SmallVec::<[_; 2]>::new();
+        self.staged.push(header, payload, |run| finished_runs.push(run));
+        if !finished_runs.is_empty() {
+            for run in finished_runs {
                 self.send_first_time(run);
             }
         }
+
         // The entries of a run must have the same write set.
         if self.metadata.replication.is_striped() {
             self.flush();
@@ -239,18 +247,21 @@ impl Writer {
     /// Handles a refusal from the bookie at a place, or a failure to reach it. The place receives no more
     /// entries until a bookie is chosen for it again.
     pub fn on_refused(&mut self, place: usize, tenure: Tenure, refusal: Refusal) {
-        let PlaceState { tenure: current, failure, .. } = &self.places[place];
-        if self.phase != Phase::Writing || *current != tenure || failure.is_some() {
+        // A tenure lasts until the place is assigned again. Only the first refusal of the current one counts.
+        let PlaceState { tenure: current_tenure, failure, .. } = &self.places[place];
+        if self.phase != Phase::Writing || *current_tenure != tenure || failure.is_some() {
             return;
         }
-        let taken_over = matches!(refusal, Refusal::Fenced | Refusal::Deleted);
+
+        let suggests_takeover = matches!(refusal, Refusal::Fenced | Refusal::Deleted);
         if !refusal.is_temporary() {
             self.excluded.insert(self.metadata.last_fragment().ensemble[place]);
         }
         self.places[place].failure = Some(refusal);
+
         // Only the metadata shows whether the ledger was taken over: a bookie that has lost data may report a
         // fence without a recovery, and an unreachable bookie may have been fenced.
-        self.maybe_fenced |= taken_over || !self.is_writable();
+        self.maybe_fenced |= suggests_takeover || !self.is_writable();
         self.advance();
     }
 
@@ -258,12 +269,15 @@ impl Writer {
     /// piggyback it on.
     pub fn on_idle(&mut self) {
         self.flush();
+        // Replacing the builder frees its buffer, which an idle writer does not need.
         self.staged = RunBuilder::default();
+
         let Some(confirmed) = self.last_add_confirmed else { return };
         if !self.has_unsent_confirmed() {
             return;
         }
 
+        // A place whose bookie has failed has no tenure, and is skipped.
         let places = (0..self.places.len()).filter(|&place| self.tenure(place).is_some()).collect();
         self.actions.push_back(WriterAction::SendConfirmed { confirmed, places });
         self.sent_confirmed = Some(confirmed);
@@ -280,7 +294,10 @@ impl Writer {
         if self.overdue {
             return self.give_up();
         }
+
         self.overdue = true;
+
+        // This flag makes `advance` read the metadata.
         self.maybe_fenced = true;
         self.advance();
     }
@@ -366,17 +383,19 @@ impl Writer {
         if self.phase != Phase::Writing {
             return;
         }
+
         let ensemble = self.metadata.last_fragment().ensemble.iter();
-        let failed = ensemble.zip(&self.places).filter_map(|(bookie, place)| {
+        let failed_bookies = ensemble.zip(&self.places).filter_map(|(bookie, place)| {
             let refusal = place.failure.clone()?;
             Some((*bookie, refusal))
         });
-        let refusals = failed.collect();
+        let refusals = failed_bookies.collect();
 
         let error = if self.change.is_some() {
             // Replacements were found, but the metastore has not confirmed the ensemble change.
             WriteError::MetastoreUnavailable(refusals)
         } else if let Some(why) = &self.metadata_error {
+            // The failed bookies could not be replaced, because the metadata allows no further ensemble change.
             WriteError::InvalidMetadata(why.clone())
         } else {
             WriteError::NotEnoughBookies(refusals)

@@ -101,7 +101,8 @@ struct State {
 }
 
 impl AddStream {
-    /// Begins to open a stream to a bookie.
+    /// Spawns the task that opens and serves a stream to a bookie. Sessions can be opened at once. `lane` selects one
+    /// of the connections to the bookie, and `backlog` counts the bytes of confirmed entries that wait to be sent.
     pub(super) fn start(
         connections: Connections,
         bookie: BookieId,
@@ -137,9 +138,9 @@ impl AddStream {
     pub(super) fn open(&self, session: AddSession<'_>) {
         let mut state = self.0.state.lock();
         if let Some(refusal) = state.ended.clone() {
-            // In a task, because the event locks the writer.
-            let event = async move { (session.on_event)(AddEvent::Ended(refusal)) };
-            self.0.connections.runtime().spawn(event);
+            // The stream has ended, so the session ends too. A task reports that, because `on_event` locks the writer.
+            let report_end = async move { (session.on_event)(AddEvent::Ended(refusal)) };
+            self.0.connections.runtime().spawn(report_end);
             return;
         }
         state.sessions.open(session, &self.0.ready, &self.0.backlog);
@@ -177,14 +178,15 @@ impl Drop for Shared {
 /// Serves a stream until it ends, and then ends its sessions.
 async fn run(shared: Arc<Shared>) {
     let mut given_up = shared.given_up.subscribe();
-    let (refusal, is_lost) = tokio::select! {
+    let (refusal, is_connection_lost) = tokio::select! {
         refusal = shared.open_and_serve() => (refusal, true),
-        // The sender is there as long as this task is.
+        // The client gives up a stream whose backlog is too large. The wait cannot fail: `shared` owns the sender.
         _ = given_up.wait_for(|given_up| *given_up) => {
             let why = "too far behind the other bookies";
             (Refusal::Unknown(why.to_owned()), false)
         }
     };
+
     let sessions = {
         let mut state = shared.state.lock();
         state.ended = Some(refusal.clone());
@@ -192,7 +194,7 @@ async fn run(shared: Arc<Shared>) {
     };
     // Nothing is queued for a stream that has ended.
     shared.publish_backlog(0);
-    shared.notify_ended(sessions, &refusal, is_lost);
+    shared.notify_ended(sessions, &refusal, is_connection_lost);
 }
 
 impl Shared {
@@ -203,11 +205,13 @@ impl Shared {
                 self.connections.connection(self.bookie, Traffic::Adds(self.lane)).await?;
             connection.open_stream().await.map_err(unreachable)
         };
-        let ended = match self.connections.within(self.deadline(), opening).await {
+        let outcome = match self.connections.within(self.deadline(), opening).await {
             Ok(stream) => self.serve(stream).await,
             Err(refusal) => Err(refusal),
         };
-        match ended {
+
+        match outcome {
+            // `serve` succeeds only after the client has dropped the `AddStream`.
             Ok(()) => Refusal::Unknown("the client is shutting down".to_owned()),
             Err(refusal) => refusal,
         }
@@ -216,7 +220,7 @@ impl Shared {
     /// Sends and receives until the stream is dropped and everything is sent, or until it fails.
     async fn serve(&self, mut stream: Stream) -> Result<(), Refusal> {
         let mut receiving = pin!(self.receive(&mut stream.receiver));
-        // Both at once: while flow control stops the sender, acknowledgements must be taken, or the
+        // Both run at once: while flow control stops the sender, acknowledgements must be taken, or the
         // bookie would stop too.
         tokio::select! {
             biased;
@@ -224,9 +228,11 @@ impl Shared {
             sent = self.send(&mut stream.sender) => if let Err(refusal) = sent {
                 // A bookie that refuses the stream stops reading too. Its reason is on the way.
                 let received = self.connections.clock().timeout(self.deadline(), receiving).await;
+                // If no reason arrives in time, the error from sending is returned instead.
                 return received.unwrap_or(Err(refusal));
             },
         }
+
         stream.sender.finish();
         Ok(())
     }
@@ -241,6 +247,7 @@ impl Shared {
                 match sent {
                     Some(Ok(())) => {}
                     Some(Err(error)) => return Err(unreachable(error)),
+                    // The bookie has not taken the frames before the deadline.
                     None => return Err(late(self.deadline())),
                 }
             } else if self.state.lock().is_dropped {
@@ -258,29 +265,30 @@ impl Shared {
 
     /// Handles the bookie's responses, and ends the sessions that time out. Returns only when the stream fails.
     async fn receive(&self, receiver: &mut FrameReceiver) -> Result<(), Refusal> {
-        let mut check_at = Instant::now() + self.deadline();
+        let mut timeout_check_at = Instant::now() + self.deadline();
         let mut frames = VecDeque::new();
         loop {
             let frame = tokio::select! {
                 biased;
                 frame = receiver.next() => frame.map_err(unreachable)?,
-                () = sleep_until(check_at) => {
-                    check_at = self.end_overdue();
+                () = sleep_until(timeout_check_at) => {
+                    timeout_check_at = self.end_overdue();
                     // The backlog also changes while the bookie does not respond.
                     self.publish_backlog(self.backlog.bytes());
                     continue;
                 }
             };
-            let ended = || Refusal::Unknown("the bookie closed the add stream".to_owned());
-            frames.push_back(frame.ok_or_else(ended)?);
+            let stream_closed = || Refusal::Unknown("the bookie closed the add stream".to_owned());
+            frames.push_back(frame.ok_or_else(stream_closed)?);
+
             let now = Instant::now();
             while let Some(frame) = frames.pop_front() {
                 // Look a few frames ahead, so that their writers are in the CPU cache when the frames are handled.
                 while frames.len() < LOOKAHEAD
-                    && let Some(later) = receiver.next_buffered().map_err(unreachable)?
+                    && let Some(later_frame) = receiver.next_buffered().map_err(unreachable)?
                 {
-                    self.prefetch_owner(&later);
-                    frames.push_back(later);
+                    self.prefetch_owner(&later_frame);
+                    frames.push_back(later_frame);
                 }
                 self.on_frame(&frame, now)?;
             }
@@ -309,6 +317,7 @@ impl Shared {
                         Refusal::Unknown("the acknowledgement is too short".to_owned())
                     })?;
                 let acknowledged = self.state.lock().sessions.acknowledge(session, first, last);
+                // `None` means that the session has ended in the meantime.
                 if let Some((on_event, sent_at)) = acknowledged {
                     self.metrics.add_seconds.record(now.saturating_duration_since(sent_at));
                     let is_followed = Added::is_followed(&frame.body);
@@ -318,6 +327,8 @@ impl Shared {
             kind::SESSION_REFUSED => {
                 let SessionRefused { session, refused } = frame.decode().map_err(unreachable)?;
                 match session {
+                    // This reserved number refuses nothing. The bookie says that new sessions wait for the metastore,
+                    // which extends their deadlines in `end_overdue`.
                     LOOKUP_NOTICE => self.state.lock().lookup_noticed_at = Some(now),
                     _ => self.end_session(session, &Refusal::from_message(refused)),
                 }
@@ -337,17 +348,19 @@ impl Shared {
         let mut overdue = Vec::new();
         // An entry that is sent from now on is not due before that.
         let mut check_at = now + self.deadline();
+
         let noticed_at = self.state.lock().lookup_noticed_at;
-        for (session, mut sent_at, is_new) in self.state.lock().sessions.waiting() {
+        for (session, mut waiting_since, is_new) in self.state.lock().sessions.waiting() {
             // A new session may wait while the bookie asks the metastore, which is not the bookie's fault. Its deadline
             // then counts from the bookie's last notice, but is extended by one metastore timeout at most.
             if let Some(noticed_at) = noticed_at
                 && is_new
             {
-                let latest = sent_at + self.connections.deadlines().metastore;
-                sent_at = noticed_at.clamp(sent_at, latest);
+                let latest_start = waiting_since + self.connections.deadlines().metastore;
+                waiting_since = noticed_at.clamp(waiting_since, latest_start);
             }
-            let due_at = self.connections.clock().end(sent_at, self.deadline());
+
+            let due_at = self.connections.clock().end(waiting_since, self.deadline());
             if due_at <= now {
                 overdue.push(session);
             } else {
@@ -374,10 +387,12 @@ impl Shared {
         if sessions.is_empty() {
             return;
         }
+
         self.metrics.failures.increment(1);
         // Record the failure first: a notified writer chooses another bookie at once, and must not choose this one.
         self.connections.on_failure(self.bookie, refusal, is_lost);
-        // All queues are dropped before the first event: entries that wait for this bookie count in
+
+        // Collecting the callbacks drops the sessions' queues before the first event. Queued entries count in
         // the backlog, for which a writer might give up another bookie.
         let callbacks: Vec<_> = sessions.into_iter().map(|session| session.on_event).collect();
         for on_event in callbacks {

@@ -75,6 +75,8 @@ pub(crate) struct ReplicaEnd {
 }
 
 impl Connections {
+    /// Starts the background tasks, but connects to no bookie yet. `lanes` is the number of connections to each bookie
+    /// for adds, and also that for reads.
     pub(super) fn new(
         endpoint: Endpoint,
         catalog: Catalog,
@@ -94,6 +96,9 @@ impl Connections {
             lanes,
             remotes: Mutex::default(),
         });
+
+        // This task closes the connections to bookies that have moved. Its reference is weak, so that it does not keep
+        // the client alive.
         tokio::spawn(leave_replaced(Arc::downgrade(&shared), shared.registry.changes()));
         Self(shared)
     }
@@ -164,7 +169,8 @@ impl Connections {
         self.connection(bookie, traffic).await?.open_stream().await.map_err(unreachable)
     }
 
-    /// Returns where a bookie's replica of a ledger ends.
+    /// Returns where a bookie's replica of a ledger ends, without fencing the ledger. The bookie has as long to respond
+    /// as for an add.
     pub(crate) async fn end_on(
         &self,
         bookie: BookieId,
@@ -200,10 +206,12 @@ impl Connections {
         fence: bool,
         deadline: Duration,
     ) -> Result<FenceStatus, Refusal> {
+        // The same message serves both purposes: without `fence`, it only asks for the status.
         let request = Fence { ledger: ledger.id.get(), fence, creation: ledger.creation_bytes() };
         let request = Frame::message(kind::FENCE, &request);
         let status: FenceStatus =
             self.request(bookie, request, kind::FENCE_STATUS, deadline).await?;
+
         if fence && !status.fenced {
             return Err(Refusal::Unknown(
                 "responded to a fence request without fencing".to_owned(),
@@ -222,22 +230,25 @@ impl Connections {
         self.request(bookie, request, expected, self.0.deadlines.add).await
     }
 
-    /// Like [`call`](Self::call), with another deadline. Each request has a stream of its own.
+    /// Sends a request on a stream of its own, and decodes the response. A response of another kind than
+    /// `expected_kind` becomes a refusal, and so does a timeout.
     async fn request<M: Message + Default>(
         &self,
         bookie: BookieId,
         request: Frame,
-        expected: u8,
+        expected_kind: u8,
         deadline: Duration,
     ) -> Result<M, Refusal> {
-        let response = self.within(deadline, async {
+        let exchange = self.within(deadline, async {
+            // Requests use the first connection for adds, which a slow reader cannot hold up.
             let connection = self.connection(bookie, Traffic::Adds(Lane::default())).await?;
             // The request gets no timeout of its own. `within` enforces the deadline, with a clock that stops while the
             // process is suspended.
             connection.request(request, Duration::MAX).await.map_err(unreachable)
         });
-        let response = response.await?;
-        if response.kind != expected {
+        let response = exchange.await?;
+
+        if response.kind != expected_kind {
             return Err(refusal(&response));
         }
         response.decode().map_err(unreachable)
@@ -256,11 +267,16 @@ impl Connections {
     /// chooses the bookie until it responds to a probe. A bookie that failed although it was reachable is avoided for a
     /// while longer. `is_lost` means that the connection was lost.
     pub(super) fn on_failure(&self, bookie: BookieId, refusal: &Refusal, is_lost: bool) {
+        // A permanent refusal, such as a fence, says nothing about the bookie's health.
         if !refusal.is_temporary() {
             return;
         }
-        let is_silent = self.remotes(bookie, Traffic::Adds).iter().all(Remote::is_silent);
-        let is_unreachable = is_lost || is_silent;
+
+        let are_connections_silent =
+            self.remotes(bookie, Traffic::Adds).iter().all(Remote::is_silent);
+        let is_unreachable = is_lost || are_connections_silent;
+
+        // The result is false if the bookie is already being probed.
         let needs_probe = self.registry().on_failure(bookie, is_unreachable);
         if needs_probe {
             // Delay the probe of a reachable bookie. It would respond at once, be chosen again, and refuse again.
@@ -308,16 +324,18 @@ impl Connections {
         bookie: BookieId,
         traffic: Traffic,
     ) -> Result<Connection, Refusal> {
-        let known = self.0.remotes.lock().get(&(bookie, traffic)).cloned();
-        let found = match known {
-            Some(known) => tokio::select! {
+        let cached = self.0.remotes.lock().get(&(bookie, traffic)).cloned();
+        let looked_up = match cached {
+            Some(cached) => tokio::select! {
                 biased;
-                connection = known.connection() => return connection,
-                moved = self.until_moved(bookie, &known) => moved,
+                connection = cached.connection() => return connection,
+                moved = self.until_moved(bookie, &cached) => moved,
             },
             None => self.remote(bookie, self.registration(bookie).await?),
         };
-        self.share(bookie, traffic, found).connection().await
+
+        // `share` caches the result, so that concurrent callers use one connection.
+        self.share(bookie, traffic, looked_up).connection().await
     }
 
     /// Caches a bookie that was looked up, and returns the cached value. If the cache already has the same addresses
@@ -326,26 +344,27 @@ impl Connections {
         &self,
         bookie: BookieId,
         traffic: Traffic,
-        found: RegisteredBookie,
+        looked_up: RegisteredBookie,
     ) -> RegisteredBookie {
         let mut remotes = self.0.remotes.lock();
-        let shared = remotes.entry((bookie, traffic)).or_insert_with(|| found.clone());
-        if !shared.is_at(&found.remote.target().addresses, found.certificate.as_ref()) {
-            *shared = found;
+        let cached = remotes.entry((bookie, traffic)).or_insert_with(|| looked_up.clone());
+        if !cached.is_at(&looked_up.remote.target().addresses, looked_up.certificate.as_ref()) {
+            *cached = looked_up;
         }
-        shared.clone()
+        cached.clone()
     }
 
     /// Waits until a bookie is registered at other addresses, or with another certificate.
-    async fn until_moved(&self, bookie: BookieId, known: &RegisteredBookie) -> RegisteredBookie {
+    async fn until_moved(&self, bookie: BookieId, cached: &RegisteredBookie) -> RegisteredBookie {
         let mut changes = self.registry().changes();
         loop {
-            if let Some(found) = self.registry().registration(bookie)
-                && !known.matches(&found)
+            if let Some(registration) = self.registry().registration(bookie)
+                && !cached.matches(&registration)
             {
-                return self.remote(bookie, found);
+                return self.remote(bookie, registration);
             }
             if changes.changed().await.is_err() {
+                // The registry is gone, so no move will be seen, and this future never completes.
                 pending().await
             }
         }
@@ -353,13 +372,15 @@ impl Connections {
 
     /// Returns the registration of a bookie.
     pub async fn registration(&self, bookie: BookieId) -> Result<Registration, Refusal> {
-        if let Some(found) = self.registry().registration(bookie) {
-            return Ok(found);
+        if let Some(registration) = self.registry().registration(bookie) {
+            return Ok(registration);
         }
+
         // A bookie that has just started may not be in the registry yet.
         match self.0.catalog.registration(bookie).await {
-            Ok(Some(found)) => Ok(found),
+            Ok(Some(registration)) => Ok(registration),
             Ok(None) => Err(Refusal::Unknown("the bookie is down (not registered)".to_owned())),
+            // Refusals have no variant for a denial. `denied` marks the text, so that callers can recognize one.
             Err(CatalogError::PermissionDenied(why)) => Err(Refusal::BadRequest(denied(&why))),
             Err(error) => {
                 Err(Refusal::Unknown(format!("cannot look up the bookie's address: {error}")))
@@ -403,11 +424,12 @@ impl RegisteredBookie {
         let connection = self.remote.connection().await.map_err(unreachable)?;
         let name = &connection.peer().name.name;
         match &self.certificate {
-            Some(registered) if registered != name => Err(Refusal::Unknown(format!(
+            Some(registered_name) if registered_name != name => Err(Refusal::Unknown(format!(
                 "the process at {} has the certificate '{name}', but the bookie registered with \
-                 '{registered}'",
+                 '{registered_name}'",
                 self.remote.target().addresses.join(", ")
             ))),
+            // The names match, or the bookie has registered no name to compare.
             _ => Ok(connection),
         }
     }
@@ -438,12 +460,14 @@ async fn probe(connections: Weak<Shared>, bookie: BookieId) {
     loop {
         let Some(connections) = connections.upgrade().map(Connections) else { return };
         let registry = connections.registry().clone();
-        let is_over =
+        let is_probe_over =
             registry.registration(bookie).is_none() || connections.is_serving(bookie).await;
         // Drop the strong reference before the backoff, so that dropping the client stops the probe.
         drop(connections);
-        if is_over {
-            // Writers avoid a slow bookie until its rest ends, so notify them again at that time.
+
+        if is_probe_over {
+            // A bookie that was too slow rests: writers avoid it for a while, although it responds. `on_response`
+            // notifies them now, and they are notified again when the rest ends.
             let rests_until = registry.on_response(bookie);
             sleep_until(rests_until).await;
             registry.notify();

@@ -23,6 +23,9 @@ pub(crate) fn unconfirmed(why: &str) -> Refusal {
 
 impl Connections {
     /// Fails if the ACLs in the metastore confirm a bookie's denial: the client has none of these permissions.
+    ///
+    /// `subject` is the log or namespace. `Ok` means only that the denial is unconfirmed: the ACLs allow the access, or
+    /// cannot be read.
     pub(crate) async fn confirm_denial(
         &self,
         rights: &[Right],
@@ -32,6 +35,7 @@ impl Connections {
             Ok(rules) => {
                 rules.check_any(self.name(), rights, subject).map_err(Error::PermissionDenied)
             }
+            // The metastore itself denies this client, which confirms the denial.
             Err(CatalogError::PermissionDenied(why)) => Err(Error::PermissionDenied(why)),
             Err(error) => {
                 tracing::debug!(%error, "failed to read the ACLs after a bookie's denial");

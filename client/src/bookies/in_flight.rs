@@ -55,7 +55,10 @@ impl From<InFlightPermit> for Charge {
 
 impl InFlightBudget {
     /// Makes the budget of a ledger within the budget of its client, which has `client_bytes`.
+    ///
+    /// `client` has one permit for each free byte of the client's budget.
     pub(super) fn new(client: &Arc<Semaphore>, client_bytes: usize) -> Self {
+        // One entry may take the ledger's whole part, and a semaphore grants at most `u32::MAX` permits in one call.
         let ledger_bytes = (client_bytes / LEDGER_PART).min(u32::MAX as usize);
         let ledger = Arc::new(Semaphore::new(ledger_bytes));
         Self {
@@ -165,16 +168,18 @@ impl InFlight {
         self.budget.release(bytes as usize);
     }
 
-    /// Removes the oldest entries until `count` are left. Returns when the last of them was appended.
+    /// Removes the oldest entries until `count` are left, and returns their bytes to the budget. Returns when the last
+    /// removed entry was appended, or `None` if none was removed.
     pub(crate) fn keep_newest(&mut self, count: usize) -> Option<Instant> {
-        let confirmed = self.entries.len().saturating_sub(count);
+        let removed_count = self.entries.len().saturating_sub(count);
         let mut last = None;
         let mut bytes = 0;
-        for _ in 0..confirmed {
+        for _ in 0..removed_count {
             let Some((entry_bytes, appended_at)) = self.entries.pop_front() else { break };
             bytes += entry_bytes as usize;
             last = Some(appended_at);
         }
+
         self.bytes -= bytes;
         self.budget.release(bytes);
         last

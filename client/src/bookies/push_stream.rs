@@ -58,7 +58,7 @@ pub(crate) async fn run(
 ) {
     let id = stream.id;
     if let Err(refusal) = follow(&connections, stream, granted, &events).await {
-        // The tail may have ended.
+        // Sending fails only if the tail has ended, and then nobody needs the event.
         let _ =
             events.send(PushEvents { stream: id, events: vec![PushEvent::Ended(refusal)] }).await;
     }
@@ -127,7 +127,8 @@ impl StripeDecoder {
         })
     }
 
-    /// Decodes a frame and all frames that have arrived behind it.
+    /// Decodes `first` and the frames that are already buffered behind it, up to `EVENTS_MAX` in total. An error
+    /// becomes a final `Ended` event.
     fn decode_all(&mut self, first: Option<Frame>, receiver: &mut FrameReceiver) -> Vec<PushEvent> {
         let mut events = Vec::new();
         let mut frame = Ok(first);
@@ -142,7 +143,9 @@ impl StripeDecoder {
                 Ok(None) => return events,
                 Err(error) => Err(unreachable(error)),
             };
-            let is_last = decoded.is_err() || events.len() + 1 == EVENTS_MAX;
+
+            let fills_batch = events.len() + 1 == EVENTS_MAX;
+            let is_last = decoded.is_err() || fills_batch;
             events.push(decoded.unwrap_or_else(PushEvent::Ended));
             if is_last {
                 return events;
@@ -156,8 +159,8 @@ impl StripeDecoder {
         match frame.kind {
             kind::ENTRY => Ok(self.decode_entries(1, frame.body.clone())),
             kind::RUN => {
-                let (count, run) = decode_run(&frame.body).ok_or_else(|| refusal(frame))?;
-                Ok(self.decode_entries(count as u64, run))
+                let (entry_count, run) = decode_run(&frame.body).ok_or_else(|| refusal(frame))?;
+                Ok(self.decode_entries(entry_count as u64, run))
             }
             kind::CONFIRMED => match decode_number(&frame.body).map(EntryId::new) {
                 Some(confirmed) if confirmed <= EntryId::MAX => Ok(PushEvent::Confirmed(confirmed)),
@@ -169,6 +172,7 @@ impl StripeDecoder {
                 self.advance_past(EntryId::new(entry))?;
                 Ok(PushEvent::Missing(EntryId::new(entry), Refusal::from_message(refused)))
             }
+            // The frame is the bookie's refusal of the stream, or is of an unexpected kind.
             _ => Err(refusal(frame)),
         }
     }

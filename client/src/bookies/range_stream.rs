@@ -60,6 +60,8 @@ struct Patience {
 }
 
 impl RangeStream {
+    /// Prepares a request, which `run` sends. `hedging_delay` is how long the bookie may be silent before another
+    /// bookie may be asked too.
     pub(crate) fn new(
         connections: &Connections,
         ledger: LedgerIdentity,
@@ -69,12 +71,14 @@ impl RangeStream {
     ) -> Self {
         Self {
             window: connections.read_load().window(request.bookie),
+            // A longer delay would never pass, because a silent bookie fails the request at the read deadline.
             hedging_delay: hedging_delay.min(connections.deadlines().read),
             connections: connections.clone(),
             ledger,
             request,
             events,
             began: Instant::now(),
+            // `None` means that the request has no slot yet.
             progressed_at: watch::Sender::new(None),
             trickled_at: Mutex::default(),
         }
@@ -84,28 +88,33 @@ impl RangeStream {
     /// for its slot.
     pub(crate) async fn run(self) {
         let deadlines = self.connections.deadlines();
+        // A bookie that still serves other requests (`busy`) gets at least as long as one that sends nothing
+        // (`silent`). Even a part of an entry counts as progress.
         let patience = Patience {
             silent: deadlines.read,
             busy: deadlines.quorum.max(deadlines.read),
             counts_parts: true,
         };
-        let last = tokio::select! {
+
+        let last_event = tokio::select! {
             biased;
-            ended = self.fetch() => ended.unwrap_or_else(RangeEvent::Unresponsive),
+            outcome = self.fetch() => outcome.unwrap_or_else(RangeEvent::Unresponsive),
             limit = self.exhausted(patience) => RangeEvent::Unresponsive(no_response(limit)),
+            // `hedge` only reports that the request is late, and never returns.
             never = self.hedge() => match never {},
         };
-        if let RangeEvent::Unresponsive(refusal) = &last {
+
+        if let RangeEvent::Unresponsive(refusal) = &last_event {
             self.connections.on_late_read(self.request.bookie, refusal);
         }
-        self.report(last).await;
+        self.report(last_event).await;
     }
 
     /// Sends the request in its turn, and reports the entries. Returns the last event.
     async fn fetch(&self) -> Result<RangeEvent, Refusal> {
         let Request { bookie, from, to, stripes, credit, .. } = self.request;
         let to_u32 = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
-        let open = OpenTail {
+        let open_tail = OpenTail {
             ledger: self.ledger.id.get(),
             creation: self.ledger.creation_bytes(),
             from: from.get(),
@@ -116,14 +125,17 @@ impl RangeStream {
             accepts_runs: true,
             notice_interval_ms: notice_interval_ms(self.hedging_delay),
         };
+
+        // The slot is held until this function returns. Getting it counts as the request's first progress.
         let _slot = self.window.enter(self.request.is_short).await;
         self.progressed_at.send_replace(Some(Instant::now()));
+
         let Stream { mut sender, receiver } =
-            self.connections.open_reads(bookie, open.ledger).await?;
-        sender.send(&Frame::message(kind::OPEN_TAIL, &open)).await.map_err(unreachable)?;
+            self.connections.open_reads(bookie, open_tail.ledger).await?;
+        sender.send(&Frame::message(kind::OPEN_TAIL, &open_tail)).await.map_err(unreachable)?;
         // Finishing the sender says that no more credit follows, so the bookie ends the stream once the credit is used.
         sender.finish();
-        self.receive(receiver, StripeDecoder::new(&open)?).await
+        self.receive(receiver, StripeDecoder::new(&open_tail)?).await
     }
 
     /// Reports entries as they arrive, and notes the progress for the timeouts. Returns the last event.
@@ -132,7 +144,8 @@ impl RangeStream {
         mut receiver: FrameReceiver,
         mut decoder: StripeDecoder,
     ) -> Result<RangeEvent, Refusal> {
-        let mut is_answered = false;
+        let mut has_returned_entries = false;
+        // `receive` buffers more bytes, and returns false at the end of the stream.
         while receiver.receive().await.map_err(unreachable)? {
             self.window.on_heard();
             let mut entries = Vec::new();
@@ -141,27 +154,32 @@ impl RangeStream {
                 && let Some(frame) = receiver.next_buffered().map_err(unreachable)?
             {
                 match decoder.decode(&frame) {
-                    Ok(PushEvent::Entries(next)) => entries.push(next),
+                    Ok(PushEvent::Entries(slice)) => entries.push(slice),
                     Ok(PushEvent::Confirmed(_) | PushEvent::Busy) => {}
                     Ok(PushEvent::Missing(_, why) | PushEvent::Ended(why)) | Err(why) => {
                         refusal = Some(why);
                     }
                 }
             }
+
             // A frame that has arrived only in part shows that the bookie is still sending.
             if !receiver.is_between_frames() {
                 *self.trickled_at.lock() = Some(Instant::now());
             }
+
             if !entries.is_empty() {
                 self.progressed_at.send_replace(Some(Instant::now()));
-                if !is_answered {
-                    is_answered = true;
+                // Each request that returns entries adds once to the budget for asking a second bookie.
+                if !has_returned_entries {
+                    has_returned_entries = true;
                     self.connections.read_load().on_answered();
                 }
                 let sizes = entries.iter().map(RunSlice::encoded_bytes);
                 self.connections.on_read(self.request.bookie, sizes);
                 self.report(RangeEvent::Entries(entries)).await;
             }
+
+            // The refusal comes last, so that the entries before it are not lost.
             if let Some(refusal) = refusal {
                 return Ok(RangeEvent::Refused(refusal));
             }
@@ -170,6 +188,8 @@ impl RangeStream {
     }
 
     /// Reports whenever the request is late, as far as the budget of hedges allows.
+    ///
+    /// A hedge asks a second bookie for the same entries. The budget limits this extra load.
     async fn hedge(&self) -> Infallible {
         let patience = Patience {
             silent: self.hedging_delay,
@@ -179,6 +199,7 @@ impl RangeStream {
         let mut progress = self.progressed_at.subscribe();
         loop {
             self.exhausted(patience).await;
+
             // Only a request that was sent is charged to the hedge budget. Moving a queued request adds no load.
             let is_sent = progress.borrow().is_some();
             let price = if is_sent {
@@ -186,14 +207,18 @@ impl RangeStream {
             } else {
                 None
             };
-            let (end, limit) = self.first_timeout(patience);
+
+            let (late_at, limit) = self.first_timeout(patience);
             // The bookie may have responded during the wait for the hedge budget.
-            if end > Instant::now() {
+            if late_at > Instant::now() {
                 continue;
             }
+
             progress.mark_unchanged();
             self.connections.on_late_read(self.request.bookie, &no_response(limit));
             self.report(RangeEvent::Late).await;
+
+            // The request is not reported again before it has made progress.
             // `changed` cannot fail, because `self` owns the sender.
             let _ = progress.changed().await;
             // The bookie has responded after all, so the hedge was extra load, and its price is spent. If the bookie
@@ -215,22 +240,28 @@ impl RangeStream {
         }
     }
 
-    /// Returns when the first of the limits passes if nothing arrives, and that limit.
+    /// Returns when the request times out if nothing more arrives, and the length of the limit that passes then.
     fn first_timeout(&self, patience: Patience) -> (Instant, Duration) {
         let clock = self.connections.clock();
+        // The `silent` limit restarts whenever the bookie sends anything, for any request. Silence from before this
+        // request does not count.
         let silent_since = self.began.max(self.window.heard_at());
-        let silent_limit = (clock.end(silent_since, patience.silent), patience.silent);
+        let silent_timeout = (clock.end(silent_since, patience.silent), patience.silent);
 
+        // The `busy` limit restarts only when this request makes progress.
         let mut progressed_at = *self.progressed_at.borrow();
         if patience.counts_parts {
+            // `trickled_at` is when a part of an entry last arrived. `None` is less than any time.
             progressed_at = progressed_at.max(*self.trickled_at.lock());
         }
         let Some(progressed_at) = progressed_at else {
             // The request is still queued.
-            return silent_limit;
+            return silent_timeout;
         };
-        let busy_limit = (clock.end(progressed_at, patience.busy), patience.busy);
-        busy_limit.min(silent_limit)
+        let busy_timeout = (clock.end(progressed_at, patience.busy), patience.busy);
+
+        // The pairs are compared by their instants first, so this is the earlier timeout.
+        busy_timeout.min(silent_timeout)
     }
 
     async fn report(&self, event: RangeEvent) {

@@ -48,19 +48,20 @@ pub(crate) async fn run(
     responses: mpsc::Sender<Vec<ReadResponse>>,
 ) {
     let mut outstanding = VecDeque::new();
-    let ended = serve(&connections, stream, &mut requests, &mut outstanding, &responses).await;
-    let Err(refusal) = ended else { return };
+    let outcome = serve(&connections, stream, &mut requests, &mut outstanding, &responses).await;
+    let Err(refusal) = outcome else { return };
+
     // Requests that were queued meanwhile get an answer too.
     requests.close();
     while let Ok(entries) = requests.try_recv() {
         outstanding.extend(entries);
     }
-    let response = |entry| {
+    let failure_of = |entry| {
         let copy = Err(refusal.clone());
         ReadResponse { entry, copy, is_unresponsive: true }
     };
-    // The reader may have ended.
-    let _ = responses.send(outstanding.into_iter().map(response).collect()).await;
+    // Sending fails only if the reader has ended, and then nobody needs the responses.
+    let _ = responses.send(outstanding.into_iter().map(failure_of).collect()).await;
 }
 
 /// Sends requests and forwards responses, until the request queue is closed and every entry has a response. After an
@@ -74,31 +75,34 @@ async fn serve(
 ) -> Result<(), Refusal> {
     let deadline = stream.deadline;
     let opening = connections.open_reads(stream.bookie, stream.ledger.id.get());
-    let mut opened = connections.within(deadline, opening).await?;
+    let mut wire = connections.within(deadline, opening).await?;
+
     let mut received = Vec::new();
     let mut waiting_since = Instant::now();
-    let mut is_closed = false;
-    while !is_closed || !outstanding.is_empty() {
+    let mut is_queue_closed = false;
+    while !is_queue_closed || !outstanding.is_empty() {
         let silence = connections.clock().passed(waiting_since, deadline);
         tokio::select! {
-            entries = requests.recv(), if !is_closed => {
+            entries = requests.recv(), if !is_queue_closed => {
                 let Some(entries) = entries else {
-                    is_closed = true;
+                    is_queue_closed = true;
                     continue;
                 };
+                // The time in which the bookie owed no response does not count towards its deadline.
                 if outstanding.is_empty() {
                     waiting_since = Instant::now();
                 }
                 outstanding.extend(&entries);
-                connections.within(deadline, send(&mut opened.sender, stream, &entries)).await?;
+                connections.within(deadline, send(&mut wire.sender, stream, &entries)).await?;
             }
-            outcome = receive(&mut opened.receiver, stream, outstanding, &mut received),
+            outcome = receive(&mut wire.receiver, stream, outstanding, &mut received),
                 if !outstanding.is_empty() =>
             {
                 // Deliver the responses that arrived before a failure, and only then return the error.
                 if !received.is_empty() {
                     let delivered = responses.send(mem::take(&mut received)).await;
                     if delivered.is_err() {
+                        // The reader has ended, and needs no more responses.
                         return Ok(());
                     }
                 }
@@ -111,6 +115,7 @@ async fn serve(
     Ok(())
 }
 
+/// Requests entries from the bookie, in as many messages as the limit of entries per message requires.
 async fn send(
     sender: &mut FrameSender,
     stream: ReadStream,
@@ -128,17 +133,21 @@ async fn send(
 
 /// Waits for an answer, and takes all answers that have arrived behind it. Dropping the future
 /// loses none. After an error the remaining entries have no answer.
+///
+/// Each answer removes its entries from `outstanding`, and is added to `received`.
 async fn receive(
     receiver: &mut FrameReceiver,
     stream: ReadStream,
     outstanding: &mut VecDeque<EntryId>,
     received: &mut Vec<ReadResponse>,
 ) -> Result<(), Refusal> {
-    let mut next = receiver.next().await.map_err(unreachable)?;
-    if next.is_none() {
+    let mut next_frame = receiver.next().await.map_err(unreachable)?;
+    if next_frame.is_none() {
         return Err(Refusal::Unknown("the bookie closed the read stream".to_owned()));
     }
-    while let Some(frame) = next.take()
+
+    // The bookie responds in the order of the requests, so each frame starts at the oldest outstanding entry.
+    while let Some(frame) = next_frame.take()
         && let Some(&entry) = outstanding.front()
     {
         let mut respond = |entry, copy| {
@@ -151,6 +160,7 @@ async fn receive(
                 outstanding.pop_front();
                 respond(entry, copy.map(RunSlice::from));
             }
+            // A refusal concerns one entry, whereas an unexpected frame ends the stream.
             kind::REFUSED => {
                 outstanding.pop_front();
                 respond(entry, Err(refusal(&frame)));
@@ -158,7 +168,7 @@ async fn receive(
             _ => return Err(refusal(&frame)),
         }
         if !outstanding.is_empty() {
-            next = receiver.next_buffered().map_err(unreachable)?;
+            next_frame = receiver.next_buffered().map_err(unreachable)?;
         }
     }
     Ok(())
@@ -166,6 +176,9 @@ async fn receive(
 
 /// Handles a frame whose run responds to the first `count` outstanding entries: removes them, and calls `respond` for
 /// each range of consecutive ids. Fails if the frame has no valid count.
+///
+/// The count is part of the frame. With a count of 3 and the outstanding entries 4, 5, 7 and 8, `respond` gets the
+/// entries 4 and 5, and then entry 7. Entry 8 stays outstanding.
 fn split_run(
     ledger: LedgerId,
     body: &Bytes,
@@ -173,10 +186,12 @@ fn split_run(
     mut respond: impl FnMut(EntryId, Result<RunSlice, Refusal>),
 ) -> Result<(), Refusal> {
     let decoded = decode_run(body).filter(|(count, _)| *count <= outstanding.len());
-    let (count, run) = decoded.ok_or_else(|| {
+    let (count, run_bytes) = decoded.ok_or_else(|| {
         Refusal::Unknown("the bookie sent entries that were not requested".to_owned())
     })?;
-    let run = Run::decode(run);
+
+    // A corrupt run does not end the stream. `slice_of` turns the error into a refusal of the entries.
+    let run = Run::decode(run_bytes);
 
     let answered = &outstanding.make_contiguous()[..count];
     for consecutive in answered.chunk_by(|id, following| id.next() == *following) {
@@ -196,6 +211,8 @@ fn split_run(
 }
 
 /// Returns the expected entries of a received run, or a refusal that says why the run is corrupt.
+///
+/// `run` is the result of decoding. A run that lacks some of `ids`, or is of another ledger, counts as corrupt too.
 pub(super) fn slice_of(
     run: &Result<Run, EntryError>,
     ledger: LedgerId,

@@ -148,10 +148,14 @@ impl Registry {
         let state = self.0.state.lock();
         let mut candidates = Vec::new();
         for (&bookie, registration) in &state.running {
+            // A bookie counts as replaced once another bookie has registered its addresses.
             if !state.is_responsive(bookie) || state.replaced.contains(&bookie) {
                 continue;
             }
+
+            // `None` means that the bookie is read-only.
             let Some(candidate) = state.candidate(bookie, registration) else { continue };
+            // New directories give a bookie a new id, so its predecessor is the member that had the same addresses.
             let predecessor = ensemble.iter().copied().find(|member| {
                 *member != bookie && state.addresses.get(member) == Some(&registration.addresses)
             });
@@ -183,13 +187,17 @@ impl Registry {
             times_slow: 0,
             rests_until: now,
         });
+
         // A silent bookie is already being probed.
         if failure.is_silent {
             return false;
         }
         failure.is_silent = true;
         failure.at = now;
+
         if !is_unreachable {
+            // A slow bookie rests: writers that can do without it avoid it for 5, 10, 20, 40 and then 60 seconds. The
+            // exponent is capped so that the shift cannot overflow.
             let rest = REST_MIN.saturating_mul(1 << failure.times_slow.min(8)).min(REST_MAX);
             failure.times_slow += 1;
             failure.rests_until = now + rest;
@@ -199,6 +207,9 @@ impl Registry {
 
     /// Notes that a bookie responds again, or is no longer running. Returns when its rest ends. The
     /// caller is to [`notify`](Self::notify) the writers then.
+    ///
+    /// A rest is the time for which writers avoid a bookie that was too slow. The failure counts as recent for
+    /// `FAILED_LATELY` from now or from the end of the rest, whichever is later.
     pub(super) fn on_response(&self, bookie: BookieId) -> Instant {
         let now = Instant::now();
         let mut state = self.0.state.lock();
@@ -208,6 +219,7 @@ impl Registry {
             failure.rests_until
         });
         drop(state);
+
         // Writers without an ack quorum do not wait until it has rested.
         self.notify();
         rests_until
@@ -236,13 +248,15 @@ impl State {
     /// the addresses of another running bookie marks that one as replaced.
     fn register(&mut self, changes: impl IntoIterator<Item = (BookieId, Option<Registration>)>) {
         for (bookie, registration) in changes {
+            // The old registration is removed first, so that a bookie does not count as replacing itself.
             self.replaced.remove(&bookie);
             self.running.remove(&bookie);
             if let Some(registration) = registration {
                 let others = self.running.iter();
-                let replaced =
+                let at_same_addresses =
                     others.filter(|(_, other)| other.addresses == registration.addresses);
-                self.replaced.extend(replaced.map(|(other, _)| *other));
+                self.replaced.extend(at_same_addresses.map(|(other, _)| *other));
+
                 self.addresses.insert(bookie, registration.addresses.clone());
                 self.sites.insert(bookie, Site::of(&registration));
                 self.running.insert(bookie, registration);
@@ -256,15 +270,15 @@ impl State {
     }
 
     /// Describes a bookie for placement; none if it is read-only.
-    fn candidate(&self, bookie: BookieId, found: &Registration) -> Option<Candidate> {
-        if found.read_only.is_some() {
+    fn candidate(&self, bookie: BookieId, registration: &Registration) -> Option<Candidate> {
+        if registration.read_only.is_some() {
             return None;
         }
         let failure = self.failures.get(&bookie);
         Some(Candidate {
             failed_lately: failure.is_some_and(Failure::is_recent),
             is_resting: failure.is_some_and(|failure| failure.rests_until > Instant::now()),
-            ..Candidate::new(bookie, Site::of(found), found.free_bytes)
+            ..Candidate::new(bookie, Site::of(registration), registration.free_bytes)
         })
     }
 }
@@ -278,20 +292,27 @@ impl Failure {
 /// Follows the registrations until the registry is dropped.
 async fn run(registry: Weak<Shared>, catalog: Catalog) {
     // The registry is not held while waiting: its last user ends this task.
-    let Some(mut notified) = registry.upgrade().map(|it| it.changes.subscribe()) else { return };
+    let Some(mut notifications) = registry.upgrade().map(|shared| shared.changes.subscribe())
+    else {
+        return;
+    };
     let mut registrations = catalog.subscribe_to_registrations();
     loop {
         let update = tokio::select! {
             update = registrations.next() => update,
-            () = dropped(&mut notified) => return,
+            () = dropped(&mut notifications) => return,
         };
+
         let Some(shared) = registry.upgrade() else { return };
         match update {
+            // A snapshot lists all running bookies, so it replaces the earlier list.
             Ok(Update::Snapshot(running)) => shared.update(|state| {
                 state.is_loaded = true;
                 state.running.clear();
                 state.replaced.clear();
-                state.register(running.into_iter().map(|(bookie, found)| (bookie, Some(found))));
+                state.register(
+                    running.into_iter().map(|(bookie, registration)| (bookie, Some(registration))),
+                );
             }),
             Ok(Update::Changes(changes)) => shared.update(|state| state.register(changes)),
             Err(error) => tracing::debug!(%error, "failed to read bookie registrations, retrying"),

@@ -121,8 +121,8 @@ impl SendQueue {
         }
     }
 
-    /// Begins to keep entries for a place, whose add session has this flag. An earlier session of
-    /// the place gets nothing more.
+    /// Begins to keep entries for a new add session at a place, and returns that session's end of the queue. `ready` is
+    /// set whenever the session has something to send. An earlier session of the place gets nothing more.
     pub(super) fn replica(
         &self,
         place: usize,
@@ -130,6 +130,7 @@ impl SendQueue {
         backlog: Arc<Backlog>,
     ) -> ReplicaQueue {
         let mut shared = self.0.lock();
+        // The number tells this session from earlier and later ones at the same place.
         let number = shared.replica_count;
         shared.replica_count = number.wrapping_add(1);
         let replica = Replica {
@@ -141,13 +142,14 @@ impl SendQueue {
             is_closed: false,
             ready,
         };
+
         // The copies that are not queued yet belong to the earlier session.
         shared.finish_copies();
-        let earlier = shared.replicas[place].replace(replica);
+        let replaced = shared.replicas[place].replace(replica);
         drop(shared);
-        if let Some(mut earlier) = earlier {
+        if let Some(mut replaced) = replaced {
             // Wakes the replaced session, so that it ends.
-            earlier.ready.set();
+            replaced.ready.set();
         }
         ReplicaQueue { shared: Arc::clone(&self.0), place, number }
     }
@@ -164,7 +166,10 @@ impl ReplicaQueue {
     /// once the queue is closed and empty.
     pub(super) fn take(&self) -> Option<SendBatch> {
         let mut shared = self.shared.lock();
+        // The entries that a recovery or a repair has copied are packed until now, when the bookie wants them.
         shared.finish_copies();
+
+        // If a later session has taken the place, the queue counts as closed for this one.
         self.replica(&mut shared)?.take()
     }
 
@@ -184,6 +189,7 @@ impl Drop for ReplicaQueue {
         let mut shared = self.shared.lock();
         // Clear the place, unless a later session has taken it.
         if self.replica(&mut shared).is_some() {
+            // Entries that are still being packed join this session's queue, so that they are dropped with it.
             shared.finish_copies();
             let unsent = shared.replicas[self.place].take();
             // The writer need not wait until a long queue is freed.
@@ -255,8 +261,12 @@ fn run_bytes(run: &Run) -> usize {
 
 impl Replica {
     /// Takes the next entries. Returns none once the queue is closed and empty.
+    ///
+    /// An open queue with nothing to send returns an empty batch.
     fn take(&mut self) -> Option<SendBatch> {
+        // The session has left the stream's list of ready sessions for this turn. Clearing the flag lets it rejoin.
         self.ready.clear();
+
         let mut batch = SendBatch::default();
         let mut bytes = 0;
         while bytes < BATCH_BYTES
@@ -265,6 +275,7 @@ impl Replica {
             bytes += run_bytes(&run);
             batch.runs.push_back(run);
         }
+
         // The last add confirmed is sent only behind all queued entries.
         if self.runs.is_empty() {
             batch.confirmed = self.confirmed.take();

@@ -128,9 +128,12 @@ impl RecoveryError {
             // The entry has been read, and a spare bookie can store it.
             Self::NotWritten { .. } => return false,
         };
+
         let is_gone = |(_, refusal): &(BookieId, Refusal)| {
             matches!(refusal, Refusal::Deleted | Refusal::Absent | Refusal::Corrupt(_))
         };
+
+        // `all` is true of an empty list, which proves no loss.
         !refusals.is_empty() && refusals.iter().all(is_gone)
     }
 }

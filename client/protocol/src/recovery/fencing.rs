@@ -49,13 +49,16 @@ impl Fencing {
     /// Returns whether some places must be asked again. Fails if too few of them can still be
     /// fenced.
     pub(super) fn advance(&self) -> Result<bool, RecoveryError> {
-        let may_fence = |place: &usize| {
+        // In the best case, every bookie that has not refused permanently will be fenced.
+        let is_fenceable = |place: &usize| {
             self.fenced.contains(*place)
                 || self.refused.get(place).is_none_or(Refusal::is_temporary)
         };
-        let fenceable = (0..self.replication.ensemble()).filter(may_fence).collect();
+        let fenceable = (0..self.replication.ensemble()).filter(is_fenceable).collect();
+
         if self.replication.is_fenced_by(fenceable) {
-            Ok(self.places_to_ask != Places::default())
+            let needs_retry = self.places_to_ask != Places::default();
+            Ok(needs_retry)
         } else {
             Err(self.missing())
         }

@@ -72,6 +72,7 @@ impl ForwardRead {
         let mut forward_read = Self {
             replication,
             round,
+            // `None` means "no entry", and is less than any `Some`.
             confirmed: last_add_confirmed.max(fragment.first.previous()),
             last: fragment.first.previous(),
             length: fragment.length_before,
@@ -79,11 +80,14 @@ impl ForwardRead {
             pending: BTreeMap::new(),
             was_refused: false,
             found_count: 0,
+            // `window` divides by this size, so it must not be 0.
             largest_bytes: 1,
             write_backs: WriteBacks::new(round, replication, fragment.ensemble.clone()),
             fragment,
         };
+
         // The last confirmed entry is read as well: its header has the ledger's length.
+        // Reading starts after `last`. If the fragment starts at 10 and entry 14 is confirmed, `last` becomes 13.
         if forward_read.confirmed > forward_read.last {
             forward_read.last = forward_read.confirmed.and_then(EntryId::previous);
         }
@@ -115,25 +119,32 @@ impl ForwardRead {
     ) -> Result<Option<LedgerEnd>, RecoveryError> {
         while self.end.is_none() && self.decide_next(actions)? {}
         self.write_backs.advance(actions);
+
         if self.end.is_some() {
             let changes = self.write_backs.changes();
             let incomplete = self.write_backs.incomplete_bookies();
             let end = LedgerEnd { last: self.last, length: self.length, changes, incomplete };
             return Ok((self.write_backs.unwritten_count() == 0).then_some(end));
         }
+
+        // The end is not known yet, so reading continues. The window limits how many entries are being read or written
+        // back at a time.
         let window = self.window();
         // If large entries have shrunk the window, drop the reads beyond it. They are repeated later.
         while self.pending.len() > window {
             self.pending.pop_last();
         }
-        let free = window.saturating_sub(self.pending.len() + self.write_backs.unwritten_count());
+        let free_slots =
+            window.saturating_sub(self.pending.len() + self.write_backs.unwritten_count());
         // A large window is refilled in batches: see `WINDOW_PARTS`.
-        if window > WINDOW_FIRST && free < window / WINDOW_PARTS {
+        if window > WINDOW_FIRST && free_slots < window / WINDOW_PARTS {
             return Ok(None);
         }
-        for _ in 0..free {
-            let newest = self.pending.last_key_value().map(|(entry, _)| *entry).or(self.last);
-            let entry = EntryId::after(newest);
+
+        for _ in 0..free_slots {
+            let last_requested =
+                self.pending.last_key_value().map(|(entry, _)| *entry).or(self.last);
+            let entry = EntryId::after(last_requested);
             let places_to_ask = self.replication.write_set(entry.get()).collect();
             self.pending.insert(entry, Responses { places_to_ask, ..Responses::default() });
             self.ask(entry, actions);
@@ -164,14 +175,14 @@ impl ForwardRead {
     /// Returns an error that lists the bookies whose responses are missing. It blames the write-backs if they are
     /// stuck, or if no read is pending. Otherwise it blames the read of the next entry.
     pub(super) fn missing(&self) -> RecoveryError {
-        let next = EntryId::after(self.last);
-        let is_reading = self.end.is_none() && self.pending.contains_key(&next);
-        if let Some(unwritten) = self.write_backs.missing()
+        let next_entry = EntryId::after(self.last);
+        let is_reading = self.end.is_none() && self.pending.contains_key(&next_entry);
+        if let Some(write_back_error) = self.write_backs.missing()
             && (!is_reading || self.write_backs.is_stuck())
         {
-            return unwritten;
+            return write_back_error;
         }
-        self.undecided(next)
+        self.undecided(next_entry)
     }
 
     /// Returns the entries that have not been found and have places to retry.
@@ -188,37 +199,45 @@ impl ForwardRead {
         let Some(responses) = self.pending.get_mut(&entry) else { return };
         let round = self.round;
         let places_to_ask = mem::take(&mut responses.places_to_ask);
-        let places = self.replication.write_set(entry.get()).filter(|p| places_to_ask.contains(*p));
-        let bookie = |place: usize| self.fragment.ensemble[place];
+        let places =
+            self.replication.write_set(entry.get()).filter(|place| places_to_ask.contains(*place));
+
         actions.extend(places.map(|place| {
-            let bookie = bookie(place);
+            let bookie = self.fragment.ensemble[place];
             RecoveryAction::Read { round, place, bookie, entry }
         }));
     }
 
     /// Decides whether the entry after the last one exists. Returns false if more responses are needed.
+    ///
+    /// If the entry exists, it becomes `last`. If it was never written, it becomes `end`. Fails if all of its bookies
+    /// have refused permanently, and the refusals do not prove that it was never written.
     fn decide_next(
         &mut self,
         actions: &mut VecDeque<RecoveryAction>,
     ) -> Result<bool, RecoveryError> {
         let next = EntryId::after(self.last);
         let Some(responses) = self.pending.get_mut(&next) else { return Ok(false) };
+
         if let Some(entry) = responses.copy.take() {
             self.pending.remove(&next);
             self.last = Some(next);
             self.found_count += 1;
             let length_before = mem::replace(&mut self.length, entry.header().length);
+            // A confirmed entry has already reached an ack quorum, and needs no write-back.
             if Some(next) > self.confirmed {
                 self.write_backs.add(entry, length_before, actions);
             }
             return Ok(true);
         }
-        let without = absent_places(&responses.refused);
+
+        let absent_at = absent_places(&responses.refused);
         // A confirmed entry was written, even if no bookie has it any more.
-        if self.replication.is_unwritten(next.get(), without) && Some(next) > self.confirmed {
+        if self.replication.is_unwritten(next.get(), absent_at) && Some(next) > self.confirmed {
             self.end = Some(next);
             return Ok(true);
         }
+
         let may_respond =
             |place: usize| responses.refused.get(&place).is_none_or(Refusal::is_temporary);
         if self.replication.write_set(next.get()).any(may_respond) {
@@ -230,14 +249,17 @@ impl ForwardRead {
     /// Returns the error for an entry that no bookie has returned: unreadable if it is confirmed, and otherwise
     /// undecided.
     fn undecided(&self, entry: EntryId) -> RecoveryError {
-        let refused = self.pending.get(&entry).map(|responses| &responses.refused);
-        let refused = refused.cloned().unwrap_or_default();
+        let refusals_by_place = self.pending.get(&entry).map(|responses| &responses.refused);
+        let refusals_by_place = refusals_by_place.cloned().unwrap_or_default();
         let write_set = self.replication.write_set(entry.get());
-        let refusals = refusals_of(&self.fragment.ensemble, write_set, &refused);
-        if Some(entry) <= self.confirmed {
+        let refusals = refusals_of(&self.fragment.ensemble, write_set, &refusals_by_place);
+
+        let is_confirmed = Some(entry) <= self.confirmed;
+        if is_confirmed {
             return RecoveryError::Unreadable { entry, refusals };
         }
-        let needed = self.replication.absences_needed(entry.get(), absent_places(&refused));
+        let needed =
+            self.replication.absences_needed(entry.get(), absent_places(&refusals_by_place));
         RecoveryError::Undecided { entry, needed, refusals }
     }
 }

@@ -47,6 +47,7 @@ struct FoundEntry {
 }
 
 impl WriteBacks {
+    /// Starts with no entries to write. `ensemble` is that of the ledger's last fragment.
     pub(super) fn new(round: Round, replication: Replication, ensemble: Vec<BookieId>) -> Self {
         Self {
             replication,
@@ -66,6 +67,8 @@ impl WriteBacks {
     }
 
     /// Writes the next found entry back to its write set.
+    ///
+    /// `length_before` is the ledger's length before the entry, which a fragment that starts there must record.
     pub(super) fn add(
         &mut self,
         entry: Entry,
@@ -74,6 +77,7 @@ impl WriteBacks {
     ) {
         let write_set = self.replication.write_set(entry.id().get());
         for place in write_set {
+            // The entry is due even at a failed place, whose bookie counts as incomplete without it.
             self.due[place] = Some(entry.id());
             if !self.failed.contains(place) {
                 actions.push_back(self.write_back(place, &entry));
@@ -90,21 +94,27 @@ impl WriteBacks {
         tenure: Tenure,
         entries: &RangeInclusive<EntryId>,
     ) {
+        // A tenure ends when the place is assigned again, and its late responses do not count.
         if self.tenures[place] != tenure {
             return;
         }
-        let first = self.found.partition_point(|found| found.entry.id() < *entries.start());
-        let from_first = self.found.range_mut(first..);
+
+        let first_index = self.found.partition_point(|found| found.entry.id() < *entries.start());
+        let from_first = self.found.range_mut(first_index..);
         for found in from_first.take_while(|found| found.entry.id() <= *entries.end()) {
             found.written.insert(place);
         }
+
+        // Acknowledgements may arrive out of order, so the highest one is kept.
         self.acknowledged[place] = self.acknowledged[place].max(Some(*entries.end()));
+
         while let Some(FoundEntry { entry, written, .. }) = self.found.front()
             && self.replication.is_written(entry.id().get(), *written)
         {
             let write_set = self.replication.write_set(entry.id().get());
-            let missing = write_set.filter(|p| self.failed.contains(*p) && !written.contains(*p));
-            self.incomplete.extend(missing.map(|place| self.ensemble[place]));
+            let missed_places =
+                write_set.filter(|p| self.failed.contains(*p) && !written.contains(*p));
+            self.incomplete.extend(missed_places.map(|place| self.ensemble[place]));
             self.found.pop_front();
         }
     }
@@ -129,43 +139,47 @@ impl WriteBacks {
     pub(super) fn on_chosen(
         &mut self,
         chosen: &BTreeMap<usize, BookieId>,
-        known: &LedgerMetadata,
+        metadata: &LedgerMetadata,
         actions: &mut VecDeque<RecoveryAction>,
     ) {
-        let Some(requested) = self.choosing_for.take() else { return };
+        let Some(requested_places) = self.choosing_for.take() else { return };
         let vacant_places = self.vacant_places();
 
-        // A place is refilled if its own bookie was chosen again, or if another bookie replaces it.
-        let mut refilled = Places::default();
+        // A place is assigned if its own bookie was chosen again, or if another bookie replaces it.
+        let mut assigned = Places::default();
         for place in vacant_places.iter() {
-            let own = self.ensemble[place];
-            if chosen.get(&place) == Some(&own) && !self.is_excluded(own) {
-                refilled.insert(place);
+            let current_bookie = self.ensemble[place];
+            if chosen.get(&place) == Some(&current_bookie) && !self.is_excluded(current_bookie) {
+                assigned.insert(place);
             }
         }
-        let replaced = self.replace(vacant_places, chosen, known);
+        let replaced = self.replace(vacant_places, chosen, metadata);
         for place in replaced.iter() {
-            refilled.insert(place);
+            assigned.insert(place);
+            // The new bookie does not have the entries that its predecessor has acknowledged.
             for found in &mut self.found {
                 found.written.remove(place);
             }
         }
 
+        // `advance` must not keep requesting a choice for a place that has just got no bookie.
         for place in 0..self.ensemble.len() {
-            if refilled.contains(place) {
+            if assigned.contains(place) {
                 self.without_candidate.remove(place);
-            } else if requested.contains(place) && vacant_places.contains(place) {
+            } else if requested_places.contains(place) && vacant_places.contains(place) {
                 self.without_candidate.insert(place);
             }
         }
 
-        for place in refilled.iter() {
+        // Each assigned place starts a new tenure, so that responses to its earlier write-backs are ignored.
+        for place in assigned.iter() {
             self.tenures[place].0 += 1;
             self.failed.remove(place);
         }
+
         for FoundEntry { entry, written, .. } in &self.found {
             for place in self.replication.write_set(entry.id().get()) {
-                if refilled.contains(place) && !written.contains(place) {
+                if assigned.contains(place) && !written.contains(place) {
                     actions.push_back(self.write_back(place, entry));
                 }
             }
@@ -203,10 +217,13 @@ impl WriteBacks {
     pub(super) fn missing(&self) -> Option<RecoveryError> {
         let FoundEntry { entry, written, .. } = self.found.front()?;
         let entry = entry.id();
+
+        // The error lists all bookies that have refused, even replaced ones, and those that still owe a response.
         let mut refusals = self.refused.clone();
         for place in self.replication.write_set(entry.get()).filter(|p| !written.contains(*p)) {
             refusals.entry(self.ensemble[place]).or_insert_with(no_response);
         }
+
         let needed = self.replication.acknowledgements_needed(entry.get(), *written);
         Some(RecoveryError::NotWritten { entry, needed, refusals: refusals.into_iter().collect() })
     }
@@ -231,6 +248,8 @@ impl WriteBacks {
     }
 
     /// Returns the failed places that have not written an unconfirmed entry of their write sets.
+    ///
+    /// Only these places need a bookie. A failed place with nothing left to write is not vacant.
     pub(super) fn vacant_places(&self) -> Places {
         let is_missing = |found: &FoundEntry, place: usize| {
             let mut write_set = self.replication.write_set(found.entry.id().get());
@@ -248,11 +267,12 @@ impl WriteBacks {
         &mut self,
         vacant_places: Places,
         chosen: &BTreeMap<usize, BookieId>,
-        known: &LedgerMetadata,
+        metadata: &LedgerMetadata,
     ) -> Places {
         let mut ensemble = self.ensemble.clone();
         let mut replaced = Places::default();
         for (place, bookie) in chosen.iter().filter(|(place, _)| vacant_places.contains(**place)) {
+            // A bookie cannot have two places, and is excluded once it has refused permanently.
             if !ensemble.contains(bookie) && !self.is_excluded(*bookie) {
                 ensemble[*place] = *bookie;
                 replaced.insert(*place);
@@ -262,15 +282,19 @@ impl WriteBacks {
             return replaced;
         }
 
+        // The new fragment starts at the first unconfirmed entry. One exists, or no place would be vacant.
         let Some(FoundEntry { entry, length_before, .. }) = self.found.front() else {
             return replaced;
         };
         let change = Fragment { first: entry.id(), length_before: *length_before, ensemble };
-        let mut metadata = known.clone();
-        apply_changes(&mut metadata, self.changes.iter().chain([&change]));
-        if metadata.encode().is_err() {
+
+        // The changes are stored only when the ledger is closed. A trial encoding shows now whether that can work.
+        let mut changed_metadata = metadata.clone();
+        apply_changes(&mut changed_metadata, self.changes.iter().chain([&change]));
+        if changed_metadata.encode().is_err() {
             return Places::default();
         }
+
         self.ensemble.clone_from(&change.ensemble);
         self.changes.push(change);
         replaced

@@ -61,32 +61,36 @@ impl Writer {
         if self.phase != Phase::Writing {
             return;
         }
+
         let vacant_places = self.vacant_places();
         let ensemble = &self.metadata.last_fragment().ensemble;
-        let may_change = self.change.is_none() && self.metadata_error.is_none();
+        let may_replace = self.change.is_none() && self.metadata_error.is_none();
         let mut replacements = BTreeMap::new();
-        let mut returned = Places::default();
+        let mut returned_places = Places::default();
         for (&place, bookie) in chosen {
             if !vacant_places.contains(place) || self.excluded.contains(bookie) {
                 continue;
             }
             let has_place = ensemble.contains(bookie) || replacements.values().any(|b| b == bookie);
             if ensemble[place] == *bookie {
-                returned.insert(place);
-            } else if may_change && !has_place {
+                returned_places.insert(place);
+            } else if may_replace && !has_place {
                 replacements.insert(place, *bookie);
             }
         }
-        let is_any_accepted = returned != Places::default() || !replacements.is_empty();
+
+        let is_any_accepted = returned_places != Places::default() || !replacements.is_empty();
         if is_any_accepted {
             self.choosing = false;
         }
 
         // A returning bookie is sent only unconfirmed entries, so note whether it has missed confirmed ones.
-        let incomplete_places = returned.iter().filter(|place| self.is_missing_entries(*place));
+        let incomplete_places =
+            returned_places.iter().filter(|place| self.is_missing_entries(*place));
         let incomplete: Vec<_> = incomplete_places.map(|place| ensemble[place]).collect();
         self.incomplete.extend(incomplete);
-        self.begin_tenures(returned);
+        self.begin_tenures(returned_places);
+
         if !replacements.is_empty() {
             self.drop_acknowledgements(replacements.keys().copied().collect());
             self.change = Some(self.new_change(replacements));
@@ -142,15 +146,18 @@ impl Writer {
             // still take effect. So the change is kept, and its compare-and-set is repeated.
             return version == self.version;
         }
-        let found = metadata.last_fragment();
-        let has_landed = self.change.as_ref().is_some_and(|change| change.fragment == *found);
-        let is_ours = has_landed || *found == *self.metadata.last_fragment();
+
+        let stored_fragment = metadata.last_fragment();
+        let is_change_stored =
+            self.change.as_ref().is_some_and(|change| change.fragment == *stored_fragment);
+        let is_ours = is_change_stored || *stored_fragment == *self.metadata.last_fragment();
         if !is_ours {
             return false;
         }
+
         self.version = version;
         self.metadata = metadata;
-        if has_landed {
+        if is_change_stored {
             self.finish_change();
         } else if let Some(change) = self.change.take() {
             // Re-replication has changed an earlier fragment, so the old compare-and-set can no
@@ -182,6 +189,8 @@ impl Writer {
 
     /// Begins a new tenure at each of the places, and sends it all unconfirmed entries. Earlier
     /// acknowledgements of these entries no longer count: the bookie may have returned with another disk.
+    ///
+    /// A tenure is one term of a bookie at a place. Its number tells current responses from outdated ones.
     fn begin_tenures(&mut self, places: Places) {
         for place in places.iter() {
             self.places[place].tenure.0 += 1;
@@ -192,8 +201,10 @@ impl Writer {
         }
         self.drop_acknowledgements(places);
         let held_from = self.held_from.unwrap_or(EntryId::MAX);
+
+        // The entries from `held_from` on exceed the ledger's length limit, and are not sent to any bookie yet.
         for PendingRun { run, .. } in
-            self.pending.clone().into_iter().filter(|it| it.run.first() < held_from)
+            self.pending.clone().into_iter().filter(|pending| pending.run.first() < held_from)
         {
             let except = places.complement();
             self.send(&run, except);

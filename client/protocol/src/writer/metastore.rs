@@ -21,11 +21,12 @@ impl Writer {
 
     /// Handles the metadata that [`WriterAction::ReadMetadata`] requested. The writer adopts it if the ledger is still
     /// open and its own. Otherwise the writer is fenced, unless it is closing and the ledger is closed at the intended
-    /// end.
+    /// end. In that case, either its own close has taken effect unnoticed, or a recovery has found the same end.
     pub fn on_metadata(&mut self, version: MetadataVersion, metadata: LedgerMetadata) {
         if !self.take_response(MetastoreRequest::Read) {
             return;
         }
+
         let state = metadata.state;
         let is_ours = metadata.writer == self.metadata.writer
             && state == LedgerState::Open
@@ -48,7 +49,9 @@ impl Writer {
             return;
         }
         match self.phase {
+            // This flag makes `advance` repeat the read.
             Phase::Writing => self.maybe_fenced = true,
+            // The last compare-and-set is not known to have won, and only the metadata could show the ledger's state.
             Phase::Closing if self.must_reread => return self.fail_close(WriteError::CloseUnknown),
             _ => {}
         }
@@ -56,6 +59,8 @@ impl Writer {
     }
 
     /// Signals that the requested metadata no longer exists: the ledger was deleted, possibly after a recovery.
+    ///
+    /// The writer has lost the ledger, as in a takeover, and so reports that it is fenced.
     pub fn on_deleted(&mut self) {
         if !self.take_response(MetastoreRequest::Read) {
             return;
@@ -68,18 +73,22 @@ impl Writer {
     }
 
     /// Handles the outcome of [`WriterAction::Cas`].
+    ///
+    /// That compare-and-set either changes the ensemble or closes the ledger. The call is ignored if none is in flight.
     pub fn on_cas(&mut self, outcome: CasOutcome) {
         let Some(request @ (MetastoreRequest::Change | MetastoreRequest::Close)) = self.in_flight
         else {
             return;
         };
         self.take_response(request);
+
         match (outcome, request) {
             (CasOutcome::Won(version), MetastoreRequest::Close) => {
                 self.version = version;
                 return self.finish_close();
             }
             (CasOutcome::Won(version), _) => self.on_change_won(version),
+            // Only the stored metadata can show whose change has taken effect.
             (CasOutcome::Lost | CasOutcome::Unknown, _) => self.must_reread = true,
         }
         self.advance();
@@ -91,7 +100,9 @@ impl Writer {
     pub fn on_metastore_error(&mut self, why: String) {
         let Some(request) = self.in_flight else { return };
         self.take_response(request);
+
         match (&self.phase, request) {
+            // Without the metadata, the writer cannot tell whether it still owns the ledger.
             (Phase::Writing, MetastoreRequest::Read) => self.fail(WriteError::InvalidMetadata(why)),
             (Phase::Closing, MetastoreRequest::Read | MetastoreRequest::Close) => {
                 self.fail_close(WriteError::InvalidMetadata(why));
@@ -108,10 +119,14 @@ impl Writer {
 
     /// Sends the next request to the metastore, if one is needed and none is in flight.
     pub(super) fn advance(&mut self) {
+        // Choosing replacements for failed bookies does not have to wait for the request in flight.
         self.choose();
         if self.in_flight.is_some() {
             return;
         }
+
+        // A read has priority: it shows whether the ledger was taken over (`maybe_fenced`), or what is stored after a
+        // compare-and-set that lost or got no response (`must_reread`).
         let request = match self.phase {
             Phase::Writing if self.maybe_fenced || self.must_reread => MetastoreRequest::Read,
             Phase::Writing if self.change.is_some() => MetastoreRequest::Change,
@@ -120,6 +135,7 @@ impl Writer {
             Phase::Writing | Phase::Detached | Phase::Failed(_) | Phase::Closed => return,
         };
         self.in_flight = Some(request);
+
         let action = match request {
             MetastoreRequest::Read => {
                 self.maybe_fenced = false;

@@ -19,15 +19,16 @@ impl Writer {
     /// Sends no entry after the run with which the ledger reaches this length. The later ones wait for the next ledger,
     /// or for a higher length.
     pub fn hold_after(&mut self, length: u64) {
-        let is_higher = length > self.hold_after;
+        let is_limit_raised = length > self.hold_after;
         self.hold_after = length;
-        if !is_higher {
+        if !is_limit_raised {
             return;
         }
 
-        let Some(from) = self.held_from.take() else { return };
+        // The runs that the old limit has held back are sent now, until one of them reaches the new limit.
+        let Some(first_held) = self.held_from.take() else { return };
         for PendingRun { run, .. } in
-            self.pending.clone().into_iter().filter(|it| it.run.first() >= from)
+            self.pending.clone().into_iter().filter(|pending| pending.run.first() >= first_held)
         {
             self.send_unless_held(&run);
         }
@@ -64,9 +65,12 @@ impl Writer {
         }
         self.split_before(first);
         self.split_before(EntryId::new(last.get().saturating_add(1)));
-        let from = self.pending.partition_point(|pending| pending.run.first() < first);
-        for index in from.. {
-            let Some(pending) = self.pending.get_mut(index).filter(|it| it.run.last() <= last)
+
+        // After the two splits, each run is either wholly inside the range or wholly outside it.
+        let first_index = self.pending.partition_point(|pending| pending.run.first() < first);
+        for index in first_index.. {
+            let Some(pending) =
+                self.pending.get_mut(index).filter(|pending| pending.run.last() <= last)
             else {
                 return;
             };
@@ -76,9 +80,9 @@ impl Writer {
         }
     }
 
-    /// Confirms pending entries in order, as long as they are written.
+    /// Confirms pending entries in order, as far as an ack quorum has acknowledged them.
     pub(super) fn confirm(&mut self) {
-        let mut confirmed = None;
+        let mut last_confirmed_run = None;
         while let Some(PendingRun { run, acknowledged }) = self.pending.front()
             && self.metadata.replication.is_written(run.first().get(), *acknowledged)
         {
@@ -87,9 +91,11 @@ impl Writer {
                 "confirmed out of order"
             );
             self.last_add_confirmed = Some(run.last());
-            confirmed = self.pending.pop_front();
+            last_confirmed_run = self.pending.pop_front();
         }
-        if let Some(PendingRun { run, .. }) = confirmed {
+
+        // One action covers all runs that were confirmed above.
+        if let Some(PendingRun { run, .. }) = last_confirmed_run {
             self.confirmed_length = run.length();
             self.overdue = false;
             self.actions.push_back(WriterAction::Confirm(run.last()));
@@ -99,15 +105,19 @@ impl Writer {
     /// Makes `entry` the start of a run. If it is inside a run, that run is split into single entries.
     fn split_before(&mut self, entry: EntryId) {
         let index = self.pending.partition_point(|pending| pending.run.last() < entry);
+        // There is nothing to split if `entry` is not pending, or already starts a run.
         if self.pending.get(index).is_none_or(|pending| pending.run.first() >= entry) {
             return;
         }
-        let mut all = mem::take(&mut self.pending).into_iter();
-        self.pending.extend(all.by_ref().take(index));
-        if let Some(PendingRun { run, acknowledged }) = all.next() {
-            self.pending
-                .extend(run.entries().map(|it| PendingRun { run: it.into(), acknowledged }));
+
+        // The queue is rebuilt from the earlier runs, the entries of the run at `index`, and the later runs.
+        let mut old_runs = mem::take(&mut self.pending).into_iter();
+        self.pending.extend(old_runs.by_ref().take(index));
+        if let Some(PendingRun { run, acknowledged }) = old_runs.next() {
+            self.pending.extend(
+                run.entries().map(|single| PendingRun { run: single.into(), acknowledged }),
+            );
         }
-        self.pending.extend(all);
+        self.pending.extend(old_runs);
     }
 }

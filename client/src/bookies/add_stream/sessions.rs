@@ -80,11 +80,14 @@ impl Sessions {
         self.next_number += 1;
         let AddSession { request, queue, place, on_event, owner } = session;
         self.unopened.insert(number, OpenSession { session: number, ..request });
-        let mut flag = ready.flag(number);
+
+        let mut ready_flag = ready.flag(number);
         // Mark the session as ready even without entries, so that the bookie learns at once that the ledger has a
         // writer.
-        flag.set();
-        let queue = queue.replica(place, flag, Arc::clone(backlog));
+        ready_flag.set();
+
+        // The session gets its own end of the writer's queue, which sets the flag whenever entries arrive.
+        let queue = queue.replica(place, ready_flag, Arc::clone(backlog));
         let session = ActiveSession {
             on_event,
             owner,
@@ -120,7 +123,11 @@ impl Sessions {
     ) -> Option<(OnAddEvent, Instant)> {
         let session = self.active.get_mut(&number)?;
         session.is_new = false;
+
+        // Any acknowledgement ends a burst: see `is_in_burst`.
         self.sent_in_a_row = 0;
+
+        // If the entries were not outstanding, their send time is unknown. It is only used for a latency metric.
         let sent_at = session.unacknowledged.remove(first, last).unwrap_or_else(Instant::now);
         Some((Arc::clone(&session.on_event), sent_at))
     }
@@ -143,14 +150,20 @@ impl Sessions {
     /// Gathers the frames to send next, if any: the entries of the ready sessions, and the frames that open and close
     /// sessions.
     pub(super) fn next_frames(&mut self, ready: &ReadyList) -> Vec<Bytes> {
-        let (batches, closed) = self.take_batches(ready);
-        let bytes = batches.iter().map(|(_, batch)| TURN_BYTES + batch.copied_bytes()).sum();
-        let mut frames = FrameBatch::with_capacity(bytes);
+        let (batches, closed_sessions) = self.take_batches(ready);
+        let capacity_bytes =
+            batches.iter().map(|(_, batch)| TURN_BYTES + batch.copied_bytes()).sum();
+        let mut frames = FrameBatch::with_capacity(capacity_bytes);
+
         for (index, &(number, ref batch)) in batches.iter().enumerate() {
-            if let Some((_, later)) = batches.get(index + LOOKAHEAD) {
-                later.prefetch();
+            // Prefetching brings a later batch into the CPU cache before it is copied.
+            if let Some((_, later_batch)) = batches.get(index + LOOKAHEAD) {
+                later_batch.prefetch();
             }
+
+            // The bookie must learn of a session before its entries, and of all sessions in ascending order.
             open_up_to(number, &mut self.unopened, &mut frames);
+            // A `SESSION` frame applies to all entries that follow, so it is sent only when the session changes.
             if !batch.is_empty() && self.current != Some(number) {
                 self.current = Some(number);
                 frames.push_copy(kind::SESSION, &encode_session(number));
@@ -159,7 +172,7 @@ impl Sessions {
         }
 
         // Sessions are closed last, because one may be opened, send its entries and end in the same frames.
-        for number in closed {
+        for number in closed_sessions {
             self.end(number);
         }
         for number in mem::take(&mut self.ended) {
@@ -170,21 +183,27 @@ impl Sessions {
 
     /// Takes a batch from each session that is ready, and notes its entries as sent. Also returns the sessions
     /// whose queues are closed and empty.
+    ///
+    /// Stops once `GATHERED_BYTES` are gathered. The remaining sessions stay in `turns`, and are first in the next
+    /// call.
     fn take_batches(&mut self, ready: &ReadyList) -> (Vec<(u32, SendBatch)>, Vec<u32>) {
         let mut batches = Vec::new();
         let mut closed = Vec::new();
-        let mut bytes = 0;
+        let mut gathered_bytes = 0;
         let now = Instant::now();
-        while bytes < GATHERED_BYTES {
+        while gathered_bytes < GATHERED_BYTES {
             if self.turns.is_empty() {
                 ready.move_to(&mut self.turns);
             }
             let Some(number) = self.turns.pop_front() else { break };
+            // Prefetching brings a later session's queue into the CPU cache before its turn.
             if let Some(later_number) = self.turns.get(LOOKAHEAD)
-                && let Some(later) = self.active.get(later_number)
+                && let Some(later_session) = self.active.get(later_number)
             {
-                later.queue.prefetch();
+                later_session.queue.prefetch();
             }
+
+            // The session may have ended since it became ready.
             let Some(session) = self.active.get_mut(&number) else { continue };
             let Some(batch) = session.queue.take() else {
                 closed.push(number);
@@ -195,7 +214,7 @@ impl Sessions {
                 session.unacknowledged.push(run.first(), run.last(), now);
                 self.sent_in_a_row += u64::from(run.count());
             }
-            bytes += batch.bytes();
+            gathered_bytes += batch.bytes();
             batches.push((number, batch));
         }
         (batches, closed)

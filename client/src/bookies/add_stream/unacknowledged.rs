@@ -27,13 +27,17 @@ impl Unacknowledged {
     }
 
     /// Removes a range of entries, which may begin or end within a run. Returns when the first was sent.
+    ///
+    /// Returns `None` if no entry from `first` on is unacknowledged.
     pub(super) fn remove(&mut self, first: EntryId, last: EntryId) -> Option<Instant> {
         let start = first.get();
+        // Like the ends of the stored ranges, `end` is exclusive.
         let end = last.get().saturating_add(1);
         let sent_at = self.0.iter().find(|sent| sent.end > start)?.at;
 
         // A bookie acknowledges an entry that it already has at once, ahead of entries that it still has to write. The
         // range then lies in the middle of the queue, so keep the parts of each run before and after it.
+        // For example, removing 12..14 from 10..20 leaves 10..12 and 14..20.
         if self.0.front().is_some_and(|oldest| oldest.start < start) {
             for sent in mem::take(&mut self.0) {
                 let before = Sent { end: sent.end.min(start), ..sent };
@@ -52,6 +56,8 @@ impl Unacknowledged {
         while self.0.front().is_some_and(|oldest| oldest.end <= end) {
             self.0.pop_front();
         }
+
+        // The oldest remaining run may be acknowledged in part.
         if let Some(oldest) = self.0.get_mut(0) {
             oldest.start = oldest.start.max(end);
         }
