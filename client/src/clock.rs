@@ -75,11 +75,12 @@ impl Clock {
         let mut end = since + deadline.min(DEADLINE_MAX);
         loop {
             sleep_until(end).await;
-            let extended = self.end(since, deadline);
-            if extended <= end {
+            // A suspension of the process moves the end, so the sleep may have been too short.
+            let extended_end = self.end(since, deadline);
+            if extended_end <= end {
                 return;
             }
-            end = extended;
+            end = extended_end;
         }
     }
 
@@ -92,7 +93,7 @@ impl Clock {
     ) -> Option<T> {
         tokio::select! {
             biased;
-            done = work => Some(done),
+            output = work => Some(output),
             () = self.passed(Instant::now(), deadline) => None,
         }
     }
@@ -108,6 +109,7 @@ impl State {
                 ?length,
                 "process resumed, extending deadlines by the time it was suspended"
             );
+            // A full list drops its oldest suspension to make room for this one.
             self.suspensions.truncate(SUSPENSIONS_MAX - 1);
             self.suspensions.push_front(Suspension { noticed_at: now, length });
         }

@@ -63,7 +63,9 @@ impl Config {
         if metastore.is_empty() {
             return Err(Error::Invalid("no metastore address is configured".to_owned()));
         }
-        Ok(Self::new(metastore, identity(certs.as_ref(), None)?))
+
+        let unnamed_identity = identity(certs.as_ref(), None)?;
+        Ok(Self::new(metastore, unnamed_identity))
     }
 
     /// Creates a configuration with the default timeouts and memory limits. Unlike
@@ -103,24 +105,28 @@ fn identity(certs: &Path, name: Option<&str>) -> Result<Identity, Error> {
 }
 
 /// Loads the identity of an admin: the one with the client's name, or else the one without a name.
-fn admin_identity(certs: &Path, name: Option<&str>) -> Result<Identity, Error> {
-    let path = |name: Option<&str>| match name {
+fn admin_identity(certs: &Path, client_name: Option<&str>) -> Result<Identity, Error> {
+    let certificate_of = |name: Option<&str>| match name {
         Some(name) => certs.join(format!("admin-{name}.pem")),
         None => certs.join("admin.pem"),
     };
-    // Fall back to `admin.pem` only if it exists and the named file does not. If both are missing, the error thus
-    // reports the named file.
-    let name = name.filter(|name| path(Some(name)).exists() || !path(None).exists());
+    // The client's name is kept if its file exists. It is also kept if there is no `admin.pem` to fall back to, so that
+    // the error below reports the named file.
+    let admin_name = client_name
+        .filter(|name| certificate_of(Some(name)).exists() || !certificate_of(None).exists());
+    let certificate = certificate_of(admin_name);
+
     let invalid = |error: IdentityError| Error::Invalid(error.to_string());
-    check_no_key("the path of the certificates", path(name)).map_err(invalid)?;
-    if !path(name).exists() {
+    // A user may have pasted a private key in place of the path, and the next error would print it.
+    check_no_key("the path of the certificates", &certificate).map_err(invalid)?;
+    if !certificate.exists() {
         return Err(Error::Invalid(format!(
             "this requires an admin certificate, but {} is missing: copy it and its .key from the directory \
              where `inkfast certs create` wrote them",
-            path(name).display()
+            certificate.display()
         )));
     }
-    Identity::load(certs, Role::Admin, name).map_err(invalid)
+    Identity::load(certs, Role::Admin, admin_name).map_err(invalid)
 }
 
 /// Limits on the entry bytes that a client buffers across all of its ledgers, and on its connections. QUIC buffers

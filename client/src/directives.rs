@@ -92,11 +92,11 @@ async fn feed(mut updates: Subscription<DirectiveUpdate>, logs: Arc<Logs>) {
     loop {
         let update = updates.next().await;
         let mut logs = logs.lock();
-        let mut changed = HashMap::new();
+        let mut updated_logs = HashMap::new();
         let directives = match update {
             Ok(Update::Snapshot(all)) => {
                 // A snapshot replaces all known directives, so a log that it does not mention has none.
-                changed = logs.keys().map(|log| (*log, Directives::default())).collect();
+                updated_logs = logs.keys().map(|log| (*log, Directives::default())).collect();
                 all
             }
             Ok(Update::Changes(changes)) => changes,
@@ -105,22 +105,26 @@ async fn feed(mut updates: Subscription<DirectiveUpdate>, logs: Arc<Logs>) {
                 continue;
             }
         };
+
+        // Each directive replaces one field. They are merged first, so that a writer sees no partial update.
         for (log, directive) in directives {
-            let known = || logs.get(&log).map(|known| *known.borrow()).unwrap_or_default();
-            let new = changed.entry(log).or_insert_with(known);
+            let current = || logs.get(&log).map(|sender| *sender.borrow()).unwrap_or_default();
+            let updated = updated_logs.entry(log).or_insert_with(current);
             match directive {
-                Directive::Limits(limits) => new.limits = limits,
-                Directive::Roll(ledger) => new.roll = ledger,
+                Directive::Limits(limits) => updated.limits = limits,
+                Directive::Roll(ledger) => updated.roll = ledger,
             }
         }
-        for (log, new) in changed {
+
+        for (log, updated) in updated_logs {
             let sender = logs.entry(log).or_default();
-            sender.send_if_modified(|known| {
-                let is_modified = *known != new;
-                *known = new;
+            sender.send_if_modified(|current| {
+                let is_modified = *current != updated;
+                *current = updated;
                 is_modified
             });
-            if sender.is_closed() && is_empty(sender) {
+            let has_writer = !sender.is_closed();
+            if !has_writer && is_empty(sender) {
                 logs.remove(&log);
             }
         }

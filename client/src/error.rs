@@ -266,6 +266,7 @@ impl From<CatalogError> for Error {
             CatalogError::LedgerDeleted(ledger) => Self::LedgerDeleted(ledger),
             CatalogError::BookieLeaving(_) => Self::NotEnoughBookies(error.to_string()),
             CatalogError::PermissionDenied(why) => Self::PermissionDenied(why),
+            // A conflict has no variant of its own. `is_conflict` recognizes it in this form.
             CatalogError::Conflict { key, found } => {
                 inkfast_metastore::Error::Conflict { key, found }.into()
             }
@@ -333,6 +334,7 @@ impl Error {
             | Self::LedgerNotFound(_)
             | Self::LedgerDeleted(_)
             | Self::BeyondEnd { .. } => ErrorKind::NotFound,
+            // The temporary errors of the metastore and the network were matched above.
             Self::LogFull(_)
             | Self::Sealed(_)
             | Self::AlreadyCreated { .. }
@@ -435,8 +437,9 @@ impl Error {
     pub(crate) fn is_temporary(&self) -> bool {
         match self {
             Self::NotEnoughBookies(_) | Self::ArchiveUnavailable(_) => true,
-            // A bookie's denial may be due to ACLs that are out of date.
-            Self::Unreadable { lost, .. } => lost
+            // One bookie that may yet return the entry suffices. That includes a bookie that has denied the read,
+            // because its ACLs may be out of date.
+            Self::Unreadable { lost: entry, .. } => entry
                 .refusals
                 .iter()
                 .any(|(_, refusal)| refusal.is_temporary() || denial(refusal).is_some()),
@@ -450,7 +453,8 @@ impl Error {
         matches!(self, Self::Metastore(MetastoreError(inkfast_metastore::Error::Conflict { .. })))
     }
 
-    /// Converts the error of a writer to `target`, a ledger or a log.
+    /// Converts the error of a writer to `target`, a ledger or a log. `target` names it in messages, for example "log
+    /// orders".
     pub(crate) fn of_writer(target: String, error: WriteError) -> Self {
         match error {
             WriteError::Fenced => Self::Fenced(target),
@@ -458,6 +462,7 @@ impl Error {
                 Self::NotEnoughBookies(error.to_string())
             }
             WriteError::InvalidMetadata(why) => Self::Invalid(why),
+            // A timeout tells the caller that the close may have taken effect.
             WriteError::CloseUnknown => Self::TimedOut {
                 what: format!(
                     "closing {target}; the next writer or a recovery will determine its last entry"

@@ -41,6 +41,7 @@ impl<T> Items<T> {
         S: Send + 'static,
         F: Future<Output = (S, Result<Option<T>, Error>)> + Send + 'static,
     {
+        // Each step passes on `Some((state, has_failed))`, or `None` to end the stream after its item.
         Self::new(stream::unfold(Some((state, false)), move |state| async move {
             let (state, has_failed) = state?;
             let (state, item) = next(state, has_failed).await;
@@ -57,15 +58,17 @@ impl<T> Items<T> {
         T: 'static,
         I: IntoIterator<IntoIter: Send> + 'static,
     {
-        let mut rest: Option<I::IntoIter> = None;
+        let mut remaining_parts: Option<I::IntoIter> = None;
         Items::new(stream::poll_fn(move |context| {
             loop {
-                if let Some(item) = rest.as_mut().and_then(Iterator::next) {
+                if let Some(item) = remaining_parts.as_mut().and_then(Iterator::next) {
                     return Poll::Ready(Some(Ok(item)));
                 }
-                rest = None;
+
+                // The exhausted iterator is dropped now, so that it holds no memory during the wait.
+                remaining_parts = None;
                 match ready!(self.0.poll_next_unpin(context)) {
-                    Some(Ok(item)) => rest = Some(split(item).into_iter()),
+                    Some(Ok(item)) => remaining_parts = Some(split(item).into_iter()),
                     Some(Err(error)) => return Poll::Ready(Some(Err(error))),
                     None => return Poll::Ready(None),
                 }
@@ -93,7 +96,8 @@ impl<T> fmt::Debug for Items<T> {
     }
 }
 
-/// Returns the start of a range, if it has one, and its exclusive end. Fails if it starts after its end.
+/// Returns the start of a range, if it has one, and its exclusive end. Fails if it starts after its end. For example,
+/// `3..=5` gives `(Some(3), 6)`, and `..` gives `(None, u64::MAX)`.
 pub(crate) fn bounds(start: Bound<u64>, end: Bound<u64>) -> Result<(Option<u64>, u64), Error> {
     let start = match start {
         Bound::Included(first) => Some(first),
@@ -105,6 +109,7 @@ pub(crate) fn bounds(start: Bound<u64>, end: Bound<u64>) -> Result<(Option<u64>,
         Bound::Excluded(end) => end,
         Bound::Unbounded => u64::MAX,
     };
+
     if let Some(start) = start
         && start > end
     {

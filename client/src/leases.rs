@@ -57,7 +57,8 @@ impl Default for LeasePool {
 }
 
 impl LeasePool {
-    /// Returns a share of a lease with this TTL.
+    /// Returns a share of a lease with this TTL. A share is room for one announcement. A new lease is granted only if
+    /// none has room.
     pub(crate) async fn share(
         self: &Arc<Self>,
         connections: &Connections,
@@ -65,7 +66,8 @@ impl LeasePool {
     ) -> Result<LeaseShare, Error> {
         let lease = match self.with_room(ttl) {
             Some(lease) => lease,
-            // In a task of its own: if this future is not polled, other takeovers continue.
+            // The grant holds a lock, so it runs in its own task. Otherwise a caller that stops polling this future
+            // would block other takeovers.
             None => {
                 let task = tokio::spawn(Arc::clone(self).grant(connections.clone(), ttl));
                 let Ok(granted) = task.await else {
@@ -74,6 +76,7 @@ impl LeasePool {
                 granted?
             }
         };
+        // Until the caller releases the share, an announcement may be stored under it.
         Ok(LeaseShare { lease, may_be_used: true })
     }
 
@@ -83,17 +86,21 @@ impl LeasePool {
         connections: Connections,
         ttl: Duration,
     ) -> Result<Arc<Lease>, Error> {
+        // Grants run one at a time, so that concurrent callers share the first one's lease.
         let turn = timeout(connections.deadlines().metastore, self.granting.lock()).await;
         let _turn = turn.map_err(|_| StoreError::unavailable("no lease was granted in time"))?;
         if let Some(lease) = self.with_room(ttl) {
             return Ok(lease);
         }
+
         let catalog = connections.catalog().clone();
         let id = catalog.grant_announcement_lease(ttl).await?;
+        // Nothing is sent on this channel. Dropping the lease closes it, which stops the renewal.
         let (_renewed, dropped) = oneshot::channel();
         let lease = Arc::new(Lease { id, is_retired: watch::Sender::new(false), _renewed });
         let renewal = renew(catalog, id, ttl, self.began_at, lease.is_retired.clone(), dropped);
         connections.runtime().spawn(renewal);
+
         let mut leases = self.leases.lock();
         // Forget the leases that were dropped.
         leases.retain(|_, same_ttl| {
@@ -165,14 +172,16 @@ async fn renew(
     is_retired: watch::Sender<bool>,
     mut dropped: oneshot::Receiver<()>,
 ) {
+    // Three renewals fit into one TTL, with a tenth of it to spare.
     let interval = ttl * 3 / 10;
     let mut backoff = METASTORE_BACKOFF;
     // Renewals are due at whole intervals after `began_at`, so that leases with the same TTL are renewed together.
-    let until_next = || {
+    let until_next_renewal = || {
         let nanos_into_interval = began_at.elapsed().as_nanos() % interval.as_nanos();
         interval - Duration::from_nanos_u128(nanos_into_interval)
     };
-    let mut delay = until_next();
+
+    let mut delay = until_next_renewal();
     loop {
         tokio::select! {
             _ = &mut dropped => break,
@@ -180,10 +189,11 @@ async fn renew(
         }
         match catalog.renew_announcements(lease).await {
             Ok(()) => {
-                delay = until_next();
+                delay = until_next_renewal();
                 backoff = METASTORE_BACKOFF;
             }
             Err(error) if error.is_lease_ended() => {
+                // The writers must move to another lease, and nothing is left to revoke.
                 is_retired.send_replace(true);
                 return;
             }
@@ -193,6 +203,7 @@ async fn renew(
             }
         }
     }
+
     if let Err(error) = catalog.end_announcements(lease).await {
         tracing::debug!(%lease, %error, "failed to revoke a lease, leaving it to expire");
     }

@@ -141,11 +141,14 @@ impl Log {
         let epoch = parse_epoch(epoch)?;
         let look_up = async || match run(self, Lookup::new(epoch, position)).await? {
             Ok(Found::Outcome(outcome)) => Ok(outcome),
+            // The metadata alone does not decide it: the record is in the log if this entry is confirmed.
             Ok(Found::IfConfirmed(ledger, entry)) => {
-                let confirmed = self.client.open_ledger(ledger).await?.last_add_confirmed().await?;
-                let is_confirmed = confirmed.is_some_and(|last| entry <= last);
+                let last_confirmed =
+                    self.client.open_ledger(ledger).await?.last_add_confirmed().await?;
+                let is_confirmed = last_confirmed.is_some_and(|last| entry <= last);
                 Ok(if is_confirmed { Outcome::InLog } else { Outcome::Undecided })
             }
+            // The lookup has run, but has not found the writer's log. Failed requests return at the `?` above.
             Err(_) => Err(Error::LogDeleted(self.name.to_string())),
         };
         self.client.runtime().run(repeat_if_trimmed(look_up)).await
@@ -234,15 +237,15 @@ impl Log {
     /// The last records of a crashed writer may not be counted until the next takeover. Fails with
     /// [`Error::Restoring`] while the log is being restored from an archive.
     pub async fn end(&self) -> Result<u64, Error> {
-        let end = async || {
-            let known = self.metadata().await?;
-            if known.value.is_locked() {
+        let read_end = async || {
+            let metadata = self.metadata().await?;
+            if metadata.value.is_locked() {
                 return Err(self.error(LogError::Restoring));
             }
-            let (position, _) = records::end(self, &known).await?;
+            let (position, _has_unconfirmed) = records::end(self, &metadata).await?;
             Ok(position)
         };
-        self.client.runtime().run(repeat_if_trimmed(end)).await
+        self.client.runtime().run(repeat_if_trimmed(read_end)).await
     }
 
     /// Returns the [end](Self::end), and whether the bookies have later records that only a recovery can confirm.
@@ -275,6 +278,8 @@ impl Log {
             let permitted = rules.await?.check(&caller.name, Right::Delete, &subject);
             permitted.map_err(Error::PermissionDenied)?;
         }
+
+        // The outer error is a failed request, and the inner one is the deletion's own result.
         self.needing(&[Right::Delete], run(self, Deletion::new()))
             .await?
             .map_err(|error| self.error(error))
@@ -319,6 +324,7 @@ impl Log {
     ) -> Result<T, Error> {
         let outcome = Box::pin(call).await;
         if outcome.as_ref().is_err_and(Error::is_permission_denied) {
+            // If the client has none of `rights`, this error replaces that of the call.
             self.confirm_denial(rights).await?;
         }
         outcome
@@ -354,6 +360,7 @@ impl Log {
         if found.value.id == id { Ok(found) } else { Err(Error::LogDeleted(self.name.to_string())) }
     }
 
+    /// Converts the error of an operation on this log into one that names the log.
     fn error(&self, error: LogError) -> Error {
         match error {
             LogError::Fenced => Error::Fenced(format!("log {}", self.name)),
@@ -379,8 +386,9 @@ async fn repeat_if_trimmed<T, F: Future<Output = Result<T, Error>>>(
     for _ in 1..READ_TRIES_MAX {
         match read().await {
             Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_)) => {}
-            read => return read,
+            outcome => return outcome,
         }
     }
+    // The last try returns any error.
     read().await
 }

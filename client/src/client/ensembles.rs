@@ -19,7 +19,8 @@ pub(crate) struct PreparedLedger {
 }
 
 impl Client {
-    /// Allocates a ledger id, and chooses bookies for a ledger that does not exist yet.
+    /// Allocates a ledger id, and chooses bookies for a ledger that does not exist yet. The placement rule is stored in
+    /// the ledger's custom metadata, so that later ensembles follow it too.
     pub(crate) async fn prepare_ledger(
         &self,
         writer: WriterId,
@@ -43,10 +44,14 @@ impl Client {
         rule: Rule,
     ) -> Result<(Vec<BookieId>, Vec<UnwritableBookie>), Error> {
         rule.check()?;
+
+        // Try the writable bookies alone first.
         let registry = self.connections().registry();
         let registered = self.catalog.shared_registrations().await?;
-        let candidates = registry.candidates_of(registered.iter().map(|(id, found)| (*id, found)));
+        let candidates =
+            registry.candidates_of(registered.iter().map(|(id, registration)| (*id, registration)));
         if let Ok(ensemble) = placement::ensemble(&candidates, rule) {
+            // The writer needs the site of each of its bookies, even if that bookie goes down.
             for candidate in &candidates {
                 if ensemble.contains(&candidate.bookie) {
                     registry.note_site(candidate.bookie, &candidate.site);
@@ -79,9 +84,9 @@ impl Client {
     }
 }
 
-/// Adds to a shortage of bookies which of them are not writable, and why.
+/// Adds to a shortage of bookies which of them are not writable, and why. Other errors are returned unchanged.
 fn explain_shortage(error: Error, roster: &Roster) -> Error {
-    let Error::NotEnoughBookies(mut why) = error else { return error };
+    let Error::NotEnoughBookies(mut message) = error else { return error };
     let reasons = roster.bookies.iter().filter_map(|(bookie, entry)| {
         let state = if entry.is_running {
             // A running bookie that is not read-only is writable, and is not listed.
@@ -92,6 +97,7 @@ fn explain_shortage(error: Error, roster: &Roster) -> Error {
         } else {
             "is down".to_owned()
         };
+
         let addresses = entry.registration.addresses.join(",");
         if addresses.is_empty() {
             Some(format!("; bookie {bookie} {state}"))
@@ -99,6 +105,6 @@ fn explain_shortage(error: Error, roster: &Roster) -> Error {
             Some(format!("; bookie {bookie} at {addresses} {state}"))
         }
     });
-    why.extend(reasons.take(SHORTAGE_BOOKIES_MAX));
-    Error::NotEnoughBookies(why)
+    message.extend(reasons.take(SHORTAGE_BOOKIES_MAX));
+    Error::NotEnoughBookies(message)
 }

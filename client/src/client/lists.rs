@@ -36,7 +36,7 @@ struct LedgerList {
     client: Client,
     namespace: Option<String>,
     ledgers: Listing<LedgerMetadata>,
-    last: Option<LedgerId>,
+    last_returned: Option<LedgerId>,
 }
 
 impl Client {
@@ -52,15 +52,17 @@ impl Client {
         let roster = self.runtime().run(self.catalog.roster().err_into()).await?;
         let bookies = roster.bookies.iter().map(|(&id, entry)| {
             let is_running = entry.is_running;
-            let found = if is_running { entry.registration.clone() } else { Default::default() };
+            // A bookie that is down is listed with empty values.
+            let registration =
+                if is_running { entry.registration.clone() } else { Default::default() };
             BookieInfo {
                 id,
                 is_running,
-                addresses: found.addresses,
-                rack: found.rack,
-                read_only: found.read_only,
-                capacity_bytes: found.capacity_bytes,
-                free_bytes: found.free_bytes,
+                addresses: registration.addresses,
+                rack: registration.rack,
+                read_only: registration.read_only,
+                capacity_bytes: registration.capacity_bytes,
+                free_bytes: registration.free_bytes,
             }
         });
         Ok(bookies.collect())
@@ -75,7 +77,7 @@ impl Client {
             client: self.clone(),
             namespace: namespace.map(str::to_owned),
             ledgers,
-            last: None,
+            last_returned: None,
         };
         Items::resuming(list, |mut list, has_failed| async move {
             let runtime = list.client.runtime().clone();
@@ -99,11 +101,12 @@ impl LedgerList {
                 }
                 Err(error) => return Err(error.into()),
                 Ok(None) => return Ok(None),
-                Ok(Some(found)) => {
-                    let is_new = self.last.is_none_or(|last| found.ledger > last);
+                Ok(Some(metadata)) => {
+                    // The listing is in ascending id order.
+                    let is_new = self.last_returned.is_none_or(|last| metadata.ledger > last);
                     if is_new {
-                        self.last = Some(found.ledger);
-                        return Ok(Some(found));
+                        self.last_returned = Some(metadata.ledger);
+                        return Ok(Some(metadata));
                     }
                 }
             }

@@ -23,17 +23,17 @@ impl Client {
     ) -> Result<T, Error> {
         tokio::select! {
             biased;
-            done = work => done,
+            outcome = work => outcome,
             denial = self.revoked(log) => Err(denial),
         }
     }
 
     /// Waits until the metastore denies this client a read of the log's metadata, and returns the denial.
     async fn revoked(&self, log: &str) -> Error {
-        let mut changes = self.acl_changes.get_or_init(|| self.watch_acls()).clone();
+        let mut acl_changes = self.acl_changes.get_or_init(|| self.watch_acls()).clone();
         let mut backoff = METASTORE_BACKOFF;
         loop {
-            let may_be_denied = *changes.borrow_and_update();
+            let may_be_denied = *acl_changes.borrow_and_update();
             if may_be_denied {
                 match self.catalog.log(log).await {
                     Err(CatalogError::PermissionDenied(why)) => {
@@ -43,10 +43,12 @@ impl Client {
                         backoff.wait().await;
                         continue;
                     }
+                    // Only a denial matters here, so any other outcome waits for the next change.
                     Ok(_) | Err(_) => backoff.reset(),
                 }
             }
-            if changes.changed().await.is_err() {
+            if acl_changes.changed().await.is_err() {
+                // The task that watches the ACLs has stopped, so no denial will be noticed any more.
                 return pending().await;
             }
         }
@@ -59,6 +61,7 @@ impl Client {
         self.runtime().spawn(async move {
             tokio::select! {
                 () = publish(acls, &sender) => {}
+                // The task exits once all receivers are dropped.
                 () = sender.closed() => {}
             }
         });
@@ -66,9 +69,11 @@ impl Client {
     }
 }
 
+/// Sends, at each change of the ACLs, whether a read may now be denied. It never returns.
 async fn publish(mut acls: Subscription<AccessRules>, sender: &watch::Sender<bool>) {
     loop {
         let may_be_denied = match acls.next().await {
+            // Clients need grants if the cluster denies by default.
             Ok(rules) => rules.needs_grants(),
             // After an error the client may be blocked, which a read reveals.
             Err(_) => true,

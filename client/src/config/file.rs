@@ -72,21 +72,30 @@ impl Config {
     /// Reads the file, and the identity with the configured name out of the directory of certificates.
     fn read_file(
         path: &Path,
-        identity_in: fn(&Path, Option<&str>) -> Result<Identity, Error>,
+        load_identity: fn(&Path, Option<&str>) -> Result<Identity, Error>,
     ) -> Result<Self, Error> {
-        let ClientFile { metastore, certs, identity, connections, loss_limit, deadlines } =
-            read(path)?;
+        let ClientFile {
+            metastore,
+            certs,
+            identity: identity_name,
+            connections,
+            loss_limit,
+            deadlines,
+        } = read(path)?;
         if metastore.is_empty() {
             return Err(Error::Invalid(format!("{}: `metastore` has no address", path.display())));
         }
-        let identity = identity_in(&relative_to(path, certs), identity.as_deref())?;
+
+        let certs_directory = relative_to(path, certs);
+        let identity = load_identity(&certs_directory, identity_name.as_deref())?;
         let budgets = Budgets::default()
             .with_connections(connections.unwrap_or(NonZeroU8::MIN))
             .with_loss_limit(loss_limit);
         Ok(Self { deadlines, budgets, ..Self::new(metastore, identity) })
     }
 
-    /// Reads the configuration file named by the `INKFAST_CONFIG` environment variable.
+    /// Reads the configuration file named by the `INKFAST_CONFIG` environment variable. An empty variable counts as not
+    /// set.
     pub fn from_env() -> Result<Self, Error> {
         let path = std::env::var_os(CONFIG_VARIABLE).filter(|path| !path.is_empty());
         let path = path.ok_or_else(|| {
@@ -129,8 +138,8 @@ fn loss_limit<'de, D: Deserializer<'de>>(from: D) -> Result<LossLimit, D::Error>
     String::deserialize(from).unwrap_or_default().parse().map_err(D::Error::custom)
 }
 
-/// Reads the table `[deadlines]`.
-fn deadlines<'de, D: Deserializer<'de>>(from: D) -> Result<Deadlines, D::Error> {
+/// Reads the table `[deadlines]`. Keys that it omits keep their defaults.
+fn deadlines<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Deadlines, D::Error> {
     /// The keys are an enum rather than strings, so that the error for an unknown key has that key's line number.
     #[derive(Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
     #[serde(field_identifier, rename_all = "lowercase")]
@@ -144,7 +153,7 @@ fn deadlines<'de, D: Deserializer<'de>>(from: D) -> Result<Deadlines, D::Error> 
     }
 
     let mut deadlines = Deadlines::default();
-    for (key, value) in BTreeMap::<Key, toml::Value>::deserialize(from)? {
+    for (key, value) in BTreeMap::<Key, toml::Value>::deserialize(deserializer)? {
         let deadline = match key {
             Key::Add => &mut deadlines.add,
             Key::Read => &mut deadlines.read,
@@ -153,10 +162,12 @@ fn deadlines<'de, D: Deserializer<'de>>(from: D) -> Result<Deadlines, D::Error> 
             Key::Close => &mut deadlines.close,
             Key::Recovery => &mut deadlines.recovery,
         };
-        let key = format!("deadlines.{key:?}").to_lowercase();
-        *deadline = read_duration(&key, value).map_err(D::Error::custom)?;
+
+        // Errors name the key as the file does, for example `deadlines.quorum`.
+        let key_name = format!("deadlines.{key:?}").to_lowercase();
+        *deadline = read_duration(&key_name, value).map_err(D::Error::custom)?;
         if deadline.is_zero() {
-            return Err(D::Error::custom(format!("`{key}` must be greater than 0")));
+            return Err(D::Error::custom(format!("`{key_name}` must be greater than 0")));
         }
     }
     Ok(deadlines)
@@ -165,12 +176,15 @@ fn deadlines<'de, D: Deserializer<'de>>(from: D) -> Result<Deadlines, D::Error> 
 /// Parses TOML. An error has the number of its line.
 fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     toml::from_str(text).map_err(|error| {
-        let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-        let line = before.matches('\n').count() + 1;
-        let rest = error.span().and_then(|span| text.get(span.start..)).unwrap_or_default();
-        if rest.starts_with('\u{feff}') {
+        let before_error = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+        let line = before_error.matches('\n').count() + 1;
+
+        // A byte order mark is invisible in an editor, so it gets a message of its own.
+        let from_error = error.span().and_then(|span| text.get(span.start..)).unwrap_or_default();
+        if from_error.starts_with('\u{feff}') {
             return format!("line {line}: the line has a byte order mark, probably from a file that was appended: remove it");
         }
+
         // The parser's message quotes a value of the wrong type, so check that the value is not a private key.
         match check_no_key("the setting", error.message()) {
             Ok(()) => format!("line {line}: {}", error.message()),

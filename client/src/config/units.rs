@@ -26,13 +26,14 @@ const DAY_MS: u64 = 86_400_000;
 /// assert_eq!(inkfast::config::parse_duration("5m"), Ok(Duration::from_secs(300)));
 /// ```
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
+    let digit_count = text.bytes().take_while(u8::is_ascii_digit).count();
+    let (number, unit) = text.split_at(digit_count);
     let unit = if unit.is_empty() { "s" } else { unit };
     let unit_ms = UNITS_MS.iter().find(|(name, _)| *name == unit).map(|(_, ms)| *ms);
-    // The limit keeps sums of durations and times from overflowing.
+
+    // The number and the total in days must each fit into a `u32`, so that sums of durations and times do not overflow.
     let number = number.parse::<u32>().ok();
-    let ms = number.zip(unit_ms).and_then(|(number, unit)| unit.checked_mul(number.into()));
+    let ms = number.zip(unit_ms).and_then(|(number, unit_ms)| unit_ms.checked_mul(number.into()));
     match ms {
         Some(ms) if ms / DAY_MS <= u32::MAX.into() => Ok(Duration::from_millis(ms)),
         _ => Err(format!(

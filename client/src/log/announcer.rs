@@ -34,19 +34,23 @@ impl Announcer {
         Self { log, bytes, ttl, shares: Vec::new(), may_arrive_late: false }
     }
 
-    /// Runs a transaction that stores the announcement.
+    /// Runs a transaction that stores the announcement. The announcer keeps its share of the lease if the transaction
+    /// has won, or may have.
     pub(super) async fn commit<F>(
         &mut self,
-        commit: impl FnOnce(Announcement) -> F,
+        transaction: impl FnOnce(Announcement) -> F,
     ) -> Result<CasOutcome, Error>
     where
         F: Future<Output = Result<CasOutcome, CatalogError>>,
     {
         let client = &self.log.client;
         let share = client.leases().share(client.connections(), self.ttl).await?;
-        let outcome = commit(Announcement { bytes: self.bytes.clone(), lease: share.id() }).await;
+        let announcement = Announcement { bytes: self.bytes.clone(), lease: share.id() };
+        let outcome = transaction(announcement).await;
+
         match outcome {
             Ok(CasOutcome::Won(_)) => {
+                // The announcement is now under the new lease, so the retired ones may be revoked.
                 self.shares.retain(|share| !share.is_retired());
                 self.add(share);
             }
@@ -82,19 +86,24 @@ impl Announcer {
     /// Stores the announcement again whenever one of its leases is retired, until another client has taken over.
     async fn keep(&mut self, epoch: LedgerId) {
         let mut backoff = METASTORE_BACKOFF;
+        // The takeover has stored the first announcement.
         let mut is_stored = true;
         loop {
+            // After a failed try, the next one does not wait for a retirement.
             if is_stored && !self.shares.is_empty() {
                 select_all(self.shares.iter().map(|share| Box::pin(share.retired()))).await;
             }
+
             let announced = Box::pin(self.announce(epoch)).await;
             is_stored = matches!(announced, Ok(Some(CasOutcome::Won(_))));
             match announced {
+                // The log no longer belongs to this writer.
                 Ok(None) => return,
                 Ok(Some(CasOutcome::Won(_))) => backoff.reset(),
-                // The log was rolled or trimmed.
+                // The log was rolled or trimmed meanwhile. The next try reads it again.
                 Ok(Some(CasOutcome::Lost)) => {}
                 Ok(Some(CasOutcome::Unknown)) => {
+                    // The transaction may still be applied, even after a withdrawal.
                     self.may_arrive_late = true;
                     backoff.wait().await;
                 }
@@ -114,10 +123,12 @@ impl Announcer {
     /// Tries once to store the announcement. Returns none if the log no longer belongs to the writer with this epoch.
     async fn announce(&mut self, epoch: LedgerId) -> Result<Option<CasOutcome>, Error> {
         let Log { client, name, .. } = self.log.clone();
+        // The turn limits how many announcements the client changes at once.
         let _turn = client.leases().turn().await;
         let Some(log) = client.catalog().log_of_writer(&name, epoch).await? else {
             return Ok(None);
         };
+
         let catalog = client.catalog();
         let named_log = (&*name, &log);
         let store = |announcement| async move { catalog.announce(named_log, &announcement).await };
@@ -129,14 +140,19 @@ impl Announcer {
     /// their leases, which removes the announcement too.
     async fn withdraw(&mut self, epoch: LedgerId) -> Result<(), CatalogError> {
         let Log { client, name, .. } = &self.log;
+        // The turn limits how many announcements the client changes at once.
         let _turn = client.leases().turn().await;
+
+        // Only a conflict with another change of the log is retried.
         let mut withdrawn = client.catalog().withdraw(name, epoch).await;
         for _ in 1..WITHDRAWAL_TRIES_MAX {
             if let Err(CatalogError::Conflict { .. }) = withdrawn {
                 withdrawn = client.catalog().withdraw(name, epoch).await;
             }
         }
-        if withdrawn.is_ok() && !self.may_arrive_late {
+
+        let is_permanently_gone = withdrawn.is_ok() && !self.may_arrive_late;
+        if is_permanently_gone {
             for share in self.shares.drain(..) {
                 share.release();
             }

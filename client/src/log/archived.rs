@@ -146,6 +146,7 @@ impl ArchivedRecords {
         Self { batches, first, given_up }
     }
 
+    /// Returns the next batch from the archive, or `None` at the end of the range.
     pub(super) async fn next(
         &mut self,
         runtime: &ClientRuntime,
@@ -155,7 +156,9 @@ impl ArchivedRecords {
             .await
             .map_err(|error| self.cap_resume_position(error));
         match &mut self.given_up {
+            // The batch replaces lost records of a segment, so it must belong to that segment.
             Some(given_up) => given_up.check(batch, self.first),
+            // Trimmed records have no segment to be checked against.
             None => batch,
         }
     }
@@ -181,10 +184,12 @@ impl GivenUp {
         batch: Result<Option<Vec<Record>>, Error>,
         end: u64,
     ) -> Result<Option<Vec<Record>>, Error> {
-        let is_own =
+        // A restore has copied the records before `copied_end` from the log's origin, where they have other epochs.
+        // They are returned with the segment's epoch, as the bookies would return them.
+        let belongs_to_segment =
             |record: &Record| record.epoch == self.epoch || record.position < self.copied_end;
-        let to = match batch {
-            Ok(Some(mut records)) if records.iter().all(is_own) => {
+        let resume_at = match batch {
+            Ok(Some(mut records)) if records.iter().all(belongs_to_segment) => {
                 for record in &mut records {
                     record.epoch = self.epoch;
                 }
@@ -193,6 +198,7 @@ impl GivenUp {
             }
             // The archive has records of another epoch at these positions.
             Ok(Some(_)) => end,
+            // The archive cannot supply these records either, and says where it continues.
             Err(
                 Error::Trimmed { first: to, .. }
                 | Error::Lost { to, .. }
@@ -204,7 +210,7 @@ impl GivenUp {
                 end
             }
         };
-        Err(Error::Lost { log: self.log.clone(), from: self.next, to })
+        Err(Error::Lost { log: self.log.clone(), from: self.next, to: resume_at })
     }
 }
 

@@ -109,12 +109,13 @@ impl BatchWriter {
         let writer = Arc::new(writer);
         let waiting = Arc::new(Semaphore::new(WAITING_BYTES_MAX));
         // The channel needs no bound, because each request holds a part of `waiting`.
-        let (requests, received) = mpsc::unbounded_channel();
+        let (requests, receiver) = mpsc::unbounded_channel();
 
         // Closing or sealing the underlying writer must flush the waiting commands first.
-        let queue = requests.downgrade();
+        // The sender is weak, so that the batcher still stops when the `BatchWriter` is dropped.
+        let weak_requests = requests.downgrade();
         let budget = Arc::clone(&waiting);
-        let flush_commands = move || flush(queue.upgrade(), Arc::clone(&budget)).boxed();
+        let flush_commands = move || flush(weak_requests.upgrade(), Arc::clone(&budget)).boxed();
         writer.before_close.get_or_init(|| Box::new(flush_commands));
 
         let batcher = Batcher {
@@ -124,7 +125,7 @@ impl BatchWriter {
             unconfirmed: FuturesUnordered::new(),
             refusal: None,
         };
-        writer.log().client.runtime().spawn(batcher.run(received));
+        writer.log().client.runtime().spawn(batcher.run(receiver));
         Self { writer, requests, waiting }
     }
 
@@ -139,14 +140,18 @@ impl BatchWriter {
     pub async fn append(&self, command: impl Into<Bytes>) -> Result<CommandAppend, Error> {
         let bytes = command.into();
         if bytes.len() > PAYLOAD_BYTES_MAX - COMMAND_BYTES {
-            // The size of its record, so that the error does not name a size below the limit.
+            // The error includes the command's overhead in a record, so that it names no size below the limit.
             return Err(Error::EntryTooLarge(bytes.len() + COMMAND_BYTES));
         }
+
+        // A permit is one byte of the send queue. The minimum bounds the number of tiny commands, and the maximum lets
+        // any command fit. The command holds its permits until it is sent.
         let permits =
             u32::try_from(bytes.len().clamp(COMMAND_BYTES, WAITING_BYTES_MAX)).unwrap_or(u32::MAX);
         let closed = || Error::Closed(format!("log {}", self.writer.log().name()));
         let _waiting =
             Arc::clone(&self.waiting).acquire_many_owned(permits).await.map_err(|_| closed())?;
+
         let (confirmed, confirmation) = oneshot::channel();
         let command = Command { bytes, confirmed, _waiting };
         self.requests.send(Request::Append(command)).map_err(|_| closed())?;
@@ -182,11 +187,13 @@ async fn flush(
     // While requests can be sent, the batcher's task ends only with its runtime.
     const ENDED: Error = Error::RuntimeEnded { begun: true };
 
+    // A flush takes room in the send queue too, so that cancelled flushes cannot pile up without bound.
     let Ok(permit) = waiting.acquire_many_owned(FLUSH_BYTES).await else { return Err(ENDED) };
     let Some(requests) = requests else { return Err(ENDED) };
     let (flushed, outcome) = oneshot::channel();
     // A failed send drops `flushed`, which ends the wait below.
     let _ = requests.send(Request::Flush(flushed, permit));
+    // The wait must not keep the batcher's queue open.
     drop(requests);
     outcome.await.unwrap_or(Err(ENDED))
 }
@@ -224,26 +231,29 @@ impl fmt::Debug for BatchWriter {
 }
 
 impl Batcher {
-    /// Runs until there are no more requests.
+    /// Runs until there are no more requests. It then sends the remaining commands, and waits for their outcomes.
     async fn run(mut self, mut requests: mpsc::UnboundedReceiver<Request>) {
-        let mut is_open = true;
-        while is_open || !self.next.is_empty() || !self.unconfirmed.is_empty() {
+        let mut is_queue_open = true;
+        while is_queue_open || !self.next.is_empty() || !self.unconfirmed.is_empty() {
             // What has arrived meanwhile goes into the same record.
             while self.next_bytes < FULL_BYTES
                 && let Ok(request) = requests.try_recv()
             {
                 self.on_request(request).await;
             }
+
+            // A record that is not full keeps collecting commands while enough others are in flight.
             let is_full = self.next_bytes >= FULL_BYTES;
             let may_send = is_full || self.unconfirmed.len() < UNCONFIRMED_MAX;
             if may_send && !self.next.is_empty() {
                 self.send().await;
                 continue;
             }
+
             tokio::select! {
-                request = requests.recv(), if is_open => match request {
+                request = requests.recv(), if is_queue_open => match request {
                     Some(request) => self.on_request(request).await,
-                    None => is_open = false,
+                    None => is_queue_open = false,
                 },
                 Some(()) = self.unconfirmed.next() => {}
             }
@@ -255,6 +265,7 @@ impl Batcher {
     async fn on_request(&mut self, request: Request) {
         match request {
             Request::Append(command) => {
+                // `COMMAND_BYTES` is an upper bound on a command's overhead in the record.
                 let bytes = command.bytes.len() + COMMAND_BYTES;
                 if self.next_bytes + bytes > PAYLOAD_BYTES_MAX {
                     self.send().await;
@@ -266,12 +277,13 @@ impl Batcher {
                 self.send().await;
                 let writer = Arc::clone(&self.writer.writer);
                 let refusal = self.refusal.clone();
-                let end = writer.driver().lock().next();
+                let next_position = writer.driver().lock().next();
                 self.unconfirmed.push(Box::pin(async move {
-                    let outcome = match (writer.outcome(0..end).await, refusal) {
+                    let outcome = match (writer.outcome(0..next_position).await, refusal) {
                         (Err(error), _) => Err(error),
+                        // A record that the writer has refused has no position, so the range does not cover it.
                         (Ok(()), Some(refusal)) => Err(refusal),
-                        (Ok(()), None) => Ok(end),
+                        (Ok(()), None) => Ok(next_position),
                     };
                     // The caller may have cancelled the flush.
                     let _ = flushed.send(outcome);
@@ -289,20 +301,21 @@ impl Batcher {
         let batch =
             Batch { commands: self.next.iter().map(|command| command.bytes.clone()).collect() };
         let appended = self.writer.append(batch.encode_to_vec()).await;
+        // Later flushes report the first refusal.
         if self.refusal.is_none()
             && let Err(error) = &appended
         {
             self.refusal = Some(error.clone());
         }
 
-        let waiting: Vec<_> = self.next.drain(..).map(|command| command.confirmed).collect();
+        let callers: Vec<_> = self.next.drain(..).map(|command| command.confirmed).collect();
         self.next_bytes = 0;
         self.unconfirmed.push(Box::pin(async move {
             let confirmed = match appended {
                 Ok(append) => append.await,
                 Err(error) => Err(error),
             };
-            for (index, caller) in waiting.into_iter().enumerate() {
+            for (index, caller) in callers.into_iter().enumerate() {
                 let outcome = confirmed.clone().map(|record| CommandPosition { record, index });
                 // The caller may have dropped its future.
                 let _ = caller.send(outcome);

@@ -93,6 +93,7 @@ async fn run(log: &Log, request: Request) -> Result<LogWriter, Error> {
             Err(error) if error.is_fenced() => {}
             Err(error) if error.is_retryable() => {
                 tracing::warn!(log = %log.name, %error, "failed to take over, retrying");
+                // The wait fails only if the client was closed, or its runtime has shut down.
                 log.client.runtime().run(backoff.wait().map(Ok)).await?;
             }
             outcome => return outcome,

@@ -39,30 +39,35 @@ impl Chain {
     }
 
     /// Caches the log's metadata, unless a newer version is cached. Fails if the log does not exist, or if it was
-    /// deleted and created again since the first read.
-    pub(super) fn note_log(&self, found: Option<VersionedLog>) -> Result<Arc<VersionedLog>, Error> {
+    /// deleted and created again since the first read. `stored` is what the metastore has returned. The result is the
+    /// newer of the two versions.
+    pub(super) fn note_log(
+        &self,
+        stored: Option<VersionedLog>,
+    ) -> Result<Arc<VersionedLog>, Error> {
         let name = &self.log.name;
         let mut cache = self.cache.lock();
-        let Some(found) = found.filter(|log| !log.value.deleting) else {
+        let Some(stored) = stored.filter(|log| !log.value.deleting) else {
             return match cache.log {
                 Some(_) => Err(Error::LogDeleted(name.to_string())),
                 None => Err(Error::LogNotFound(name.to_string())),
             };
         };
-        if let Some(known) = &cache.log {
-            if found.value.id != known.value.id {
+        if let Some(cached) = &cache.log {
+            if stored.value.id != cached.value.id {
                 return Err(Error::LogDeleted(name.to_string()));
             }
-            if found.version <= known.version {
-                return Ok(Arc::clone(known));
+            if stored.version <= cached.version {
+                return Ok(Arc::clone(cached));
             }
         }
 
         // Forget the ledgers of the segments that were trimmed.
-        cache.ledgers = cache.ledgers.split_off(&found.value.segments[0].ledger);
-        let found = Arc::new(found);
-        cache.log = Some(Arc::clone(&found));
-        Ok(found)
+        let first_ledger = stored.value.segments[0].ledger;
+        cache.ledgers = cache.ledgers.split_off(&first_ledger);
+        let stored = Arc::new(stored);
+        cache.log = Some(Arc::clone(&stored));
+        Ok(stored)
     }
 
     /// Returns the reader of a segment's ledger. Asks the metastore, unless what is known about the ledger suffices.
@@ -72,6 +77,7 @@ impl Chain {
         suffices: impl FnOnce(&LedgerReader) -> bool,
     ) -> Result<LedgerReader, Error> {
         let cached = self.cache.lock().ledgers.get(&segment.ledger).cloned();
+        // After a rollback of the metastore, the cached ledger may be another one with the same id.
         if let Some(reader) = cached
             && reader.is_segment(&self.log.name, segment)
             && suffices(&reader)
@@ -79,7 +85,8 @@ impl Chain {
             return Ok(reader);
         }
         let ledger = read_segment(&self.log, segment).await?;
-        Ok(self.note_ledger(ledger, None))
+        let confirmed_entry = None;
+        Ok(self.note_ledger(ledger, confirmed_entry))
     }
 
     /// Notes the metadata of a ledger, and an entry that is confirmed. Returns its reader.
@@ -92,13 +99,14 @@ impl Chain {
         let mut cache = self.cache.lock();
         let ledgers = &mut cache.ledgers;
 
-        // Reuse the cached reader, unless it belongs to another ledger with the same id.
+        // Reuse the cached reader, unless it belongs to another ledger with the same id, as after a rollback of the
+        // metastore, or rejects the new metadata.
         let cached = ledgers.remove(&identity.id);
-        let reader = if let Some(known) = cached
-            && known.identity() == identity
-            && known.note_metadata(ledger.clone()).is_ok()
+        let reader = if let Some(cached_reader) = cached
+            && cached_reader.identity() == identity
+            && cached_reader.note_metadata(ledger.clone()).is_ok()
         {
-            known
+            cached_reader
         } else {
             self.log.client.reader(ledger)
         };
@@ -106,6 +114,7 @@ impl Chain {
 
         ledgers.insert(identity.id, reader.clone());
         if ledgers.len() > LEDGERS_MAX {
+            // The ledger with the lowest id is the oldest.
             ledgers.pop_first();
         }
         reader

@@ -66,6 +66,8 @@ struct Committed {
 impl Consumer {
     /// Opens a consumer at the position of its cursor. A cursor that does not exist is created at `start`.
     pub(super) async fn open(log: Log, name: &str, start: Start) -> Result<Self, Error> {
+        // The reader and the cursor are tied to the log that has the name now. They fail if it is deleted and created
+        // again, so a start position of this log is never stored for a later one.
         let reader = log.reader();
         let known = reader.pin().await?;
         let cursor = log.cursor(name).of_log(known.value.id);
@@ -153,6 +155,8 @@ impl Consumer {
     /// Like [`commit`](Self::commit), but stores the position after the last record that you have processed. Use it if
     /// you read ahead.
     pub async fn commit_at(&mut self, position: u64) -> Result<(), Error> {
+        // A commit is *unsettled* while its outcome is unknown. It could still move the cursor, so a write is needed
+        // even if the cursor seems to be at `position` already.
         while position != self.committed.position || !self.unsettled.is_empty() {
             // The position stays unsettled if this call is cancelled, or fails with an unknown outcome.
             let is_first_try = self.unsettled.insert(position);
@@ -165,18 +169,20 @@ impl Consumer {
                     }
 
                     // If an earlier commit of this consumer has moved the cursor after all, continue from there.
-                    let (stored, version) = self.cursor.get().await?;
+                    let (stored_position, version) = self.cursor.get().await?;
                     if version == CursorVersion::UNSET {
+                        // The cursor was deleted.
                         return Err(moved);
                     }
                     let unsettled = mem::take(&mut self.unsettled);
-                    if !unsettled.contains(&stored) {
+                    if !unsettled.contains(&stored_position) {
                         return Err(moved);
                     }
-                    self.committed = Committed { position: stored, version };
+                    self.committed = Committed { position: stored_position, version };
                 }
                 Err(error) => return Err(error),
             }
+            // The cursor has a new version, so no earlier commit can take effect any more.
             self.unsettled.clear();
         }
         Ok(())
@@ -195,11 +201,11 @@ impl Consumer {
         position: u64,
     ) -> impl Future<Output = Result<u64, Error>> + Send + use<> {
         let log = self.log.clone();
-        let id = self.id;
+        let log_id = self.id;
         async move {
             let positions = log.positions().await?;
             // Fail if the log was deleted, even if another log has its name now.
-            log.client.runtime().run(log.metadata_of(id)).await?;
+            log.client.runtime().run(log.metadata_of(log_id)).await?;
             Ok(positions.records_from(position))
         }
     }

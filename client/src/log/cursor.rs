@@ -109,7 +109,8 @@ impl Cursor {
         self.log.client.runtime().run(self.change(None, None)).await.map(drop)
     }
 
-    /// Checks the length of the cursor's name, and reads the metadata of its log.
+    /// Checks the length of the cursor's name, and reads the metadata of its log. A handle that is tied to a log's id
+    /// fails if another log has the name now.
     async fn metadata(&self) -> Result<VersionedLog, Error> {
         if self.name.len() > NAME_BYTES_MAX {
             let bytes = self.name.len();
@@ -126,11 +127,14 @@ impl Cursor {
     /// Fails if a new cursor has an invalid name, or if the position is implausibly far beyond the end of the log.
     fn check(&self, position: u64, is_new: bool, last_segment_start: u64) -> Result<(), Error> {
         let Self { log, name, .. } = self;
+        // An existing cursor stays usable, whatever its name.
         if is_new && (name.is_empty() || name.contains(char::is_control)) {
             let why =
                 format!("{name:?} is not a valid cursor name: use text without control characters");
             return Err(Error::Invalid(why));
         }
+
+        // The metadata does not have the log's end, but no segment has as many as `AHEAD_MAX` records.
         if position.saturating_sub(last_segment_start) > AHEAD_MAX {
             return Err(Error::Invalid(format!(
                 "position {position} is far beyond the end of log {}",
@@ -150,11 +154,14 @@ impl Cursor {
         let catalog = self.log.client.catalog();
         let mut log = self.metadata().await?;
         let id = log.value.id;
+        // `None` claims that the cursor does not exist. Without `expected` that is a guess, which the loop corrects
+        // after a conflict.
         let mut version = expected.and_then(|expected| expected.0);
         if let Some(position) = position {
             let is_new = version.is_none();
             self.check(position, is_new, log.value.last().first)?;
         }
+
         loop {
             match catalog
                 .change_cursor((self.log.name(), &log), &self.name, version, position)

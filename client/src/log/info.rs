@@ -109,7 +109,8 @@ impl LogInfo {
         &self.positions.gaps
     }
 
-    /// Sums up a log. `ledgers` has those of its segments.
+    /// Sums up a log. `ledgers` has those of its segments. A deleted ledger is `None`. `end` is the position after the
+    /// last confirmed record.
     #[doc(hidden)]
     pub fn new(
         log: &LogMetadata,
@@ -117,18 +118,19 @@ impl LogInfo {
         announced: Option<&AnnouncedLeader>,
         end: u64,
     ) -> Self {
+        // The announcement of an earlier writer may stay until its lease expires, and does not count.
         let announced = announced.filter(|leader| leader.epoch == log.epoch.get());
-        let last = ledgers.last().copied().flatten();
+        let last_ledger = ledgers.last().copied().flatten();
         #[expect(deprecated, reason = "older programs read `next`")]
         Self {
             first: log.first(),
             end,
             next: end,
             epoch: log.epoch.get(),
-            writer: last.map(|last| last.owner.clone()).unwrap_or_default(),
+            writer: last_ledger.map(|ledger| ledger.owner.clone()).unwrap_or_default(),
             announcement: announced.map(|leader| leader.announcement.clone()),
             segment_created_at: system_time(log.last().created_at_ms),
-            is_open: last.is_some_and(|last| last.state == LedgerState::Open),
+            is_open: last_ledger.is_some_and(|ledger| ledger.state == LedgerState::Open),
             segments: ledgers.len(),
             deleted_segments: ledgers.iter().filter(|ledger| ledger.is_none()).count(),
             bytes: ledgers.iter().flatten().map(|ledger| ledger.bytes).sum(),
@@ -142,19 +144,21 @@ impl LogInfo {
 
 /// Reads the summary of a log. If its last ledger is not closed, the bookies are asked for that ledger's size.
 pub(super) async fn read(log: &Log) -> Result<LogInfo, Error> {
-    let (known, ledgers) = with_ledgers(log).await?;
-    let (end, _) = records::end(log, &known).await?;
-    let last = known.value.last();
+    let (metadata, ledgers) = with_ledgers(log).await?;
+    let (end, _has_unconfirmed) = records::end(log, &metadata).await?;
+
+    let last_segment = metadata.value.last();
     let open_size = match ledgers.last() {
+        // The last ledger exists, and has no entry count because it is not closed.
         Some(Some(ledger)) if ledger.value.entry_count().is_none() => {
-            let records = end.saturating_sub(last.first);
-            let bytes = open_bytes(log, last, end).await?;
+            let records = end.saturating_sub(last_segment.first);
+            let bytes = open_bytes(log, last_segment, end).await?;
             (records, bytes)
         }
         // The last ledger is closed or deleted.
         _ => (0, 0),
     };
-    summarize(log, &known, &ledgers, end, open_size).await
+    summarize(log, &metadata, &ledgers, end, open_size).await
 }
 
 impl Log {
@@ -181,24 +185,27 @@ impl Log {
 /// that is not closed.
 async fn summarize(
     log: &Log,
-    known: &VersionedLog,
+    metadata: &VersionedLog,
     ledgers: &[Option<VersionedLedger>],
     end: u64,
     open_size: (u64, u64),
 ) -> Result<LogInfo, Error> {
     let (announced, _) = log.client.catalog().announced_leader(log.name()).await?;
-    let summary = |ledger: &VersionedLedger| LedgerSummary::new(&ledger.value, Some(open_size));
+
+    let summary_of = |ledger: &VersionedLedger| LedgerSummary::new(&ledger.value, Some(open_size));
     let summaries: Vec<_> =
-        ledgers.iter().map(|ledger| ledger.as_ref().and_then(summary)).collect();
-    let borrowed: Vec<_> = summaries.iter().map(Option::as_ref).collect();
-    Ok(LogInfo::new(&known.value, &borrowed, announced.as_ref(), end))
+        ledgers.iter().map(|ledger| ledger.as_ref().and_then(summary_of)).collect();
+    let summary_refs: Vec<_> = summaries.iter().map(Option::as_ref).collect();
+    Ok(LogInfo::new(&metadata.value, &summary_refs, announced.as_ref(), end))
 }
 
+/// Reads the segments of a log, oldest first, each with the metadata of its ledger.
 pub(super) async fn segments(log: &Log) -> Result<Vec<SegmentInfo>, Error> {
-    let (known, ledgers) = with_ledgers(log).await?;
-    let segments = known.value.segments.into_iter().zip(ledgers).map(|(segment, ledger)| {
+    let (log_metadata, ledgers) = with_ledgers(log).await?;
+    let segments = log_metadata.value.segments.into_iter().zip(ledgers).map(|(segment, ledger)| {
         let Segment { ledger: id, first, epoch, created_at_ms, .. } = segment;
         let metadata = ledger.map(|ledger| ledger.value);
+        // The end is unknown if the ledger is deleted or not closed.
         let end =
             metadata.as_ref().and_then(LedgerMetadata::entry_count).map(|count| first + count);
         SegmentInfo {
@@ -213,23 +220,27 @@ pub(super) async fn segments(log: &Log) -> Result<Vec<SegmentInfo>, Error> {
     Ok(segments.collect())
 }
 
-/// Reads a log, and the ledger of each segment.
+/// Reads a log, and the ledger of each segment. A ledger is `None` if it was deleted although the log still lists its
+/// segment.
 async fn with_ledgers(log: &Log) -> Result<(VersionedLog, Vec<Option<VersionedLedger>>), Error> {
-    let known = log.metadata().await?;
-    let ids: Vec<_> = known.value.segments.iter().map(|segment| segment.ledger).collect();
+    let metadata = log.metadata().await?;
+    let ids: Vec<_> = metadata.value.segments.iter().map(|segment| segment.ledger).collect();
     let ledgers = read_ledgers(log, &ids).await?;
-    if ledgers.contains(&None) && log.metadata().await?.version != known.version {
+    if ledgers.contains(&None) && log.metadata().await?.version != metadata.version {
         // A ledger is missing and the log has changed, probably by a trim. This error makes the caller retry.
-        return Err(Error::LedgerDeleted(known.value.segments[0].ledger));
+        return Err(Error::LedgerDeleted(metadata.value.segments[0].ledger));
     }
-    Ok((known, ledgers))
+    Ok((metadata, ledgers))
 }
 
-/// Returns the payload bytes of a segment that is not closed. The header of its last record has that total.
+/// Returns the payload bytes of a segment that is not closed. The header of its last record has that total. `end` is
+/// the position after the last confirmed record.
 async fn open_bytes(log: &Log, segment: &Segment, end: u64) -> Result<u64, Error> {
-    let Some(last) = EntryId::new(end.saturating_sub(segment.first)).previous() else {
+    let record_count = end.saturating_sub(segment.first);
+    let Some(last) = EntryId::new(record_count).previous() else {
         return Ok(0);
     };
+
     let reader = log.client.open_ledger(segment.ledger).await?;
     // The caller knows that the entry is confirmed. Tell the reader, which might ask other bookies that do not know it
     // yet.

@@ -31,20 +31,21 @@ pub(super) fn follow(log: Log) -> Items<Leader> {
     })
 }
 
-/// Waits until the writer differs from the known one.
+/// Waits until the writer differs from the known one. If `last_reported` is `None`, the first update is returned.
 async fn changed(
     log: &Log,
     leaders: &mut Subscription<LogLeader>,
-    known: Option<Leader>,
+    last_reported: Option<Leader>,
 ) -> Result<Leader, Error> {
     check_name(&log.name).map_err(Error::Invalid)?;
     loop {
-        let next = log.client.while_permitted(&log.name, leaders.next().err_into());
-        let leader = match next.await? {
+        let update = log.client.while_permitted(&log.name, leaders.next().err_into());
+        let leader = match update.await? {
             Some((epoch, announcement)) => Leader { epoch: Some(epoch.get()), announcement },
+            // The log does not exist.
             None => Leader { epoch: None, announcement: None },
         };
-        if known.as_ref() != Some(&leader) {
+        if last_reported.as_ref() != Some(&leader) {
             return Ok(leader);
         }
     }

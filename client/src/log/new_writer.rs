@@ -53,6 +53,7 @@ impl Responder for NewWriter {
             LogRequest::Commit(change) => {
                 self.commit(log, change).await.map(LogResponse::Committed)
             }
+            // These requests need no state of the takeover, so they are handled as in any other operation.
             LogRequest::ReadLedgers(_) | LogRequest::DeleteCursors(_) => {
                 Plain { goal: Goal::Closed, details: &self.details }.respond(log, request).await
             }
@@ -61,6 +62,8 @@ impl Responder for NewWriter {
 }
 
 impl NewWriter {
+    /// Begins a takeover. `turn` is its slot among the client's concurrent takeovers. The options and the facts about
+    /// the log are placeholders until `read_log` sets them.
     pub(super) fn new(turn: Turn, announcer: Option<Announcer>, is_campaign: bool) -> Self {
         Self {
             turn,
@@ -74,14 +77,15 @@ impl NewWriter {
         }
     }
 
-    /// Ends the turn of a takeover that has reached a decision, and starts its writer if it has won.
+    /// Ends the turn of a takeover that has reached a decision, and starts its writer if it has won. A turn is a slot
+    /// among the client's concurrent takeovers.
     pub(super) fn finish(
         self,
         log: Log,
-        taken: Result<OpenSegment, LogError>,
+        outcome: Result<OpenSegment, LogError>,
     ) -> Result<LogWriter, Error> {
         self.turn.finish();
-        let segment = taken.map_err(|error| log.error(error))?;
+        let segment = outcome.map_err(|error| log.error(error))?;
         if let Some(warning) = self.warning {
             tracing::warn!("{warning}");
         }
@@ -90,9 +94,10 @@ impl NewWriter {
 
     /// Reads the log. Chooses the options for it, and whether the takeover stores them.
     async fn read_log(&mut self, log: &Log) -> Result<LogResponse, Error> {
-        let found = log.client.catalog().log(&log.name).await?;
-        let live = found.as_ref().filter(|found| !found.value.deleting);
-        self.last = found.as_ref().map(|found| LastSegment::new(&found.value));
+        let stored = log.client.catalog().log(&log.name).await?;
+        // A log whose deletion has begun passes on neither its epoch nor its options.
+        let live = stored.as_ref().filter(|stored| !stored.value.deleting);
+        self.last = stored.as_ref().map(|stored| LastSegment::new(&stored.value));
         self.predecessor = live.map(|live| live.value.epoch);
         let inherited = match live {
             Some(live) => log.read_inherited_options(&live.value).await?,
@@ -111,16 +116,18 @@ impl NewWriter {
                 self.details.options = None;
             }
         }
-        Ok(LogResponse::Log(found))
+        Ok(LogResponse::Log(stored))
     }
 
-    /// Recovers the ledger of the previous writer. A campaign fails instead if that writer is announced.
+    /// Recovers the ledger of the previous writer. A campaign fails instead if that writer is announced. Returns the
+    /// closed ledger, or an empty list if it was deleted.
     async fn recover(
         &mut self,
         log: &Log,
         ledger: LedgerId,
     ) -> Result<Vec<VersionedLedger>, Error> {
         let began_at = Instant::now();
+        // A campaign's recovery has a premise, which the metastore checks: that the writer is still not announced.
         let premise = if self.is_campaign
             && let Some(epoch) = self.predecessor
         {
@@ -142,6 +149,8 @@ impl NewWriter {
             }
             recovered => recovered?,
         };
+
+        // `prepare` reads the time of this ledger's last record. The duration tells it how slow the bookies are.
         if let Some(last) = &mut self.last {
             last.on_closed(closed.first(), began_at.elapsed());
         }
@@ -157,6 +166,7 @@ impl NewWriter {
                 prepare_ledger(log, &self.options).await?
             }
         };
+        // The commit records which bookies of the ensemble are down or read-only.
         self.details.unwritable = unwritable;
         Ok(LogResponse::Prepared(metadata))
     }
@@ -170,13 +180,17 @@ impl NewWriter {
             // The takeover finishes the deletion of an earlier log.
             return Ok(catalog.commit_log(&log.name, change, &ChangeDetails::default()).await?);
         }
-        let commit = |announcement| async move {
+
+        let commit_with = |announcement| async move {
             details.announcement = announcement;
             catalog.commit_log(&log.name, change, details).await
         };
         match &mut self.announcer {
-            Some(announcer) => announcer.commit(|announcement| commit(Some(announcement))).await,
-            None => Ok(commit(None).await?),
+            // The announcer supplies the announcement with its lease, and needs to see the outcome.
+            Some(announcer) => {
+                announcer.commit(|announcement| commit_with(Some(announcement))).await
+            }
+            None => Ok(commit_with(None).await?),
         }
     }
 }

@@ -29,23 +29,25 @@ pub(super) async fn prepare_in_place(
     let catalog = log.client.catalog();
     let ensemble = current.last_fragment().ensemble.clone();
     let roster = catalog.roster().await?;
+
     // Each bookie of the ensemble must be either writable, or running but read-only.
-    let mut unwritable = roster.unwritable();
-    unwritable.retain(|member| member.is_running && ensemble.contains(&member.bookie));
+    let mut read_only = roster.unwritable();
+    read_only.retain(|member| member.is_running && ensemble.contains(&member.bookie));
     let writable =
         roster.select(RosterEntry::is_writable).filter(|bookie| ensemble.contains(bookie));
-    if writable.count() + unwritable.len() < ensemble.len() {
+    if writable.count() + read_only.len() < ensemble.len() {
         return Ok(None);
     }
-    let next = catalog.next_ledger_id().await?;
+
+    let ledger_id = catalog.next_ledger_id().await?;
     let metadata = LedgerMetadata {
         owner: current.owner.clone(),
         log: current.log.clone(),
         custom: current.placement().to_custom(),
         created_at_ms: unix_time_ms(),
-        ..LedgerMetadata::new(next, new_writer_id(), current.replication, ensemble)
+        ..LedgerMetadata::new(ledger_id, new_writer_id(), current.replication, ensemble)
     };
-    Ok(Some(PreparedLedger { metadata, unwritable }))
+    Ok(Some(PreparedLedger { metadata, unwritable: read_only }))
 }
 
 /// Prepares the ledger that follows the last segment of a log. Its creation time is never before the last write to that

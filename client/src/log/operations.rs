@@ -42,8 +42,9 @@ impl Responder for Plain<'_> {
         Ok(match request {
             LogRequest::ReadLog => LogResponse::Log(catalog.log(&log.name).await?),
             LogRequest::ReadLedgers(ledgers) => {
-                let found = read_ledgers(log, ledgers).await?;
-                LogResponse::Ledgers(found.into_iter().flatten().collect())
+                let stored = read_ledgers(log, ledgers).await?;
+                // The response omits the ledgers that were deleted.
+                LogResponse::Ledgers(stored.into_iter().flatten().collect())
             }
             LogRequest::Recover(ledger) => {
                 let terms = Terms { goal: self.goal, ..Terms::default() };
@@ -52,8 +53,9 @@ impl Responder for Plain<'_> {
             LogRequest::Commit(change) => {
                 LogResponse::Committed(catalog.commit_log(&log.name, change, self.details).await?)
             }
-            LogRequest::DeleteCursors(id) => {
-                catalog.delete_dependents(&log.name, *id).await?;
+            LogRequest::DeleteCursors(log_id) => {
+                // The log's other keys, such as its options and its retention policy, go with the cursors.
+                catalog.delete_dependents(&log.name, *log_id).await?;
                 LogResponse::CursorsDeleted
             }
             LogRequest::CheckBookies | LogRequest::PrepareLedger => {
@@ -93,24 +95,28 @@ pub(super) async fn carry_out<O: LogOperation>(
     let connections = log.client.connections();
     let begun_at = Instant::now() - waited;
     let deadline = connections.deadlines().recovery;
+
     let mut step = operation.begin();
-    let mut obstacle = String::new();
-    let mut may_be_changed = false;
+    let mut timeout_cause = String::new();
+    let mut may_have_committed = false;
     let mut backoff = METASTORE_BACKOFF;
     loop {
         let request = match step {
             LogStep::Request(request) => request,
             LogStep::Done(output) => return Ok(output),
         };
+
+        // The response is `None` if the request has to be repeated.
         let response = match responder.respond(log, &request).await {
             // Repeat the request instead of failing. An earlier transaction may still be applied, and the operation
             // must run on to find out whether it was.
             Err(error) if error.is_metastore_unavailable() => {
                 tracing::warn!(log = %log.name, %error, "log operation failed, retrying");
-                obstacle = format!(": {error}");
+                timeout_cause = format!(": {error}");
                 None
             }
-            Err(error @ Error::PermissionDenied(_)) if may_be_changed => {
+            // A denial would tell the caller that nothing has changed, while a timeout leaves that open.
+            Err(error @ Error::PermissionDenied(_)) if may_have_committed => {
                 let what = format!("changing log {}, with an unknown outcome: {error}", log.name);
                 return Err(Error::TimedOut { what });
             }
@@ -120,18 +126,21 @@ pub(super) async fn carry_out<O: LogOperation>(
         let is_outcome_unknown =
             matches!(response, Some(LogResponse::Committed(CasOutcome::Unknown)));
         if is_outcome_unknown {
-            may_be_changed = true;
+            may_have_committed = true;
         }
+        // The deadline and the backoff apply only when a request has no definite outcome.
         if response.is_none() || is_outcome_unknown {
             if connections.clock().has_passed(begun_at, deadline) {
-                if obstacle.is_empty() {
-                    obstacle = log.client.catalog().explain_timeout().await;
+                if timeout_cause.is_empty() {
+                    timeout_cause = log.client.catalog().explain_timeout().await;
                 }
-                let what = format!("changing log {} ({deadline:?}){obstacle}; try again", log.name);
+                let what =
+                    format!("changing log {} ({deadline:?}){timeout_cause}; try again", log.name);
                 return Err(Error::TimedOut { what });
             }
             backoff.wait().await;
         }
+
         step = match response {
             Some(response) => operation.on_response(response),
             None => LogStep::Request(request),

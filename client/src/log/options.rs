@@ -102,13 +102,15 @@ impl LogOptions {
         Self { replication, strict_racks, survive_rack_loss, group, ..Self::default() }
     }
 
+    /// Returns the options in the metastore's format. `is_replication_set` says whether the replication was chosen
+    /// explicitly, which turns off the warning about a replication below the default.
     pub(super) fn to_stored(self, log: &Log, is_replication_set: bool) -> StoredOptions {
-        let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        let to_u32 = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         StoredOptions {
             log: log.name.to_string(),
-            ensemble: number(self.replication.ensemble()),
-            write_quorum: number(self.replication.write_quorum()),
-            ack_quorum: number(self.replication.ack_quorum()),
+            ensemble: to_u32(self.replication.ensemble()),
+            write_quorum: to_u32(self.replication.write_quorum()),
+            ack_quorum: to_u32(self.replication.ack_quorum()),
             strict_racks: self.strict_racks,
             survive_rack_loss: self.survive_rack_loss,
             group: self.group.map(|group| group.to_string()),
@@ -175,6 +177,7 @@ impl Log {
             let mut log = self.metadata().await?;
             loop {
                 match self.client.catalog().set_options(&log, &stored).await {
+                    // The log has changed since it was read. Retry, unless another log has its name now.
                     Err(CatalogError::Conflict { .. }) => {
                         log = self.metadata_of(log.value.id).await?
                     }
@@ -192,11 +195,14 @@ impl Log {
         log: &LogMetadata,
     ) -> Result<Inherited, Error> {
         let catalog = self.client.catalog();
-        let (stored, last) =
+        let (stored, last_ledger) =
             try_join(catalog.options(&self.name, log), catalog.existing_ledger(log.last().ledger))
                 .await?;
-        let last_ledger_options = last.map(|last| LogOptions::of_rule(Rule::of(&last.value)));
-        let is_replication_set = stored.as_ref().is_some_and(|it| it.is_replication_set);
+
+        let last_ledger_options =
+            last_ledger.map(|ledger| LogOptions::of_rule(Rule::of(&ledger.value)));
+        let is_replication_set = stored.as_ref().is_some_and(|stored| stored.is_replication_set);
+        // Stored options that are invalid count as absent.
         let stored_options = stored.as_ref().and_then(LogOptions::of_stored);
         let options = stored_options.or(last_ledger_options).unwrap_or_default();
         Ok(Inherited { options, is_stored: stored_options.is_some(), is_replication_set })
@@ -222,17 +228,18 @@ impl Inherited {
         Some(given.to_stored(log, is_replication_set))
     }
 
-    /// Returns a warning if an earlier takeover has left less than the default replication.
+    /// Returns a warning if an earlier takeover has left less than the default replication. A replication that was set
+    /// explicitly gets no warning.
     pub(super) fn warning(&self, log: &Log) -> Option<String> {
-        let found = self.options.replication;
+        let inherited = self.options.replication;
         let default = Replication::DEFAULT;
-        let is_less = found.write_quorum() < default.write_quorum()
-            || found.ack_quorum() < default.ack_quorum();
-        if !is_less || self.is_replication_set {
+        let is_below_default = inherited.write_quorum() < default.write_quorum()
+            || inherited.ack_quorum() < default.ack_quorum();
+        if !is_below_default || self.is_replication_set {
             return None;
         }
         Some(format!(
-            "log {} inherits the replication {found} from an earlier takeover, which is less than the default \
+            "log {} inherits the replication {inherited} from an earlier takeover, which is less than the default \
              of {default}: raise or confirm it with `set_options`, or `inkfast log options` with --ensemble, \
              --write-quorum and --ack-quorum",
             log.name

@@ -84,23 +84,24 @@ impl Log {
     /// by an earlier call that has timed out.
     pub async fn set_properties(&self, properties: &mut Properties) -> Result<(), Error> {
         properties.check_size()?;
-        let Properties { values, log: id, version } = properties;
+        let Properties { values, log: log_id, version } = properties;
         let catalog = self.client.catalog();
         let store = async {
             loop {
-                let log = self.metadata_of(*id).await?;
+                let log = self.metadata_of(*log_id).await?;
                 match catalog.set_properties((&self.name, &log), *version, values).await {
                     Err(CatalogError::Conflict { .. }) => {
                         // If the properties are unchanged, the conflict was with a change of the log, so try again.
-                        let (stored_version, _) = catalog.properties(&self.name, *id).await?;
+                        let (stored_version, _) = catalog.properties(&self.name, *log_id).await?;
                         if stored_version != *version {
                             return Err(Error::PropertiesChanged(self.name.to_string()));
                         }
                     }
-                    stored => return Ok(stored?),
+                    outcome => return Ok(outcome?),
                 }
             }
         };
+
         let new_version = self.needing(&[Right::Write], self.client.runtime().run(store)).await?;
         *version = Some(new_version);
         Ok(())

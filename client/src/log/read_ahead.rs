@@ -51,6 +51,8 @@ impl ReadAhead {
         end: u64,
     ) -> Option<Items<Vec<RunSlice>>> {
         let (current, later) = segments.split_first()?;
+
+        // Take the current segment off the queue, and discard any that the read has skipped.
         while self.segments.front().is_some_and(|ahead| ahead.segment != *current) {
             self.segments.pop_front();
         }
@@ -62,9 +64,10 @@ impl ReadAhead {
 
         // Refill the queue only when it is half empty, so that the lookups reach the metastore in batches.
         if self.segments.len() <= self.count / 2 {
-            let wanted = later.iter().take(self.count).skip(self.segments.len());
-            self.look_up(chain, wanted.take_while(|segment| segment.first < end), end);
+            let not_yet_queued = later.iter().take(self.count).skip(self.segments.len());
+            self.look_up(chain, not_yet_queued.take_while(|segment| segment.first < end), end);
         }
+        // The queue's target length doubles with each segment, so a read that stops early wastes little.
         self.count = (2 * self.count).clamp(2, SEGMENTS_MAX);
 
         // Begin to read as many of the queued segments as fit into `BYTES_MAX`.
@@ -79,7 +82,8 @@ impl ReadAhead {
         entries
     }
 
-    /// Adds segments, and reads their metadata in the background.
+    /// Adds segments, and reads their metadata in the background. A segment's `ledger` is set only if it is closed, and
+    /// all its records are before the position `end`.
     fn look_up<'a>(
         &mut self,
         chain: &Chain,
@@ -96,13 +100,14 @@ impl ReadAhead {
                 entries: None,
             });
             lookups.push(async move {
-                if let Some(found) = ClosedLedger::find(&chain, segment).await
-                    && segment.first + found.last.get() < end
+                if let Some(closed) = ClosedLedger::find(&chain, segment).await
+                    && segment.first + closed.last.get() < end
                 {
-                    ledger.get_or_init(|| found);
+                    ledger.get_or_init(|| closed);
                 }
             });
         }
+
         if !lookups.is_empty() {
             chain.log.client.runtime().spawn(async move {
                 join_all(lookups).await;
@@ -123,15 +128,18 @@ impl SegmentAhead {
 impl ClosedLedger {
     /// Looks up the ledger of a segment. Returns none if the lookup fails, or if the ledger is empty or not closed.
     async fn find(chain: &Chain, segment: Segment) -> Option<Self> {
-        let is_closed = |known: &LedgerReader| {
-            let (_, is_closed) = known.known_count();
+        // Cached metadata suffices if it shows the ledger as closed, because its size is then final.
+        let is_closed = |cached: &LedgerReader| {
+            let (_, is_closed) = cached.known_count();
             is_closed
         };
         let reader = chain.ledger(&segment, is_closed).await.ok()?;
         let LedgerState::Closed { last: Some(last), length } = reader.metadata().state else {
             return None;
         };
-        let headers = last.next().get().saturating_mul(ENTRY_HEADER_BYTES as u64);
-        Some(Self { reader, last, bytes: length.saturating_add(headers) })
+
+        let entry_count = last.next().get();
+        let header_bytes = entry_count.saturating_mul(ENTRY_HEADER_BYTES as u64);
+        Some(Self { reader, last, bytes: length.saturating_add(header_bytes) })
     }
 }

@@ -32,14 +32,15 @@ impl Record {
 
     /// Appends the records in some entries of a segment. They share the memory of their run.
     pub(super) fn cut(segment: &Segment, entries: &RunSlice, records: &mut Vec<Self>) {
+        // The entries of a run have one header, and thus one time.
         let (time_ms, payloads) = entries.payloads();
         let epoch = segment.epoch.get();
         let time = system_time(time_ms);
-        let first = segment.first + entries.ids().start.get();
+        let first_position = segment.first + entries.ids().start.get();
         // This runs for every record that is read. Unlike a `for` loop, `for_each` lets the chained iterators of
         // `payloads` run their own loops.
         payloads.enumerate().for_each(|(index, bytes)| {
-            records.push(Self { position: first + index as u64, epoch, time, bytes });
+            records.push(Self { position: first_position + index as u64, epoch, time, bytes });
         });
     }
 }

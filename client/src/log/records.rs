@@ -97,6 +97,8 @@ enum Opened {
 }
 
 impl Scan {
+    /// Returns the stream of the records from `next` up to the position `end`, or up to `limit` if that is lower.
+    /// Without an `end`, the stream is a tail.
     fn start(chain: Chain, next: Next, end: Option<u64>, limit: u64) -> Records {
         let scan = Self {
             log: chain.cached(),
@@ -109,6 +111,7 @@ impl Scan {
             ahead: ReadAhead::default(),
             archived: None,
         };
+
         let batches = Items::resuming(scan, |mut scan, has_failed| async move {
             let batch = scan.next(has_failed).await;
             if batch.is_err() {
@@ -123,6 +126,7 @@ impl Scan {
             }
             (scan, batch)
         });
+        // The scan reads batches, but the caller gets single records.
         batches.split(Vec::into_iter)
     }
 
@@ -137,6 +141,7 @@ impl Scan {
                 self.archived = Some(archived);
                 return Ok(Some(batch));
             }
+
             let Some(OpenedSegment { segment, entries }) = &mut self.segment else {
                 let runtime = self.chain.log.client.runtime().clone();
                 let has_more = runtime.run(self.open_segment(has_failed)).await?;
@@ -145,6 +150,7 @@ impl Scan {
                 }
                 continue;
             };
+
             match entries.next().await {
                 Some(Ok(runs)) => {
                     let mut records = Vec::with_capacity(runs.iter().map(RunSlice::count).sum());
@@ -158,6 +164,7 @@ impl Scan {
                     let ledger = segment.ledger;
                     self.forget(ledger);
                 }
+                // An admin has accepted the loss of these entries, but the archive may have them.
                 Some(Err(Error::EntriesLost { from, to, .. })) => {
                     let from = segment.first + from.get();
                     let to = segment.first + to.get();
@@ -170,6 +177,7 @@ impl Scan {
                 }
                 // Keep the segment open, because its stream of entries resumes after a retryable error.
                 Some(Err(error)) => return Err(error),
+                // The opened entries are exhausted. The next iteration opens what follows them.
                 None => {}
             }
             self.segment = None;
@@ -180,6 +188,7 @@ impl Scan {
     /// at the end.
     async fn open_segment(&mut self, has_failed: bool) -> Result<bool, Error> {
         if has_failed {
+            // The previous call has failed. The delay keeps a caller's retry loop from spinning.
             sleep(RESUME_DELAY).await;
         }
         let mut backoff = METASTORE_BACKOFF;
@@ -204,6 +213,8 @@ impl Scan {
         if let Next::End = self.next {
             self.next = Next::At(end_once_created(&self.chain.log).await?);
         }
+
+        // The metadata is current if it was read just now, and not taken from an earlier try or the cache.
         let (versioned, is_current) = match &self.log {
             Some(log) => (Arc::clone(log), false),
             None => (self.read_log().await?, true),
@@ -211,6 +222,7 @@ impl Scan {
         let VersionedLog { version, value: log } = &*versioned;
         let name = Arc::clone(&self.chain.log.name);
         let trimmed = || Error::Trimmed { log: name.to_string(), first: log.first() };
+
         let position = match self.next {
             Next::At(position) => position,
             // A range such as `..10` is an error, and not empty, if all its records were trimmed.
@@ -221,10 +233,12 @@ impl Scan {
         if end.is_some_and(|end| end <= position) {
             return Ok(Opened::End);
         }
+
         let Some(index) = log.segment_of(position) else {
             return self.open_trimmed(log, position);
         };
         let segment = log.segments[index];
+        // If the segment has no record at `position`, this is where the segment ends, or `None` if it is not closed.
         let closed_at = if self.deleted == Some(segment.ledger) {
             // The log still lists the segment, so its ledger was deleted directly, and all its positions are lost.
             let to = log.end_of_deleted(index);
@@ -249,6 +263,7 @@ impl Scan {
                 Err(error) => return Err(error),
             }
         };
+
         let is_tail = end.is_none();
         match decide(Reached { log, is_current, index, closed_at, position, is_tail }) {
             Continuation::End => return Ok(Opened::End),
@@ -263,7 +278,8 @@ impl Scan {
         Ok(Opened::Retry)
     }
 
-    /// Continues in the archive with the positions of a segment whose ledger was deleted.
+    /// Continues in the archive with the positions of a segment whose ledger was deleted. `index` is that of the
+    /// segment in the log. Fails with `Error::Lost` if the segment's end is unknown.
     async fn open_deleted(
         &mut self,
         log: &LogMetadata,
@@ -280,17 +296,19 @@ impl Scan {
         Ok(Opened::Segment)
     }
 
-    /// Continues in the archive with the records before a log's first one.
-    fn open_trimmed(&mut self, known: &LogMetadata, position: u64) -> Result<Opened, Error> {
+    /// Continues in the archive with the records before a log's first one. Fails with `Error::Trimmed` if the client
+    /// has no archive.
+    fn open_trimmed(&mut self, metadata: &LogMetadata, position: u64) -> Result<Opened, Error> {
         let log = &self.chain.log;
-        let first = known.first();
+        let first = metadata.first();
         let trimmed = || Error::Trimmed { log: log.name.to_string(), first };
+
         // The archive is listed only after the log's metadata was read. The listing therefore includes every record
         // that was archived and then trimmed before `first`.
         let archive = log.client.archive().ok_or_else(trimmed)?;
-        let origin = log.origin(known.id).boxed();
+        let origin = log.origin(metadata.id).boxed();
         let positions = position..self.end_before(first);
-        let batches = archive.read(log.identity(known.id)?, origin, positions);
+        let batches = archive.read(log.identity(metadata.id)?, origin, positions);
         self.archived = Some(ArchivedRecords::new(batches, first, None));
         Ok(Opened::Segment)
     }
@@ -303,13 +321,16 @@ impl Scan {
     ) -> Result<(), Error> {
         let log = &self.chain.log;
         let Range { start: from, end: to } = positions;
-        let (Some(archive), Some(known)) = (log.client.archive(), self.chain.cached()) else {
+        let (Some(archive), Some(metadata)) = (log.client.archive(), self.chain.cached()) else {
             return Err(Error::Lost { log: log.name.to_string(), from, to });
         };
-        let identity = log.identity(known.value.id)?;
-        let origin = log.origin(known.value.id).await?;
+
+        let identity = log.identity(metadata.value.id)?;
+        let origin = log.origin(metadata.value.id).await?;
         let epoch = segment.epoch.get();
-        let copied_end = origin.as_ref().map_or(0, |it| it.end);
+        // In a restored log, the records before this position come from the origin, which has them with other epochs.
+        let copied_end = origin.as_ref().map_or(0, |origin| origin.end);
+
         let batches = archive.read(identity, ok(origin).boxed(), from..self.end_before(to));
         let given_up = GivenUp { log: log.name.to_string(), next: from, epoch, copied_end };
         self.archived = Some(ArchivedRecords::new(batches, to, Some(given_up)));
@@ -328,13 +349,15 @@ impl Scan {
         self.ahead = ReadAhead::default();
     }
 
-    /// Returns the entries of `segments[0]` from a position on. The later segments may be read ahead.
+    /// Returns the entries of `segments[0]` from a position on. The later segments may be read ahead. `end` is the
+    /// position at which the read stops, or `None` for a tail.
     async fn entries(
         &mut self,
         end: Option<u64>,
         segments: &[Segment],
         position: u64,
     ) -> Result<Readable, Error> {
+        // Segments are read ahead as a whole, which helps only a read from a segment's first record.
         if position == segments[0].first
             && let Some(entries) =
                 self.ahead.advance(&self.chain, segments, end.unwrap_or(u64::MAX))
@@ -348,10 +371,11 @@ impl Scan {
     async fn read_log(&mut self) -> Result<Arc<VersionedLog>, Error> {
         let Log { client, name, .. } = &self.chain.log;
         check_name(name).map_err(Error::Invalid)?;
+        // `known` is the cached version. Without one it is `None`, which compares lower than any version.
         let known = self.chain.cached().map(|log| log.version);
-        let deleted = self.deleted.take();
-        let (found, revision) = client.catalog().log_at(name).await?;
-        let version = match &found {
+        let missing_ledger = self.deleted.take();
+        let (stored, revision) = client.catalog().log_at(name).await?;
+        let version = match &stored {
             Some(log) => log.version,
             // A missing log has no version. The metastore's revision tells a deletion from a rollback.
             None => MetadataVersion(revision.get()),
@@ -368,22 +392,22 @@ impl Scan {
 
         // If the log has changed, a trim may explain the missing ledger, so it no longer counts as deleted directly.
         if Some(version) == known {
-            self.deleted = deleted;
+            self.deleted = missing_ledger;
         }
-        let log = self.chain.note_log(found)?;
+        let log = self.chain.note_log(stored)?;
         self.log = Some(Arc::clone(&log));
         Ok(log)
     }
 
     /// Waits until the log has another version, and reads it.
-    async fn wait_for_change(&mut self, known: MetadataVersion) -> Result<(), Error> {
+    async fn wait_for_change(&mut self, known_version: MetadataVersion) -> Result<(), Error> {
         let Log { client, name, .. } = &self.chain.log;
         let mut versions = client.catalog().subscribe_to_log(name);
         loop {
-            let found = client.while_permitted(name, versions.next().err_into()).await?;
-            self.log = match found {
-                Some(log) if log.version == known => continue,
-                Some(log) if log.version > known => Some(self.chain.note_log(Some(log))?),
+            let update = client.while_permitted(name, versions.next().err_into()).await?;
+            self.log = match update {
+                Some(log) if log.version == known_version => continue,
+                Some(log) if log.version > known_version => Some(self.chain.note_log(Some(log))?),
                 // A missing or older log means either a deletion or a rollback of the metastore. In that case, leave
                 // `self.log` empty, so that `read_log` finds out which.
                 _ => None,
@@ -409,6 +433,8 @@ async fn entries(
     segment: &Segment,
     position: u64,
 ) -> Result<Readable, Error> {
+    // `from` and `to` are entry ids: in a segment that starts at position 100, position 103 is entry 3. What a reader
+    // knows suffices if the ledger's end is final, or if entry `from` is confirmed.
     let from = position - segment.first;
     let suffices = |reader: &LedgerReader| {
         let (count, is_closed) = reader.known_count();
@@ -438,30 +464,33 @@ async fn entries(
 }
 
 /// Returns the position after the last record of the log's last segment, and whether unconfirmed ones follow.
-pub(super) async fn end(log: &Log, known: &VersionedLog) -> Result<(u64, bool), Error> {
-    let last = known.value.last();
-    let Some(reader) = open_segment(log, known, last).await? else {
-        let last_index = known.value.segments.len() - 1;
-        let has_more = false;
-        return Ok((known.value.end_of_deleted(last_index), has_more));
+pub(super) async fn end(log: &Log, metadata: &VersionedLog) -> Result<(u64, bool), Error> {
+    let last_segment = metadata.value.last();
+    let Some(reader) = open_segment(log, metadata, last_segment).await? else {
+        // The ledger was deleted directly, so the whole segment counts as a gap.
+        let last_index = metadata.value.segments.len() - 1;
+        let has_unconfirmed = false;
+        return Ok((metadata.value.end_of_deleted(last_index), has_unconfirmed));
     };
-    let (confirmed, has_more) = reader.confirmed_and_stored().await?;
-    Ok((last.first + EntryId::after(confirmed).get(), has_more))
+    let (confirmed, has_unconfirmed) = reader.confirmed_and_stored().await?;
+    let confirmed_count = EntryId::after(confirmed).get();
+    Ok((last_segment.first + confirmed_count, has_unconfirmed))
 }
 
 /// Opens the ledger of a segment. Returns `None` if the ledger was deleted directly. Fails if the ledger is missing and
 /// the log has changed too, as after a trim.
 pub(super) async fn open_segment(
     log: &Log,
-    known: &VersionedLog,
+    metadata: &VersionedLog,
     segment: &Segment,
 ) -> Result<Option<LedgerReader>, Error> {
     match read_segment(log, segment).await {
+        // The log is unchanged and still lists the segment, so no trim has deleted the ledger.
         Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_))
-            if log.metadata().await?.version == known.version =>
+            if log.metadata().await?.version == metadata.version =>
         {
             Ok(None)
         }
-        found => Ok(Some(log.client.reader(found?))),
+        outcome => Ok(Some(log.client.reader(outcome?))),
     }
 }

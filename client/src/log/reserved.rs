@@ -65,6 +65,8 @@ impl Reserved<'_> {
             );
             return Err(Error::Invalid(why));
         }
+
+        // A detached reservation can outlive its writer.
         let writer =
             self.writer.upgrade().ok_or_else(|| Error::Closed(format!("log {}", self.log)))?;
         writer.send_reserved(&record, self.permit).map(Append)

@@ -27,12 +27,19 @@ impl Log {
     ) -> Result<bool, Error> {
         check_new_name(&self.name).map_err(Error::Invalid)?;
         let options = self.options.unwrap_or_default();
+
+        // A log needs a segment, so it starts with an empty, closed ledger. That ledger's id is also the log's id.
         let PreparedLedger { mut metadata, unwritable } = prepare_ledger(self, &options).await?;
         metadata.state = LedgerState::Closed { last: None, length: 0 };
+
+        // These are as many of the saved settings, such as cursors, as fit into the transaction.
         let settings = saved.map(|saved| saved.first_keys(metadata.ledger)).unwrap_or_default();
-        let is_replication_set =
-            saved.and_then(|saved| saved.options.as_ref()).is_some_and(|it| it.is_replication_set);
+        let is_replication_set = saved
+            .and_then(|saved| saved.options.as_ref())
+            .is_some_and(|stored| stored.is_replication_set);
+
         let log = Some(LogMetadata::to_restore(&metadata, first, state));
+        // Without a version, the transaction wins only if the log does not exist.
         let change =
             LogTransaction { version: None, log, ledgers: vec![LedgerChange::Create(metadata)] };
         let details = ChangeDetails {
@@ -42,6 +49,7 @@ impl Log {
             origin: Some(origin.to_stored(&self.name)),
             ..ChangeDetails::default()
         };
+
         let outcome = self.client.catalog().commit_log(&self.name, &change, &details).await?;
         Ok(matches!(outcome, CasOutcome::Won(_)))
     }

@@ -166,12 +166,13 @@ impl Log {
     pub async fn set_retention(&self, retention: Retention) -> Result<(), Error> {
         let store = async {
             let mut log = self.metadata().await?;
-            let id = log.value.id;
+            let original_id = log.value.id;
             let policy = retention.to_message(self);
-            while log.value.id == id {
+            // A conflict with a change of the log is retried. Another id means that it was deleted and created again.
+            while log.value.id == original_id {
                 match self.client.catalog().set_retention(&log, &policy).await {
                     Err(CatalogError::Conflict { .. }) => log = self.metadata().await?,
-                    stored => return Ok(stored?),
+                    outcome => return Ok(outcome?),
                 }
             }
             Err(Error::LogDeleted(self.name.to_string()))
@@ -218,14 +219,20 @@ impl Log {
         let mut segments = Segments::read(self, self.metadata().await?).await?;
         let clocks = Clocks { earliest_ms: unix_time_ms(), latest_ms: unix_time_ms() };
         if segments.needs_times() {
-            let from = self.client.catalog().close_times_from().await?.unwrap_or(LedgerId::MAX);
-            segments.times = segments.closed().with_times(&segments.times, from, clocks);
+            // Some closed segments have no close time yet, so estimate it. Bookies record close times from this ledger
+            // id on, and `MAX` means that they have not begun.
+            let recorded_from =
+                self.client.catalog().close_times_from().await?.unwrap_or(LedgerId::MAX);
+            segments.times = segments.closed().with_times(&segments.times, recorded_from, clocks);
         }
+
         let expiry = segments.expiry(self, &retention.to_message(self), Some(clocks)).await?;
         let Expiry { delete_before: first, held_by, .. } = expiry;
-        let deleted =
+
+        let segments_to_delete =
             segments.log.value.segments.iter().take_while(|segment| segment.first < first);
-        let sizes: Vec<_> = deleted.map(|segment| self.closed_size(segment.ledger)).collect();
+        let sizes: Vec<_> =
+            segments_to_delete.map(|segment| self.closed_size(segment.ledger)).collect();
         let mut sizes = stream::iter(sizes).buffered(READS_MAX);
         let mut records = 0;
         let mut bytes = 0;
@@ -268,7 +275,8 @@ impl Segments {
         self.closed().needs_times(&self.times)
     }
 
-    /// Reads the sizes and the cursors that a policy depends on, and decides what it deletes.
+    /// Reads the sizes and the cursors that a policy depends on, and decides what it deletes. Without `clocks`, nothing
+    /// expires by age.
     pub async fn expiry(
         &self,
         log: &Log,
@@ -280,15 +288,16 @@ impl Segments {
 
         // Read the sizes of the closed segments, newest first, until they add up to the size limit.
         let mut lengths = Vec::new();
-        let mut kept = 0;
+        let mut kept_bytes = 0;
         let open_segments = if closed.last_count.is_none() { 1 } else { 0 };
         for segment in self.log.value.segments.iter().rev().skip(open_segments) {
-            if policy.bytes.is_none_or(|limit| kept >= limit.max(1)) {
+            // Without a size limit, no size is needed. Even a limit of 0 keeps the newest segment that has any bytes.
+            if policy.bytes.is_none_or(|limit| kept_bytes >= limit.max(1)) {
                 break;
             }
             let (_, length) = log.closed_size(segment.ledger).await?;
             lengths.push(length);
-            kept += length;
+            kept_bytes += length;
         }
 
         // The cursors are read only if something has expired.

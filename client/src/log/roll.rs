@@ -22,7 +22,8 @@ impl Log {
         let connections = self.client.connections();
         let deadline = connections.deadlines().recovery;
         let roll = async {
-            connections.clock().timeout(deadline, self.request_roll()).await.unwrap_or_else(|| {
+            let outcome = connections.clock().timeout(deadline, self.request_roll()).await;
+            outcome.unwrap_or_else(|| {
                 let what = format!(
                     "waiting for the segment of log {} to end ({deadline:?}); check `inkfast status`, \
                      and restart its writer if that is older than 0.1.3",
@@ -39,8 +40,9 @@ impl Log {
     async fn request_roll(&self) -> Result<u64, Error> {
         let catalog = self.client.catalog();
         let mut log = self.metadata().await?;
-        let id = log.value.id;
-        let last = log.value.last().ledger;
+        let original_id = log.value.id;
+        let ledger_to_end = log.value.last().ledger;
+
         if log.value.is_locked() {
             return Err(Error::Restoring(self.name.to_string()));
         }
@@ -51,9 +53,11 @@ impl Log {
         if log.value.segments.len() >= ROLLED_SEGMENTS_MAX {
             return Err(Error::LogFull(self.name.to_string()));
         }
+
         // Any new last ledger fulfills the request, even if a takeover has only replaced an empty segment.
-        while log.value.last().ledger == last {
+        while log.value.last().ledger == ledger_to_end {
             match catalog.request_roll(&self.name, &log).await {
+                // The log has changed since it was read, so the request was not stored.
                 Err(CatalogError::Conflict { .. }) => log = self.metadata().await?,
                 Err(error) => return Err(error.into()),
                 Ok(_) => {
@@ -65,7 +69,8 @@ impl Log {
             }
         }
 
-        if log.value.id != id {
+        // Another id means that the log was deleted and created again meanwhile.
+        if log.value.id != original_id {
             return Err(Error::LogDeleted(self.name.to_string()));
         }
         Ok(log.value.last().first)
@@ -76,17 +81,21 @@ impl Log {
     pub async fn end_closed_segment(
         &self,
         log: &VersionedLog,
-        last: &VersionedLedger,
+        last_ledger: &VersionedLedger,
     ) -> Result<(), Error> {
         let catalog = self.client.catalog();
+
+        // The new segment gets the time of the last record, because times never decrease within a log.
         let mut segment = LastSegment::new(&log.value);
-        segment.on_closed(Some(last), std::time::Duration::ZERO);
+        let recovery_duration = std::time::Duration::ZERO;
+        segment.on_closed(Some(last_ledger), recovery_duration);
         let time_ms = segment.written_at_ms(self).await;
-        let next = catalog.next_ledger_id().await?;
-        if let Some(change) = end_last_segment(log, &last.value, next, time_ms) {
+
+        let next_ledger_id = catalog.next_ledger_id().await?;
+        if let Some(change) = end_last_segment(log, &last_ledger.value, next_ledger_id, time_ms) {
             // The new ledger copies the ensemble of the last ledger. A drain may change that ensemble meanwhile, so the
             // commit is conditional on the last ledger's version.
-            catalog.commit_log(&self.name, &change, &ChangeDetails::based_on(last)).await?;
+            catalog.commit_log(&self.name, &change, &ChangeDetails::based_on(last_ledger)).await?;
         }
         Ok(())
     }

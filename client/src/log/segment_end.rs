@@ -37,9 +37,13 @@ pub(super) enum Continuation {
     RereadLedger,
 }
 
+/// Decides what a read does that has found no record at its position. `closed_at` is the end of its segment, if that is
+/// closed. `is_current` means that the metadata was read just now. A log is *locked* while only a restore from an
+/// archive may write it, and `GAP` is the number of positions that are skipped where records may have been lost.
 pub(super) fn decide(reached: Reached<'_>) -> Continuation {
     let Reached { log, is_current, index, closed_at, position, is_tail } = reached;
     let next = log.segments.get(index + 1);
+
     // A restored log may have had more records than it has kept. The next takeover marks them with a gap, and a tail
     // waits for that takeover. Any other read reports the gap at once, unless its position is already past the gap.
     let is_before_gap = log.is_locked() || position < log.last().first + GAP;
@@ -53,6 +57,7 @@ pub(super) fn decide(reached: Reached<'_>) -> Continuation {
             None => Continuation::Gap(position..log.last().first + GAP),
         };
     }
+
     // The ledger is open, and all its confirmed records were read.
     let Some(end) = closed_at else { return Continuation::End };
     match next {
@@ -65,6 +70,7 @@ pub(super) fn decide(reached: Reached<'_>) -> Continuation {
         // The next writer adds another segment.
         None if is_tail => Continuation::Wait,
         None if is_current => Continuation::End,
+        // A segment may have been added since the log was cached.
         None => Continuation::Reread,
     }
 }

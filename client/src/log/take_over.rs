@@ -143,14 +143,16 @@ impl Request {
     ) -> Result<LogWriter, Error> {
         // Run the takeover in its own task. If the caller stopped polling it, it would otherwise keep its turn and
         // block the client's other takeovers.
-        let taking = log.client.runtime().run_in_task(self.take(log.clone(), operation).boxed());
-        log.needing(&[Right::Write], taking).await
+        let takeover = log.client.runtime().run_in_task(self.take(log.clone(), operation).boxed());
+        // If the takeover is denied, the error names the permission to write.
+        log.needing(&[Right::Write], takeover).await
     }
 
     /// Waits for a turn among the client's takeovers, carries out the operation, and starts the writer.
     async fn take(self, log: Log, operation: log::TakeOver) -> Result<LogWriter, Error> {
         let Self { announcement, lease, is_campaign, .. } = self;
         let deadline = log.client.connections().deadlines().recovery;
+        // A campaign waits without a timeout. Any other takeover gets `None` if its deadline passes.
         let turn = if is_campaign {
             Some(Turn::of_campaign(log.client.takeovers()).await)
         } else {
@@ -165,10 +167,13 @@ impl Request {
 
         let lease = lease.unwrap_or(LEASE).max(LEASE_MIN);
         let announcer = announcement.map(|bytes| Announcer::new(log.clone(), bytes, lease));
-        let waited = turn.waited;
+        let deadline_used = turn.waited;
         let mut writer = NewWriter::new(turn, announcer, is_campaign);
-        let taken =
-            log.client.runtime().run(carry_out(&log, operation, &mut writer, waited)).await?;
-        writer.finish(log, taken)
+        let outcome = log
+            .client
+            .runtime()
+            .run(carry_out(&log, operation, &mut writer, deadline_used))
+            .await?;
+        writer.finish(log, outcome)
     }
 }

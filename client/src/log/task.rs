@@ -58,6 +58,8 @@ pub(super) struct LogTask {
 }
 
 impl LogTask {
+    /// Creates the task of a writer that has just taken over. `known` is the log's metadata after the takeover.
+    /// `rolling` is the lock that a roll holds exclusively while it switches ledgers.
     pub(super) fn new(
         chain: Chain,
         options: LogOptions,
@@ -66,7 +68,9 @@ impl LogTask {
         rolling: Arc<RwLock<()>>,
     ) -> Self {
         let log = chain.log.clone();
+        // The driver notifies `wake` when it has work for this task.
         let wake = driver.lock().enable_rolling(options.segment_bytes);
+        // Directives are the segment limits of the log's retention policy, and requests to roll.
         let directives = log.client.watch_directives(known.value.id);
         let mut task = Self {
             log,
@@ -82,6 +86,8 @@ impl LogTask {
             is_due: false,
             warn_at: WARNING_SEGMENTS,
         };
+
+        // This also puts the metadata into the cache that the writer's own reads use.
         task.set_known(task.known.clone());
         task.apply_limits(&mut driver.lock());
         task
@@ -96,14 +102,16 @@ impl LogTask {
             } else {
                 TRIM_CHECK_INTERVAL
             };
-            let age = self.options.segment_age.min(age_limit).clamp(AGE_MIN, AGE_MAX);
+            let timer_period = self.options.segment_age.min(age_limit).clamp(AGE_MIN, AGE_MAX);
+
             tokio::select! {
                 () = self.wake.notified() => {}
                 () = self.directives.changed() => {
                     let Some(driver) = self.driver.upgrade() else { return };
                     Box::pin(self.refresh(&driver)).await;
                 }
-                () = sleep_until(self.rolled_at + age) => {
+                () = sleep_until(self.rolled_at + timer_period) => {
+                    // The timer restarts even if no roll follows, or it would fire again at once.
                     self.rolled_at = Instant::now();
                     let Some(driver) = self.driver.upgrade() else { return };
                     if !driver.lock().is_empty() {
@@ -112,6 +120,7 @@ impl LogTask {
                     }
                 }
             }
+
             let Some(driver) = self.driver.upgrade() else { return };
             let duty = driver.lock().log_duty();
             match duty {
@@ -122,6 +131,7 @@ impl LogTask {
                     () = failed(self.driver.clone()) => {}
                     () = Box::pin(self.roll(&driver, why)) => {}
                 },
+                // The writer has failed. Only the outcome of its unconfirmed records remains to be found.
                 Some(LogTaskRequest::Settle) => return Box::pin(self.settle(&driver)).await,
                 None => {}
             }
@@ -134,16 +144,20 @@ impl LogTask {
         self.known = known;
     }
 
-    /// Applies the size limit and a roll request to the current segment.
+    /// Applies the size limit and a roll request to the current segment. Also warns if the log has many segments.
     fn apply_limits(&mut self, driver: &mut WriterDriver) {
         let segments = self.known.value.segments.len();
         let directives = self.directives.current();
+
+        // A retention policy can lower the writer's own limit. A log with too many segments does not roll by size.
         let bytes = self.options.segment_bytes.min(directives.limits.bytes.unwrap_or(u64::MAX));
         let size_limit = if segments < ROLLED_SEGMENTS_MAX { bytes } else { u64::MAX };
         driver.enable_rolling(size_limit);
+
         if directives.roll == Some(driver.ledger()) {
             self.end_segment(driver, "roll requested");
         }
+
         if segments >= self.warn_at {
             self.warn_at = segments + WARNING_STEP;
             tracing::warn!(
@@ -187,17 +201,22 @@ impl LogTask {
         self.connect(&next, &unwritable).await;
         self.refresh(driver).await;
         let ledger = next.ledger;
-        let turn = Arc::clone(&self.rolling).write_owned().await;
-        let Some(closed) = driver.lock().detach() else { return };
+
+        // The lock keeps `watch_fence` from taking the close of the old ledger for a fence.
+        let rolling_guard = Arc::clone(&self.rolling).write_owned().await;
+        // From here on, appends wait for the next ledger. A writer that has failed or is closed cannot be detached.
+        let Some(ledger_to_close) = driver.lock().detach() else { return };
         // Cache the old ledger, so that the writer can read its own records without the metastore.
         let (current, last_confirmed) = driver.lock().readable();
         self.chain.note_ledger(current, last_confirmed);
 
         // The times of records must not decrease from one ledger to the next.
         next.created_at_ms = next.created_at_ms.max(driver.lock().writer().written_at_ms());
+
+        // The commit also records which bookies may lack entries of the old ledger.
         let incomplete = driver.lock().writer().incomplete_bookies();
         let details = ChangeDetails { unwritable, incomplete, ..ChangeDetails::default() };
-        let roll = Roll::new(self.known.clone(), closed, next);
+        let roll = Roll::new(self.known.clone(), ledger_to_close, next);
         let error = match Box::pin(run_with(&self.log, roll, &details)).await {
             Ok(Ok(segment)) => {
                 tracing::info!(%log, %ledger, why, "log rolled");
@@ -210,10 +229,12 @@ impl LogTask {
                 self.apply_limits(&mut driver.lock());
                 return;
             }
+            // The log's state rules out the roll, for example because another writer has taken over.
             Ok(Err(error)) => self.log.error(error),
             // A bookie that was down is being drained, so the next ledger needs other bookies.
             Err(error @ Error::NotEnoughBookies(_)) => {
-                drop(turn);
+                // The lock is not held during the backoff.
+                drop(rolling_guard);
                 return self.retry(driver, why, error).await;
             }
             Err(error) => error,
@@ -262,14 +283,16 @@ impl LogTask {
     /// Connects to the bookies of the next ledger, so that its first records need not wait for that.
     async fn connect(&self, next: &LedgerMetadata, unwritable: &[UnwritableBookie]) {
         let connections = self.log.client.connections();
+        // A status request opens the connection. Its response is not needed.
         let connect = |bookie: &BookieId| {
             let fence = false;
             connections.status(*bookie, next.into(), fence, CONNECT_TIMEOUT).boxed()
         };
+
         let ensemble = next.last_fragment().ensemble.iter();
-        let live = ensemble
+        let writable = ensemble
             .filter(|bookie| unwritable.iter().all(|unwritable| unwritable.bookie != **bookie));
-        let connecting: Vec<_> = live.map(connect).collect();
+        let connecting: Vec<_> = writable.map(connect).collect();
         // A bookie that does not respond is replaced later.
         join_all(connecting).await;
     }
@@ -282,11 +305,13 @@ impl LogTask {
             let driver = driver.lock();
             (driver.failure(), driver.confirmed() < driver.next(), driver.time_to_settle())
         };
+
         let settlement = async {
             // Wait for a close that is still in progress. The lock need not be held after that, because the writer has
             // failed, so a later close cannot interfere.
             drop(self.rolling.write().await);
             if !has_unconfirmed {
+                // No append is waiting for an outcome.
                 return Ok(Fates::UNKNOWN);
             }
             let fates = run(&self.log, Settlement::new(&self.known.value)).await?;
@@ -296,6 +321,7 @@ impl LogTask {
             let stored_writer = stored.map(|stored| stored.value.writer);
             Ok(fates.checked(writer, stored_writer))
         };
+
         let clock = self.log.client.connections().clock();
         let settled = clock.timeout(time_limit, Box::pin(settlement)).await;
         let settled = settled.unwrap_or_else(|| {
@@ -311,6 +337,7 @@ impl LogTask {
         };
 
         let failure = failure.unwrap_or_else(|| Error::Closed(format!("log {}", self.log.name)));
+        // The driver calls this with the position of each unconfirmed record, to get the result of its append.
         driver.lock().settle(Box::new(move |position| match fates.of(position) {
             Fate::InLog => Ok(()),
             Fate::NotInLog => Err(failure.clone()),
@@ -327,15 +354,16 @@ pub(super) async fn watch_fence(
     rolling: Arc<RwLock<()>>,
     mut created: Option<MetadataVersion>,
 ) {
-    let ledger = || driver.upgrade().map(|driver| driver.lock().ledger());
-    while let Some(watched) = ledger() {
+    // This returns `None` once the writer is dropped.
+    let current_ledger = || driver.upgrade().map(|driver| driver.lock().ledger());
+    while let Some(watched) = current_ledger() {
         let mut versions = catalog.subscribe_to_ledger_after(watched, created.take());
         loop {
-            if versions.next().await.is_ok_and(|found| found.value.state == LedgerState::Open) {
+            if versions.next().await.is_ok_and(|update| update.value.state == LedgerState::Open) {
                 continue;
             }
             // A roll closes the ledger too, which is not a fence. Wait until a roll in progress has finished.
-            let _turn = rolling.read().await;
+            let _rolling_guard = rolling.read().await;
             let Some(driver) = driver.upgrade() else { return };
             let mut driver = driver.lock();
             if driver.failure().is_some() {
@@ -345,20 +373,22 @@ pub(super) async fn watch_fence(
             if driver.ledger() != watched {
                 break;
             }
+            // The ledger is no longer open, or the watch has failed. The writer reads the metadata to decide.
             driver.on_event(Writer::check_owner);
         }
     }
 }
 
-/// Waits until a writer has failed.
+/// Waits until a writer has failed. Also returns if it finds that the writer was dropped.
 pub(super) async fn failed(driver: Weak<Mutex<WriterDriver>>) {
     let Some(notify) = driver.upgrade().map(|driver| driver.lock().failed()) else { return };
     loop {
-        let failed = notify.notified();
+        // The future is created before the check, so that a failure between the check and the wait is not missed.
+        let notified = notify.notified();
         let has_failed = |driver: Arc<Mutex<WriterDriver>>| driver.lock().failure().is_some();
         if driver.upgrade().is_none_or(has_failed) {
             return;
         }
-        failed.await;
+        notified.await;
     }
 }
