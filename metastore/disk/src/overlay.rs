@@ -54,9 +54,10 @@ impl Overlay {
 
     /// Returns the changes of a file, which are empty at its first use. Fails with `NotFound` if it was removed.
     fn layer(&self, name: &str) -> io::Result<Arc<Layer>> {
-        if let Some(known) = self.files.lock().get(name) {
-            return known.clone().ok_or_else(|| io::ErrorKind::NotFound.into());
+        if let Some(layer_unless_removed) = self.files.lock().get(name) {
+            return layer_unless_removed.clone().ok_or_else(|| io::ErrorKind::NotFound.into());
         }
+
         let len = self.below.open(name)?.len_bytes()?;
         let changes = Mutex::new(Changes { len, len_below: len, ..Changes::default() });
         let layer = Arc::new(Layer { name_below: Some(name.to_owned()), changes });
@@ -128,27 +129,30 @@ struct OverlayFile {
 
 impl OverlayFile {
     /// Reads from the file below as far as `len_below`, and fills the rest with zeros.
+    ///
+    /// An unreadable block also reads as zeros, and is noted in `read_errors`.
     fn read_below(&self, offset: u64, buffer: &mut [u8], len_below: u64) {
         buffer.fill(0);
-        let bytes = len_below.saturating_sub(offset).min(buffer.len() as u64);
-        let bytes = usize::try_from(bytes).unwrap_or(buffer.len());
-        if bytes == 0 {
+        let bytes_below = len_below.saturating_sub(offset).min(buffer.len() as u64);
+        let bytes_below = usize::try_from(bytes_below).unwrap_or(buffer.len());
+        if bytes_below == 0 {
             return;
         }
+        // A file that was created in the overlay has no file below.
         let Some(below) = &self.below else { return };
-        if below.read_at(offset, &mut buffer[..bytes]).is_ok() {
+        if below.read_at(offset, &mut buffer[..bytes_below]).is_ok() {
             return;
         }
 
         // Read block by block, to lose only the bad ones.
-        for (number, part) in buffer[..bytes].chunks_mut(BLOCK_BYTES).enumerate() {
-            let at = offset + (number * BLOCK_BYTES) as u64;
-            let Err(error) = below.read_at(at, part) else { continue };
+        for (number, part) in buffer[..bytes_below].chunks_mut(BLOCK_BYTES).enumerate() {
+            let part_offset = offset + (number * BLOCK_BYTES) as u64;
+            let Err(error) = below.read_at(part_offset, part) else { continue };
             part.fill(0);
             let mut read_errors = self.read_errors.lock();
             if read_errors.len() < READ_ERRORS_MAX {
                 let name = self.layer.name_below.as_deref().unwrap_or_default();
-                read_errors.push(format!("{name} cannot be read at offset {at}: {error}"));
+                read_errors.push(format!("{name} cannot be read at offset {part_offset}: {error}"));
             }
         }
     }
@@ -161,14 +165,17 @@ impl DiskFile for OverlayFile {
         if end > changes.len {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         self.read_below(offset, buffer, changes.len_below);
-        // Each written block replaces the part of the buffer that it overlaps. `from` and `to` are file offsets.
+        // Each written block replaces the part of the buffer that it overlaps. The bounds are file offsets.
         for (number, block) in changes.blocks.range(offset / BLOCK..end.div_ceil(BLOCK)) {
-            let start = number * BLOCK;
-            let from = start.max(offset);
-            let to = (start + BLOCK).min(end);
-            let target = &mut buffer[index(from - offset)..index(to - offset)];
-            target.copy_from_slice(&block[index(from - start)..index(to - start)]);
+            let block_start = number * BLOCK;
+            let overlap_start = block_start.max(offset);
+            let overlap_end = (block_start + BLOCK).min(end);
+            let target = &mut buffer[index(overlap_start - offset)..index(overlap_end - offset)];
+            target.copy_from_slice(
+                &block[index(overlap_start - block_start)..index(overlap_end - block_start)],
+            );
         }
         Ok(())
     }
@@ -177,19 +184,23 @@ impl DiskFile for OverlayFile {
         let mut changes = self.layer.changes.lock();
         let end = offset + bytes.len() as u64;
         for number in offset / BLOCK..end.div_ceil(BLOCK) {
-            let start = number * BLOCK;
+            let block_start = number * BLOCK;
             let len_below = changes.len_below;
             // The first write to a block copies it from the file below.
             let block = changes.blocks.entry(number).or_insert_with(|| {
                 let mut block = vec![0; BLOCK_BYTES];
-                self.read_below(start, &mut block, len_below);
+                self.read_below(block_start, &mut block, len_below);
                 block
             });
-            let from = start.max(offset);
-            let to = (start + BLOCK).min(end);
-            let source = &bytes[index(from - offset)..index(to - offset)];
-            block[index(from - start)..index(to - start)].copy_from_slice(source);
+
+            // These file offsets bound the part of the write that falls into this block.
+            let overlap_start = block_start.max(offset);
+            let overlap_end = (block_start + BLOCK).min(end);
+            let source = &bytes[index(overlap_start - offset)..index(overlap_end - offset)];
+            block[index(overlap_start - block_start)..index(overlap_end - block_start)]
+                .copy_from_slice(source);
         }
+
         changes.len = changes.len.max(end);
         Ok(())
     }
@@ -215,11 +226,13 @@ impl DiskFile for OverlayFile {
     fn set_len(&self, len_bytes: u64) -> io::Result<()> {
         let mut changes = self.layer.changes.lock();
         changes.len = len_bytes;
+        // Truncated bytes of the file below must not reappear, so `len_below` never grows.
         changes.len_below = changes.len_below.min(len_bytes);
+
         // We discard the written bytes after the new end, so that they read as zeros if the file grows again.
         changes.blocks.split_off(&len_bytes.div_ceil(BLOCK));
-        if let Some(last) = changes.blocks.get_mut(&(len_bytes / BLOCK)) {
-            last[index(len_bytes % BLOCK)..].fill(0);
+        if let Some(partial_block) = changes.blocks.get_mut(&(len_bytes / BLOCK)) {
+            partial_block[index(len_bytes % BLOCK)..].fill(0);
         }
         Ok(())
     }

@@ -193,15 +193,18 @@ impl NewMember {
         first_number: u64,
         fill: impl FnOnce(&mut StateWriter<'_>) -> Result<(), StateError>,
     ) -> Result<RestoreSummary, Error> {
+        // There is no backup, so we make up the header of one that ends with entry 1 of term 1, and has 0 rows.
         let last = LogId { leader_id: CommittedLeaderId::new(1), index: 1 };
         let meta = SnapshotMeta { last_log_id: Some(last), ..SnapshotMeta::default() };
-        let load = |disk: &dyn Disk| Ok((state_store::create(disk, NEW_STATE)?, 0));
-        create_from(Header { cluster, last, meta }, self, first_number, load, fill)
+        let create_empty_state = |disk: &dyn Disk| Ok((state_store::create(disk, NEW_STATE)?, 0));
+        create_from(Header { cluster, last, meta }, self, first_number, create_empty_state, fill)
     }
 }
 
 /// Reads a whole backup, or the directory of a stopped member as [`backup_directory`] does. Returns the summary and
 /// the contents. Blocks.
+///
+/// `sequence` names the counter whose next number the contents include.
 #[doc(hidden)]
 pub fn read_backup(file: &Path, sequence: &str) -> Result<(BackupSummary, BackupContents), Error> {
     let mut contents = BackupContents::default();
@@ -209,10 +212,12 @@ pub fn read_backup(file: &Path, sequence: &str) -> Result<(BackupSummary, Backup
         let summary = with_whole_log(file, |cluster, rows, meta| {
             contents.add(rows, sequence)?;
             let (_, last) = header(cluster, meta)?;
+            // No backup is encoded here, so the summary counts 0 rows and 0 bytes.
             summary(cluster, last, rows, Totals::default())
         });
         return Ok((summary?, contents));
     }
+
     let summary = check::summary(file, &mut |chunk| contents.add(chunk, sequence));
     Ok((summary.map_err(|why| Error::Backup { path: file.into(), why })?, contents))
 }
@@ -244,8 +249,10 @@ fn with_whole_log(
     let (log, recovered) = LogFile::open(&*disk)?;
     let database = open_state(&*disk, &recovered)?;
     let transaction = database.begin_write().map_err(state_error)?;
+
     let summary = state_store::change(&transaction, |rows, meta| {
         let first_unapplied = meta.last_log_id.map_or(0, |last| last.index + 1);
+        // `recovered.entries` is the range of indexes that the Raft log still has.
         let start = first_unapplied.max(recovered.entries.start);
         for index in start..recovered.entries.end {
             for entry in log.read(index..=index, usize::MAX)?.entries {
@@ -253,8 +260,10 @@ fn with_whole_log(
                 let _ = apply_entry(rows, meta, entry, &mut Vec::new())?;
             }
         }
+        // The result of `visit` has another error type, so it passes through `change` inside `Ok`.
         Ok(visit(recovered.identity.cluster, rows, meta))
     })?;
+
     transaction.abort().map_err(state_error)?;
     summary
 }
@@ -266,22 +275,24 @@ fn write_file(
     rows: &impl Rows,
     meta: &SnapshotMeta,
 ) -> Result<BackupSummary, Error> {
-    let (header, last) = header(cluster, meta)?;
-    let failed = |error: io::Error| Error::Backup { path: path.into(), why: error.to_string() };
+    let (header, last_entry) = header(cluster, meta)?;
+    let file_error = |error: io::Error| Error::Backup { path: path.into(), why: error.to_string() };
     let mut options = OpenOptions::new();
-    let file = options.write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
+    let file = options.write(true).create_new(true).mode(0o600).open(path).map_err(file_error)?;
+
     let write = || {
         let mut file = BufWriter::new(file);
-        file.write_all(&header).map_err(failed)?;
+        file.write_all(&header).map_err(file_error)?;
         let mut chunks = ChunkEncoder::default();
         while let Some(chunk) = chunks.next(rows)? {
-            file.write_all(&record(&chunk)).map_err(failed)?;
+            file.write_all(&record(&chunk)).map_err(file_error)?;
         }
-        let file = file.into_inner().map_err(|error| failed(error.into()))?;
-        file.sync_all().map_err(failed)?;
-        sync_name(path).map_err(failed)?;
-        summary(cluster, last, rows, chunks.totals)
+        let file = file.into_inner().map_err(|error| file_error(error.into()))?;
+        file.sync_all().map_err(file_error)?;
+        sync_name(path).map_err(file_error)?;
+        summary(cluster, last_entry, rows, chunks.totals)
     };
+
     let written = write();
     if written.is_err() {
         // An incomplete file is useless, and would make a second attempt fail.
@@ -290,16 +301,17 @@ fn write_file(
     written
 }
 
+/// Summarizes a backup of `rows`, which are the state after the Raft log entry `last_entry`.
 fn summary(
     cluster: Uuid,
-    last: LogId,
+    last_entry: LogId,
     rows: &impl Rows,
     totals: Totals,
 ) -> Result<BackupSummary, Error> {
     Ok(BackupSummary {
         cluster,
-        term: last.leader_id.term,
-        entry: last.index,
+        term: last_entry.leader_id.term,
+        entry: last_entry.index,
         revision: state::revision(rows)?,
         rows: totals.rows,
         bytes: totals.bytes,
@@ -312,23 +324,28 @@ fn sync_name(file: &Path) -> io::Result<()> {
     File::open(dir.unwrap_or_else(|| Path::new(".")))?.sync_all()
 }
 
+/// Does the blocking work of `restore`: creates a member in `dir` from the backup file at `path`. The member issues no
+/// number below `first_number`, and `amend` may change its keys.
 fn restore_from(
     path: &Path,
     dir: &Path,
     first_number: u64,
     amend: impl FnOnce(&mut StateWriter<'_>) -> Result<(), StateError>,
 ) -> Result<RestoreSummary, Error> {
-    let failed = |why| Error::Backup { path: path.into(), why };
-    let (header, mut records) = Records::open(path).map_err(failed)?;
-    let load = |disk: &dyn Disk| {
+    let file_error = |why| Error::Backup { path: path.into(), why };
+    let (header, mut records) = Records::open(path).map_err(file_error)?;
+
+    let load_state = |disk: &dyn Disk| {
         let mut writer = SnapshotWriter::create(disk, NEW_STATE)?;
-        while let Some(chunk) = records.next().map_err(failed)? {
-            writer.add(chunk).map_err(|error| failed(error.0))?;
+        while let Some(chunk) = records.next().map_err(file_error)? {
+            writer.add(chunk).map_err(|error| file_error(error.0))?;
         }
-        let rows = writer.totals.rows;
-        Ok((writer.finish().map_err(|error| failed(error.0))?, rows))
+        let row_count = writer.totals.rows;
+        Ok((writer.finish().map_err(|error| file_error(error.0))?, row_count))
     };
-    create_from(header, prepare_member(&Disks::Os, dir)?, first_number, load, amend)
+
+    let member = prepare_member(&Disks::Os, dir)?;
+    create_from(header, member, first_number, load_state, amend)
 }
 
 /// Creates the only member of a cluster. `load` creates the state file, and returns it with the number of its rows. The
@@ -344,16 +361,19 @@ fn create_from(
         let (database, row_count) = load(&*disk)?;
         let Header { cluster, last, meta } = header;
         let identity = MemberIdentity::new(cluster);
-        let revision = state_store::write(&database, Durability::Immediate, |rows, applied| {
-            state::leap(rows, first_number)?;
-            amend(rows)?;
-            *applied = with_only_member(&identity, meta, last)?;
-            state::revision(rows)
-        })?;
+        let revision =
+            state_store::write(&database, Durability::Immediate, |rows, stored_meta| {
+                state::leap(rows, first_number)?;
+                amend(rows)?;
+                *stored_meta = with_only_member(&identity, meta, last)?;
+                state::revision(rows)
+            })?;
+        // The state file is closed before `create_member` renames it.
         drop(database);
         create_member(&*disk, &identity, last)?;
         Ok(RestoreSummary { member: identity.id, revision, rows: row_count })
     };
+
     let created = create();
     if created.is_err() {
         for incomplete in [NEW_STATE, NEW_LOG] {
@@ -365,30 +385,44 @@ fn create_from(
 }
 
 /// Replaces the membership by this member alone.
+///
+/// The new membership counts as set by the Raft log entry `last_entry`.
 fn with_only_member(
     identity: &MemberIdentity,
     meta: SnapshotMeta,
-    last: LogId,
+    last_entry: LogId,
 ) -> Result<SnapshotMeta, StateError> {
     let id = NodeId(identity.id);
     // The member announces its address when it starts.
     let nodes = BTreeMap::from([(id, Address::default())]);
-    let membership = Membership::new(vec![BTreeSet::from([id])], nodes).map_err(state_error)?;
-    Ok(SnapshotMeta { last_membership: StoredMembership::new(Some(last), membership), ..meta })
+    let voters = BTreeSet::from([id]);
+    let membership = Membership::new(vec![voters], nodes).map_err(state_error)?;
+    Ok(SnapshotMeta {
+        last_membership: StoredMembership::new(Some(last_entry), membership),
+        ..meta
+    })
 }
 
 /// Gives the state file its final name, and creates an empty log that begins where the state ends.
 ///
 /// The log's vote makes the member the last candidate of the last term, so that it can elect itself
 /// in the next one.
-fn create_member(disk: &dyn Disk, identity: &MemberIdentity, last: LogId) -> Result<(), Error> {
-    let leader_id = LeaderId { term: last.leader_id.term, voted_for: NodeId(identity.id) };
+fn create_member(
+    disk: &dyn Disk,
+    identity: &MemberIdentity,
+    last_applied: LogId,
+) -> Result<(), Error> {
+    let leader_id = LeaderId { term: last_applied.leader_id.term, voted_for: NodeId(identity.id) };
     let vote = Vote { leader_id, committed: false };
-    let changes = [LogChange::Purge(last), LogChange::Vote(vote)];
-    drop(LogFile::create(disk, NEW_LOG, &StoredIdentity::new(identity, false), &changes)?);
+    let changes = [LogChange::Purge(last_applied), LogChange::Vote(vote)];
+    // The state already has a membership, so the member must not bootstrap a cluster.
+    let is_founder = false;
+    drop(LogFile::create(disk, NEW_LOG, &StoredIdentity::new(identity, is_founder), &changes)?);
+
     // We rename the log last, because the directory counts as a member's as soon as the log exists.
-    for (from, to) in [(NEW_STATE, STATE), (NEW_LOG, LOG)] {
-        rename_durably(disk, from, to).map_err(|error| Error::file(to, error))?;
+    for (temporary_name, final_name) in [(NEW_STATE, STATE), (NEW_LOG, LOG)] {
+        rename_durably(disk, temporary_name, final_name)
+            .map_err(|error| Error::file(final_name, error))?;
     }
     Ok(())
 }
@@ -396,18 +430,21 @@ fn create_member(disk: &dyn Disk, identity: &MemberIdentity, last: LogId) -> Res
 /// Returns the first line and the first record of a backup, and the last entry that the backup
 /// includes. Fails if the state is still empty.
 fn header(cluster: Uuid, meta: &SnapshotMeta) -> Result<(Bytes, LogId), StateError> {
-    let empty = || {
+    let empty_error = || {
         StateError(
             "nothing was ever written to the metastore, so there is nothing to back up".into(),
         )
     };
-    let last = meta.last_log_id.ok_or_else(empty)?;
+    let last_entry = meta.last_log_id.ok_or_else(empty_error)?;
+
     let header = proto::Header {
         cluster: Bytes::copy_from_slice(cluster.as_bytes()),
         meta: Some(meta.to_message()),
     };
     let first_line = format!("{TITLE}{VERSION}.\n");
-    Ok(([first_line.as_bytes(), &record(&header.encode_to_vec())].concat().into(), last))
+    let first_record = record(&header.encode_to_vec());
+    let bytes = [first_line.as_bytes(), &first_record].concat();
+    Ok((bytes.into(), last_entry))
 }
 
 /// Prepends length and checksum to the data of a record.
@@ -428,6 +465,7 @@ struct Header {
 struct Records(BufReader<File>);
 
 impl Records {
+    /// Opens a backup, and reads its version and header. Returns the header, and a reader of the remaining records.
     fn open(path: &Path) -> Result<(Header, Self), String> {
         let file = File::open(path).map_err(|error| error.to_string())?;
         let mut records = Self(BufReader::new(file));
@@ -437,13 +475,14 @@ impl Records {
                 "the file has version {version}, but this release reads {VERSIONS:?}: upgrade Inkfast"
             ));
         }
+
         let first_record = records.next()?.ok_or("the file is truncated")?;
-        let unreadable = || "the header is corrupt".to_string();
-        let header = proto::Header::decode(first_record).map_err(|_| unreadable())?;
-        let meta = SnapshotMeta::from_message(header.meta.ok_or_else(unreadable)?);
+        let corrupt_header = || "the header is corrupt".to_string();
+        let header = proto::Header::decode(first_record).map_err(|_| corrupt_header())?;
+        let meta = SnapshotMeta::from_message(header.meta.ok_or_else(corrupt_header)?);
         let meta = meta.map_err(|error| error.to_string())?;
-        let cluster = Uuid::from_slice(&header.cluster).map_err(|_| unreadable())?;
-        let last = meta.last_log_id.ok_or_else(unreadable)?;
+        let cluster = Uuid::from_slice(&header.cluster).map_err(|_| corrupt_header())?;
+        let last = meta.last_log_id.ok_or_else(corrupt_header)?;
         Ok((Header { cluster, last, meta }, records))
     }
 
@@ -459,16 +498,19 @@ impl Records {
         if self.0.fill_buf().map_err(|error| error.to_string())?.is_empty() {
             return Ok(None);
         }
+
         let truncated = |_| "the file is truncated".to_string();
         let mut length = [0; 4];
         self.0.read_exact(&mut length).map_err(truncated)?;
-        let bytes = u32::from_le_bytes(length) as usize;
-        if bytes > RECORD_BYTES_MAX {
+        let data_bytes = u32::from_le_bytes(length) as usize;
+        if data_bytes > RECORD_BYTES_MAX {
             return Err("the file is corrupt".into());
         }
-        let mut sealed = vec![0; 4 + bytes];
-        self.0.read_exact(&mut sealed).map_err(truncated)?;
-        let data = unseal(&length, &sealed).ok_or("the file is corrupt")?;
+
+        // The checksum takes 4 bytes. `unseal` verifies it over the length and the data.
+        let mut checksum_and_data = vec![0; 4 + data_bytes];
+        self.0.read_exact(&mut checksum_and_data).map_err(truncated)?;
+        let data = unseal(&length, &checksum_and_data).ok_or("the file is corrupt")?;
         Ok(Some(Bytes::copy_from_slice(data)))
     }
 }

@@ -109,6 +109,8 @@ impl Consensus {
         let network = Network::new(transport, timing, storage.log.clone());
         let state_machine_ended = state_machine.ended();
         let log = storage.log.clone();
+
+        // Within `scope`, openraft runs on our clock, which can be slowed down under overload.
         let starting = Raft::new(NodeId(id), config, network.clone(), log, state_machine);
         let raft =
             network.clock.scope(starting).await.map_err(|error| StateError(error.to_string()))?;
@@ -130,6 +132,7 @@ impl Consensus {
         tasks.spawn(snapshots.clone().drop_idle());
         let others = Arc::<OtherMembers>::default();
         tasks.spawn(ask_other_members(raft.clone(), network.clone(), others.clone()));
+
         Ok(Self(Arc::new(Inner {
             raft,
             network,
@@ -153,9 +156,11 @@ impl Consensus {
     /// [`Error::NotLeader`] means that nothing was proposed, [`Error::TimedOut`] that the outcome is
     /// unknown. Dropping the future does not withdraw the proposal.
     pub(crate) async fn propose(&self, data: Bytes) -> Outcome {
-        let bytes = u32::try_from(data.len().min(PROPOSED_BYTES_MAX)).unwrap_or(u32::MAX);
-        let permit = self.0.proposals.clone().acquire_many_owned(bytes).await;
+        // Each byte takes one permit. Without the cap, a proposal larger than the whole budget would wait forever.
+        let budget_bytes = u32::try_from(data.len().min(PROPOSED_BYTES_MAX)).unwrap_or(u32::MAX);
+        let permit = self.0.proposals.clone().acquire_many_owned(budget_bytes).await;
         let permit = permit.map_err(|_| stopping())?;
+
         let raft = self.0.raft.clone();
         // The proposal runs in its own task, so that it keeps its budget until the outcome is known, even if the caller
         // stops waiting.
@@ -164,6 +169,7 @@ impl Consensus {
             drop(permit);
             written
         });
+
         match proposal.await.map_err(|_| stopping())? {
             Ok(written) => written.data,
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
@@ -219,11 +225,12 @@ impl Consensus {
         nodes.peek().is_none() || nodes.any(|(node, _)| node.0 == id)
     }
 
+    /// Returns this member's own view of the consensus, without asking any other member.
     pub(crate) fn status(&self) -> ConsensusStatus {
         let metrics = self.metrics();
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
-        let info = |(id, Address(address)): (&NodeId, &Address)| MemberInfo {
+        let member_info = |(id, Address(address)): (&NodeId, &Address)| MemberInfo {
             id: id.0,
             address: address.clone(),
             voter: voters.contains(id),
@@ -233,7 +240,7 @@ impl Consensus {
             leader: self.0.network.contact.leader(&metrics).ok().map(|NodeId(id)| id),
             log: metrics.last_log_index,
             applied: metrics.last_applied.map(|id| id.index),
-            members: membership.nodes().map(info).collect(),
+            members: membership.nodes().map(member_info).collect(),
         }
     }
 
@@ -241,30 +248,34 @@ impl Consensus {
     /// core, the state machine or the task that confirms reads has exited, or the directory was rolled
     /// back or has diverged.
     pub(crate) async fn failed(&self) -> String {
-        let restart = |why: String| format!("{why}; fix the cause and restart the member");
-        let mut core = pin!(self.core_ended());
+        let with_restart_advice =
+            |why: String| format!("{why}; fix the cause and restart the member");
+        let mut core_ended = pin!(self.core_ended());
         let mut state_machine = self.0.state_machine.clone();
         tokio::select! {
             biased;
-            why = &mut core => return restart(why),
+            why = &mut core_ended => return with_restart_advice(why),
             why = self.0.rollback.failed() => return why,
             // Nothing is sent on this channel: it closes when the state machine exits.
             _ = state_machine.changed() => {}
             () = self.0.confirming.closed() => {}
         }
+
         // The core exits too, and may know the cause.
-        match timeout(CORE_ERROR_DEADLINE, core).await {
-            Ok(why) => restart(why),
-            Err(_) => restart("a Raft task panicked".to_owned()),
+        match timeout(CORE_ERROR_DEADLINE, core_ended).await {
+            Ok(why) => with_restart_advice(why),
+            Err(_) => with_restart_advice("a Raft task panicked".to_owned()),
         }
     }
 
+    /// Waits until openraft's main task, its core, has exited. Returns the reason.
     async fn core_ended(&self) -> String {
         let mut metrics = self.0.raft.metrics();
         loop {
             if let Err(error) = &metrics.borrow_watched().running_state {
                 return format!("Raft exited: {error}");
             }
+            // If the channel closes without an error in the metrics, the core had no chance to report one.
             if metrics.changed().await.is_err() {
                 return "Raft panicked".to_owned();
             }
@@ -288,6 +299,7 @@ impl Consensus {
     }
 }
 
+/// Returns openraft's settings. It takes a snapshot after every `snapshot_entries` entries.
 fn config(snapshot_entries: u64, timing: Timing) -> Result<openraft::Config, StateError> {
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let (election_timeout_min, election_timeout_max) = timing.election_timeout();
@@ -320,18 +332,20 @@ fn config(snapshot_entries: u64, timing: Timing) -> Result<openraft::Config, Sta
 async fn start_alone(raft: &Raft, storage: &Storage, address: &str) -> Result<(), StateError> {
     let id = NodeId(storage.identity.id);
     if storage.must_found_cluster() {
-        let first = BTreeMap::from([(id, Address(address.to_owned()))]);
-        raft.initialize(first).await.map_err(|error| StateError(error.to_string()))?;
+        let only_member = BTreeMap::from([(id, Address(address.to_owned()))]);
+        raft.initialize(only_member).await.map_err(|error| StateError(error.to_string()))?;
     } else if raft.voter_ids().eq([id]) {
+        // A pre-vote asks the other voters, and there are none.
         let pre_vote = false;
         raft.trigger().elect(pre_vote).await.map_err(fatal)?;
     } else {
         return Ok(());
     }
+
     // Requests that arrive before the election would be answered as if there were no leader, or no
     // members.
-    let elected = raft.wait(Some(ELECTION_DEADLINE));
-    if let Err(error) = elected.state(ServerState::Leader, "the only voter leads").await {
+    let wait = raft.wait(Some(ELECTION_DEADLINE));
+    if let Err(error) = wait.state(ServerState::Leader, "the only voter leads").await {
         tracing::warn!(%error, "the only voter is not the leader yet");
     }
     Ok(())

@@ -211,11 +211,11 @@ impl MetastoreServer {
 
         let executor = config.disks.executor();
         let Config { disks, dir, .. } = config.clone();
-        let open = move || {
+        let open_directory = move || {
             let disk = directory::open(&disks, &dir)?;
             Ok::<_, Error>((directory::has_member(&*disk)?, disk))
         };
-        let (has_member, disk) = executor.run(open).await?;
+        let (has_member, disk) = executor.run(open_directory).await?;
         let bootstrap = membership::bootstrap(&config, has_member).await?;
         let mut storage = executor.run(move || Storage::open(disk, executor, bootstrap)).await?;
         storage.log_limits = config.log_limits;
@@ -241,12 +241,12 @@ impl MetastoreServer {
             MetastoreService::start(local.clone(), &storage, transport.clone()).await?;
         service.guard = options.guard;
         service.rack = options.rack;
-        let publisher =
+        let generation_publisher =
             GenerationPublisher::start(local.clone(), endpoint.clone(), &storage, &consensus)
                 .await?;
 
         let mut tasks = JoinSet::new();
-        tasks.spawn(publisher.run());
+        tasks.spawn(generation_publisher.run());
         tasks.spawn(service.clone().expire_leases());
         tasks.spawn(service.clone().measure_free_space());
         tasks.spawn(service.clone().probe_disk());
@@ -258,6 +258,7 @@ impl MetastoreServer {
             consensus.clone(),
             hints,
         ));
+        // A member that has been a voter does not join again. It uses the addresses to find members that have moved.
         if !storage.must_join() && !config.join.is_empty() {
             let addresses = config.join.clone();
             tasks.spawn(moved_members::find(addresses, transport, consensus.clone()));
@@ -268,6 +269,8 @@ impl MetastoreServer {
         let clients = ClientLimits { total, per_name: options.max_clients_per_name };
         tasks.spawn(serve_with(endpoint.clone(), service, clients));
         tracing::info!(%address, cluster = %local.identity.cluster, "metastore started");
+
+        // Joining has no deadline, so a failure of Raft must end the wait.
         tokio::select! {
             joined = membership::join(&local, &endpoint, &storage, config.join) => joined?,
             why = consensus.failed() => return Err(Error::Ended(why)),

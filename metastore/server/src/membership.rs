@@ -31,11 +31,13 @@ pub(crate) async fn bootstrap(config: &Config, has_member: bool) -> Result<Boots
     if has_member || config.join.is_empty() {
         return Ok(Bootstrap::NewCluster);
     }
+
+    // This member has no id yet, and knows no cluster id, so it asks as a client with a random id.
     let endpoint = Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None)?;
-    let members = RemoteMetastore::new(&endpoint, config.join.clone(), DEFAULT_TIMEOUT);
-    let failed = |error: MetastoreError| Error::Join(error.to_string());
-    members.wait_until_available().await.map_err(failed)?;
-    let cluster = members.cluster().await.map_err(failed)?;
+    let metastore = RemoteMetastore::new(&endpoint, config.join.clone(), DEFAULT_TIMEOUT);
+    let join_error = |error: MetastoreError| Error::Join(error.to_string());
+    metastore.wait_until_available().await.map_err(join_error)?;
+    let cluster = metastore.cluster().await.map_err(join_error)?;
     endpoint.close("the cluster id is known").await;
     Ok(Bootstrap::Join { cluster })
 }
@@ -53,6 +55,7 @@ pub(crate) async fn join(
     if members.is_empty() || !storage.must_join() {
         return Ok(());
     }
+
     let members = RemoteMetastore::new(endpoint, members, DEFAULT_TIMEOUT);
     let failed = |error: MetastoreError| Error::Join(error.to_string());
     loop {
@@ -65,6 +68,8 @@ pub(crate) async fn join(
             Err(error) => return Err(failed(error)),
         }
     }
+
+    // This durable note keeps the member from joining again after an admin has removed it.
     storage.log.note_joined().await.map_err(|error| Error::file(LOG, error))
 }
 
@@ -82,12 +87,13 @@ pub(crate) async fn announce(
     let id = local.identity.id;
     let mut backoff = ANNOUNCE_BACKOFF;
     loop {
-        let (own, others): (Vec<_>, Vec<_>) =
+        let (this_member, others): (Vec<_>, Vec<_>) =
             consensus.status().members.into_iter().partition(|member| member.id == id);
         // There is also nothing to announce if the membership does not list this member.
-        if own.iter().all(|own| own.address == local.address) {
+        if this_member.iter().all(|listed| listed.address == local.address) {
             return;
         }
+
         let announced = if consensus.leading_term().is_some() {
             consensus.move_member(id, &local.address).await
         } else {
@@ -96,6 +102,7 @@ pub(crate) async fn announce(
             let members = RemoteMetastore::new(&endpoint, addresses, ANNOUNCE_TIMEOUT);
             members.move_member(id, &local.address).await
         };
+
         match announced {
             Err(error @ MetastoreError::BadRequest { .. }) => {
                 tracing::error!(%error, "this member's new address was rejected");

@@ -37,6 +37,7 @@ pub(crate) struct QueueMetrics {
 }
 
 impl MemberMetrics {
+    /// Registers the metrics, labelled with the member's id.
     pub(crate) fn new(id: Uuid) -> Self {
         describe();
         let labels = [("member", id.to_string())];
@@ -74,6 +75,7 @@ impl MemberMetrics {
     }
 }
 
+/// Registers the help text and unit of each metric with the process's recorder.
 fn describe() {
     describe_histogram!(
         "inkfast_metastore_queue_seconds",

@@ -91,7 +91,8 @@ impl MetastoreService {
         let state_machine = StateMachine::new(store.clone(), leases.clone(), feed.clone());
         let consensus =
             Consensus::start(storage, state_machine, transport.clone(), &local.address).await?;
-        // No term is 0, so the first command sets the clock.
+
+        // The clock that timestamps commands restarts in each term. No leader has term 0, so the first command sets it.
         let clock = CommandClock { term: 0, started_at: Instant::now(), started_ms: 0 };
         let metrics = MemberMetrics::new(local.identity.id);
         let service = Self {
@@ -109,6 +110,7 @@ impl MetastoreService {
             disk_fault: Arc::default(),
             eras: eras::Eras::default(),
             backups: Arc::default(),
+            // The caller sets these two from its options.
             guard: None,
             rack: None,
         };
@@ -132,6 +134,8 @@ impl MetastoreService {
         outcome
     }
 
+    /// Responds to a request that the caller's role may send. Access to single keys and leases is checked later, by the
+    /// methods that take `caller`. A read first confirms the leadership with a majority, unless it accepts stale data.
     async fn answer_allowed(&self, caller: &Caller, request: Request) -> Outcome {
         let done = |()| Answer::Done;
         match request {
@@ -203,6 +207,7 @@ impl MetastoreService {
         Ok(clock.started_ms.saturating_add(elapsed_ms))
     }
 
+    /// Returns this member's own view of itself and the cluster. It needs no leader.
     async fn status(&self) -> Result<MemberStatus, Error> {
         let revision = self.store.read(state::revision).await?;
         let consensus = self.consensus.status();
@@ -221,13 +226,17 @@ impl MetastoreService {
         })
     }
 
+    /// Extends a status by this member's readiness, certificate, rack, disk space and backups.
     fn report(&self, status: MemberStatus) -> MemberReport {
-        let certificate = self.local.certificate.as_ref().map(|it| it.certificate_state());
+        let certificate =
+            self.local.certificate.as_ref().map(|identity| identity.certificate_state());
         let not_ready = self.disk_fault.lock().clone().or_else(|| self.consensus.not_ready());
+        // This is the latest measurement, or `None` before the first.
         let space = self.store.space().last();
         let backups = self.backups.lock().clone();
         MemberReport {
             status,
+            // The client fills this in from the handshake of its connection.
             release: None,
             not_ready,
             certificate,
@@ -239,19 +248,22 @@ impl MetastoreService {
         }
     }
 
-    /// Adds the member at an address. `expected` is its id if the member itself sends the request.
-    async fn add_member(&self, address: &str, expected: Option<Uuid>) -> Result<(), Error> {
+    /// Adds the member at an address. `expected_id` is its id if the member itself sends the request.
+    async fn add_member(&self, address: &str, expected_id: Option<Uuid>) -> Result<(), Error> {
         check_address(address)?;
         self.check_leading()?;
-        let found = self.member_at(address).await.map_err(|why| match expected {
+
+        let actual_id = self.member_at(address).await.map_err(|why| match expected_id {
             // A member that adds itself has just started, and its address may become reachable soon. `Unavailable`
             // makes it retry.
             Some(_) => Error::unavailable(why),
             None => Error::bad_request(why),
         })?;
-        check_id(address, found, expected).map_err(Error::bad_request)?;
-        self.consensus.check_distance(found, address).await?;
-        self.consensus.add_member(found, address).await
+        check_id(address, actual_id, expected_id).map_err(Error::bad_request)?;
+
+        // The member is refused if its network round trip to another member is too long.
+        self.consensus.check_distance(actual_id, address).await?;
+        self.consensus.add_member(actual_id, address).await
     }
 
     async fn move_member(&self, address: &str, expected: Option<Uuid>) -> Result<(), Error> {

@@ -37,6 +37,7 @@ impl DirectIo {
         }
         match operation() {
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                // Several operations may be refused at the same time. Only the first of them logs the warning.
                 let was_enabled = self.disable();
                 if was_enabled {
                     let dir = self.dir.display();
@@ -75,13 +76,15 @@ impl DiskFile for OsFile {
         self.file.read_exact_at(buffer, offset)
     }
 
+    /// Reads with direct I/O if possible, and otherwise with buffered I/O. Returns the number of bytes read.
     fn read_blocks(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        // Reads are large, so keeping a second descriptor open gains little. If none can be opened, the first
-        // one serves the read.
+        // Each direct read opens its own descriptor: reads are large, so keeping one open gains little. An error of
+        // that open is ignored, because the buffered descriptor can still serve the read.
         if let Ok(Some(file)) = self.direct_io.attempt(|| system::open_direct_reader(&self.file))
-            && let Some(read) = self.direct_io.attempt(|| read_direct(&file, offset, buffer))?
+            && let Some(bytes_read) =
+                self.direct_io.attempt(|| read_direct(&file, offset, buffer))?
         {
-            return Ok(read);
+            return Ok(bytes_read);
         }
         read_uncached(self, offset, buffer)
     }
@@ -130,17 +133,17 @@ impl DiskFile for OsFile {
 
 /// Reads until the buffer is full or the file ends, and returns the number of bytes read.
 fn read_direct(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-    let mut read = 0;
+    let mut filled_bytes = 0;
     // A partial block means the end of the file.
-    while read < buffer.len() && read.is_multiple_of(BLOCK_BYTES) {
-        match file.read_at(&mut buffer[read..], offset + read as u64) {
+    while filled_bytes < buffer.len() && filled_bytes.is_multiple_of(BLOCK_BYTES) {
+        match file.read_at(&mut buffer[filled_bytes..], offset + filled_bytes as u64) {
             Ok(0) => break,
-            Ok(bytes) => read += bytes,
+            Ok(bytes) => filled_bytes += bytes,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }
     }
-    Ok(read)
+    Ok(filled_bytes)
 }
 
 #[cfg(test)]

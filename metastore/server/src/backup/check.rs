@@ -17,6 +17,7 @@ pub(super) fn summary(
     visit: &mut dyn FnMut(&Chunk) -> Result<(), StateError>,
 ) -> Result<BackupSummary, String> {
     let (Header { cluster, last, .. }, mut records) = Records::open(path)?;
+
     let mut totals = Totals::default();
     let mut revision = Version::new(0);
     let declared_totals = loop {
@@ -28,10 +29,13 @@ pub(super) fn summary(
         // One chunk has the row with the revision. In the others, it reads as 0.
         revision = revision.max(state::revision(&chunk).map_err(|error| error.0)?);
         visit(&chunk).map_err(|error| error.0)?;
+        // Only the last chunk has an `end`, with the totals that the backup's writer has counted.
         if let Some(end) = chunk.end {
             break end;
         }
     };
+
+    // No record may follow the last chunk.
     if declared_totals != totals || records.next()?.is_some() {
         return Err("the file is corrupt".to_owned());
     }
@@ -58,7 +62,10 @@ pub struct BackupContents {
 impl BackupContents {
     /// Adds the keys that are stored in some rows, and the next number of a sequence.
     pub(super) fn add(&mut self, rows: &impl Rows, sequence: &str) -> Result<(), StateError> {
+        // Only one chunk of a backup has the row of the sequence. In the others, the number reads as 0.
         self.next_number = self.next_number.max(state::next_number(rows, sequence)?);
+
+        // The empty prefix matches all keys.
         let mut scan = Scan::new("");
         loop {
             let page = state::scan(rows, &scan)?;

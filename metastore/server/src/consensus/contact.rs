@@ -44,6 +44,8 @@ impl Contact {
     }
 
     /// Notes a request of the leader of the present or a later term, with its commit index.
+    ///
+    /// `has_no_majority` is what the leader reports about itself.
     pub(super) fn note_leader(
         &self,
         metrics: &RaftMetrics<Types>,
@@ -55,6 +57,9 @@ impl Contact {
         let mut heard = self.heard.lock();
         heard.last = heard.last.max(Some((term, now)));
         heard.leader_has_no_majority = has_no_majority;
+
+        // The target is the commit index that this member must apply to count as caught up. It is replaced only once it
+        // is reached: under load, a follower might never reach a target that moves with every request.
         heard.check_target(metrics);
         if heard.target.is_none() {
             heard.target = Some((committed, now));
@@ -70,6 +75,8 @@ impl Contact {
         };
 
         if metrics.state == ServerState::Leader {
+            // A new leader may have no acknowledgement yet. The last vote for it, at `heard_at`, counts too. `max`
+            // picks the later time, and `None` is earlier than any time.
             let is_alone = metrics.membership_config.membership().voter_ids().eq([metrics.id]);
             let acknowledged = metrics.last_quorum_acked.map(|at| at.into_inner());
             if is_alone || self.is_recent(acknowledged.max(heard_at)) {
@@ -88,7 +95,7 @@ impl Contact {
         Ok(leader)
     }
 
-    /// Returns why this member could not stand in for another one now, or none if it could.
+    /// Returns why this member is not ready, or none if it is a voter that has a leader and has caught up.
     pub(super) fn not_ready(&self, metrics: &RaftMetrics<Types>) -> Option<&'static str> {
         let membership = metrics.membership_config.membership();
         if membership.get_node(&metrics.id).is_none() {
@@ -101,7 +108,9 @@ impl Contact {
             Ok(leader) => leader,
             Err(why) => return Some(why),
         };
+
         let mut heard = self.heard.lock();
+        // This updates `caught_up_at`: the member may have applied more entries since the leader's last request.
         heard.check_target(metrics);
         // Under load, a follower is always a little behind, so it need only have reached a recent commit index.
         let keeps_up = leader == metrics.id || self.is_recent(heard.caught_up_at);

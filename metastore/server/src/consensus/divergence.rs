@@ -38,6 +38,7 @@ pub(super) struct OwnHistory {
 
 /// Returns whether a leader provably lacks an entry that this member knows to be committed.
 pub(super) fn has_diverged(own: &OwnHistory, leader: &LeaderHistory) -> bool {
+    // A member without a vote or a committed entry has no history that a leader could contradict.
     let Some(vote) = own.vote else { return false };
     let Some(last) = own.committed.last() else { return false };
     let ours = vote.leader_id;
@@ -46,8 +47,8 @@ pub(super) fn has_diverged(own: &OwnHistory, leader: &LeaderHistory) -> bool {
     // The leader is a rival if this member has applied entries of another leader of the same term.
     let is_rival = theirs.term == ours.term && last.term == ours.term && theirs != ours;
     let is_current = theirs.term >= ours.term && !is_rival;
-    // If the leader is not current, only a returning member judges it. Otherwise one deposed leader with the other
-    // history could stop a working majority.
+    // If the leader is not current, only a returning member judges it: one that has neither led nor followed since its
+    // start. Otherwise one deposed leader with the other history could stop a working majority.
     if !is_current && !own.is_returning {
         return false;
     }
@@ -80,6 +81,7 @@ pub(super) async fn record_applied(raft: Raft, log: Log) {
                 return;
             }
             recorded = Some(applied);
+            // Each record costs an fsync, so we limit their rate.
             sleep(RECORD_INTERVAL).await;
         } else if metrics.changed().await.is_err() {
             return;

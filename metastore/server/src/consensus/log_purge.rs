@@ -26,13 +26,15 @@ pub(super) async fn purge_log(raft: Raft, storage: Storage, network: Network) {
     let limits = storage.log_limits;
     loop {
         sleep(PURGE_INTERVAL).await;
-        let bytes_max = if storage.store.space().is_low() {
+        let growth_bytes_max = if storage.store.space().is_low() {
             limits.snapshot_bytes.min(LOW_SPACE_BYTES)
         } else {
             limits.snapshot_bytes
         };
-        let has_grown = storage.log.grown_bytes() >= bytes_max;
+        let has_grown = storage.log.grown_bytes() >= growth_bytes_max;
+        // The log must be kept while a snapshot is being sent, because the receiver needs the entries after it.
         let purges_all = has_grown && !storage.store.must_keep_log();
+
         let snapshot = if purges_all {
             new_snapshot(&raft).await
         } else {
@@ -40,9 +42,10 @@ pub(super) async fn purge_log(raft: Raft, storage: Storage, network: Network) {
         };
         let Some(snapshot) = snapshot else { continue };
 
-        let kept = if purges_all { 0 } else { limits.kept_entries };
-        let Some(upto) = snapshot.index.checked_sub(kept) else { continue };
-        let is_purged = purge(&raft, upto).await;
+        let entries_to_keep = if purges_all { 0 } else { limits.kept_entries };
+        // With a snapshot at entry 900 and 1000 entries to keep, there is nothing to purge.
+        let Some(last_to_purge) = snapshot.index.checked_sub(entries_to_keep) else { continue };
+        let is_purged = purge(&raft, last_to_purge).await;
         // A slow follower may delay the purge, but only until the log reaches its hard limit.
         if purges_all && !is_purged && storage.log.grown_bytes() >= limits.bytes_max() {
             interrupt_slow_followers(&raft, &network, snapshot);
@@ -60,13 +63,16 @@ async fn new_snapshot(raft: &Raft) -> Option<LogId> {
 
 /// Purges the log up to an entry of a snapshot, and returns whether that is done. openraft delays it
 /// while it sends some of the entries to a follower.
-async fn purge(raft: &Raft, upto: u64) -> bool {
-    let is_purged =
-        |metrics: &RaftMetrics<Types>| metrics.purged.is_some_and(|purged| purged.index >= upto);
+async fn purge(raft: &Raft, last_to_purge: u64) -> bool {
+    let is_purged = |metrics: &RaftMetrics<Types>| {
+        metrics.purged.is_some_and(|purged| purged.index >= last_to_purge)
+    };
     if is_purged(&raft.metrics().borrow_watched()) {
         return true;
     }
-    if raft.trigger().purge_log(upto).await.is_err() {
+
+    // The trigger fails only if Raft has exited.
+    if raft.trigger().purge_log(last_to_purge).await.is_err() {
         return false;
     }
     raft.wait(Some(PURGE_INTERVAL)).metrics(is_purged, "a purge").await.is_ok()
@@ -75,9 +81,10 @@ async fn purge(raft: &Raft, upto: u64) -> bool {
 /// Fails the next request with entries to each follower that lacks entries of the snapshot. After
 /// such a failure, openraft purges the entries and sends the follower the snapshot.
 fn interrupt_slow_followers(raft: &Raft, network: &Network, snapshot: LogId) {
+    // Only a leader has replication metrics, so other members interrupt nobody.
     let followers = raft.metrics().borrow_watched().replication.clone().unwrap_or_default();
-    for (member, matched) in followers {
-        if matched.is_some_and(|matched| matched >= snapshot) {
+    for (member, last_replicated) in followers {
+        if last_replicated.is_some_and(|last_replicated| last_replicated >= snapshot) {
             continue;
         }
         tracing::warn!(%member, "follower is too far behind, sending a snapshot");

@@ -24,18 +24,21 @@ pub(super) type Members = BTreeSet<NodeId>;
 impl Consensus {
     /// Fails unless the responding members are a majority of the present voters and of those `after` a change.
     /// The error names the others, and says what to do.
+    ///
+    /// A config is a set of voters. There are two present configs while an earlier change is between its two steps.
     pub(super) async fn check_majority(&self, after: &Members) -> Result<(), String> {
         let mut configs = self.membership().get_joint_config().clone();
         configs.push(after.clone());
-        let all = configs.iter().flatten().copied().collect();
+        let all_voters = configs.iter().flatten().copied().collect();
         let is_enough = |responding: &Members| without_majority(&configs, responding).is_none();
-        let responding = self.responding(&all, is_enough).await;
+        let responding = self.responding(&all_voters, is_enough).await;
         let Some(voters) = without_majority(&configs, &responding) else { return Ok(()) };
 
         let describe = |id: &NodeId| format!("{id} at {}", self.0.network.address(*id));
         let silent: Vec<_> = voters.difference(&responding).map(describe).collect();
-        let count = voters.len() - silent.len();
+        let responding_count = voters.len() - silent.len();
         let silent = silent.join(", ");
+        // The last config is `after`. If the present voters have no majority either, no member can be removed.
         let present_configs = &configs[..configs.len() - 1];
         let advice = if without_majority(present_configs, &responding).is_some() {
             "start them again; if their directories are lost, restore the metastore"
@@ -43,7 +46,7 @@ impl Consensus {
             "start them again, or remove them first with `inkfast metastore remove-member ID`"
         };
         Err(format!(
-            "the change needs a majority of {} voters, and only {count} of them responded. No response from \
+            "the change needs a majority of {} voters, and only {responding_count} of them responded. No response from \
              {silent}: {advice}",
             voters.len()
         ))
@@ -68,15 +71,19 @@ impl Consensus {
     }
 
     /// Waits until a member responds, and returns it.
+    ///
+    /// Retries forever, so the caller must set a timeout.
     async fn probe(&self, id: NodeId) -> NodeId {
         if id.0 == self.0.id {
             return id;
         }
+
         let network = &self.0.network;
+        // An empty request for a report serves as a ping.
         let request = ReportRequest::default();
-        let deadline = PROBE_TIMEOUT * self.slowdown();
+        let request_timeout = PROBE_TIMEOUT * self.slowdown();
         let mut backoff = PROBE_BACKOFF;
-        while network.report(id.0, &network.address(id), &request, deadline).await.is_err() {
+        while network.report(id.0, &network.address(id), &request, request_timeout).await.is_err() {
             backoff.wait().await;
         }
         id

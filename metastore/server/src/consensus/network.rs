@@ -94,11 +94,13 @@ impl Network {
     ) -> Result<Bytes, String> {
         match self.transport.request(id, address, frame, deadline).await? {
             Frame { kind: KIND_DONE, body } => Ok(body),
+            // The body of a refusal is the text of its error.
             Frame { body, .. } => Err(String::from_utf8_lossy(&body).into_owned()),
         }
     }
 
-    /// Notes a request of a leader, unless that was deposed.
+    /// Notes that a leader is in contact with this member, and adopts its slowdown, the factor by which Raft's timeouts
+    /// are extended. Ignores a deposed leader, whose term is lower than ours.
     pub(super) fn note_leader(&self, request: &proto::AppendRequest) {
         let term = request.vote.as_ref().map_or(0, |vote| vote.term);
         let committed = request.commit.as_ref().map(|id| id.index);
@@ -166,8 +168,10 @@ impl PeerClient {
     ) -> Result<Bytes, PeerError> {
         let Self { network, target } = self;
         let started_at = Instant::now();
+        // We wait as long as the largest slowdown would allow, so that late responses are measured too.
         let response = self.send(kind, body, limit * SLOWDOWN_MAX).await;
 
+        // The voters are `None` until Raft has started.
         let voters =
             network.with_metrics(|metrics| metrics.membership_config.voter_ids().collect());
         if response.is_ok()
@@ -200,6 +204,7 @@ impl PeerClient {
     ) -> Result<SnapshotResponse<Types>, PeerError> {
         let mut chunk = SnapshotChunk {
             vote: Some(vote.to_message()),
+            // A random id lets the receiver tell this transfer's chunks from those of another attempt.
             snapshot: Bytes::copy_from_slice(Uuid::new_v4().as_bytes()),
             ..SnapshotChunk::default()
         };
@@ -211,6 +216,8 @@ impl PeerClient {
             view.keep_log();
             chunk.number += 1;
         }
+
+        // Landmarks summarize our log. From them, the member can tell whether its history has diverged from ours.
         let landmarks = self.network.log.landmarks_after(None);
         let end = SnapshotChunk { data: Bytes::new(), meta: Some(meta), landmarks, ..chunk };
         let body = self.send(KIND_SNAPSHOT_END, end.encode_to_vec(), INSTALL_DEADLINE).await?;
@@ -243,7 +250,8 @@ impl RaftNetworkV2<Types> for PeerClient {
         rpc.entries.truncate(count_fitting(&rpc.entries));
         let is_heartbeat = rpc.entries.is_empty();
         if !is_heartbeat {
-            // An interruption fails only one request.
+            // `purge_log` interrupts a follower that delays a purge, so that openraft sends it a snapshot instead. An
+            // interruption fails only one request.
             let was_interrupted = self.network.interrupted.lock().remove(&self.target);
             if was_interrupted {
                 let why = "the follower is too far behind, and needs a snapshot";
@@ -271,14 +279,16 @@ impl RaftNetworkV2<Types> for PeerClient {
             let deadline = timing.append_deadline() * request.slowdown;
             self.send(KIND_APPEND, body, deadline).await?
         };
+
         let result =
             decode_appended(response, &rpc).map_err(|error| PeerError(error.to_string()))?;
-        if let Ok(last) = &result {
-            acknowledged.note(self.target, term, *last);
+        if let Ok(last_matching) = &result {
+            acknowledged.note(self.target, term, *last_matching);
         }
         Ok(result)
     }
 
+    /// Asks the member to vote for this one.
     async fn vote(
         &mut self,
         rpc: VoteRequest<Types>,
@@ -286,6 +296,7 @@ impl RaftNetworkV2<Types> for PeerClient {
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let response = self.request_vote(KIND_VOTE, &rpc, &option).await?;
         if response.vote_granted {
+            // If this member wins, the votes are its first evidence of contact with a majority.
             self.network.contact.note_vote(rpc.vote.leader_id.term);
         }
         Ok(response)
@@ -299,6 +310,7 @@ impl RaftNetworkV2<Types> for PeerClient {
         Ok(self.request_vote(KIND_PRE_VOTE, &rpc, &option).await?)
     }
 
+    /// Sends a snapshot to the member, unless openraft cancels the transfer first.
     async fn full_snapshot(
         &mut self,
         vote: Vote,
@@ -306,6 +318,7 @@ impl RaftNetworkV2<Types> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        // A snapshot is either a view of this member's state, or a received file that is yet to be installed.
         let SnapshotData::View(view) = snapshot.snapshot else {
             let why = PeerError("a received snapshot cannot be sent".into());
             return Err(StreamingError::Network(NetworkError::new(&why)));
@@ -335,6 +348,7 @@ fn count_fitting(entries: &[Entry]) -> usize {
     for (index, entry) in entries.iter().enumerate() {
         bytes += entry_bytes(entry);
         if bytes > APPEND_BYTES_MAX {
+            // If even the first entry is too large, it is sent alone.
             return index.max(1);
         }
     }

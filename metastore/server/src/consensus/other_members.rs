@@ -72,18 +72,22 @@ impl Consensus {
     /// measured does not count.
     pub(crate) async fn check_distance(&self, id: Uuid, address: &str) -> Result<(), Error> {
         let members = self.status().members;
+        // A member that repeats its request to join is not new.
         if members.iter().any(|member| member.id == id) {
             return Ok(());
         }
+
         let network = &self.0.network;
         let Some((round_trip, limit)) = network.measure(id, address).await else { return Ok(()) };
         if round_trip > limit {
             return Err(too_far(address, "the leader", round_trip, limit));
         }
+
         // The new member itself measures its distance to the remaining members.
         let others: Vec<_> = members.into_iter().filter(|member| member.id != self.0.id).collect();
         let request = proto::ReportRequest { others: others.iter().map(node).collect() };
         let report = network.report(id, address, &request, REPORT_DEADLINE).await;
+        // The report lists the round trips in the order of `others`, with 0 for those that it could not measure.
         let round_trips = report.map(|report| report.round_trips_us).unwrap_or_default();
         for (other, micros) in others.iter().zip(round_trips) {
             let round_trip = Duration::from_micros(micros);
@@ -99,15 +103,17 @@ impl Consensus {
     pub(crate) fn warnings(&self) -> Vec<String> {
         let others = self.0.others.0.lock();
         let mut warnings = Vec::new();
-        let own = self.own_space();
-        if own.level > SpaceLevel::Plenty {
-            warnings.push(own.describe(self.0.id, &self.0.address));
+        let own_space = self.own_space();
+        // A higher level means less free space.
+        if own_space.level > SpaceLevel::Plenty {
+            warnings.push(own_space.describe(self.0.id, &self.0.address));
         }
-        for (id, other) in others.iter() {
-            if let Some(round_trip) = other.round_trip()
-                && round_trip > other.limit
+
+        for (id, member) in others.iter() {
+            if let Some(round_trip) = member.round_trip()
+                && round_trip > member.limit
             {
-                let why = describe(&other.address, "the leader", round_trip, other.limit);
+                let why = describe(&member.address, "the leader", round_trip, member.limit);
                 warnings.push(format!("member {id} is too far away: {why}"));
             }
         }
@@ -117,7 +123,7 @@ impl Consensus {
     /// Returns the space that changes may use, and which disks are nearly full. Returns none if there is
     /// plenty: on this member, and on as many others as a majority needs.
     pub(crate) fn space_shortage(&self) -> Option<(SpaceLevel, String)> {
-        let own = self.own_space();
+        let own_space = self.own_space();
         let mut levels = Vec::new();
         let mut low_disks = Vec::new();
         let others = self.0.others.0.lock();
@@ -128,7 +134,7 @@ impl Consensus {
             let other = others.get(&member.id);
             let space = match other {
                 Some(other) => other.space,
-                None if member.id == self.0.id => own,
+                None if member.id == self.0.id => own_space,
                 // The member was not asked yet.
                 None => FreeSpace::default(),
             };
@@ -141,10 +147,12 @@ impl Consensus {
         }
         drop(others);
 
-        // A majority of the voters has at least as much space as the median.
+        // A higher level means less space, so a majority of the voters has at least as much space as the median. With
+        // `Plenty`, `Low` and `Full`, two of three voters are at `Low` or better. This member must store every change
+        // too, so its own level applies if that is worse.
         levels.sort_unstable();
         let median = levels.get(levels.len() / 2).copied().unwrap_or_default();
-        let level = own.level.max(median);
+        let level = own_space.level.max(median);
         // If no disk is low, silent members are no shortage of space: changes wait for a majority, as usual.
         if level == SpaceLevel::Plenty || low_disks.is_empty() {
             return None;
@@ -188,7 +196,9 @@ impl Network {
             }
             slow.push((round_trip, limit));
         }
+
         tracing::info!(member = %id, ?slow, failures, "no fast response of a member");
+        // A few slow responses prove no distance: a request may have waited for its connection.
         if slow.len() < SLOW_ANSWERS_MIN {
             return None;
         }
@@ -203,11 +213,13 @@ impl Network {
     ) -> Result<(proto::Report, Duration), String> {
         let request = proto::ReportRequest::default();
         let deadline = REQUEST_DEADLINE * self.clock.slowdown();
-        let mut asked = pin!(self.report(id, address, &request, deadline));
+        let mut pending_report = pin!(self.report(id, address, &request, deadline));
+
+        // We wait in short steps and add them up, so that pauses of this process can be left out.
         let mut round_trip = Duration::ZERO;
         loop {
             let step_began_at = Instant::now();
-            let answer = timeout(STOPWATCH_STEP, &mut asked).await;
+            let answer = timeout(STOPWATCH_STEP, &mut pending_report).await;
             // If a step took much longer than its timeout, this process was not running. That is no network latency.
             round_trip += step_began_at.elapsed().min(2 * STOPWATCH_STEP);
             if let Ok(answer) = answer {
@@ -216,6 +228,8 @@ impl Network {
         }
     }
 
+    /// Asks a member for its report: its round-trip setting, whether its disk is nearly full, and its round trips to
+    /// the members that `request` names.
     pub(super) async fn report(
         &self,
         id: Uuid,
@@ -257,11 +271,13 @@ impl OtherMembers {
     ) {
         let mut others = self.0.lock();
         let other = others.entry(id).or_default();
-        let was_far = other.round_trip().is_some_and(|before| before > other.limit);
+        let was_far = other.round_trip().is_some_and(|fastest| fastest > other.limit);
+
         address.clone_into(&mut other.address);
         other.limit = limit;
         other.space = space;
         other.answers = true;
+        // With the new measurement, the latest `REQUESTS` remain. `round_trip()` returns the fastest of them.
         other.round_trips.truncate(REQUESTS - 1);
         other.round_trips.push_front(round_trip);
 
@@ -286,18 +302,21 @@ impl OtherMember {
 }
 
 /// Asks all other members for reports while this one leads.
-pub(super) async fn ask_other_members(raft: Raft, network: Network, known: Arc<OtherMembers>) {
+pub(super) async fn ask_other_members(raft: Raft, network: Network, reports: Arc<OtherMembers>) {
     loop {
         sleep(INTERVAL).await;
-        let others = others_if_leading(&raft);
-        known.0.lock().retain(|id, _| others.contains_key(id));
-        join_all(others.iter().map(async |(id, address)| {
+        let addresses = others_if_leading(&raft);
+        // We forget removed members, and all members once this one no longer leads.
+        reports.0.lock().retain(|id, _| addresses.contains_key(id));
+
+        join_all(addresses.iter().map(async |(id, address)| {
             match network.timed_report(*id, address).await {
                 Ok((report, round_trip)) => {
+                    // If the two members' round-trip settings differ, the lower one applies.
                     let limit = network.timing.round_trip().min(report.round_trip_max());
-                    known.note(*id, address, round_trip, limit, report.space());
+                    reports.note(*id, address, round_trip, limit, report.space());
                 }
-                Err(_) => known.0.lock().entry(*id).or_default().answers = false,
+                Err(_) => reports.0.lock().entry(*id).or_default().answers = false,
             }
         }))
         .await;
@@ -316,12 +335,13 @@ fn others_if_leading(raft: &Raft) -> BTreeMap<Uuid, String> {
     others.map(|(id, address)| (id.0, address.0.clone())).collect()
 }
 
-/// Answers another member, and measures the distance to those that it names.
+/// Responds to a request for this member's report. Measures the round trips to the members that the request names.
 pub(super) async fn report(network: &Network, store: &StateStore, request: Frame) -> Frame {
     let request = match proto::ReportRequest::decode(request.body) {
         Ok(request) => request,
         Err(error) => return Frame { kind: KIND_REFUSED, body: error.to_string().into() },
     };
+
     let measurements = request.others.iter().map(async |proto::Node { id, address }| {
         let id = Uuid::from_slice(id).ok()?;
         let (round_trip, _) = network.measure(id, address).await?;
@@ -329,10 +349,12 @@ pub(super) async fn report(network: &Network, store: &StateStore, request: Frame
     });
     // A distance that could not be measured is reported as 0.
     let round_trips = join_all(measurements).await.into_iter().map(Option::unwrap_or_default);
+
     let (level, free_bytes) = store.space().level();
     let report = proto::Report {
         round_trip_max_us: micros(network.timing.round_trip()),
         round_trips_us: round_trips.collect(),
+        // The free bytes are sent only if space is short. Their absence means that there is plenty.
         low_free_bytes: (level > SpaceLevel::Plenty).then_some(free_bytes),
         is_nearly_full: level == SpaceLevel::Full,
     };
@@ -344,10 +366,11 @@ fn too_far(address: &str, from: &str, round_trip: Duration, limit: Duration) -> 
 }
 
 /// Describes a round trip that exceeds the limit, and what the operator can do about it.
-fn describe(address: &str, from: &str, round_trip: Duration, limit: Duration) -> String {
+fn describe(address: &str, other_end: &str, round_trip: Duration, limit: Duration) -> String {
+    // We round up, so that 20.4 ms does not appear equal to a limit of 20 ms.
     let round_trip_ms = round_trip.as_millis() + 1;
     let distance = format!(
-        "the round trip between {address} and {from} takes {round_trip_ms} ms, and the limit is {} ms",
+        "the round trip between {address} and {other_end} takes {round_trip_ms} ms, and the limit is {} ms",
         limit.as_millis()
     );
     let max_ms = Timing::ROUND_TRIP_MAX.as_millis();

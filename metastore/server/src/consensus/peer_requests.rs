@@ -56,7 +56,7 @@ impl SnapshotReceiver {
         Self { store, current: Mutex::default() }
     }
 
-    /// Drops a snapshot, with its file, when its sender has stopped.
+    /// Runs forever, and drops a partly received snapshot, with its file, once its sender has stopped sending chunks.
     pub(super) async fn drop_idle(self: Arc<Self>) {
         loop {
             sleep(IDLE_INTERVAL).await;
@@ -82,6 +82,8 @@ impl SnapshotReceiver {
         } else {
             self.take_expected(&chunk)?
         };
+
+        // The transfer is outside `current` during the write, so a failed write drops the snapshot.
         transfer.incoming.add(chunk.data).await?;
         transfer.next_chunk += 1;
         transfer.last_chunk_at = Instant::now();
@@ -151,16 +153,22 @@ impl Consensus {
         }
     }
 
+    /// Passes a candidate's request for a vote to openraft, and returns the encoded response.
     async fn on_vote(&self, body: Bytes) -> Result<Vec<u8>, Refusal> {
         let message = proto::VoteRequest::decode(body)?;
-        let is_transfer = message.leadership_transfer;
-        let own = self.0.raft.metrics().borrow_watched().vote;
+        let is_leadership_transfer = message.leadership_transfer;
+        let own_vote = self.0.raft.metrics().borrow_watched().vote;
         let mut request = VoteRequest::from_message(message)?;
+
         // The message does not say which leader has asked for the transfer. It can only be the leader of the term
         // before the candidate's, so if that is our current term, our own vote names it.
-        let is_next_term = own.leader_id.term.checked_add(1) == Some(request.vote.leader_id.term);
-        request.leadership_transfer_from = (is_transfer && is_next_term).then_some(own);
-        Ok(self.0.raft.vote(request).await?.encode())
+        let is_next_term =
+            own_vote.leader_id.term.checked_add(1) == Some(request.vote.leader_id.term);
+        request.leadership_transfer_from =
+            (is_leadership_transfer && is_next_term).then_some(own_vote);
+
+        let response = self.0.raft.vote(request).await?;
+        Ok(response.encode())
     }
 
     /// Passes a leader's entries or heartbeat to openraft. Checks before that the leader's history has not diverged
@@ -173,7 +181,7 @@ impl Consensus {
         let request = AppendEntriesRequest::from_message(message)?;
         let previous = request.prev_log_id;
 
-        // The log ids in the request serve as landmarks too.
+        // Landmarks are entries of the leader's log that we compare with ours. The request's log ids serve as such too.
         let first = request.entries.first().map(|entry| entry.log_id);
         let last = request.entries.last().map(|entry| entry.log_id);
         let ids = [previous, request.leader_commit, first, last].into_iter().flatten();
@@ -181,6 +189,7 @@ impl Consensus {
         let committed = request.leader_commit.map(|id| id.index);
         let leader = LeaderHistory { vote: request.vote, landmarks, committed };
         self.0.rollback.check_leader(&leader, self.leading_term().is_some()).await?;
+
         let answer = self.0.raft.append_entries(request).await?;
         self.0.rollback.check(previous, acknowledged, &answer).await?;
         Ok(encode_appended(&answer))
@@ -192,6 +201,9 @@ impl Consensus {
         let vote = self.0.snapshots.check_vote(&end)?;
         let transfer = self.0.snapshots.take_expected(&end)?;
         let meta = SnapshotMeta::from_message(end.meta.unwrap_or_default())?;
+
+        // Landmarks are entries of the leader's log that we compare with ours. The snapshot's last entry is one more,
+        // and is committed, like everything in a snapshot.
         let mut landmarks = end.landmarks;
         if let Some(last) = meta.last_log_id {
             landmarks.push(Landmark::of(last));
@@ -199,6 +211,7 @@ impl Consensus {
         let committed = meta.last_log_id.map(|id| id.index);
         let leader = LeaderHistory { vote, landmarks, committed };
         self.0.rollback.check_leader(&leader, self.leading_term().is_some()).await?;
+
         let snapshot = SnapshotData::Received(transfer.incoming.finish().await?);
         Ok(self.0.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await?.encode())
     }

@@ -33,12 +33,13 @@ impl Consensus {
 
 /// Confirms leadership in rounds. All reads that arrive during a round share the next one.
 pub(super) async fn confirm_in_rounds(raft: Raft, mut queue: mpsc::Receiver<Confirmation>) {
-    let mut round = Vec::new();
-    while queue.recv_many(&mut round, CONFIRMING_MAX).await > 0 {
-        let confirmed = confirm(&raft).await;
-        for confirmation in round.drain(..) {
+    let mut waiting_reads = Vec::new();
+    // `recv_many` waits for at least one read, and returns 0 only once the queue is closed.
+    while queue.recv_many(&mut waiting_reads, CONFIRMING_MAX).await > 0 {
+        let outcome = confirm(&raft).await;
+        for confirmation in waiting_reads.drain(..) {
             // The caller may have stopped waiting.
-            let _ = confirmation.send(confirmed.clone());
+            let _ = confirmation.send(outcome.clone());
         }
     }
 }
@@ -55,10 +56,13 @@ async fn confirm(raft: &Raft) -> Result<(), Error> {
         }
         Err(RaftError::Fatal(error)) => return Err(fatal(error).into()),
     };
+
+    // Every entry that was committed before this round has at most this index.
     let read_index = linearizer.read_log_id().index();
     if linearizer.applied().is_some_and(|applied| applied.index >= read_index) {
         return Ok(());
     }
+
     let term = raft.metrics().borrow_watched().current_term;
     let is_applied = |metrics: &RaftMetrics<Types>| {
         metrics.last_applied.is_some_and(|id| id.index >= read_index)

@@ -52,10 +52,12 @@ impl Consensus {
         let deadline = Instant::now() + CHANGE_DEADLINE;
         let node = NodeId(id);
         let address = Address(address.to_owned());
+
         let guard = self.begin_change(deadline).await?;
         let replaced = self.silent_at(&address, node).await;
         let membership = self.membership();
         if membership.get_node(&node).is_some() {
+            // The member was added before, for example by an earlier attempt of this request.
             self.set_address(node, address.clone(), deadline).await?;
         } else if membership.nodes().count() >= MEMBERS_MAX + replaced.len() {
             let why = format!("the metastore already has {MEMBERS_MAX} members: remove one first");
@@ -66,10 +68,13 @@ impl Consensus {
             let learner = BTreeMap::from([(node, address.clone())]);
             self.change(MembershipChange::AddNodes(learner), deadline).await?;
         }
+
+        // A joint membership is between the two steps of a change, which `promote` must still complete.
         let was_voter = voters(&membership).contains(&node) && !is_joint(&membership);
         if was_voter && replaced.is_empty() {
             return Ok(());
         }
+
         // Catching up may take long. Others may change the membership meanwhile.
         drop(guard);
         if !self.catch_up(node, deadline).await? {
@@ -78,6 +83,7 @@ impl Consensus {
                 "has joined as a learner and is still catching up: repeat the request to continue";
             return Err(Error::unavailable(format!("{node} at {address} {why}")));
         }
+
         let _guard = self.begin_change(deadline).await?;
         // A member that did not respond may have announced another address meanwhile, and is then not replaced.
         let still_at_address = self.others_at(&address, node);
@@ -92,17 +98,19 @@ impl Consensus {
         replaced: Members,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let mut after = &voters(&self.membership()) - &replaced;
-        after.insert(node);
+        let mut new_voters = &voters(&self.membership()) - &replaced;
+        new_voters.insert(node);
         // We return `Unavailable`, because the joining member retries after that error.
-        self.check_majority(&after).await.map_err(Error::unavailable)?;
-        self.change(MembershipChange::ReplaceAllVoters(after), deadline).await?;
+        self.check_majority(&new_voters).await.map_err(Error::unavailable)?;
+        self.change(MembershipChange::ReplaceAllVoters(new_voters), deadline).await?;
+
         let learners: Members = self.membership().non_write_voter_ids().collect();
         // The change of the voters has removed the replaced voters, but no learners.
         let replaced_learners: Members = learners.intersection(&replaced).copied().collect();
         if !replaced_learners.is_empty() {
             self.change(MembershipChange::RemoveNodes(replaced_learners), deadline).await?;
         }
+
         for old in replaced {
             tracing::warn!(%old, new = %node, "unresponsive member replaced at its address");
         }
@@ -133,7 +141,9 @@ impl Consensus {
             // commit.
             self.0.network.set_address(node, &address);
         }
+
         let _guard = self.begin_change(deadline).await?;
+        // We check again, because the change that we have waited for may have removed the member.
         if self.membership().get_node(&node).is_none() {
             let why = format!("{id} was removed: join again with an empty directory");
             return Err(Error::bad_request(why));
@@ -147,6 +157,8 @@ impl Consensus {
         guard.map_err(|_| Error::unavailable("another membership change is in progress"))
     }
 
+    /// Sends a member's requests to `address` from now on, and commits the address unless the membership has it
+    /// already.
     async fn set_address(
         &self,
         id: NodeId,
@@ -173,20 +185,25 @@ impl Consensus {
         if membership.get_node(&node).is_none() {
             return Err(unknown_member(id));
         }
-        let mut after = voters(&membership);
-        after.remove(&node);
-        if after.is_empty() {
+
+        let mut remaining_voters = voters(&membership);
+        remaining_voters.remove(&node);
+        if remaining_voters.is_empty() {
             return Err(only_voter());
         }
         let refused = |why| Error::bad_request(format!("cannot remove member {id}: {why}"));
-        self.check_majority(&after).await.map_err(refused)?;
+        self.check_majority(&remaining_voters).await.map_err(refused)?;
+
         if id == self.0.id {
+            // The client repeats its request at the new leader, which then removes this member.
             drop(guard);
             return Err(not_leader(self.hand_over().await));
         }
+
         let change = if membership.voter_ids().any(|voter| voter == node) {
             MembershipChange::RemoveVoters(BTreeSet::from([node]))
         } else {
+            // The member is a learner.
             MembershipChange::RemoveNodes(BTreeSet::from([node]))
         };
         self.change(change, deadline).await
@@ -204,12 +221,14 @@ impl Consensus {
                 "{id} is not a voter, and cannot be the leader"
             )));
         }
+
         if metrics.current_leader == Some(NodeId(id)) {
             return Ok(());
         }
         if metrics.current_leader != Some(NodeId(self.0.id)) {
             return Err(not_leader(self.leader_address()));
         }
+
         let deadline = Instant::now() + TRANSFER_DEADLINE;
         if !self.catch_up(NodeId(id), deadline).await? {
             return Err(self.too_late(id, "caught up"));
@@ -221,11 +240,14 @@ impl Consensus {
     /// leader, or none if there is none.
     pub(super) async fn hand_over(&self) -> Option<Address> {
         let metrics = self.metrics();
+        // Only a leader has replication metrics. Any other member has nothing to hand over.
         let replication = metrics.replication.as_ref()?;
         let voters: BTreeSet<NodeId> = metrics.membership_config.membership().voter_ids().collect();
-        let others =
+        let other_voters =
             replication.iter().filter(|(id, _)| voters.contains(id) && **id != NodeId(self.0.id));
-        let (NodeId(successor), _) = others.max_by_key(|(_, matched)| **matched)?;
+        let (NodeId(successor), _) =
+            other_voters.max_by_key(|(_, last_replicated)| **last_replicated)?;
+
         let deadline = Instant::now() + HAND_OVER_DEADLINE;
         if let Err(error) = self.transfer_to(*successor, deadline).await {
             tracing::info!(%successor, %error, "leadership transfer failed");
@@ -233,8 +255,10 @@ impl Consensus {
         self.leader_address()
     }
 
+    /// Asks openraft to transfer leadership to a voter, and waits until this member sees that voter lead.
     async fn transfer_to(&self, id: Uuid, deadline: Instant) -> Result<(), Error> {
         self.0.raft.trigger().transfer_leader(NodeId(id)).await.map_err(|_| stopping())?;
+
         let mut metrics = self.0.raft.metrics();
         let elected = async {
             while metrics.borrow_watched().current_leader != Some(NodeId(id)) {
@@ -272,8 +296,10 @@ impl Consensus {
                     if metrics.membership_config.membership().get_node(&node).is_none() {
                         return Err(removed_meanwhile(node));
                     }
-                    let matched = replication.get(&node).copied().flatten();
-                    matched.map(|id| metrics.last_log_index.unwrap_or(0).saturating_sub(id.index))
+                    // This is `None`, and the lag is unknown, until the member has acknowledged an entry.
+                    let last_replicated = replication.get(&node).copied().flatten();
+                    last_replicated
+                        .map(|id| metrics.last_log_index.unwrap_or(0).saturating_sub(id.index))
                 };
                 if lag.is_some_and(|lag| lag <= LAG_MAX) {
                     return Ok(true);
@@ -303,15 +329,18 @@ impl Consensus {
             if !self.has_applied_earlier_terms() {
                 self.confirm().await?;
             }
-            let left = deadline.saturating_duration_since(Instant::now());
+
+            let time_left = deadline.saturating_duration_since(Instant::now());
             let raft = self.0.raft.clone();
             let changed =
-                timeout(left, raft.change_membership(change.clone(), RETAIN_AS_LEARNERS)).await;
+                timeout(time_left, raft.change_membership(change.clone(), RETAIN_AS_LEARNERS))
+                    .await;
             let Ok(changed) = changed else {
                 return Err(unknown_outcome(
                     "no majority has acknowledged the membership change".into(),
                 ));
             };
+
             match changed {
                 Ok(written) => return self.wait_for_metrics(written.log_id, deadline).await,
                 Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
@@ -319,6 +348,7 @@ impl Consensus {
                 }
                 Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(refusal))) => {
                     match refusal {
+                        // An earlier change, or this leader's first entry, is not committed yet, so we retry.
                         ChangeMembershipError::InProgress(_)
                         | ChangeMembershipError::UncommittedLeaderLog(_) => backoff.wait().await,
                         ChangeMembershipError::EmptyMembership(_) => return Err(only_voter()),
@@ -347,25 +377,30 @@ impl Consensus {
 /// have timed out, or may have been a leader that died. Until then, every commit needs two
 /// majorities.
 pub(super) async fn finish_joint_changes(raft: Raft, reconfiguring: Arc<Mutex<()>>) {
-    let is_due = |metrics: &RaftMetrics<Types>| {
+    let leads_joint_change = |metrics: &RaftMetrics<Types>| {
         metrics.state == ServerState::Leader && is_joint(metrics.membership_config.membership())
     };
     let mut metrics = raft.metrics();
     loop {
-        if !is_due(&metrics.borrow_watched()) {
+        if !leads_joint_change(&metrics.borrow_watched()) {
             if metrics.changed().await.is_err() {
                 return;
             }
             continue;
         }
+
+        // The caller of the change normally makes the second step itself, so we give it time, and check again.
         sleep(JOINT_DELAY).await;
         let _guard = reconfiguring.lock().await;
-        if !is_due(&metrics.borrow_watched()) {
+        if !leads_joint_change(&metrics.borrow_watched()) {
             continue;
         }
+
         // Every change also completes an earlier one, so an empty change is enough.
-        let empty = MembershipChange::AddVoterIds(BTreeSet::new());
-        match timeout(JOINT_DEADLINE, raft.change_membership(empty, RETAIN_AS_LEARNERS)).await {
+        let empty_change = MembershipChange::AddVoterIds(BTreeSet::new());
+        match timeout(JOINT_DEADLINE, raft.change_membership(empty_change, RETAIN_AS_LEARNERS))
+            .await
+        {
             Ok(Ok(_)) => tracing::info!("interrupted membership change completed"),
             Ok(Err(error)) => {
                 tracing::info!(%error, "completing a membership change failed, retrying");

@@ -68,11 +68,14 @@ impl RollbackCheck {
         is_leading: bool,
     ) -> Result<(), String> {
         let (vote, committed) = self.log.committed();
+        // A member that has just started also judges leaders of earlier terms: see `has_diverged`.
         let is_returning = !is_leading && !self.has_followed.load(Ordering::Relaxed);
         if has_diverged(&OwnHistory { vote, committed, is_returning }, leader) {
-            let noted = self.log.note_diverged().await;
-            self.fail(diverged(self.id), noted);
+            let write_result = self.log.note_diverged().await;
+            self.fail(diverged(self.id), write_result);
         }
+
+        // A failure is permanent, so one that an earlier request has revealed refuses this request too.
         match self.failure.get() {
             Some(why) => Err(why.clone()),
             None => Ok(()),
@@ -87,9 +90,12 @@ impl RollbackCheck {
         acknowledged: Option<u64>,
         answer: &AppendResult<Types>,
     ) -> Result<(), String> {
+        // Every answer but `HigherVote` accepts the sender as the leader. `check_leader` needs to know that.
         if !matches!(answer, Err(AppendError::HigherVote(_))) {
             self.has_followed.store(true, Ordering::Relaxed);
         }
+
+        // For example, this member has acknowledged entry 50, and now rejects entry 41 because it lacks entry 40.
         let lacks_previous = matches!(answer, Err(AppendError::Conflict { .. }));
         let had_previous = match (previous, acknowledged) {
             (Some(previous), Some(acknowledged)) => previous.index <= acknowledged,
@@ -99,8 +105,9 @@ impl RollbackCheck {
         if !has_lost_entry {
             return Ok(());
         }
-        let noted = self.log.note_rolled_back().await;
-        self.fail(ROLLED_BACK.to_owned(), noted);
+
+        let write_result = self.log.note_rolled_back().await;
+        self.fail(ROLLED_BACK.to_owned(), write_result);
         Err(ROLLED_BACK.to_owned())
     }
 
@@ -109,9 +116,10 @@ impl RollbackCheck {
         self.failure.wait().await.clone()
     }
 
-    /// Stops this member, after the reason was `noted` in its directory: the process may exit at once.
-    fn fail(&self, why: String, noted: io::Result<()>) {
-        if let Err(error) = noted {
+    /// Stops this member by waking `failed`. The process may then exit at once, so the caller first writes the reason
+    /// to the directory, and passes the result. The member stops even if that write has failed.
+    fn fail(&self, why: String, write_result: io::Result<()>) {
+        if let Err(error) = write_result {
             tracing::error!(%error, "recording the failure in the directory failed");
         }
         if !self.failure.initialized() {

@@ -35,6 +35,8 @@ impl Slowdown {
     }
 
     /// Notes that a member has responded after `elapsed`, to a request whose normal timeout is `limit`.
+    ///
+    /// Then sets the slowdown to what a majority of the voters needs.
     pub(super) fn note_response(
         &self,
         member: NodeId,
@@ -42,29 +44,32 @@ impl Slowdown {
         limit: Duration,
         voters: &BTreeSet<NodeId>,
     ) {
-        let present = self.clock.slowdown();
-        let most = SLOWDOWN_MAX.min(present * STEP_MAX);
+        let current_factor = self.clock.slowdown();
+        let factor_max = SLOWDOWN_MAX.min(current_factor * STEP_MAX);
         // Find the smallest power of two by which `limit` must be extended to cover this response.
-        let mut enough = 1;
-        while enough < most && limit * enough < elapsed {
-            enough *= 2;
+        let mut factor = 1;
+        while factor < factor_max && limit * factor < elapsed {
+            factor *= 2;
         }
-        let mut needed = self.needed.lock();
-        let responses = needed.entry(member).or_insert([present; RESPONSES]);
-        responses.rotate_right(1);
-        responses[0] = enough;
 
-        let mut of_voters = Vec::new();
-        for (id, responses) in needed.iter() {
+        // The new factor replaces the member's oldest. A member without a history starts at the current factor.
+        let mut needed = self.needed.lock();
+        let recent_factors = needed.entry(member).or_insert([current_factor; RESPONSES]);
+        recent_factors.rotate_right(1);
+        recent_factors[0] = factor;
+
+        let mut voter_factors = Vec::new();
+        for (id, recent_factors) in needed.iter() {
             if voters.contains(id) {
-                of_voters.push(second_highest(*responses));
+                // The highest factor is ignored, because a single late response is no overload.
+                voter_factors.push(second_highest(*recent_factors));
             }
         }
         // Only the fastest majority has to respond in time. Of 5 voters, that is this member and the 2 fastest others,
         // and the slower of those two sets the slowdown.
-        of_voters.sort_unstable();
-        of_voters.truncate(voters.len() / 2);
-        if let Some(&slowdown) = of_voters.last() {
+        voter_factors.sort_unstable();
+        voter_factors.truncate(voters.len() / 2);
+        if let Some(&slowdown) = voter_factors.last() {
             self.set(slowdown);
         }
     }
@@ -100,7 +105,7 @@ fn second_highest(mut values: [u32; RESPONSES]) -> u32 {
 pub(super) async fn keep_heartbeats(raft: Raft, clock: Clock, timing: Timing) {
     loop {
         clock.slowed().await;
-        // The trigger does nothing unless this member is the leader.
+        // The trigger does nothing unless this member is the leader. It fails once Raft has exited.
         if raft.trigger().heartbeat().await.is_err() {
             return;
         }

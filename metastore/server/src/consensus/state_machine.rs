@@ -71,6 +71,8 @@ impl StateMachine {
 
     /// Applies a batch in one transaction. Watches and callers learn of it after the commit, so that
     /// a read that follows an answer sees its change.
+    ///
+    /// `responders` has one element per entry, which is `None` if no caller waits for that entry on this member.
     async fn apply_batch(
         &self,
         entries: Vec<Entry>,
@@ -80,11 +82,13 @@ impl StateMachine {
         let size = BatchSize { entries: entries.len(), bytes };
         let applied =
             self.store.apply(size, move |rows, meta| apply_all(rows, meta, entries)).await?;
-        // A TTL begins only now, because the disk may have been slow.
+
+        // A TTL begins only now, because the disk may have been slow. `terms` is `None` if a lease has ended.
         for (lease, terms) in applied.leases {
             self.leases.lock().set(lease, terms, Instant::now());
         }
         self.feed.publish(applied.changes, applied.revision);
+
         for (responder, outcome) in responders.into_iter().zip(applied.outcomes) {
             if let Some(responder) = responder {
                 responder.send(outcome);
@@ -103,6 +107,7 @@ impl RaftStateMachine<Types> for StateMachine {
         Ok((applied.last_log_id, applied.last_membership))
     }
 
+    /// Applies all entries of the stream, in batches of limited size. Each batch is one transaction.
     async fn apply<Strm>(&mut self, mut stream: Strm) -> io::Result<()>
     where
         Strm: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
@@ -119,6 +124,7 @@ impl RaftStateMachine<Types> for StateMachine {
                 entries.push(entry);
                 responders.push(responder);
             }
+
             if entries.is_empty() {
                 return Ok(());
             }
@@ -155,6 +161,8 @@ impl RaftStateMachine<Types> for StateMachine {
             }
         };
         self.store.install(received, meta.clone()).await.map_err(io::Error::other)?;
+
+        // The lease deadlines and the feed of the watches are in memory, and still describe the old state.
         let now = Instant::now();
         let read = self
             .store
@@ -193,8 +201,8 @@ fn apply_all(
     let mut changes = Vec::new();
     let mut changed_leases = Vec::new();
     for entry in entries {
-        let (outcome, ended) = apply_entry(rows, meta, entry, &mut changes)?;
-        if let Some(lease) = ended {
+        let (outcome, ended_lease) = apply_entry(rows, meta, entry, &mut changes)?;
+        if let Some(lease) = ended_lease {
             changed_leases.push(lease);
         }
         if let Ok(Answer::Granted(lease)) = outcome {
@@ -203,6 +211,7 @@ fn apply_all(
         outcomes.push(outcome);
     }
 
+    // We read each lease's TTL and owner as they are after the whole batch. A lease that has ended has none.
     let mut leases = Vec::new();
     for lease in changed_leases {
         leases.push((lease, state::lease_terms(rows, lease)?));
@@ -211,6 +220,9 @@ fn apply_all(
 }
 
 /// Applies an entry. Returns its outcome, and the lease that its command ends, if any.
+///
+/// Adds the changed keys to `changes`. An error inside the outcome, such as a conflict, is a response for the client.
+/// The outer error means that the entry could not be applied.
 pub(crate) fn apply_entry(
     rows: &mut StateWriter<'_>,
     meta: &mut SnapshotMeta,
@@ -218,12 +230,13 @@ pub(crate) fn apply_entry(
     changes: &mut Vec<Change>,
 ) -> Result<(Outcome, Option<LeaseId>), StateError> {
     let log_id = entry.log_id;
-    if let Some(last) = meta.last_log_id
-        && log_id.index != last.index + 1
+    if let Some(last_applied) = meta.last_log_id
+        && log_id.index != last_applied.index + 1
     {
-        return Err(StateError(format!("entry {log_id} comes after {last}")));
+        return Err(StateError(format!("entry {log_id} comes after {last_applied}")));
     }
     meta.last_log_id = Some(log_id);
+
     match entry.payload {
         EntryPayload::Blank => Ok((Ok(Answer::Done), None)),
         EntryPayload::Membership(membership) => {
@@ -234,11 +247,11 @@ pub(crate) fn apply_entry(
             let command = decode_command(data).map_err(|error| {
                 StateError(format!("entry {log_id} is not a valid command: {error}"))
             })?;
-            let ended = match command.operation {
+            let ended_lease = match command.operation {
                 Operation::EndLease(lease) => Some(lease),
                 _ => None,
             };
-            Ok((state::apply(rows, command, changes)?, ended))
+            Ok((state::apply(rows, command, changes)?, ended_lease))
         }
     }
 }

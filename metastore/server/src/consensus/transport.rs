@@ -103,7 +103,8 @@ impl WireTransport {
     /// Determines whether the metastore was restored without this member. Called when another process than the
     /// expected member has refused a request.
     ///
-    /// The newest generation is then known to this process, which tells it to its clients: they leave.
+    /// Each restore increases the metastore's generation. By connecting, this process learns the newest generation.
+    /// It passes that on to its clients, which then leave this member.
     fn look_for_restore(&self, address: &str) {
         let mut checked_at = self.checked_at.lock();
         if checked_at.is_some_and(|at| at.elapsed() < RESTORE_CHECK_INTERVAL) {
@@ -114,9 +115,10 @@ impl WireTransport {
         let endpoint = self.endpoint.clone();
         let address = address.to_owned();
         tokio::spawn(async move {
-            let Ok(other) = connect(&endpoint, &address).await else { return };
+            // Without both generations there is nothing to compare. A later refusal repeats the check.
+            let Ok(connection) = connect(&endpoint, &address).await else { return };
             let Some(own) = endpoint.own_generation() else { return };
-            let Some(newer) = other.generation() else { return };
+            let Some(newer) = connection.generation() else { return };
             if newer > own {
                 tracing::error!(
                     own,
@@ -131,13 +133,15 @@ impl WireTransport {
 
     /// Returns the connection to a member, a new one if its address has changed.
     fn remote(&self, id: Uuid, address: &str) -> Remote {
+        // If the member was found to have moved, these are both its new address and `address`.
         let addresses = self.addresses(id, address);
         let mut remotes = self.remotes.lock();
-        if let Some(known) = remotes.get(&id)
-            && known.target().addresses == addresses
+        if let Some(cached) = remotes.get(&id)
+            && cached.target().addresses == addresses
         {
-            return known.clone();
+            return cached.clone();
         }
+
         let target = Target { role: Role::Metastore, instance: Some(id), addresses };
         let remote = Remote::new(&self.endpoint, target);
         remotes.insert(id, remote.clone());
@@ -155,6 +159,7 @@ impl PeerTransport for WireTransport {
         deadline: Duration,
     ) -> Result<Frame, String> {
         let answer = self.remote(id, address).request(frame, deadline).await;
+        // A permanent refusal may come from a restored member, which has a new id at the old address.
         if let Err(Error::Refused { temporary: false, .. }) = &answer {
             self.look_for_restore(address);
         }

@@ -37,6 +37,7 @@ impl GenerationPublisher {
         consensus: &Consensus,
     ) -> Result<Self, StateError> {
         let store = storage.store.clone();
+        // A member that must still join gets its state from the leader. `run` then publishes the generation.
         let has_state = !storage.must_join();
         let publisher = Self { local, endpoint, store, consensus: consensus.clone(), has_state };
         publisher.publish().await?;
@@ -46,6 +47,7 @@ impl GenerationPublisher {
     /// Waits until a new member has its state, and publishes the generation. It never changes after that: a
     /// restore makes new members.
     pub(crate) async fn run(mut self) {
+        // If the member had its state from the beginning, `start` has already published the final generation.
         let mut is_final = self.has_state;
         while !is_final {
             sleep(POLL_INTERVAL).await;
@@ -53,7 +55,9 @@ impl GenerationPublisher {
             let is_listed = members.iter().any(|member| member.id == self.local.identity.id);
             // Being listed is not enough: Raft knows the members of a snapshot before the store has its state.
             self.has_state = is_listed && applied.is_some();
+
             match self.publish().await {
+                // At revision 0, the state that we have read was still empty, so we publish again.
                 Ok(revision) => is_final = self.has_state && revision.get() > 0,
                 Err(error) => {
                     tracing::warn!(%error, "publishing the generation failed");

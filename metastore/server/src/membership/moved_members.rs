@@ -25,8 +25,10 @@ pub(crate) async fn find(
     let mut backoff = BACKOFF;
     loop {
         let members = consensus.status().members;
-        let found = join_all(addresses.iter().map(|address| transport.identify(address))).await;
-        for (id, address) in found.iter().zip(&addresses) {
+        let ids_at_addresses =
+            join_all(addresses.iter().map(|address| transport.identify(address))).await;
+        for (id, address) in ids_at_addresses.iter().zip(&addresses) {
+            // An address at which no member has responded is probed again in the next round.
             let Ok(id) = id else { continue };
             let member = members.iter().find(|member| member.id == *id);
             if let Some(member) = member.filter(|member| member.address != *address) {
@@ -34,7 +36,8 @@ pub(crate) async fn find(
                 transport.note_move(*id, &member.address, address);
             }
         }
-        if found.iter().all(Result::is_ok) {
+
+        if ids_at_addresses.iter().all(Result::is_ok) {
             return;
         }
         // If the log has grown, a leader reaches this member, and replicates the members' addresses to it.

@@ -55,15 +55,19 @@ impl Clock {
     }
 
     /// Sets the slowdown, also for the timeouts that are running. Returns the one before.
+    ///
+    /// A slowdown of 4 makes every timeout 4 times as long. 0 counts as 1, which is real time.
     pub(crate) fn set_slowdown(&self, slowdown: u32) -> u32 {
         let slowdown = slowdown.max(1);
         let mut before = slowdown;
         self.0.send_if_modified(|rate| {
             before = rate.slowdown;
             if before != slowdown {
+                // The new rate starts from what the clock shows now, so that the clock does not jump.
                 let now = Instant::now();
                 *rate = Rate { changed_at: now, shown: rate.at(now), slowdown };
             }
+            // Returning true wakes the sleeping tasks, which then recompute their deadlines.
             before != slowdown
         });
         before
@@ -89,11 +93,11 @@ impl Clock {
     async fn sleep_until(self, deadline: RaftInstant) {
         let mut rate = self.0.subscribe();
         loop {
-            let end = rate.borrow_and_update().real_time(deadline);
+            let real_deadline = rate.borrow_and_update().real_time(deadline);
             tokio::select! {
                 biased;
                 _ = rate.changed() => {}
-                () = sleep_until(end) => return,
+                () = sleep_until(real_deadline) => return,
             }
         }
     }
@@ -211,15 +215,17 @@ impl AsyncRuntime for Runtime {
         Self::timeout_at(<RaftInstant as openraft::Instant>::now() + time, future)
     }
 
+    /// Runs `future`, and fails if the task's clock reaches `deadline` first.
     fn timeout_at<R, F>(deadline: RaftInstant, future: F) -> Self::Timeout<R, F>
     where
         F: Future<Output = R> + openraft::OptionalSend,
     {
-        let outcome: fn(Raced<R, F>) -> _ = |raced| match raced {
+        // This is a function pointer, because `Self::Timeout` must name its type. `Left` means that `future` has won.
+        let to_result: fn(Raced<R, F>) -> _ = |raced| match raced {
             Either::Left((output, _)) => Ok(output),
             Either::Right(_) => Err(TimedOut),
         };
-        select(Box::pin(future), Self::sleep_until(deadline)).map(outcome)
+        select(Box::pin(future), Self::sleep_until(deadline)).map(to_result)
     }
 
     fn is_panic(error: &JoinError) -> bool {

@@ -73,20 +73,22 @@ impl Coded for Membership {
     type Message = proto::Membership;
 
     fn to_message(&self) -> proto::Membership {
-        let voters = |ids: &BTreeSet<NodeId>| proto::Voters {
+        let encode_voters = |ids: &BTreeSet<NodeId>| proto::Voters {
             ids: ids.iter().copied().map(node_bytes).collect(),
         };
-        let node = |(id, Address(address)): (&NodeId, &Address)| proto::Node {
+        let encode_node = |(id, Address(address)): (&NodeId, &Address)| proto::Node {
             id: node_bytes(*id),
             address: address.clone(),
         };
         proto::Membership {
-            configs: self.get_joint_config().iter().map(voters).collect(),
-            nodes: self.nodes().map(node).collect(),
+            // A config is a set of voters. There are two during a change of the voters. `nodes` includes learners.
+            configs: self.get_joint_config().iter().map(encode_voters).collect(),
+            nodes: self.nodes().map(encode_node).collect(),
         }
     }
 
     fn from_message(message: proto::Membership) -> Result<Self, Malformed> {
+        // A config is a set of voters. There are two during a change of the voters. `nodes` includes learners.
         let mut configs = Vec::new();
         for voters in message.configs {
             let mut config = BTreeSet::new();
@@ -100,6 +102,7 @@ impl Coded for Membership {
             nodes.insert(node(&id)?, Address(address));
         }
 
+        // A new member has an empty membership until it bootstraps or joins a cluster.
         if configs.is_empty() && nodes.is_empty() {
             return Ok(Self::default());
         }
@@ -143,14 +146,15 @@ impl Coded for Entry {
 
     fn from_message(message: proto::Entry) -> Result<Self, Malformed> {
         let payload = match message.payload {
+            // A blank entry, such as a new leader's first one, is encoded without a payload.
             None => EntryPayload::Blank,
             Some(Payload::Data(data)) => EntryPayload::Normal(Data(data)),
             Some(Payload::Membership(membership)) => {
                 EntryPayload::Membership(Membership::from_message(membership)?)
             }
         };
-        let missing = || Malformed("an entry has no log id".into());
-        Ok(Self { log_id: log_id(message.log_id)?.ok_or_else(missing)?, payload })
+        let missing_id_error = || Malformed("an entry has no log id".into());
+        Ok(Self { log_id: log_id(message.log_id)?.ok_or_else(missing_id_error)?, payload })
     }
 }
 
@@ -194,6 +198,7 @@ impl Coded for VoteResponse<Types> {
 impl Coded for AppendEntriesRequest<Types> {
     type Message = proto::AppendRequest;
 
+    /// Leaves the fields that openraft does not know at their defaults. `PeerClient::append_entries` fills them in.
     fn to_message(&self) -> proto::AppendRequest {
         proto::AppendRequest {
             vote: Some(self.vote.to_message()),
@@ -226,11 +231,14 @@ pub(crate) fn encode_appended(result: &AppendResult<Types>) -> Vec<u8> {
 }
 
 /// Decodes a follower's response to a request. On success, the result is the last entry that is known to match.
+///
+/// The inner error is the follower's rejection of the request. The outer error means that the response is invalid.
 pub(crate) fn decode_appended(
     bytes: Bytes,
     request: &AppendEntriesRequest<Types>,
 ) -> Result<AppendResult<Types>, Malformed> {
-    let message = proto::AppendResponse::decode(bytes).map_err(|it| Malformed(it.to_string()))?;
+    let message =
+        proto::AppendResponse::decode(bytes).map_err(|error| Malformed(error.to_string()))?;
     Ok(match (message.appended, request.prev_log_id) {
         (Some(Appended::All(())), _) => Ok(request.last_log_id()),
         (Some(Appended::UpTo(last)), _) => Ok(Some(LogId::from_message(last)?)),
@@ -238,8 +246,8 @@ pub(crate) fn decode_appended(
         (Some(Appended::Conflict(())), Some(log_id)) => {
             Err(AppendError::Conflict { log_id, hint: None })
         }
-        (Some(Appended::HigherVote(higher)), _) => {
-            Err(AppendError::HigherVote(Vote::from_message(higher)?))
+        (Some(Appended::HigherVote(higher_vote)), _) => {
+            Err(AppendError::HigherVote(Vote::from_message(higher_vote)?))
         }
         // A request without a previous entry cannot conflict.
         (Some(Appended::Conflict(())), None) | (None, _) => {

@@ -33,11 +33,14 @@ impl Landmark {
     }
 
     /// Returns whether no log can contain both entries. Terms never decrease along a log.
+    ///
+    /// For example, entry 5 of term 3 contradicts entry 8 of term 2.
     pub(crate) fn contradicts(&self, other: &Self) -> bool {
         match self.index.cmp(&other.index) {
             Ordering::Less => self.term > other.term,
             Ordering::Greater => self.term < other.term,
             Ordering::Equal => {
+                // Only the first command of a term has a checksum. A missing checksum proves nothing.
                 let checksums_differ =
                     self.checksum.zip(other.checksum).is_some_and(|(ours, theirs)| ours != theirs);
                 self.term != other.term || checksums_differ
@@ -75,15 +78,19 @@ impl Landmarks {
     /// landmarks. So does the first command of each term, with its checksum.
     pub(crate) fn on_append(&mut self, previous: Option<LogId>, entry: &Entry) {
         let mut mark = Landmark::of(entry.log_id);
+        // An entry that is already committed must not become pending again.
         if self.is_committed(mark.index) {
             return;
         }
+
         let end_of_term = previous.map(Landmark::of).filter(|previous| previous.term != mark.term);
         if let Some(end_of_term) = end_of_term {
             let is_committed = self.is_committed(end_of_term.index);
             let marks = if is_committed { &mut self.committed } else { &mut self.pending };
+            // If the entry is a landmark already, we keep that one, because it may have a checksum.
             marks.entry(end_of_term.index).or_insert(end_of_term);
         }
+
         if let EntryPayload::Normal(Data(data)) = &entry.payload
             && !self.has_checksum(mark.term)
         {
@@ -99,24 +106,27 @@ impl Landmarks {
         self.pending.split_off(&from);
     }
 
-    /// Notes that an entry is committed. `last` is the end of the log.
-    pub(crate) fn on_commit(&mut self, id: LogId, last: Option<LogId>) {
+    /// Notes that an entry is committed. `log_end` is the last entry of the log, if there is one.
+    pub(crate) fn on_commit(&mut self, id: LogId, log_end: Option<LogId>) {
         if self.is_committed(id.index) {
             return;
         }
+
         let mark = Landmark::of(id);
         // An entry that is not in this log comes from a snapshot, which may have replaced the earlier entries. Their
         // landmarks are then dropped, and do not become committed.
-        let is_in_log = last.map(Landmark::of).is_some_and(|last| {
-            let is_contradicted = last.contradicts(&mark)
+        let is_in_log = log_end.map(Landmark::of).is_some_and(|log_end| {
+            let is_contradicted = log_end.contradicts(&mark)
                 || self.pending.values().any(|pending| pending.contradicts(&mark));
-            mark.index <= last.index && !is_contradicted
+            mark.index <= log_end.index && !is_contradicted
         });
-        let later = self.pending.split_off(&id.index.saturating_add(1));
-        let earlier = std::mem::replace(&mut self.pending, later);
+
+        let still_pending = self.pending.split_off(&id.index.saturating_add(1));
+        let up_to_commit = std::mem::replace(&mut self.pending, still_pending);
         if is_in_log {
-            self.committed.extend(earlier);
+            self.committed.extend(up_to_commit);
         }
+
         while self.committed.len() > COMMITTED_MAX {
             self.committed.pop_first();
         }

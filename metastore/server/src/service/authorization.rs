@@ -83,7 +83,8 @@ impl Caller {
         Self { name, instance: Uuid::from_u128(1), address: None }
     }
 
-    /// Fails unless the caller may send a request. Returns what the audit log says of it.
+    /// Fails unless the caller may send a request. Returns what the audit log says of it, or `None` if the request
+    /// is not audited here.
     pub(super) fn check(&self, request: &Request) -> Result<Option<String>, Error> {
         let (what, named_member) = match request {
             Request::AddMember { address, id } => (format!("add the member at {address}"), *id),
@@ -102,11 +103,14 @@ impl Caller {
             | Request::Change { .. }
             | Request::Status => return Ok(None),
         };
+
+        // A member may add or move itself. `named_member` is `None` for the requests that only an admin may send.
         let is_about_itself =
             self.name.role == Role::Metastore && named_member == Some(self.instance);
         if self.name.role == Role::Admin || is_about_itself {
             return Ok(Some(what));
         }
+
         let PeerName { name, role, .. } = &self.name;
         Err(self.refuse(&format!(
             "only the role admin may {what}, and the certificate '{name}' has the role {role}"
@@ -157,11 +161,13 @@ impl MetastoreService {
         self.check_leading()?;
         let _slot = self.changes.enter().await?;
         tracing::debug!(%request, caller = %caller.name, "change requested");
+
         // Anyone may get a lease. It belongs to the caller, whichever owner the request names.
         if let Operation::GrantLease { ttl } | Operation::GrantOwnedLease { ttl, .. } = operation {
             let owner = caller.name.to_string();
             return self.change(request, Operation::GrantOwnedLease { ttl, owner }).await;
         }
+
         if !self.consensus.has_applied_earlier_terms() {
             // This member has not applied all earlier entries yet, for example after a restart. It must catch up before
             // it authorizes a change, or it could miss a block or a revocation.
@@ -174,10 +180,12 @@ impl MetastoreService {
             self.consensus.confirm().await?;
             (operation, judgement) = self.judge(caller, request, operation).await?;
         }
+
         match judgement {
-            Judgement::Allowed(note) => {
+            Judgement::Allowed(audit_note) => {
+                // The guard may have added conditions and writes, so the limits are checked again.
                 check_operation(&operation)?;
-                let audit = caller.audit(note);
+                let audit = caller.audit(audit_note);
                 let outcome = self.change(request, operation).await;
                 audit.finish(&outcome);
                 outcome
@@ -199,13 +207,16 @@ impl MetastoreService {
         match read.await? {
             Read::Refused(why) => Err(caller.refuse(&why)),
             Read::Deferred(why) => Err(Error::unavailable(why)),
-            Read::Found(found) => Ok(Answer::Value(found)),
+            Read::Found(entry) => Ok(Answer::Value(entry)),
         }
     }
 
-    /// Reads keys into a page. That ends before a key which the caller may not read, or which does not fit.
+    /// Reads keys into a page. The page ends, with `more` set, before a key which the caller may not read now, or which
+    /// does not fit. Keys that do not exist are left out.
     pub(super) async fn get_each_for(&self, caller: &Caller, keys: Vec<String>) -> Outcome {
+        // Confirming the leadership ensures that the read sees every committed change.
         self.consensus.confirm().await?;
+
         let guard = self.guard;
         let name = caller.name.clone();
         let _slot = self.reads.enter().await?;
@@ -236,8 +247,9 @@ impl MetastoreService {
         let guard = self.guard;
         let name = caller.name.clone();
         let _slot = self.reads.enter().await?;
+        // The outer result is for errors of the store. The inner one has the page, or why the caller is blocked.
         let read = self.store.read(move |rows| {
-            if let Some(why) = block(rows, guard, &name)? {
+            if let Some(why) = block_reason(rows, guard, &name)? {
                 return Ok(Err(why));
             }
             let page = state::scan(rows, &scan)?;
@@ -260,7 +272,7 @@ impl MetastoreService {
         let guard = self.guard;
         loop {
             let name = name.clone();
-            match self.store.read(move |rows| block(rows, guard, &name)).await {
+            match self.store.read(move |rows| block_reason(rows, guard, &name)).await {
                 Ok(None) => return Ok(()),
                 Ok(Some(why)) => return Err(why),
                 // The state cannot be read while the member stops, which ends the connection.
@@ -284,9 +296,11 @@ impl MetastoreService {
         let name = caller.name.to_string();
         let _slot = self.reads.enter().await?;
         let may_use = self.store.read(move |rows| state::may_use_lease(rows, lease, &name)).await?;
+
+        // `None` means that this member's state has no such lease.
         let Some(may_use) = may_use else { return Ok(false) };
         if !may_use && caller.name.role != Role::Admin {
-            return Err(caller.refuse(&foreign(lease)));
+            return Err(caller.refuse(&foreign_lease_message(lease)));
         }
         Ok(true)
     }
@@ -303,15 +317,18 @@ impl MetastoreService {
         let caller = caller.name.clone();
         let _slot = self.reads.enter().await?;
         let judged = self.store.read(move |rows| {
+            // A retry of a request that was already applied gets the stored response.
             let judgement = match state::answer_to(rows, request)? {
                 Some(answer) => Judgement::Responded(answer),
                 None => judge(rows, guard, &caller, &operation)?,
             };
+
             if let Judgement::Allowed(_) = &judgement
                 && let Some(guard) = guard
                 && let Operation::Commit(transaction) = &mut operation
             {
                 let read = &|key: &str| state::get(rows, key);
+                // The guard may make even an allowed transaction wait. The client retries after `Unavailable`.
                 if let Some(why) = guard.defer(&caller, transaction, read)? {
                     return Ok((operation, Judgement::Responded(Err(Error::unavailable(why)))));
                 }
@@ -329,27 +346,31 @@ impl MetastoreService {
 fn read_key(
     rows: &impl Rows,
     guard: Option<&dyn Guard>,
-    name: &PeerName,
+    caller: &PeerName,
     key: &str,
 ) -> Result<Read, StateError> {
-    let found = state::get(rows, key)?;
-    let Some(guard) = guard else { return Ok(Read::Found(found)) };
-    let Some(entry) = &found else { return Ok(Read::Found(None)) };
+    let stored = state::get(rows, key)?;
+    // Without a guard, every read is allowed. So is the read of a key that does not exist.
+    let Some(guard) = guard else { return Ok(Read::Found(stored)) };
+    let Some(entry) = &stored else { return Ok(Read::Found(None)) };
 
-    let read = &|key: &str| state::get(rows, key);
-    if name.role != Role::Admin
-        && let Verdict::Refused(why) = guard.judge_read(name, entry, read)?
+    let get_key = &|key: &str| state::get(rows, key);
+    if caller.role != Role::Admin
+        && let Verdict::Refused(why) = guard.judge_read(caller, entry, get_key)?
     {
         return Ok(Read::Refused(why));
     }
-    if let Some(why) = guard.defer_read(name, entry, read)? {
+    // The guard may make even an allowed read wait, also that of an admin.
+    if let Some(why) = guard.defer_read(caller, entry, get_key)? {
         return Ok(Read::Deferred(why));
     }
-    Ok(Read::Found(found))
+    Ok(Read::Found(stored))
 }
 
 /// Returns why the guard blocks a process, if it does.
-fn block(
+///
+/// Admins are never blocked, and without a guard nobody is.
+fn block_reason(
     rows: &impl Rows,
     guard: Option<&dyn Guard>,
     caller: &PeerName,
@@ -363,6 +384,8 @@ fn block(
 
 /// Decides whether the caller may make a change to this state. An admin's transaction is always allowed, and is only
 /// described for the audit log.
+///
+/// `Allowed(None)` means that the change needs no audit event.
 fn judge(
     rows: &impl Rows,
     guard: Option<&dyn Guard>,
@@ -390,12 +413,14 @@ fn judge(
             if transaction.writes.is_empty() || is_unrestricted {
                 return Ok(Judgement::Allowed(None));
             }
+
             // The guard may assume that all conditions hold in the state that it reads.
             if let Some(Error::Conflict { key, .. }) =
                 state::conflict(rows, &transaction.conditions)?
             {
                 return Ok(Judgement::Conflict(key));
             }
+
             for lease in leases {
                 if let Some(objection) = lease_objection(rows, caller, lease)? {
                     return Ok(objection);
@@ -414,14 +439,17 @@ fn judge(
             return Ok(Judgement::Allowed(note));
         }
         Operation::NextSequence { name, .. } => match guard {
-            Some(guard) if caller.role != Role::Admin => match block(rows, Some(guard), caller)? {
-                Some(why) => Verdict::Refused(why),
-                None => guard.judge_sequence(caller, name),
-            },
+            Some(guard) if caller.role != Role::Admin => {
+                match block_reason(rows, Some(guard), caller)? {
+                    Some(why) => Verdict::Refused(why),
+                    None => guard.judge_sequence(caller, name),
+                }
+            }
             _ => Verdict::Allowed,
         },
         Operation::GrantLease { .. } | Operation::GrantOwnedLease { .. } => Verdict::Allowed,
     };
+
     Ok(match verdict {
         Verdict::Allowed => Judgement::Allowed(None),
         Verdict::Notable(note) => Judgement::Allowed(Some(note)),
@@ -430,6 +458,8 @@ fn judge(
 }
 
 /// Returns the judgement of a change that uses a missing lease, or one that the caller may not use.
+///
+/// Returns `None` if the caller may use the lease.
 fn lease_objection(
     rows: &impl Rows,
     caller: &PeerName,
@@ -441,7 +471,7 @@ fn lease_objection(
     if may_use || caller.role == Role::Admin {
         return Ok(None);
     }
-    Ok(Some(Judgement::Refused(foreign(lease))))
+    Ok(Some(Judgement::Refused(foreign_lease_message(lease))))
 }
 
 /// Returns a transaction that always fails with a conflict on `key`, and so reports the key's current state.
@@ -465,6 +495,6 @@ fn describe(Transaction { writes, .. }: &Transaction) -> String {
     described.join(", ")
 }
 
-fn foreign(lease: LeaseId) -> String {
+fn foreign_lease_message(lease: LeaseId) -> String {
     format!("lease {lease} belongs to a process with another certificate")
 }

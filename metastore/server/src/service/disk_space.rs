@@ -27,7 +27,7 @@ const FULL_GROWTH_BYTES_MAX: usize = 256;
 const LEASED_BYTES_MAX: usize = 4096;
 
 impl MetastoreService {
-    /// Measures the free space of this member until it is dropped.
+    /// Measures the free space of this member in an endless loop, for `check_space` and the metrics.
     pub(crate) async fn measure_free_space(self) {
         loop {
             match self.store.measure_space().await {
@@ -43,11 +43,15 @@ impl MetastoreService {
 
     /// Fails if an operation needs more space than the members may still use.
     pub(super) async fn check_space(&self, operation: &Operation) -> Result<(), Error> {
+        // Only transactions are limited. Operations on leases and sequences always pass.
         let Operation::Commit(transaction) = operation else { return Ok(()) };
         let Some((level, why)) = self.consensus.space_shortage() else {
+            // There is plenty of space. The bytes count as used until the next measurement, so that fast writers cannot
+            // use up the reserve before it.
             self.store.space().count(written_bytes(transaction));
             return Ok(());
         };
+
         let transaction = transaction.clone();
         let check = move |rows: &_| is_admitted(level, rows, &transaction);
         if self.store.read(check).await? {
@@ -76,42 +80,45 @@ fn is_admitted(
     rows: &impl Rows,
     transaction: &Transaction,
 ) -> Result<bool, StateError> {
-    let mut absent = BTreeSet::new();
+    let mut absent_keys = BTreeSet::new();
     let mut changes_existing = false;
     for condition in &transaction.conditions {
         match condition {
             Condition::Absent { key } => {
-                absent.insert(key);
+                absent_keys.insert(key);
             }
             Condition::At { .. } => changes_existing = true,
         }
     }
 
-    let mut creates = false;
-    let mut added = 0;
-    let mut removed = 0;
+    let mut creates_key = false;
+    let mut added_bytes = 0;
+    let mut removed_bytes = 0;
     for write in &transaction.writes {
         let (Write::Put { key, .. } | Write::Delete { key }) = write;
-        if let Some(before) = state::get(rows, key)? {
-            removed += key.len() + before.value.len() + OPERATION_BYTES;
+        // Both a put and a delete free the key's old value. `OPERATION_BYTES` stands for the overhead of a key.
+        if let Some(old_entry) = state::get(rows, key)? {
+            removed_bytes += key.len() + old_entry.value.len() + OPERATION_BYTES;
         }
         match write {
             Write::Put { value, lease: Some(_), .. } if value.len() <= LEASED_BYTES_MAX => {}
             Write::Put { key, value, .. } => {
-                added += key.len() + value.len() + OPERATION_BYTES;
-                creates |= absent.contains(key);
+                added_bytes += key.len() + value.len() + OPERATION_BYTES;
+                creates_key |= absent_keys.contains(key);
             }
             Write::Delete { .. } => {}
         }
     }
 
+    // At `Low`, a log can still roll, which creates a ledger but also changes the log's existing key. At `Full`, a
+    // ledger can still be closed. A transaction that only creates keys must not grow the state at either level.
     let growth_max = match level {
         SpaceLevel::Plenty => return Ok(true),
-        SpaceLevel::Low if changes_existing || !creates => LOW_GROWTH_BYTES_MAX,
+        SpaceLevel::Low if changes_existing || !creates_key => LOW_GROWTH_BYTES_MAX,
         SpaceLevel::Full if changes_existing => FULL_GROWTH_BYTES_MAX,
         SpaceLevel::Low | SpaceLevel::Full => 0,
     };
-    Ok(added <= removed + growth_max)
+    Ok(added_bytes <= removed_bytes + growth_max)
 }
 
 #[cfg(test)]
