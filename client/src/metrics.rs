@@ -69,6 +69,7 @@ impl BookieMetrics {
     }
 }
 
+/// Registers the help text and the unit of each metric with the program's recorder.
 fn describe() {
     describe_counter!("inkfast_client_appended_records_total", "Records appended");
     describe_counter!("inkfast_client_appended_bytes_total", Unit::Bytes, "Payload bytes appended");

@@ -124,14 +124,17 @@ impl Rule {
     }
 
     /// Returns the cost of some places, and of the write sets that start there.
-    fn cost_of(&self, sites: &[Option<&Site>], firsts: impl Iterator<Item = usize>) -> Cost {
+    ///
+    /// For example, take a write set in the racks a, a and b, with an ack quorum of 2. It adds 1 to `in_quorums`,
+    /// because rack a has one replica too many, and 1 to `pairs`. It adds nothing to `in_one_rack`.
+    fn cost_of(&self, sites: &[Option<&Site>], first_places: impl Iterator<Item = usize>) -> Cost {
         let Self { replication, placement } = *self;
         // A rack should have fewer replicas than an ack quorum, but may always have one.
         let replicas_per_rack_max = replication.ack_quorum().max(2) - 1;
         let mut cost = Cost::default();
         let mut racks = Vec::new();
-        for first in firsts {
-            if let Some(site) = sites[first] {
+        for first_place in first_places {
+            if let Some(site) = sites[first_place] {
                 let lacks_rack = placement.survive_rack_loss && site.rack.is_none();
                 if !self.admits(site) || lacks_rack {
                     cost.violations += 1;
@@ -139,7 +142,7 @@ impl Rule {
             }
 
             racks.clear();
-            for place in replication.write_set(first as u64) {
+            for place in replication.write_set(first_place as u64) {
                 if let Some(site) = sites[place] {
                     racks.push(&site.rack);
                 }
@@ -147,6 +150,7 @@ impl Rule {
             racks.sort_unstable();
             for same_rack in racks.chunk_by(PartialEq::eq) {
                 let replicas = same_rack.len();
+                // A write set of one bookie cannot span racks, so it does not count.
                 if replicas > 1 && replicas == replication.write_quorum() {
                     cost.in_one_rack += 1;
                 }
@@ -155,6 +159,7 @@ impl Rule {
             }
         }
 
+        // Each of these options turns a preference into a requirement.
         if placement.strict_racks {
             cost.violations += cost.in_one_rack;
         }

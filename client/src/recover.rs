@@ -133,6 +133,7 @@ impl RecoveryDriver<'_> {
     /// Lets another takeover run while this one waits for bookies that are down or refuse its requests. If the bookies
     /// are only slow, it keeps its turn, because more takeovers would add to their load.
     fn leave_turn_if_stuck(&mut self) {
+        // Without a pending retry, the recovery is not waiting for a bookie that has failed.
         if self.retry_at.is_none() {
             return;
         }
@@ -145,8 +146,13 @@ impl RecoveryDriver<'_> {
         let is_running =
             |place: &usize| connections.registry().registration(ensemble[*place]).is_some();
         let running: Places = (0..ensemble.len()).filter(is_running).collect();
+
         // If the last retry has failed this quickly, the bookies have refused it. A timeout would have taken longer.
-        let is_refused = self.retried_at.is_some_and(|it| it.elapsed() < deadlines.read / 2);
+        let is_refused =
+            self.retried_at.is_some_and(|retried_at| retried_at.elapsed() < deadlines.read / 2);
+
+        // While all bookies are registered, silence may only mean load, so they get more time. If too few are running
+        // to fence the ledger, the turn is left at once.
         let is_any_down = running.iter().count() < ensemble.len();
         let timeouts = if is_any_down { 1 } else { STALLED_TIMEOUTS };
         let is_stalled = self.progressed_at.elapsed() > deadlines.add.saturating_mul(timeouts);
@@ -167,6 +173,8 @@ impl RecoveryDriver<'_> {
     }
 
     /// Fails if an event is a denial that the metastore confirms. Makes any other denial a temporary refusal.
+    ///
+    /// A denial is a bookie's refusal for lack of permission. The bookie's ACLs may be stale, so the metastore decides.
     async fn check_denial(&self, event: &mut Event, goal: Goal) -> Result<(), Error> {
         let (Event::Fenced { response: Err(refusal), .. }
         | Event::Read { response: ReadResponse { copy: Err(refusal), .. }, .. }
@@ -176,6 +184,7 @@ impl RecoveryDriver<'_> {
         };
         let Some(why) = denial(refusal) else { return Ok(()) };
         *refusal = unconfirmed(why);
+
         // Either permission allows fencing, but only the permission to write allows a full recovery.
         let rights: &[_] = match goal {
             Goal::Fenced => &[Right::Delete, Right::Write],
@@ -198,6 +207,7 @@ impl RecoveryDriver<'_> {
                 self.streams.fence(round, place, bookie);
             }
             RecoveryAction::Read { round, place, bookie, entry } => {
+                // `send_reads` later requests the collected entries in one batch.
                 self.streams.to_read.entry((round, place, bookie)).or_default().push(entry);
             }
             RecoveryAction::WriteBack { round, place, tenure, bookie, entry } => {
@@ -218,6 +228,8 @@ impl RecoveryDriver<'_> {
                     let what = what + &catalog.explain_timeout().await;
                     return Err(Error::TimedOut { what });
                 }
+
+                // The caller's condition, `premise`, applies only to the write that begins the recovery.
                 let incomplete = self.incomplete_bookies(recovery, &metadata);
                 let begins_recovery = self.known.value.state == LedgerState::Open;
                 let premise = if begins_recovery { self.premise.as_ref() } else { None };
@@ -241,7 +253,8 @@ impl RecoveryDriver<'_> {
     async fn reread_metadata(&self, recovery: &Recovery) -> Result<VersionedLedger, Error> {
         let ledger = self.metadata.ledger;
         match self.metadata.read().await {
-            Ok(found) if found.value.writer == self.known.value.writer => Ok(found),
+            // A ledger's writer never changes, so another writer means another ledger.
+            Ok(reread) if reread.value.writer == self.known.value.writer => Ok(reread),
             Ok(_) => Err(Error::LedgerNotFound(ledger)),
             Err(error) => {
                 // If the recovery was already failing, report that cause instead of the unavailable metastore.
@@ -262,10 +275,12 @@ impl RecoveryDriver<'_> {
         let ensemble = recovery.ensemble();
         let mut candidates = registry.candidates(ensemble);
         candidates.retain(|candidate| !excluded.contains(&candidate.bookie));
+
         let sites = &registry.sites(ensemble);
         let places = recovery.vacant_places();
         let vacancies = Vacancies { ensemble, sites, places };
         let rule = Rule::of(&self.known.value);
+        // As in a repair, a misplaced replica is better than none.
         placement::replacements(&candidates, rule, &vacancies, Purpose::Repair)
     }
 
@@ -278,13 +293,17 @@ impl RecoveryDriver<'_> {
         metadata: &LedgerMetadata,
     ) -> BTreeSet<BookieId> {
         let mut incomplete = recovery.incomplete_bookies();
-        if matches!(metadata.state, LedgerState::Closed { last: Some(_), .. }) {
+        let closes_with_entries =
+            matches!(metadata.state, LedgerState::Closed { last: Some(_), .. });
+        if closes_with_entries {
             incomplete.extend(&self.known.value.last_fragment().ensemble);
         }
         incomplete
     }
 }
 
+/// Passes a bookie's response to the protocol's recovery. The round and the tenure let the recovery ignore responses
+/// from an earlier attempt, or from an earlier bookie of the place.
 fn on_event(recovery: &mut Recovery, event: Event) {
     match event {
         Event::Fenced { round, place, response: Ok(confirmed) } => {
@@ -295,6 +314,7 @@ fn on_event(recovery: &mut Recovery, event: Event) {
         }
         Event::Read { round, place, response: ReadResponse { entry, copy, .. } } => match copy {
             Ok(copy) => {
+                // The bookie may have returned a run of several entries.
                 for entry in copy.entries() {
                     recovery.on_copy(round, entry);
                 }

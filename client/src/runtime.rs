@@ -45,6 +45,7 @@ impl ClientRuntime {
     /// Runs a task in the runtime. If that has ended, the task is dropped at once.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         let task = self.handle.spawn(task);
+        // The task is recorded, so that closing the client can abort it.
         match &mut *self.tasks.lock() {
             Some(tasks) => {
                 // Prune finished tasks only when the list is full, and leave it at most half full, so that pruning
@@ -55,6 +56,7 @@ impl ClientRuntime {
                 }
                 tasks.push(task.abort_handle());
             }
+            // The client is already closed.
             None => task.abort(),
         }
         task
@@ -72,13 +74,15 @@ impl ClientRuntime {
                 tokio::select! {
                     biased;
                     () = sender.closed() => {}
-                    done = call => {
+                    result = call => {
                         // The caller may have dropped its future.
-                        let _ = sender.send(done);
+                        let _ = sender.send(result);
                     }
                 }
             };
             self.spawn(task.in_current_span());
+
+            // The channel closes without a result if the task is dropped, as at the end of the runtime.
             outcome.await.map_err(|_| Error::RuntimeEnded { begun: true })?
         })
         .await
@@ -103,7 +107,8 @@ impl ClientRuntime {
     ) -> Result<T, Error> {
         let mut call = Box::pin(call);
         let mut running = self.running.clone();
-        let mut end = pin!(running.changed());
+        let mut runtime_ended = pin!(running.changed());
+        // The error tells the caller whether the call was ever polled, and so may have had an effect.
         let mut begun = false;
         poll_fn(|context| {
             // `try_read` fails if the runtime is ending, because `EndNotice` then holds or awaits the write lock.
@@ -113,12 +118,16 @@ impl ClientRuntime {
             if *has_ended {
                 return Poll::Ready(Err(Error::RuntimeEnded { begun }));
             }
+
+            // The read lock is held during the poll, because timers panic if they are polled after the runtime's end.
             begun = true;
             let _entered = self.handle.enter();
-            if let Poll::Ready(done) = call.as_mut().poll(context) {
-                return Poll::Ready(done);
+            if let Poll::Ready(result) = call.as_mut().poll(context) {
+                return Poll::Ready(result);
             }
-            end.as_mut().poll(context).map(|_| Err(Error::RuntimeEnded { begun }))
+
+            // The call is pending, so the end of the runtime must wake this future too.
+            runtime_ended.as_mut().poll(context).map(|_| Err(Error::RuntimeEnded { begun }))
         })
         .await
     }

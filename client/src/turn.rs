@@ -32,6 +32,7 @@ impl Turn {
     /// Waits for the turn of a campaign, without a timeout. The order is random, so that several standbys do not
     /// recover the same logs at the same time.
     pub(crate) async fn of_campaign(window: &Arc<Window>) -> Self {
+        // If all turns are taken, the campaign has to wait anyway. A random delay shuffles its place in the queue.
         if window.is_full() {
             sleep(SHUFFLE_MAX.mul_f64(fastrand::f64())).await;
         }
@@ -53,15 +54,18 @@ impl Turn {
         if self.slot.is_some() {
             return Duration::ZERO;
         }
-        let since = Instant::now();
-        let used = match self.window.enter_within(timeout).await {
-            Some((slot, used)) => {
+
+        // Only the part of the wait after the last success of another takeover counts towards the deadline.
+        let wait_began_at = Instant::now();
+        let counted_wait = match self.window.enter_within(timeout).await {
+            Some((slot, counted_wait)) => {
                 self.slot = Some(slot);
-                used
+                counted_wait
             }
+            // The whole timeout is used up, and the takeover still has no turn.
             None => timeout,
         };
-        since.elapsed().saturating_sub(used)
+        wait_began_at.elapsed().saturating_sub(counted_wait)
     }
 
     /// Ends the turn of a takeover that has reached a decision.

@@ -40,21 +40,26 @@ impl LastSegment {
     /// Returns the time of the last record, in milliseconds of Unix time. If the record is unreadable, the current
     /// time takes its place.
     pub(super) async fn written_at_ms(&self, log: &Log) -> u64 {
+        // If the segment's ledger is deleted or empty, its creation time serves: no earlier record is newer.
         let Some(ledger) = &self.ledger else { return self.created_at_ms };
         let LedgerState::Closed { last: Some(last), .. } = ledger.value.state else {
             return self.created_at_ms;
         };
+
         // The read is not retried, because a timestamp is not worth delaying the takeover.
         let reader = log.client.reader(ledger.clone()).without_patience();
         // If the recovery was slow, all bookies are slow, and asking another one early only adds load.
         let reader = reader.hedging_after(self.recovery);
+
         // A read waits for a busy bookie much longer than for a silent one.
         let connections = log.client.connections();
         let limit = connections.deadlines().read.saturating_mul(READ_DEADLINES_MAX);
         let read = connections.clock().timeout(limit, read_time_ms(&reader, last)).await;
-        let late =
+        let timed_out =
             || Error::NotEnoughBookies(format!("no bookie has returned it within {limit:?}"));
-        match read.unwrap_or_else(|| Err(late())) {
+
+        // Timestamps must never decrease, so the result is at least the segment's creation time.
+        match read.unwrap_or_else(|| Err(timed_out())) {
             Ok(time_ms) => time_ms.unwrap_or_default().max(self.created_at_ms),
             Err(error) => {
                 tracing::warn!(log = %log.name, %error, "failed to read the time of the last record");
@@ -67,30 +72,33 @@ impl LastSegment {
 /// Returns the position of the first record with this time or a later one, or that of the next record.
 pub(super) async fn position_at(
     log: &Log,
-    known: &VersionedLog,
+    metadata: &VersionedLog,
     time: SystemTime,
 ) -> Result<u64, Error> {
-    let index = segment_at(known, time);
+    let index = segment_at(metadata, time);
     let time_ms = to_unix_ms(time);
-    let segment = known.value.segments[index];
-    let Some(reader) = open_segment(log, known, &segment).await? else {
-        return Ok(known.value.end_of_deleted(index));
+    let segment = metadata.value.segments[index];
+    let Some(reader) = open_segment(log, metadata, &segment).await? else {
+        // The segment's ledger was deleted, so all its positions are a gap.
+        return Ok(metadata.value.end_of_deleted(index));
     };
+
     // Binary search for the first entry that was not written before the time.
     let mut low = 0;
     let mut high = EntryId::after(reader.last_to_read().await?).get();
     while low < high {
         let middle = low + (high - low) / 2;
-        let found = match read_time_ms(&reader, EntryId::new(middle)).await {
-            // Lost records count as written with the next one.
+        let middle_time_ms = match read_time_ms(&reader, EntryId::new(middle)).await {
+            // Lost records count as written with the next readable one, which is `to`.
             Err(Error::EntriesLost { to, .. }) if to.get() < high => {
                 read_time_ms(&reader, to).await?
             }
+            // The loss reaches `high`, so the search continues in the lower half.
             Err(Error::EntriesLost { .. }) => None,
-            found => found?,
+            read => read?,
         };
-        match found {
-            Some(found) if found < time_ms => low = middle + 1,
+        match middle_time_ms {
+            Some(written_at_ms) if written_at_ms < time_ms => low = middle + 1,
             _ => high = middle,
         }
     }

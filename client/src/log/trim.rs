@@ -93,16 +93,20 @@ impl Log {
     pub async fn trim_consumed_of(&self, id: LedgerId, before: u64) -> Result<u64, Error> {
         for _ in 0..TRIES_MAX {
             // A cursor can move back within the open segment unnoticed, so later segments do not count.
-            let before = before.min(self.metadata_of(id).await?.value.last().first);
+            let last_segment_start = self.metadata_of(id).await?.value.last().first;
+            let before = before.min(last_segment_start);
+
             let holders = self.holders(id).await?;
-            match self.trim_provided(id, holders.limit(before), holders.unchanged).await {
+            let unneeded_before = holders.limit(before);
+            match self.trim_provided(id, unneeded_before, holders.unchanged).await {
                 // The policy or a cursor has changed, so decide again.
                 Err(error) if error.is_conflict() => {}
                 Err(error) => return Err(error),
-                Ok(Some(first)) => return Ok(first),
+                Ok(Some(first_remaining)) => return Ok(first_remaining),
                 Ok(None) => return Err(Error::LogNotFound(self.name.to_string())),
             }
         }
+
         let what = format!("trimming log {}, whose cursors keep moving back; try again", self.name);
         Err(Error::TimedOut { what })
     }
@@ -110,18 +114,18 @@ impl Log {
     /// Returns the log, and the position before which [`trim_older`](Self::trim_older) deletes its segments.
     #[doc(hidden)]
     pub async fn older_than(&self, time: SystemTime) -> Result<(VersionedLog, u64), Error> {
-        let find = async || {
-            let known = self.metadata().await?;
-            let before = match times::position_at(self, &known, time).await {
+        let find_position = async || {
+            let metadata = self.metadata().await?;
+            let before = match times::position_at(self, &metadata, time).await {
                 // A client that may not read the records goes by the creation times of the segments.
                 Err(Error::PermissionDenied(_)) => {
-                    known.value.segments[times::segment_at(&known, time)].first
+                    metadata.value.segments[times::segment_at(&metadata, time)].first
                 }
                 position => position?,
             };
-            Ok((known, before))
+            Ok((metadata, before))
         };
-        self.client.runtime().run(repeat_if_trimmed(find)).await
+        self.client.runtime().run(repeat_if_trimmed(find_position)).await
     }
 
     /// Reads what keeps the records of the log with this id.
@@ -130,10 +134,13 @@ impl Log {
         let catalog = self.client.catalog();
         // Read the policy first. The trim is conditional on its version, which must not be newer than the cursors and
         // the pause that the trim is based on.
-        let (policy, unchanged) = catalog.retention_or_default(&self.name, id).await?;
+        let (policy, policy_unchanged) = catalog.retention_or_default(&self.name, id).await?;
+
         let archiver = policy.limits().archiver;
         let cursors = catalog.cursors_for(id, archiver).await?;
-        let slowest = cursors.first_needed(archiver).map(|(name, at)| (name.to_owned(), at));
-        Ok(Holders { slowest, is_paused: catalog.is_retention_paused().await?, unchanged })
+        let slowest =
+            cursors.first_needed(archiver).map(|(name, position)| (name.to_owned(), position));
+        let is_paused = catalog.is_retention_paused().await?;
+        Ok(Holders { slowest, is_paused, unchanged: policy_unchanged })
     }
 }

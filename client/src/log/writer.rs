@@ -86,19 +86,31 @@ impl LogWriter {
         options: super::LogOptions,
         announcer: Option<Announcer>,
     ) -> Self {
-        let OpenSegment { log: known, ledger: created } = segment;
-        let epoch = known.value.epoch;
-        let version = created.version;
-        let unknown = move |position| Err(Error::Unknown { epoch: epoch.get(), position });
-        let confirmations = Confirmations::new(known.value.last().first, unknown);
-        let link = Some(Link { revision: known.version.0, ..known.value.link() });
+        let OpenSegment { log: log_metadata, ledger: created } = segment;
+        let epoch = log_metadata.value.epoch;
+        let ledger_version = created.version;
+
+        // If the writer is dropped, its unconfirmed records may or may not be in the log.
+        let outcome_if_dropped =
+            move |position| Err(Error::Unknown { epoch: epoch.get(), position });
+        let confirmations = Confirmations::new(log_metadata.value.last().first, outcome_if_dropped);
+        // The bookies store the link, which says where the ledger belongs in its log.
+        let link = Some(Link { revision: log_metadata.version.0, ..log_metadata.value.link() });
         let ledger = NewLedger { created, unwritable, confirmations, link };
         let writer = LedgerWriter::start_with(log.client.bookies(), ledger);
+
+        // The log's task rolls the log, and determines the outcome of unconfirmed records after a failure.
         let chain = Chain::new(log);
         let rolling = Arc::default();
-        let task =
-            LogTask::new(chain.clone(), options, known, writer.driver(), Arc::clone(&rolling));
+        let task = LogTask::new(
+            chain.clone(),
+            options,
+            log_metadata,
+            writer.driver(),
+            Arc::clone(&rolling),
+        );
         let task = chain.log.client.runtime().spawn(task.run()).abort_handle();
+
         let mut writer = Self {
             chain,
             epoch,
@@ -111,22 +123,26 @@ impl LogWriter {
         };
         if let Some(announcer) = announcer {
             writer.announced = Some(writer.keep_announced(announcer));
-            // An idle writer must notice a takeover too. Otherwise it would keep its announcement, and still look like the leader.
-            writer.watch_fence(Some(version));
+            // An idle writer must notice a takeover too. Otherwise it would keep its announcement, and still look
+            // like the leader.
+            writer.watch_fence(Some(ledger_version));
         }
         writer
     }
 
     /// Keeps the announcement until the writer fails, is closed or is dropped.
+    ///
+    /// Dropping the returned sender withdraws the announcement.
     fn keep_announced(&self, announcer: Announcer) -> watch::Sender<()> {
         // The channel carries no values. `dropped` notices when the writer drops the sender, and dropping `running`
         // tells the writer that the withdrawal has finished.
         let announced = watch::Sender::new(());
         let mut dropped = announced.subscribe();
         let running = announced.subscribe();
+
         let driver = Arc::downgrade(self.writer.driver());
         let rolling = Arc::clone(&self.rolling);
-        let ended = async move {
+        let writer_ended = async move {
             tokio::select! {
                 _ = dropped.changed() => {}
                 () = failed(driver) => {}
@@ -135,9 +151,10 @@ impl LogWriter {
             // over and fence it.
             drop(rolling.write().await);
         };
+
         let epoch = self.epoch;
         self.log().client.runtime().spawn(async move {
-            announcer.run(epoch, ended).await;
+            announcer.run(epoch, writer_ended).await;
             drop(running);
         });
         announced
@@ -284,6 +301,7 @@ impl LogWriter {
         flush: impl Future<Output = Result<u64, Error>>,
     ) -> Result<u64, Error> {
         tokio::select! {
+            // If both are ready, the writer's failure takes precedence.
             biased;
             failure = self.writer.closed() => Err(failure),
             flushed = flush => flushed,
@@ -301,6 +319,7 @@ impl LogWriter {
             drop(turn);
             return Err(self.check_owner().await);
         }
+
         let driver = self.writer.driver().lock();
         // The writer may have failed for another reason, although its ledger is still open.
         match driver.failure() {
@@ -357,10 +376,13 @@ impl LogWriter {
     /// position after the last record. It is safe to repeat.
     pub async fn seal(&self) -> Result<u64, Error> {
         let seal = async {
-            let turn = self.close_ledger().await?;
+            // The announcement stays until the seal has finished, so that no standby takes over in between.
+            let announcement_guard = self.close_ledger().await?;
             let sealed = run(self.log(), Seal::after(Some(self.epoch))).await;
-            drop(turn);
+            drop(announcement_guard);
             self.withdrawn().await;
+
+            // The outer error is that of a failed request. The inner one says why the log cannot be sealed.
             sealed?.map_err(|error| self.log().error(error))
         };
         self.log().client.runtime().run(seal).await
@@ -369,14 +391,17 @@ impl LogWriter {
     /// Flushes the writer, and closes its ledger. The announcement is not withdrawn while the returned guard is held.
     async fn close_ledger(&self) -> Result<RwLockReadGuard<'_, ()>, Error> {
         let close = async {
+            // A wrapper of this writer may still hold records. Its `drain` appends them, and waits for the outcome.
             match self.before_close.get() {
                 Some(drain) => drain().await?,
                 None => self.flush().await?,
             };
-            let turn = self.rolling.read().await;
+            // A roll and the withdrawal of the announcement both need this lock for writing.
+            let announcement_guard = self.rolling.read().await;
             self.writer.close().await?;
-            Ok(turn)
+            Ok(announcement_guard)
         };
+
         let connections = self.log().client.connections();
         let deadline = connections.deadlines().close;
         connections.clock().timeout(deadline, close).await.unwrap_or_else(|| {

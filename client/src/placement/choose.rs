@@ -85,10 +85,13 @@ pub fn replacements(
     purpose: Purpose,
 ) -> BTreeMap<usize, BookieId> {
     let sites = vacancies.sites.iter().map(Option::as_ref).collect();
+    // A member of the ensemble can have only its own place. A bookie that has taken over a member's address can have
+    // only the place of that predecessor.
     let place_of = |candidate: &Candidate| {
-        let own = candidate.predecessor.unwrap_or(candidate.bookie);
-        vacancies.ensemble.iter().position(|member| *member == own)
+        let place_owner = candidate.predecessor.unwrap_or(candidate.bookie);
+        vacancies.ensemble.iter().position(|member| *member == place_owner)
     };
+
     let chosen = Ensemble { rule, purpose, sites }.fill(vacancies.places, candidates, place_of);
     chosen.into_iter().map(|(place, candidate)| (place, candidate.bookie)).collect()
 }
@@ -102,10 +105,12 @@ pub fn improvement(
 ) -> BTreeMap<usize, BookieId> {
     let mut improved = members.to_vec();
     let mut sites: Vec<_> = sites.iter().map(Option::as_ref).collect();
+    // A bookie that has taken over a member's address is not a spare, because it can have only that member's place.
     let is_spare = |candidate: &&Candidate| {
         !members.contains(&candidate.bookie) && candidate.predecessor.is_none()
     };
     let mut spares = shortlist(candidates.iter().filter(is_spare), members.len(), |_| false);
+    // The first of equally good moves wins, so the order of the places is random.
     let mut places: Vec<_> = (0..members.len()).collect();
     fastrand::shuffle(&mut places);
 
@@ -115,10 +120,12 @@ pub fn improvement(
         sites[place] = Some(&spare.site);
     }
 
-    // A striped ensemble may need moves between its own bookies.
+    // A striped ensemble may need moves between its own bookies, so choose a whole new one, if that is possible.
     if improved == members && rule.cost(&sites).violations > 0 {
         improved = ensemble(candidates, rule).unwrap_or(improved);
     }
+
+    // The result has only the places whose bookie changes.
     improved.into_iter().enumerate().filter(|(place, bookie)| members[*place] != *bookie).collect()
 }
 
@@ -184,17 +191,18 @@ impl<'a> Ensemble<'a> {
     ) -> BTreeMap<usize, &'a Candidate> {
         let admitted = candidates.iter().filter(|candidate| self.rule.admits(&candidate.site));
         let has_own_place = |candidate: &Candidate| place_of(candidate).is_some();
-        let mut free = shortlist(admitted, places.iter().count(), has_own_place);
+        let mut shortlisted = shortlist(admitted, places.iter().count(), has_own_place);
+
         // The result of a greedy fill depends on the order of the candidates. Unless they all have the same site, try
         // several orders, and keep the best result.
-        let has_choice = free.iter().any(|candidate| candidate.site != free[0].site);
+        let has_choice = shortlisted.iter().any(|candidate| candidate.site != shortlisted[0].site);
         let attempts = if has_choice { ATTEMPTS_MAX } else { 1 };
 
         let mut best = BTreeMap::new();
         let mut best_rank = None;
         for _ in 0..attempts {
             let mut filled = self.clone();
-            let chosen = filled.fill_once(places, free.clone(), &place_of);
+            let chosen = filled.fill_once(places, shortlisted.clone(), &place_of);
             let cost = self.rule.cost(&filled.sites);
             let rank = Rank {
                 empty_places: places.iter().count() - chosen.len(),
@@ -210,70 +218,79 @@ impl<'a> Ensemble<'a> {
             if is_ideal {
                 break;
             }
-            fastrand::shuffle(&mut free);
+            fastrand::shuffle(&mut shortlisted);
         }
         best
     }
 
     /// Fills one place after another, each with the bookie that is best at that moment.
+    ///
+    /// `place_of` returns the only place that a bookie can have, or `None` if it can have any.
     fn fill_once(
         &mut self,
         places: Places,
-        mut free: Vec<&'a Candidate>,
+        mut unchosen: Vec<&'a Candidate>,
         place_of: &impl Fn(&Candidate) -> Option<usize>,
     ) -> BTreeMap<usize, &'a Candidate> {
         // Fill neighbouring places one after another, which spreads the racks best. Start at a random place, because
         // the candidates may run out before the last one.
         let mut places: Vec<_> = places.iter().collect();
-        let first = fastrand::usize(..=places.len());
-        places.rotate_left(first);
+        let start_index = fastrand::usize(..=places.len());
+        places.rotate_left(start_index);
+
         // A place whose own bookie is back can do without another one, so it comes last.
         places.sort_by_cached_key(|&place| {
-            let own = free.iter().find(|candidate| place_of(candidate) == Some(place));
-            match own {
+            let own_bookie = unchosen.iter().find(|candidate| place_of(candidate) == Some(place));
+            match own_bookie {
                 None => 0_u8,
-                Some(own) if own.failed_lately => 1,
+                Some(own_bookie) if own_bookie.failed_lately => 1,
                 Some(_) => 2,
             }
         });
+
         let mut chosen = BTreeMap::new();
         for place in places {
-            let eligible = free
-                .iter()
-                .copied()
-                .enumerate()
-                .filter(|(_, candidate)| place_of(candidate).is_none_or(|own| own == place));
+            let eligible = unchosen.iter().copied().enumerate().filter(|(_, candidate)| {
+                place_of(candidate).is_none_or(|only_place| only_place == place)
+            });
             if let Some(index) = self.best_for(place, eligible) {
-                self.sites[place] = Some(&free[index].site);
-                chosen.insert(place, free.remove(index));
+                self.sites[place] = Some(&unchosen[index].site);
+                chosen.insert(place, unchosen.remove(index));
             }
         }
         chosen
     }
 
     /// Returns the index of the best candidate for a place. The first of equals wins, which is the random choice.
+    ///
+    /// Returns `None` if no candidate is allowed there.
     fn best_for(
         &self,
         place: usize,
         candidates: impl Iterator<Item = (usize, &'a Candidate)>,
     ) -> Option<usize> {
         let mut sites = self.sites.clone();
-        let mut costs = BTreeMap::<&Site, Cost>::new();
+        let mut cost_by_site = BTreeMap::<&Site, Cost>::new();
         // The cost with the place left empty is the lowest that any candidate can reach.
         sites[place] = None;
-        let least = self.rule.cost_around(&sites, place);
+        let cost_if_empty = self.rule.cost_around(&sites, place);
+
         let mut best = None;
         for (index, candidate) in candidates {
             sites[place] = Some(&candidate.site);
-            let cost = *costs
+            let cost = *cost_by_site
                 .entry(&candidate.site)
                 .or_insert_with(|| self.rule.cost_around(&sites, place));
             let rank = (cost.violations, candidate.failed_lately, cost);
-            let is_allowed = self.purpose == Purpose::Repair || cost.violations <= least.violations;
+            // Only a repair may add a violation, because a misplaced replica is better than none.
+            let is_allowed =
+                self.purpose == Purpose::Repair || cost.violations <= cost_if_empty.violations;
             if is_allowed && best.is_none_or(|(lowest, _)| rank < lowest) {
                 best = Some((rank, index));
             }
-            if cost == least && !candidate.failed_lately {
+
+            // No later candidate can be better than this one.
+            if cost == cost_if_empty && !candidate.failed_lately {
                 break;
             }
         }
@@ -292,6 +309,7 @@ fn shortlist<'a>(
         // An exponential variate with the free space as its rate: the lowest of them belongs to
         // each candidate in proportion to its rate. The least rate is that of a full bookie, so
         // that full bookies are equal among themselves.
+        // For example, a bookie with 200 GB free comes first twice as often as one with 100 GB.
         let rate = candidate.free_bytes.max(1) as f64;
         let key = -(1.0 - fastrand::f64()).ln() / rate;
         (key, candidate)
@@ -306,9 +324,10 @@ fn shortlist<'a>(
             kept.push(candidate);
             continue;
         }
-        let interchangeable = counts.entry((&candidate.site, candidate.failed_lately)).or_default();
-        if *interchangeable < count {
-            *interchangeable += 1;
+        // Candidates are interchangeable if they agree in their site, and in whether they have failed lately.
+        let kept_alike = counts.entry((&candidate.site, candidate.failed_lately)).or_default();
+        if *kept_alike < count {
+            *kept_alike += 1;
             kept.push(candidate);
         }
     }
@@ -323,13 +342,15 @@ fn shortage(candidates: &[Candidate], rule: Rule) -> String {
         *racks.entry(candidate.site.rack.as_deref()).or_default() += 1;
     }
     let size = replication.ensemble();
-    let count = racks.values().sum::<usize>();
+    let in_group = racks.values().sum::<usize>();
     let group = match placement.group {
         Some(group) => format!(" in group {group} (`--group`)"),
-        None if count < candidates.len() => " without a group".to_owned(),
+        None if in_group < candidates.len() => " without a group".to_owned(),
         None => String::new(),
     };
-    if count == 0 && !candidates.is_empty() {
+
+    // All writable bookies are in other groups.
+    if in_group == 0 && !candidates.is_empty() {
         let groups: BTreeSet<_> = candidates
             .iter()
             .map(|candidate| candidate.site.group.as_deref().unwrap_or("(none)"))
@@ -339,22 +360,26 @@ fn shortage(candidates: &[Candidate], rule: Rule) -> String {
             "no bookie{group} is running and writable; the others have the groups {groups}"
         );
     }
-    if count < size {
-        let least = live_min(replication);
-        let enough = if least >= size {
+
+    // The group has too few writable bookies.
+    if in_group < size {
+        let writable_min = live_min(replication);
+        let hint = if writable_min >= size {
             String::new()
         } else if placement.strict_racks || placement.survive_rack_loss {
             format!(
-                " ({least} are enough if they are in different racks, and the others are only temporarily down)"
+                " ({writable_min} are enough if they are in different racks, and the others are only temporarily down)"
             )
         } else {
-            format!(" ({least} are enough if the others are only temporarily down)")
+            format!(" ({writable_min} are enough if the others are only temporarily down)")
         };
         return format!(
-            "not enough bookies{group}: the ensemble needs {size}, but {count} are running and writable{enough}"
+            "not enough bookies{group}: the ensemble needs {size}, but {in_group} are running and writable{hint}"
         );
     }
-    let found = if racks.keys().all(Option::is_none) {
+
+    // There are enough bookies, so their racks must be the cause.
+    let actual_racks = if racks.keys().all(Option::is_none) {
         "no bookie has a rack label (`--rack`)".to_owned()
     } else {
         let racks = racks.into_iter().map(|(rack, bookies)| match rack {
@@ -372,5 +397,5 @@ fn shortage(candidates: &[Candidate], rule: Rule) -> String {
     } else {
         format!("every write set of {replication} must span two racks")
     };
-    format!("not enough racks{group}: {needed}, but {found}")
+    format!("not enough racks{group}: {needed}, but {actual_racks}")
 }

@@ -22,13 +22,15 @@ pub fn first_ensemble(
         Ok(complete) => return Ok((complete, Vec::new())),
         Err(shortage) => shortage,
     };
+
+    // The writable bookies are not enough, so try to fill the remaining places with unwritable ones.
     let mut unwritable = roster.unwritable();
-    let mut sites = Vec::new();
+    let mut unwritable_sites = Vec::new();
     for &member in &unwritable {
         let site = Site::of(&roster.bookies[&member.bookie].registration);
-        sites.push((member, site));
+        unwritable_sites.push((member, site));
     }
-    let degraded = degraded_ensemble(candidates, &sites, rule).ok_or(shortage)?;
+    let degraded = degraded_ensemble(candidates, &unwritable_sites, rule).ok_or(shortage)?;
     unwritable.retain(|member| degraded.contains(&member.bookie));
     Ok((degraded, unwritable))
 }
@@ -47,15 +49,15 @@ fn degraded_ensemble(
     (1..size).find_map(|missing| ensemble_with_missing(candidates, unwritable, rule, missing))
 }
 
-/// Tries to choose an ensemble in which exactly `missing` places have unwritable bookies.
+/// Tries to choose an ensemble in which exactly `missing_count` places have unwritable bookies.
 fn ensemble_with_missing(
     candidates: &[Candidate],
     unwritable: &[(UnwritableBookie, Site)],
     rule: Rule,
-    missing: usize,
+    missing_count: usize,
 ) -> Option<Vec<BookieId>> {
     let size = rule.replication.ensemble();
-    let missing_places = places_of_missing(size, missing, fastrand::usize(..size));
+    let missing_places = places_of_missing(size, missing_count, fastrand::usize(..size));
     let live: Places = (0..size).filter(|place| !missing_places.contains(place)).collect();
     if !rule.replication.is_writable_on(live) {
         return None;
@@ -68,7 +70,7 @@ fn ensemble_with_missing(
         sites[place] = Some(&candidate.site);
         chosen.insert(place, candidate.bookie);
     }
-    if chosen.len() + missing != size || !is_spread(rule, &sites) {
+    if chosen.len() + missing_count != size || !is_spread(rule, &sites) {
         return None;
     }
 
@@ -81,11 +83,13 @@ fn ensemble_with_missing(
         })?;
         sites[place] = Some(site);
         chosen.insert(place, member.bookie);
+        // A read-only bookie accepts no entries, but a recovery can still fence it.
         if member.is_running {
             running.insert(place);
         }
     }
 
+    // The ledger must also be recoverable, in case its writer crashes immediately.
     if !rule.replication.may_begin_on(live, running) {
         return None;
     }

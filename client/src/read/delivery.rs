@@ -48,7 +48,9 @@ impl Delivery {
         ready: &mut VecDeque<RunSlice>,
         mut on_taken: impl FnMut(&RunSlice),
     ) {
+        // Without room, or if the user has dropped the stream, the entries stay in `ready`.
         let Ok(room) = self.batches.try_reserve() else { return };
+
         let mut batch = Vec::new();
         let mut bytes = 0;
         while bytes < BATCH_BYTES
@@ -86,23 +88,26 @@ pub(super) fn spawn<F: Future<Output = Result<(), Error>> + Send>(
     // Each step returns an item, and the state for the next step. Without a state, the stream ends after that item.
     let batches = stream::unfold(Some(state), async |state| {
         let mut state = state?;
-        let (mut delivered, task) = match state.running.take() {
+        let (mut receiver, task) = match state.running.take() {
             Some(running) => running,
             None => {
                 let is_retry = true;
                 start(&state.runtime, state.next, is_retry, state.read.clone())
             }
         };
-        match delivered.recv().await {
+
+        match receiver.recv().await {
             Some(Ok(entries)) => {
                 if let Some(last) = entries.last() {
                     state.next = last.ids().end;
                 }
-                state.running = Some((delivered, task));
+                state.running = Some((receiver, task));
                 Some((Ok(entries), Some(state)))
             }
+            // `state.running` stays empty, so the next step starts the read again.
             Some(Err(error)) if error.is_retryable() => Some((Err(error), Some(state))),
             Some(Err(error)) => Some((Err(error), None)),
+            // The channel has closed without an error, so the task has ended.
             None => match task.await {
                 Ok(()) => None,
                 // A task that ended with its runtime has not read everything.
@@ -128,14 +133,14 @@ fn groups(batch: Vec<RunSlice>) -> impl Iterator<Item = Vec<RunSlice>> {
     let mut runs = batch.into_iter();
     iter::from_fn(move || {
         let mut group = Vec::new();
-        let mut count = 0;
-        while count < GROUP_ENTRIES
+        let mut entry_count = 0;
+        while entry_count < GROUP_ENTRIES
             && let Some(run) = runs.next()
         {
-            count += run.count();
+            entry_count += run.count();
             group.push(run);
         }
-        if count > 0 { Some(group) } else { None }
+        if entry_count > 0 { Some(group) } else { None }
     })
 }
 
@@ -152,21 +157,22 @@ fn start<F: Future<Output = Result<(), Error>> + Send>(
     is_retry: bool,
     read: impl FnOnce(Delivery) -> F + Send + 'static,
 ) -> (mpsc::Receiver<Batch>, JoinHandle<()>) {
-    let (delivery, delivered) = mpsc::channel(1);
+    let (delivery, receiver) = mpsc::channel(1);
     let task = runtime.spawn(async move {
         if is_retry {
             sleep(RESUME_DELAY).await;
         }
-        let ended = tokio::select! {
-            ended = read(Delivery { batches: delivery.clone(), next: first }) => ended,
+        let outcome = tokio::select! {
+            outcome = read(Delivery { batches: delivery.clone(), next: first }) => outcome,
+            // The user has dropped the stream.
             () = delivery.closed() => return,
         };
-        if let Err(error) = ended {
+        if let Err(error) = outcome {
             // The stream may be dropped by now.
             let _ = delivery.send(Err(error)).await;
         }
     });
-    (delivered, task)
+    (receiver, task)
 }
 
 #[cfg(test)]

@@ -41,11 +41,13 @@ impl LedgerReader {
 
     /// Like [`read`](Self::read), without a copy of each entry.
     pub(crate) fn read_runs(&self, entries: impl RangeBounds<EntryId>) -> Items<Vec<RunSlice>> {
-        let number = |bound: Bound<&EntryId>| bound.map(|entry| entry.get());
-        let first = match bounds(number(entries.start_bound()), number(entries.end_bound())) {
+        let to_number = |bound: Bound<&EntryId>| bound.map(|entry| entry.get());
+        // `bounds` rejects a reversed range. The end is resolved in the task, because that may need requests.
+        let first = match bounds(to_number(entries.start_bound()), to_number(entries.end_bound())) {
             Ok((first, _)) => first.map_or(EntryId::FIRST, EntryId::new),
             Err(error) => return Items::failed(error),
         };
+
         let end = entries.end_bound().cloned();
         let reader = self.clone();
         delivery::spawn(self.connections.runtime(), first, move |mut delivery| async move {
@@ -56,6 +58,7 @@ impl LedgerReader {
             };
             match last {
                 Some(last) => read(&reader, last, &mut delivery).await,
+                // The range ends before entry 0, or the ledger has no confirmed entry.
                 None => Ok(()),
             }
         })
@@ -70,9 +73,11 @@ pub(super) async fn read(
 ) -> Result<(), Error> {
     let mut retries = Retries::new(reader);
     loop {
-        let first = delivery.next();
+        let next_before_try = delivery.next();
         let Err(error) = try_read(reader, last, delivery).await else { return Ok(()) };
-        if delivery.next() > first {
+
+        // This try has delivered entries, so the time allowed for retries starts again.
+        if delivery.next() > next_before_try {
             retries = Retries::new(reader);
         }
         retries.after(error).await?;
@@ -108,20 +113,24 @@ async fn try_read(
             }
             return Err(Error::EntriesLost { ledger, from, to });
         }
-        let until =
+        let last_before_loss =
             lost_range.as_ref().and_then(|lost_range| lost_range.start.previous()).unwrap_or(last);
 
         let preferences = preferences(reader, &metadata);
-        let state = Reader::new(metadata.clone(), next..=until, preferences);
-        let ended = RangeDriver::new(reader, state).run(delivery).await;
+        let protocol_reader = Reader::new(metadata.clone(), next..=last_before_loss, preferences);
+        let outcome = RangeDriver::new(reader, protocol_reader).run(delivery).await;
         // The read has reached the lost range, which the next iteration reports.
-        if ended.is_ok() && lost_range.is_some() {
+        if outcome.is_ok() && lost_range.is_some() {
             continue;
         }
-        let Err(Error::Unreadable { lost, .. }) = &ended else { return ended };
+
+        // Only an unreadable entry needs more work. `lost` names that entry, and each bookie's refusal.
+        let Err(Error::Unreadable { lost, .. }) = &outcome else { return outcome };
         if lost.refusals.iter().any(|(_, refusal)| denial(refusal).is_some()) {
+            // This fails if the metastore agrees that the client lacks the permission.
             reader.confirm_denial().await?;
         }
+
         // The entry may have moved to another ensemble, or been given up, since the metadata was read.
         let newest = reader.connections.catalog().ledger(ledger).await?;
         let ensemble = &newest.value.fragment_of(lost.entry).ensemble;
@@ -130,7 +139,7 @@ async fn try_read(
         let is_newer = newest.version > version;
         reader.note_metadata(newest)?;
         if !(is_newer && has_changed) {
-            return ended;
+            return outcome;
         }
         tracing::info!(log = metadata.log, %ledger, %lost, "entry unreadable on this ensemble, retrying on the new one");
     }
@@ -141,6 +150,7 @@ fn preferences(reader: &LedgerReader, metadata: &LedgerMetadata) -> Preferences 
     let mut avoided = Vec::new();
     let mut window_bytes = None;
     let mut place = None;
+    // A bookie that fetches its missing replica needs only the entries of its place, and avoids asking itself.
     if let Some((replica_place, fetching_bookie)) = reader.replica {
         avoided.push(fetching_bookie);
         window_bytes = Some(REPLICA_WINDOW_BYTES);
@@ -157,6 +167,7 @@ async fn check_readable(reader: &LedgerReader, entry: EntryId) -> Result<(), Err
     if reader.known_end().last.is_some_and(|last| entry <= last) {
         return Ok(());
     }
+
     let ledger = reader.id();
     let End { last, is_closed } = reader.find_end().await?;
     if last.is_some_and(|last| entry <= last) {
@@ -206,16 +217,17 @@ impl<'a> RangeDriver<'a> {
     /// Reads the range, and hands its entries to the user. The entries that are ready are delivered before an error.
     async fn run(mut self, delivery: &mut Delivery) -> Result<(), Error> {
         loop {
-            if let Some(ended) = self.run_actions() {
-                if ended.is_err() {
+            if let Some(outcome) = self.run_actions() {
+                if outcome.is_err() {
                     self.tasks.abort_all();
                 }
                 // Close the channel before waiting for the user. A request that has delivered all its entries could
                 // otherwise block on its last event, and keep its slot.
                 self.events.close();
                 delivery.send_all(self.ready).await;
-                return ended;
+                return outcome;
             }
+
             tokio::select! {
                 biased;
                 () = delivery.room(), if !self.ready.is_empty() => {
@@ -224,8 +236,8 @@ impl<'a> RangeDriver<'a> {
                 // No timeout is needed here, because each request has its own deadline.
                 Some((request, event)) = self.events.recv() => self.on_event(request, event),
                 // Propagate the panic of a request, because the reader would otherwise wait for it forever.
-                Some(ended) = self.tasks.join_next() => {
-                    if let Err(Ok(panic)) = ended.map_err(JoinError::try_into_panic) {
+                Some(joined) = self.tasks.join_next() => {
+                    if let Err(Ok(panic)) = joined.map_err(JoinError::try_into_panic) {
                         resume_unwind(panic);
                     }
                 }
@@ -263,9 +275,11 @@ impl<'a> RangeDriver<'a> {
         self.requests.insert(request.id, outstanding);
     }
 
+    /// Passes an event of a request to the protocol's reader.
     fn on_event(&mut self, request: RequestId, event: RangeEvent) {
         match event {
             RangeEvent::Entries(entries) => {
+                // If the request fails later, the log message names the entry at which it has stopped.
                 if let Some(outstanding) = self.requests.get_mut(&request)
                     && let Some(last) = entries.last()
                 {
@@ -293,8 +307,10 @@ impl<'a> RangeDriver<'a> {
     fn on_failure(&mut self, request: RequestId, refusal: &Refusal) {
         let Some(OutstandingRequest { bookie, next: entry, .. }) = self.requests.remove(&request)
         else {
+            // The request is no longer outstanding, for example because it was cancelled.
             return;
         };
+
         let log = self.reader.log_name();
         let address = self.reader.connections.registry().address(bookie);
         // Two failures are expected, and need no warning: a trim has deleted the ledger during the read, or the bookie

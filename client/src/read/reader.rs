@@ -116,16 +116,16 @@ impl LedgerReader {
         self.search_end(|_| false).await
     }
 
-    /// Searches for the last add confirmed, with retries. If too few bookies respond but `suffices` accepts what is
-    /// known, returns the highest entry that is known to be confirmed.
+    /// Searches for the last add confirmed, with retries. If too few bookies respond but `is_known_enough` accepts
+    /// what is known, returns the highest entry that is known to be confirmed.
     pub(crate) async fn search_end(
         &self,
-        suffices: impl Fn(&Self) -> bool,
+        is_known_enough: impl Fn(&Self) -> bool,
     ) -> Result<Option<EntryId>, Error> {
         let mut retries = Retries::new(self);
         loop {
             match self.last_add_confirmed().await {
-                Err(error) if error.is_temporary() && suffices(self) => {
+                Err(error) if error.is_temporary() && is_known_enough(self) => {
                     return Ok(self.known_end().last);
                 }
                 Err(error) => retries.after(error).await?,
@@ -137,16 +137,19 @@ impl LedgerReader {
     /// Returns the last add confirmed, and whether a bookie has a later entry that is still unconfirmed after polling.
     async fn find_last_add_confirmed(&self) -> Result<(Option<EntryId>, bool), Error> {
         let mut end = self.find_end().await?;
+
         // A bookie's last entry may be confirmed without the bookie knowing it. The writer tells the bookies with its
         // next entry, or a moment later if it is idle, so poll for a while.
-        let written = self.known(|known| known.written);
+        let last_written = self.known(|known| known.written);
         let mut interval = LAC_POLL_INTERVAL_MIN;
-        while !end.is_closed && end.last < written && interval < LAC_POLL_INTERVAL_MAX {
+        // `None` means no entry, and compares lower than every entry.
+        while !end.is_closed && end.last < last_written && interval < LAC_POLL_INTERVAL_MAX {
             sleep(interval).await;
             interval *= 2;
             end = self.find_end().await?;
         }
-        let has_unconfirmed = !end.is_closed && end.last < written;
+
+        let has_unconfirmed = !end.is_closed && end.last < last_written;
         Ok((end.last, has_unconfirmed))
     }
 
@@ -155,22 +158,26 @@ impl LedgerReader {
         let metadata = self.metadata();
         let end = self.known_end();
         let mut caught_up = Vec::new();
-        // With striping, a bookie does not store every entry.
-        let skipped =
+        // With striping, a bookie does not store every entry. With an ensemble of 5 and a write quorum of 3, it skips 2
+        // entries in a row, so it may end 2 entries early without lagging.
+        let skipped_max =
             (metadata.replication.ensemble() - metadata.replication.write_quorum()) as u64;
         for bookie in self.connections.registry().near(&metadata) {
+            // A bookie that gets no new entries cannot fall behind the writer.
             let gets_new_entries =
                 !end.is_closed && metadata.last_fragment().ensemble.contains(&bookie);
             if !gets_new_entries {
                 caught_up.push(bookie);
                 continue;
             }
+
+            // A bookie that does not report its last entry is left out.
             let Ok(replica_end) = self.connections.end_on(bookie, (&metadata).into()).await else {
                 continue;
             };
             let written_end = EntryId::after(replica_end.written).get();
             let confirmed_end = EntryId::after(end.last).get();
-            if written_end + skipped >= confirmed_end {
+            if written_end + skipped_max >= confirmed_end {
                 caught_up.push(bookie);
             }
         }
@@ -197,15 +204,16 @@ impl LedgerReader {
 
     /// Notes metadata that was read, unless newer metadata is known. Fails if the metastore has given the id to another
     /// ledger since, which it does after a rollback.
-    pub(crate) fn note_metadata(&self, found: VersionedLedger) -> Result<(), Error> {
+    pub(crate) fn note_metadata(&self, metadata: VersionedLedger) -> Result<(), Error> {
         let mut known = self.known.lock();
-        if found.version < known.metadata.version {
+        if metadata.version < known.metadata.version {
             return Ok(());
         }
-        if found.value.writer != known.metadata.value.writer {
-            return Err(Error::LedgerNotFound(found.value.ledger));
+        // A ledger's writer never changes, so another writer means another ledger.
+        if metadata.value.writer != known.metadata.value.writer {
+            return Err(Error::LedgerNotFound(metadata.value.ledger));
         }
-        known.metadata = found;
+        known.metadata = metadata;
         Ok(())
     }
 
@@ -245,6 +253,7 @@ impl LedgerReader {
                 Err(error) => return Err(error.into()),
             }
         }
+
         // Check again, because the new metadata may show that the ledger is closed.
         if !self.known_end().is_closed {
             self.read_last_confirmed(&self.metadata()).await?;
@@ -261,8 +270,11 @@ impl LedgerReader {
             (place, bookie, response)
         });
         let mut requests: FuturesUnordered<_> = requests.collect();
+        // The responses suffice once the other bookies cannot form an ack quorum. That is also the condition for
+        // fencing, so `is_fenced_by` tests it, although nothing is fenced here.
         let mut responded = Places::default();
         let mut refusals: Vec<(BookieId, Refusal)> = Vec::new();
+
         // A fragment begins only after every entry before it is confirmed.
         self.note_confirmed(fragment.first.previous());
         while let Some((place, bookie, response)) = requests.next().await {
@@ -283,6 +295,8 @@ impl LedgerReader {
                 Err(refusal) => refusals.push((bookie, refusal)),
             }
         }
+
+        // Too few bookies have responded. If the cause is a missing permission, report that instead.
         if refusals.iter().any(|(_, refusal)| denial(refusal).is_some()) {
             self.confirm_denial().await?;
         }

@@ -29,14 +29,16 @@ impl<'a> Retries<'a> {
         if !error.is_temporary() {
             return Err(error);
         }
+
         // Even a reader without patience tries twice, because it may have used connections that were lost.
-        let Some(failed_at) = self.failed_at else {
+        let Some(first_failed_at) = self.failed_at else {
             self.failed_at = Some(Instant::now());
             return Ok(());
         };
-        if reader.connections.clock().has_passed(failed_at, reader.patience) {
+        if reader.connections.clock().has_passed(first_failed_at, reader.patience) {
             return Err(error);
         }
+
         tracing::warn!(log = reader.log_name(), ledger = %reader.id(), %error, "read failed, retrying");
         self.backoff.wait().await;
         Ok(())

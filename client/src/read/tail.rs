@@ -1,4 +1,7 @@
 //! Tailing reads: drives the protocol's tail over push streams.
+//!
+//! The entries are divided into *stripes*, and one bookie at a time pushes the entries of each. A stripe's *credit* is
+//! the number of bytes that its bookie may still push. A *near* bookie is one in the client's rack.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -82,6 +85,7 @@ impl LedgerReader {
     pub(crate) fn tail_runs(&self, from: EntryId) -> Items<Vec<RunSlice>> {
         let reader = self.clone();
         delivery::spawn(self.connections.runtime(), from, move |mut delivery| async move {
+            // An admin may accept a loss while the tail runs, so this is checked again after an unreadable entry.
             let has_losses = || !reader.metadata().lost_entries().is_empty();
             if !has_losses() {
                 match TailDriver::new(reader.clone(), delivery.next()).run(&mut delivery).await {
@@ -99,9 +103,11 @@ impl LedgerReader {
                     ended => return ended,
                 }
             }
+
             // The ledger has lost entries, so it is closed. Continue with a range read, which reports the losses.
             match reader.known_end().last.filter(|last| delivery.next() <= *last) {
                 Some(last) => range::read(&reader, last, &mut delivery).await,
+                // No entry is left to deliver.
                 None => Ok(()),
             }
         })
@@ -144,21 +150,22 @@ enum Response {
 }
 
 impl TailDriver {
-    fn new(reader: LedgerReader, from: EntryId) -> Self {
+    fn new(reader: LedgerReader, first_entry: EntryId) -> Self {
         // The cached metadata may be stale. That is fine, because the watch reports any newer version.
         let VersionedLedger { version, value: metadata } = reader.versioned_metadata();
         let ledger = metadata.ledger;
         let near = reader.connections.registry().near(&metadata);
         let (event, events) = mpsc::channel(EVENTS_MAX);
-        let lateness = reader.connections.deadlines().read;
+        let late_after = reader.connections.deadlines().read;
         let replication = metadata.replication;
+
         // Without striping, one bookie can push all entries, while a second one, the witness, reveals whether it lags.
         // That is enough only if the writer can leave at most one bookie behind, so that they cannot both lag.
-        let is_single =
+        let has_single_source =
             !replication.is_striped() && replication.write_quorum() <= replication.ack_quorum() + 1;
-        let count = if is_single { 1 } else { replication.ensemble() };
-        let tail = Tail::new(metadata, from, count, near);
-        let stripes = (0..count).map(|_| Stripe::new(lateness));
+        let stripe_count = if has_single_source { 1 } else { replication.ensemble() };
+        let tail = Tail::new(metadata, first_entry, stripe_count, near);
+        let stripes = (0..stripe_count).map(|_| Stripe::new(late_after));
         Self {
             metadata_watch: reader.connections.catalog().subscribe_to_ledger(ledger),
             stripes: stripes.collect(),
@@ -184,14 +191,16 @@ impl TailDriver {
     /// Follows the ledger until its end is delivered, or the user drops the stream.
     async fn run(mut self, delivery: &mut Delivery) -> Result<(), Error> {
         loop {
-            if let Some(ended) = self.run_actions() {
+            if let Some(outcome) = self.run_actions() {
                 let ready = mem::take(&mut self.ready);
                 // This ends the streams. Entries that they still push would otherwise wait in the
                 // connection, which others share, until the user has taken everything.
                 drop(self);
                 delivery.send_all(ready).await;
-                return ended;
+                return outcome;
             }
+
+            // The witness is another bookie, whose last add confirmed reveals whether the pushing bookies lag.
             self.witness.choose_from(
                 self.tail.witnesses(),
                 &self.reader.connections,
@@ -200,6 +209,7 @@ impl TailDriver {
             );
             self.note_awaited();
             let alarm_at = self.alarm_at();
+
             tokio::select! {
                 Some(events) = self.events.recv() => {
                     self.on_events(events);
@@ -232,6 +242,7 @@ impl TailDriver {
                         to: to.map(EntryId::get),
                         stripes: to_u32(self.stripes.len()),
                         stripe: to_u32(stripe),
+                        // The stream fills in the credit when it opens.
                         credit: 0,
                         accepts_runs: true,
                         notice_interval_ms: self.on_new_stream(stripe, from),
@@ -239,6 +250,7 @@ impl TailDriver {
                     self.open_stream(stripe, PushStream { id: stream, bookie, request });
                 }
                 TailAction::Deliver(entries) => {
+                    // A tail delivers only confirmed entries, so other reads need not ask the bookies about these.
                     self.reader.note_confirmed(entries.ids().end.previous());
                     self.ready.push_back(entries);
                 }
@@ -349,10 +361,10 @@ impl TailDriver {
 
     /// Tells the protocol's tail about newer metadata, or about the deletion of the ledger. Other versions are ignored.
     fn on_metadata(&mut self, read: Result<VersionedLedger, Error>) -> Result<(), Error> {
-        match read.and_then(|found| self.check_and_cache(found)) {
-            Ok(found) if found.version > self.version => {
-                self.version = found.version;
-                self.tail.on_metadata(found.value);
+        match read.and_then(|metadata| self.check_and_cache(metadata)) {
+            Ok(metadata) if metadata.version > self.version => {
+                self.version = metadata.version;
+                self.tail.on_metadata(metadata.value);
             }
             Ok(_) => {}
             Err(Error::LedgerNotFound(_) | Error::LedgerDeleted(_)) => self.tail.on_deleted(),
@@ -367,25 +379,27 @@ impl TailDriver {
         match response {
             Response::Metadata(read) => {
                 self.is_reading_metadata = false;
-                match read.and_then(|found| self.check_and_cache(found)) {
+                match read.and_then(|metadata| self.check_and_cache(metadata)) {
                     // The tail is waiting for this response, so pass it on even though the metadata is unchanged.
-                    Ok(found) if found.version == self.version => {
-                        self.tail.on_metadata(found.value);
+                    Ok(metadata) if metadata.version == self.version => {
+                        self.tail.on_metadata(metadata.value);
                     }
                     // Metadata that is older than the tail's counts as no response.
-                    Ok(found) if found.version < self.version => {
+                    Ok(metadata) if metadata.version < self.version => {
                         self.tail.on_metadata_unavailable();
                     }
                     Err(error) if error.is_metastore_unavailable() => {
                         tracing::debug!(%ledger, %error, "failed to read metadata, using the cached version");
                         self.tail.on_metadata_unavailable();
                     }
+                    // Newer metadata and all other errors are handled as if the watch had reported them.
                     read => return self.on_metadata(read),
                 }
             }
             Response::Near(near) => self.tail.on_near(near),
             Response::Permission(outcome) => {
                 self.is_confirming_denial = false;
+                // An error means that the metastore has confirmed a bookie's denial.
                 outcome?;
             }
             Response::LastConfirmed(outcome) => {
@@ -408,9 +422,10 @@ impl TailDriver {
             let stripe = self.tail.stripe_of(entries.ids().start);
             self.stripes[stripe].on_taken(credit_of(entries));
         });
-        let limit = self.stripe_credit();
+
+        let credit_max = self.stripe_credit();
         for stripe in &mut self.stripes {
-            stripe.grant(limit);
+            stripe.grant(credit_max);
         }
     }
 

@@ -44,6 +44,7 @@ impl Witness {
         let connections = connections.clone();
         let events = events.clone();
         self.task.spawn(async move {
+            // Without credit, the bookie pushes no entries, but still reports its last add confirmed.
             let no_credit = watch::Sender::new(0);
             let mut backoff = BACKOFF;
             for bookie in bookies.into_iter().cycle() {
@@ -55,6 +56,7 @@ impl Witness {
                 };
                 let stream = PushStream { id: STREAM, bookie, request };
                 let credit = no_credit.subscribe();
+                // This returns when the stream fails. Then the next bookie becomes the witness.
                 push_stream::run(connections.clone(), stream, credit, events.clone()).await;
                 backoff.wait().await;
             }

@@ -58,25 +58,28 @@ pub(crate) async fn examine(connections: &Connections, ledger: LedgerId) -> Resu
     }
     let identity = (&metadata.value).into();
     let fragment = metadata.value.last_fragment().clone();
-    let asked = fragment.ensemble.iter().map(|bookie| async {
+
+    // Each examination returns the bookie, its replica if it has responded, and its refusal if the fence has failed.
+    let examinations = fragment.ensemble.iter().map(|bookie| async {
         let examine = |fence| examine_bookie(connections, *bookie, identity, fragment.first, fence);
         let fence = true;
         match examine(fence).await {
-            Ok(found) => (*bookie, Some(found), None),
+            Ok(replica) => (*bookie, Some(replica), None),
             // A bookie that cannot store the fence may still serve its entries.
             Err(refusal) => {
                 let fence = false;
-                let found = examine(fence).await.ok();
-                (*bookie, found, Some(refusal))
+                let replica = examine(fence).await.ok();
+                (*bookie, replica, Some(refusal))
             }
         }
     });
+
     // A fragment begins only after every entry before it is confirmed.
-    let before = fragment.first.previous();
-    let mut remains = Remains::new(metadata, before, fragment.length_before);
+    let last_before_fragment = fragment.first.previous();
+    let mut remains = Remains::new(metadata, last_before_fragment, fragment.length_before);
     let mut gone = BTreeSet::new();
-    for (bookie, found, refusal) in join_all(asked).await {
-        if let Some(refusal) = refusal {
+    for (bookie, replica, fence_refusal) in join_all(examinations).await {
+        if let Some(refusal) = fence_refusal {
             if let Some(why) = denial(&refusal) {
                 // A bookie that denies the request is not lost, and may have later entries. So fail instead of giving
                 // it up.
@@ -85,7 +88,7 @@ pub(crate) async fn examine(connections: &Connections, ledger: LedgerId) -> Resu
             remains.missing.push((bookie, refusal));
         }
 
-        let Some(ReplicaRemains { confirmed, last }) = found else {
+        let Some(ReplicaRemains { confirmed, last }) = replica else {
             gone.insert(bookie);
             continue;
         };
@@ -96,6 +99,8 @@ pub(crate) async fn examine(connections: &Connections, ledger: LedgerId) -> Resu
                  command later, or stop that bookie to give them up"
             )),
         })?;
+
+        // The ledger ends at the highest entry that any bookie has. In `max`, `None` is lower than every entry.
         remains.confirmed = remains.confirmed.max(confirmed);
         if let Some(last) = last
             && remains.last.is_none_or(|highest| last.id() > highest)
@@ -117,10 +122,13 @@ pub(crate) async fn examine_closed(
     let LedgerState::Closed { last, length } = metadata.value.state else {
         return Err(Error::Invalid(format!("ledger {ledger} is not closed: recover it first")));
     };
-    Remains::new(metadata, last, length).with_losses(connections, BTreeSet::new()).await
+
+    let gone_bookies = BTreeSet::new();
+    Remains::new(metadata, last, length).with_losses(connections, gone_bookies).await
 }
 
 impl Remains {
+    /// Creates the remains of a ledger that is known to be confirmed up to `last`, with `length` payload bytes.
     fn new(metadata: VersionedLedger, last: Option<EntryId>, length: u64) -> Self {
         Self {
             metadata,
@@ -139,11 +147,13 @@ impl Remains {
         connections: &Connections,
         mut gone: BTreeSet<BookieId>,
     ) -> Result<Self, Error> {
+        // An admin has already given up the decommissioned bookies.
         for bookie in self.metadata.value.bookies() {
             if connections.catalog().is_decommissioned(bookie).await? {
                 gone.insert(bookie);
             }
         }
+
         let (lost, awaited) =
             losses::find(connections, &self.metadata.value, self.last, gone).await?;
         Ok(Self { lost, awaited, ..self })
@@ -151,6 +161,8 @@ impl Remains {
 }
 
 /// Returns the last add confirmed that a bookie knows, and its last intact entry from `first` on.
+///
+/// With `fence`, the bookie must first store the fence.
 async fn examine_bookie(
     connections: &Connections,
     bookie: BookieId,
@@ -162,41 +174,47 @@ async fn examine_bookie(
     let confirmed = status.last_add_confirmed.map(EntryId::new);
 
     // Search backwards from the bookie's last entry, one step at a time.
-    let mut end = status.last_entry.map(EntryId::new);
-    while let Some(last) = end
+    let mut last_unsearched = status.last_entry.map(EntryId::new);
+    while let Some(last) = last_unsearched
         && last >= first
     {
-        let from = first.max(EntryId::new(last.get().saturating_sub(STEP_ENTRIES - 1)));
-        let entries = (from.get()..=last.get()).map(EntryId::new).collect();
+        let step_first = first.max(EntryId::new(last.get().saturating_sub(STEP_ENTRIES - 1)));
+        let entries = (step_first.get()..=last.get()).map(EntryId::new).collect();
         match last_copy(connections, bookie, ledger, entries).await {
-            Ok(None) => end = from.previous(),
-            found => return Ok(ReplicaRemains { confirmed, last: found }),
+            Ok(None) => last_unsearched = step_first.previous(),
+            entry_or_refusal => return Ok(ReplicaRemains { confirmed, last: entry_or_refusal }),
         }
     }
     Ok(ReplicaRemains { confirmed, last: Ok(None) })
 }
 
 /// Returns the last of some entries that a bookie has an intact replica of.
+///
+/// Fails if the bookie cannot tell for one of them, because that entry might be the last.
 async fn last_copy(
     connections: &Connections,
     bookie: BookieId,
     ledger: LedgerIdentity,
     entries: Vec<EntryId>,
 ) -> Result<Option<Entry>, Refusal> {
-    let mut found = Ok(None);
-    let note = |response: ReadResponse| match response.copy {
-        Ok(copy) if found.is_ok() => found = Ok(copy.entries().last()),
-        Err(refusal) if response.is_unresponsive || !refusal.is_missing() => found = Err(refusal),
+    let mut last_intact = Ok(None);
+    let on_response = |response: ReadResponse| match response.copy {
+        Ok(copy) if last_intact.is_ok() => last_intact = Ok(copy.entries().last()),
+        Err(refusal) if response.is_unresponsive || !refusal.is_missing() => {
+            last_intact = Err(refusal)
+        }
         // A later copy does not clear an earlier failure.
         Ok(_) => {}
         // The bookie has responded that it has no intact replica of this entry.
         Err(_) => {}
     };
-    losses::read(connections, bookie, ledger, entries, note).await;
-    found
+    losses::read(connections, bookie, ledger, entries, on_response).await;
+    last_intact
 }
 
 /// Stores the lost entries of a ledger. With a `doubt`, also closes the ledger after its last readable entry.
+///
+/// `by` names the admin. The doubt says why the ledger could not be recovered, and what may be missing.
 pub(crate) async fn close(
     catalog: &Catalog,
     remains: &Remains,
@@ -204,8 +222,8 @@ pub(crate) async fn close(
     doubt: Option<String>,
 ) -> Result<VersionedLedger, Error> {
     let Remains { metadata, last, length, lost, .. } = remains;
-    let mut known = metadata.clone();
-    let mut closed = known.value.clone();
+    let mut stored = metadata.clone();
+    let mut closed = stored.value.clone();
     let ledger = closed.ledger;
     let at_ms = unix_time_ms();
 
@@ -216,13 +234,16 @@ pub(crate) async fn close(
         let call = if was_closed { "accept_losses" } else { "force_end" };
         return Err(Error::Invalid(format!("the remains of ledger {ledger} are for `{call}`")));
     }
+
     closed.state = LedgerState::Closed { last: *last, length: *length };
     closed.set_lost_entries(lost, by, at_ms);
     if let Some(doubt) = doubt {
         closed.forced_end = Some(Box::new(ForcedEnd { by: by.to_owned(), at_ms, doubt }));
     }
-    match catalog.replace(&mut known, metadata.version, closed).await? {
-        CasOutcome::Won(_) => Ok(known),
+
+    // If the compare-and-set succeeds, `replace` updates `stored` to the new metadata and version.
+    match catalog.replace(&mut stored, metadata.version, closed).await? {
+        CasOutcome::Won(_) => Ok(stored),
         CasOutcome::Lost => Err(Error::Invalid(format!(
             "ledger {ledger} was modified concurrently: recover it again"
         ))),

@@ -32,9 +32,10 @@ pub(super) async fn find(
     gone: BTreeSet<BookieId>,
 ) -> Result<(LostEntries, Vec<(BookieId, Refusal)>), Error> {
     let mut search = Search { connections, ledger, silent: BTreeMap::new() };
-    let accepted = ledger.lost_entries();
+    let accepted_losses = ledger.lost_entries();
     let mut collector = Collector::new(ledger);
-    let mut awaited = BTreeSet::new();
+    let mut awaited_bookies = BTreeSet::new();
+
     let mut entries = (0..EntryId::after(last).get()).map(EntryId::new).peekable();
     while entries.peek().is_some() {
         let batch: Vec<_> = entries.by_ref().take(BATCH_ENTRIES).collect();
@@ -44,18 +45,20 @@ pub(super) async fn find(
                 // A bookie has returned the entry.
                 None => false,
                 // The entry was given up earlier, and stays lost.
-                Some(_) if accepted.contains(entry) => true,
+                Some(_) if accepted_losses.contains(entry) => true,
                 // The entry is lost only if every bookie that may still have it is gone.
                 Some(mut possible_holders) => {
                     possible_holders.retain(|bookie| !gone.contains(bookie));
-                    awaited.extend(possible_holders.iter().copied());
+                    awaited_bookies.extend(possible_holders.iter().copied());
                     possible_holders.is_empty()
                 }
             };
             collector.push(is_lost);
         }
     }
-    search.silent.retain(|bookie, _| awaited.contains(bookie));
+
+    // A silent bookie matters only if it may have an entry that no other bookie has returned.
+    search.silent.retain(|bookie, _| awaited_bookies.contains(bookie));
     Ok((collector.finish(), search.silent.into_iter().collect()))
 }
 
@@ -66,6 +69,7 @@ impl Search<'_> {
         entries: Vec<EntryId>,
     ) -> Result<BTreeMap<EntryId, Vec<BookieId>>, Error> {
         let ledger = self.ledger;
+        // At first, every bookie of an entry's write set may have the entry.
         let mut unread = BTreeMap::new();
         for entry in entries {
             let ensemble = &ledger.fragment_of(entry).ensemble;
@@ -79,13 +83,14 @@ impl Search<'_> {
             if self.silent.contains_key(&bookie) {
                 continue;
             }
-            let asked = unread
+            let entries_to_ask = unread
                 .iter()
                 .filter(|(_, holders)| holders.contains(&bookie))
                 .map(|(entry, _)| *entry)
                 .collect();
-            let note = |ReadResponse { entry, copy, is_unresponsive }| match copy {
+            let on_response = |ReadResponse { entry, copy, is_unresponsive }| match copy {
                 Ok(copy) => {
+                    // The bookie may have returned a run. Each part of it is one entry.
                     for part in copy.parts() {
                         unread.remove(&part.header().entry);
                     }
@@ -96,11 +101,14 @@ impl Search<'_> {
                     }
                 }
                 Err(refusal) => {
+                    // The bookie cannot tell whether it has the entry, so it remains a possible holder.
                     self.silent.insert(bookie, refusal);
                 }
             };
-            read(self.connections, bookie, ledger.into(), asked, note).await;
+            read(self.connections, bookie, ledger.into(), entries_to_ask, on_response).await;
         }
+
+        // A missing permission says nothing about the entries, so it fails the search.
         match self.silent.values().find_map(denial) {
             Some(why) => Err(Error::PermissionDenied(why.to_owned())),
             None => Ok(unread),
@@ -119,19 +127,22 @@ pub(super) async fn read(
     if entries.is_empty() {
         return;
     }
+
     let stream =
         ReadStream { bookie, ledger, fence: false, deadline: connections.deadlines().read };
-    let (requests, requested) = mpsc::channel(1);
+    let (requests, request_receiver) = mpsc::channel(1);
     // The send cannot fail, because the queue is new.
     let _ = requests.try_send(entries);
+    // Closing the queue lets the stream end after this one request.
     drop(requests);
+
     let (sender, mut responses) = mpsc::channel::<Vec<_>>(1);
     let visiting = async {
-        while let Some(responses) = responses.recv().await {
-            for response in responses {
+        while let Some(batch) = responses.recv().await {
+            for response in batch {
                 visit(response);
             }
         }
     };
-    tokio::join!(read_stream::run(connections.clone(), stream, requested, sender), visiting);
+    tokio::join!(read_stream::run(connections.clone(), stream, request_receiver, sender), visiting);
 }

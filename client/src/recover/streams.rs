@@ -95,12 +95,14 @@ impl Streams {
         self.reads.clear();
         self.to_read.clear();
         self.writes.clear();
+
         let connections = self.bookies.connections().clone();
         let deadline = connections.deadlines().add.saturating_mul(self.patience());
         let ledger = self.ledger;
         let events = self.events.clone();
         self.spawn(async move {
             let response = connections.fence(bookie, ledger, deadline).await;
+            // The send fails only if the recovery has ended.
             let _ = events.send(Event::Fenced { round, place, response }).await;
         });
     }
@@ -117,22 +119,27 @@ impl Streams {
         if let Some(requests) = self.reads.get(&(round, place)) {
             match requests.try_send(entries) {
                 Ok(()) => return,
+                // The stream has ended, or its queue is full. The error hands the entries back.
                 Err(error) => entries = error.into_inner(),
             }
         }
-        let (requests, requested) = mpsc::channel(QUEUE_MAX);
+
+        let (requests, request_receiver) = mpsc::channel(QUEUE_MAX);
         // The send cannot fail, because the queue is new.
         let _ = requests.try_send(entries);
         self.reads.insert((round, place), requests);
+
         let connections = self.bookies.connections().clone();
         let deadline = connections.deadlines().read.saturating_mul(self.patience());
         let stream = ReadStream { bookie, ledger: self.ledger, fence: true, deadline };
         let (sender, mut responses) = mpsc::channel(1);
-        self.spawn(read_stream::run(connections, stream, requested, sender));
+        self.spawn(read_stream::run(connections, stream, request_receiver, sender));
+
+        // A second task forwards the responses as events, until the stream or the recovery ends.
         let events = self.events.clone();
         self.spawn(async move {
-            while let Some(responses) = responses.recv().await {
-                for response in responses {
+            while let Some(batch) = responses.recv().await {
+                for response in batch {
                     if events.send(Event::Read { round, place, response }).await.is_err() {
                         return;
                     }
@@ -156,6 +163,7 @@ impl Streams {
                 });
             })
         });
+
         // No error handling is needed: a session that has ended has already sent `NotWritten`.
         queue.push_copy(entry.clone());
     }

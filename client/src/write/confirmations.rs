@@ -61,11 +61,15 @@ impl Future for PendingAppend {
         if self.position < shared.confirmed {
             return Poll::Ready(Ok(self.position));
         }
+        // Once the writer has ended, `outcome` decides the result of each unconfirmed append.
         if let Some(outcome) = &shared.outcome {
             return Poll::Ready(outcome(self.position).map(|()| self.position));
         }
+
+        // Each unconfirmed position has a slot for its waker: if all below 10 are confirmed, position 12 has slot 2.
         // The index is less than the number of appends in flight, which the budget bounds.
         let index = usize::try_from(self.position - shared.confirmed).unwrap_or(usize::MAX);
+        // Earlier appends that were never polled get empty slots.
         while shared.wakers.len() < index {
             shared.wakers.push_back(None);
         }
@@ -124,21 +128,24 @@ impl Confirmations {
 
     /// Confirms all appends up to an entry.
     pub(super) fn confirm(&mut self, up_to: EntryId) {
-        let end = self.position(up_to) + 1;
-        self.spans.confirm(end);
+        let confirmed_end = self.position(up_to) + 1;
+        self.spans.confirm(confirmed_end);
+
         let mut shared = self.shared.lock();
-        let count = end.saturating_sub(shared.confirmed);
-        let mut woken = SmallQueue::new();
-        for _ in 0..count {
+        let newly_confirmed = confirmed_end.saturating_sub(shared.confirmed);
+        let mut to_wake = SmallQueue::new();
+        for _ in 0..newly_confirmed {
+            // An append that was never polled has an empty slot, or none at all.
             let Some(slot) = shared.wakers.pop_front() else { break };
             if let Some(waker) = slot {
-                woken.push_back(waker);
+                to_wake.push_back(waker);
             }
         }
-        shared.confirmed = shared.confirmed.max(end);
+        shared.confirmed = shared.confirmed.max(confirmed_end);
+
         // A woken task may poll at once, and needs the lock.
         drop(shared);
-        for waker in woken {
+        for waker in to_wake {
             waker.wake();
         }
     }
@@ -152,9 +159,10 @@ impl Confirmations {
             return Some(Ok(()));
         }
 
-        let outcome = shared.outcome.as_ref()?;
+        // Unconfirmed appends are pending until the writer has ended.
+        let outcome_at = shared.outcome.as_ref()?;
         for position in unconfirmed {
-            if let Err(error) = outcome(position) {
+            if let Err(error) = outcome_at(position) {
                 return Some(Err(error));
             }
         }
@@ -166,9 +174,11 @@ impl Confirmations {
         self.spans.fail();
         let mut shared = self.shared.lock();
         shared.outcome.get_or_insert(outcome);
-        let woken = mem::take(&mut shared.wakers);
+        let to_wake = mem::take(&mut shared.wakers);
+
+        // A woken task may poll at once, and needs the lock.
         drop(shared);
-        for waker in woken.into_iter().flatten() {
+        for waker in to_wake.into_iter().flatten() {
             waker.wake();
         }
     }

@@ -254,19 +254,24 @@ impl WriterDriver {
     pub(super) fn on_timer(&mut self, registry_changed: bool) -> NextRun {
         let now = Instant::now();
         self.timers.begin_run(now);
+        // Staged entries, which have waited to share a run, are sent now.
         self.writer.flush();
+
         let must_choose = mem::take(&mut self.must_choose) || registry_changed;
         if must_choose && self.writer.is_choosing() {
             self.choose_bookies();
         }
         self.roll_if_refused();
         self.limit_ledger();
+
+        // The last add confirmed normally travels with the next entry. An idle writer has to send it separately.
         if self.writer.has_unsent_confirmed() {
             let is_idle = self.timers.restart_if_idle(now, self.waiting());
             if is_idle {
                 self.writer.on_idle();
             }
         }
+
         if !self.in_flight.is_empty() {
             match self.timers.check_overdue(now) {
                 // At the first timeout, the writer rereads the metadata. At the second, it gives up the ledger.
@@ -301,6 +306,7 @@ impl WriterDriver {
                 WriterAction::ChooseBookies => self.choose_soon(),
                 WriterAction::ReadMetadata => self.request(MetadataRequest::Read),
                 WriterAction::Cas { version, metadata } => {
+                    // The same request marks the replicas that may be missing entries.
                     let incomplete = self.writer.incomplete_bookies();
                     self.request(MetadataRequest::Cas(version, Box::new(metadata), incomplete));
                 }
@@ -308,14 +314,18 @@ impl WriterDriver {
                 WriterAction::NotClosed(error) => self.end(Err(self.error(error))),
             }
         }
+
         self.timers.schedule(self.waiting());
     }
 
     /// Confirms all entries up to one: frees their part of the budget, wakes their callers, and records the latency.
     fn confirm(&mut self, up_to: EntryId) {
-        let unconfirmed = self.next - self.confirmations.position(up_to) - 1;
-        let unconfirmed = usize::try_from(unconfirmed).unwrap_or(usize::MAX);
-        let appended_at = self.in_flight.keep_newest(unconfirmed);
+        // If the next position is 10, and `up_to` is at 7, two records remain unconfirmed: 8 and 9.
+        let still_unconfirmed = self.next - self.confirmations.position(up_to) - 1;
+        let still_unconfirmed = usize::try_from(still_unconfirmed).unwrap_or(usize::MAX);
+        let appended_at = self.in_flight.keep_newest(still_unconfirmed);
+
+        // Confirmed entries that are still queued for a slow bookie become backlog, which has its own budget.
         self.send_queue.confirm(up_to);
         self.bookies.bound_backlog();
         self.confirmations.confirm(up_to);
@@ -324,6 +334,7 @@ impl WriterDriver {
             self.counts.on_confirm(confirmed_at - appended_at);
             self.metrics().append_seconds.record(confirmed_at - appended_at);
         }
+
         self.changed.notify_waiters();
         self.roll_if_full();
     }
@@ -333,6 +344,7 @@ impl WriterDriver {
         if matches!(error, WriteError::Fenced) {
             self.metrics().fenced_writers.increment(1);
         }
+
         // Prefer a failure that the log's task has stored, because it says why there is no next ledger.
         let error = self.failure.take().unwrap_or_else(|| self.error(error));
         // A failed writer never recovers, so turn a retryable error into `WriterEnded`. The caller needs a new writer.
@@ -343,7 +355,9 @@ impl WriterDriver {
             }
             error => error,
         };
+
         self.in_flight.clear();
+        // Only the writer of a log has a size at which it rolls.
         let is_log = self.log.ledger_bytes.is_some();
         if is_log {
             // The log's task determines the outcome of each unconfirmed append.
@@ -352,6 +366,7 @@ impl WriterDriver {
             let error = error.clone();
             self.confirmations.end(Box::new(move |_| Err(error.clone())));
         }
+
         self.send_queue.close();
         self.failure = Some(error);
         self.changed.notify_waiters();
@@ -382,18 +397,21 @@ impl WriterDriver {
 
     /// Chooses bookies for the vacant places, as far as there are any.
     fn choose_bookies(&mut self) {
+        // A bookie that has refused this ledger may accept it after a restart.
         self.readmit_restarted();
         let registry = self.bookies.connections().registry();
         let metadata = self.writer.metadata();
         let ensemble = &metadata.last_fragment().ensemble;
         let mut candidates = registry.candidates(ensemble);
+
         // Avoid a bookie that was recently too slow, as long as the other bookies still form an ack quorum.
-        let may_rest = self.writer.is_writable();
+        let has_ack_quorum = self.writer.is_writable();
         let excluded = self.writer.excluded_bookies();
         candidates.retain(|candidate| {
-            let rests = may_rest && candidate.is_resting;
-            !rests && !excluded.contains(&candidate.bookie)
+            let is_avoided = has_ack_quorum && candidate.is_resting;
+            !is_avoided && !excluded.contains(&candidate.bookie)
         });
+
         let mut places = self.writer.vacant_places();
         let mut chosen = BTreeMap::new();
         // Prefer the place's own bookie if it is available again: that changes neither the metadata nor the racks.
@@ -404,6 +422,8 @@ impl WriterDriver {
                 places.remove(place);
             }
         }
+
+        // The remaining places need other bookies.
         let vacancies = Vacancies { ensemble, sites: &registry.sites(ensemble), places };
         chosen.extend(placement::replacements(
             &candidates,
@@ -452,19 +472,22 @@ impl WriterDriver {
 impl Drop for WriterDriver {
     fn drop(&mut self) {
         self.warn_of_unconfirmed();
+
         // Send the entries that are still staged.
         self.writer.flush();
         while let Some(WriterAction::Send { run, places }) = self.writer.next_action() {
             self.send_queue.push(&run, places);
         }
+
         // Send the final last add confirmed, or readers would not see the last entries until the ledger is recovered.
         if let Some(confirmed) = self.last_add_confirmed()
             && self.writer.has_unsent_confirmed()
         {
-            let is_open = |&place: &usize| {
+            // A place's tenure changes whenever a bookie is assigned to it, which makes the older session stale.
+            let has_current_session = |&place: &usize| {
                 self.sessions[place].is_some() && self.sessions[place] == self.writer.tenure(place)
             };
-            let open_places = (0..self.sessions.len()).filter(is_open).collect();
+            let open_places = (0..self.sessions.len()).filter(has_current_session).collect();
             self.send_queue.push_confirmed(open_places, confirmed);
         }
     }

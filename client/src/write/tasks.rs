@@ -21,18 +21,25 @@ const METADATA_REQUESTS_MAX: usize = 1;
 /// Starts to write a ledger. The tasks end when the driver is dropped.
 pub(super) fn start(bookies: &Bookies, ledger: NewLedger) -> Arc<Mutex<WriterDriver>> {
     let (wake, woken) = watch::channel(());
-    let (requests, requested) = mpsc::channel(METADATA_REQUESTS_MAX);
-    let timers = Timers::new(bookies.clone(), wake, ledger.created.value.log.is_some());
+    let (requests, request_receiver) = mpsc::channel(METADATA_REQUESTS_MAX);
+    let is_log = ledger.created.value.log.is_some();
+    let timers = Timers::new(bookies.clone(), wake, is_log);
     let created = ledger.created.clone();
     let driver = WriterDriver::new(bookies, ledger, timers, requests);
     driver.lock().start();
+
     let registry_changes = bookies.connections().registry().changes();
     let runtime = bookies.connections().runtime();
     let catalog = bookies.connections().catalog().clone();
-    // Outside the task, which may be dropped before it has begun.
-    let owned = EndWithRuntime(Arc::downgrade(&driver));
-    runtime.spawn(run_timers(owned, woken, registry_changes));
-    runtime.spawn(run_metadata_requests(Arc::downgrade(&driver), catalog, created, requested));
+    // The guard ends the writer when it is dropped. It is created outside the task, which may never run.
+    let end_guard = EndWithRuntime(Arc::downgrade(&driver));
+    runtime.spawn(run_timers(end_guard, woken, registry_changes));
+    runtime.spawn(run_metadata_requests(
+        Arc::downgrade(&driver),
+        catalog,
+        created,
+        request_receiver,
+    ));
     driver
 }
 
@@ -43,11 +50,11 @@ pub(crate) fn continue_in(
     segment: OpenSegment,
     unwritable: &[UnwritableBookie],
 ) {
-    // The task of the ledger before ends when it has no more requests.
-    let (requests, requested) = mpsc::channel(METADATA_REQUESTS_MAX);
+    // Each ledger has its own metadata task. The previous one ends, because the driver drops the sender of its channel.
+    let (requests, request_receiver) = mpsc::channel(METADATA_REQUESTS_MAX);
     let created = segment.ledger.clone();
     driver.lock().continue_in(segment, unwritable, requests);
-    tokio::spawn(run_metadata_requests(Arc::downgrade(driver), catalog, created, requested));
+    tokio::spawn(run_metadata_requests(Arc::downgrade(driver), catalog, created, request_receiver));
 }
 
 /// Ends the writer when the runtime of its tasks ends, because nothing else would then.
@@ -74,13 +81,16 @@ async fn run_timers(
         if driver.0.upgrade().is_some_and(|driver| driver.lock().writer().has_staged()) {
             yield_now().await;
         }
+
         let registry_changed = registry_changes.has_changed().unwrap_or(false);
         registry_changes.mark_unchanged();
         let Some(driver) = driver.0.upgrade() else { return };
         let NextRun { at, needs_bookies } = driver.lock().on_timer(registry_changed);
         // A strong reference that is held during the wait would keep the writer from being dropped.
         drop(driver);
+
         tokio::select! {
+            // The channel closes when the driver is dropped.
             woken = woken.changed() => if woken.is_err() {
                 return;
             },
@@ -95,10 +105,10 @@ async fn run_timers(
 async fn run_metadata_requests(
     driver: Weak<Mutex<WriterDriver>>,
     catalog: Catalog,
-    mut known: VersionedLedger,
+    mut latest: VersionedLedger,
     mut requests: mpsc::Receiver<MetadataRequest>,
 ) {
-    let ledger = known.value.ledger;
+    let ledger = latest.value.ledger;
     let with_driver = |event: &dyn Fn(&mut WriterDriver)| {
         if let Some(driver) = driver.upgrade() {
             let mut driver = driver.lock();
@@ -108,49 +118,53 @@ async fn run_metadata_requests(
             }
         }
     };
-    let notify = |event: &dyn Fn(&mut Writer)| with_driver(&|driver| driver.on_event(event));
+    let notify_writer = |event: &dyn Fn(&mut Writer)| with_driver(&|driver| driver.on_event(event));
+    // `may_be_changed` means that an earlier compare-and-set, whose outcome is unknown, may have taken effect.
     let fail = |error: CatalogError, may_be_changed: bool| match error {
         CatalogError::PermissionDenied(why) => {
             with_driver(&|driver| driver.on_metastore_denial(why.clone(), may_be_changed));
         }
-        error => notify(&|writer| writer.on_metastore_error(error.to_string())),
+        error => notify_writer(&|writer| writer.on_metastore_error(error.to_string())),
     };
+
     // The version that a change with an unknown outcome may still replace.
-    let mut unsettled = None;
+    let mut version_in_doubt = None;
     let mut backoff = METASTORE_BACKOFF;
     while let Some(request) = requests.recv().await {
         match request {
             MetadataRequest::Read => match catalog.ledger(ledger).await {
-                Ok(found) => {
-                    known = found;
+                Ok(reread) => {
+                    latest = reread;
                     backoff.reset();
-                    notify(&|writer| writer.on_metadata(known.version, known.value.clone()));
+                    notify_writer(&|writer| {
+                        writer.on_metadata(latest.version, latest.value.clone())
+                    });
                 }
                 Err(CatalogError::LedgerNotFound(_) | CatalogError::LedgerDeleted(_)) => {
-                    notify(&Writer::on_deleted);
+                    notify_writer(&Writer::on_deleted);
                 }
                 Err(error) if error.is_metastore_unavailable() => {
-                    tracing::warn!(log = known.value.log, %ledger, %error, "failed to read metadata, retrying");
+                    tracing::warn!(log = latest.value.log, %ledger, %error, "failed to read metadata, retrying");
                     backoff.wait().await;
-                    notify(&Writer::on_metadata_unavailable);
+                    notify_writer(&Writer::on_metadata_unavailable);
                 }
                 Err(error) => {
-                    let may_be_changed = unsettled == Some(known.version);
+                    let may_be_changed = version_in_doubt == Some(latest.version);
                     fail(error, may_be_changed);
                 }
             },
             MetadataRequest::Cas(version, metadata, incomplete) => {
                 let replaced =
-                    catalog.replace_and_mark(&mut known, version, *metadata, &incomplete);
+                    catalog.replace_and_mark(&mut latest, version, *metadata, &incomplete);
                 match replaced.await {
                     Ok(outcome) => {
                         if outcome == CasOutcome::Unknown {
-                            unsettled = Some(version);
+                            version_in_doubt = Some(version);
                         }
-                        notify(&|writer| writer.on_cas(outcome));
+                        notify_writer(&|writer| writer.on_cas(outcome));
                     }
                     Err(error) => {
-                        let may_be_changed = unsettled == Some(known.version);
+                        let may_be_changed = version_in_doubt == Some(latest.version);
                         fail(error, may_be_changed);
                     }
                 }

@@ -65,6 +65,8 @@ pub(super) struct Waiting {
 }
 
 impl Timers {
+    /// Creates the timers of an idle writer. The first append sets the deadlines. `has_next_ledger` is true for the
+    /// writer of a log, which can continue in another ledger.
     pub(super) fn new(bookies: Bookies, wake: watch::Sender<()>, has_next_ledger: bool) -> Self {
         let now = Instant::now();
         Self {
@@ -119,14 +121,16 @@ impl Timers {
     /// Returns what has waited for too long. A ledger is overdue again after a last chance.
     pub(super) fn check_overdue(&mut self, now: Instant) -> Option<Overdue> {
         if self.deadline() <= now {
-            // A suspended process has not waited for any bookie. Each suspension counts once.
+            // A suspended process has not waited for any bookie, so extend the deadlines by the suspensions during this
+            // wait. Those before `extended_at` were already added.
             let waiting_since = self.fail_at - LAST_CHANCE - self.quorum_deadline();
-            let since = waiting_since.max(self.extended_at);
-            let suspended = self.bookies.connections().clock().suspended_since(since);
-            self.overdue_at += suspended;
-            self.fail_at += suspended;
+            let uncounted_since = waiting_since.max(self.extended_at);
+            let suspended_for = self.bookies.connections().clock().suspended_since(uncounted_since);
+            self.overdue_at += suspended_for;
+            self.fail_at += suspended_for;
             self.extended_at = now;
         }
+
         if self.has_next_ledger && self.fail_at <= now {
             return Some(Overdue::Appends);
         }
@@ -153,12 +157,14 @@ impl Timers {
     /// itself, because it would cost too much to wake it for each entry.
     pub(super) fn schedule(&mut self, waiting: Waiting) {
         self.set_active(waiting.is_active());
-        let is_in_time = |at: Instant| {
+
+        let is_in_time = |run_at: Instant| {
             if waiting.has_unconfirmed {
-                at <= self.deadline()
+                run_at <= self.deadline()
             } else if waiting.is_followed {
-                at <= self.idle_at(waiting)
+                run_at <= self.idle_at(waiting)
             } else {
+                // No append and no tail is waiting, so any scheduled run is early enough.
                 true
             }
         };
@@ -181,6 +187,7 @@ impl Timers {
             return None;
         }
 
+        // The task runs when the last add confirmed is due. If that time has passed, it waits one more interval.
         let idle_at = self.idle_at(waiting);
         let mut run_at = if idle_at > now { idle_at } else { now + self.idle_time() };
         if waiting.has_unconfirmed {
@@ -203,6 +210,7 @@ impl Timers {
         IDLE * (1 + writers / WRITERS_AT_FULL_RATE)
     }
 
+    /// Updates the client's count of active writers: those with unconfirmed entries or an unsent last add confirmed.
     fn set_active(&mut self, is_active: bool) {
         if self.is_active != is_active {
             self.is_active = is_active;

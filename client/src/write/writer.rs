@@ -80,17 +80,20 @@ impl Future for EntryAppend {
 }
 
 impl LedgerWriter {
+    /// Starts the writer of a new standalone ledger. `unwritable` are its bookies that were down or read-only.
     pub(crate) fn start(
         bookies: &Bookies,
         created: VersionedLedger,
         unwritable: Vec<UnwritableBookie>,
     ) -> Self {
         let ledger = created.value.ledger;
-        let closed = move |_| Err(Error::Closed(format!("ledger {ledger}")));
-        let confirmations = Confirmations::new(0, closed);
+        let outcome_if_dropped = move |_| Err(Error::Closed(format!("ledger {ledger}")));
+        let first_position = 0;
+        let confirmations = Confirmations::new(first_position, outcome_if_dropped);
         Self::start_with(bookies, NewLedger { created, unwritable, confirmations, link: None })
     }
 
+    /// Starts the writer of a new ledger, standalone or in a log, and its background tasks.
     pub(crate) fn start_with(bookies: &Bookies, ledger: NewLedger) -> Self {
         let driver = tasks::start(bookies, ledger);
         let budget = driver.lock().budget();
@@ -157,13 +160,18 @@ impl LedgerWriter {
     /// Appends an entry as soon as the budget has room for it.
     pub(crate) async fn send(&self, payload: Bytes) -> Result<PendingAppend, Error> {
         check_size(&payload)?;
+        // The driver is locked below, so begin to load it into the CPU cache.
         Footprint::of(&*self.driver).prefetch();
         let span = spans::begin(payload.len());
+
+        // This step uses tokio's cooperative budget, which makes a busy task yield to others.
         // Once one call of a task yields, its later ones must yield too, or they would overtake it.
         let may_yield = !has_budget_remaining() || self.count_towards_yield(payload.len());
         if may_yield {
             consume_budget().await;
         }
+
+        // If the budget for unconfirmed entries has room, and no earlier append waits for it, append at once.
         if let Some(charge) = self.try_charge(payload.len()) {
             return self.driver.lock().append(&payload, charge, span);
         }
@@ -232,20 +240,25 @@ impl LedgerWriter {
         {
             return use_permit(permit);
         }
+
+        // Later calls queue behind this one, because the lock is fair. Dropping `_waiting` undoes the increment.
         self.waiting.fetch_add(1, Ordering::SeqCst);
         let _waiting = Waiting(&self.waiting);
         let _turn = self.append_turn.lock().await;
+
         // A writer with entries in flight waits for its own confirmations, so a stalled one takes no more.
-        let admitted = |driver: &WriterDriver| {
+        let try_admit = |driver: &WriterDriver| {
             let permit = self.budget.try_acquire(bytes);
             let keeps_waiting = permit.is_none()
                 && driver.confirmed() < driver.next()
                 && driver.failure().is_none();
+            // `Some(None)` ends this wait without a permit.
             if keeps_waiting { None } else { Some(permit) }
         };
-        if let Some(permit) = self.wait_for(admitted).await {
+        if let Some(permit) = self.wait_for(try_admit).await {
             return use_permit(permit);
         }
+
         // The writer has nothing in flight, or has failed. Wait until the budget has room, or return the failure.
         tokio::select! {
             biased;
@@ -317,9 +330,11 @@ impl LedgerWriter {
         let close = async {
             let deadline = self.connections.deadlines().close;
             let closed = self.wait_for(WriterDriver::closed);
-            let closed = self.connections.clock().timeout(deadline, closed).await;
+            let outcome = self.connections.clock().timeout(deadline, closed).await;
+
+            // After a timeout, the close may still take effect, so its outcome is unknown.
             let target = || format!("ledger {}", self.id());
-            closed.unwrap_or_else(|| Err(Error::of_writer(target(), WriteError::CloseUnknown)))
+            outcome.unwrap_or_else(|| Err(Error::of_writer(target(), WriteError::CloseUnknown)))
         };
         self.connections.runtime().run(close).await
     }
@@ -329,14 +344,14 @@ impl LedgerWriter {
         self.wait_on(&self.changed, value).await
     }
 
-    /// Waits until `value` returns something for the driver's state. It is called again after each notification.
-    async fn wait_on<T>(&self, notify: &Notify, value: impl Fn(&WriterDriver) -> Option<T>) -> T {
+    /// Waits until `check` returns something for the driver's state. It is called again after each notification.
+    async fn wait_on<T>(&self, notify: &Notify, check: impl Fn(&WriterDriver) -> Option<T>) -> T {
         loop {
             // Subscribe first: a change between the look and the wait must not be missed.
             let changed = notify.notified();
-            let found = value(&self.driver.lock());
-            if let Some(found) = found {
-                return found;
+            let value = check(&self.driver.lock());
+            if let Some(value) = value {
+                return value;
             }
             changed.await;
         }

@@ -284,15 +284,15 @@ fn start_metastore(
 /// Starts the members one at a time: the first bootstraps the cluster, and the others join it.
 async fn start_metastores(
     dir: &Path,
-    listen: Vec<String>,
+    listen_addresses: Vec<String>,
     racks: &[&'static str],
 ) -> Result<Vec<MetastoreSlot>, Error> {
     let identity = Identity::load(dir, Role::Metastore, None)?;
     let mut slots = Vec::<MetastoreSlot>::new();
-    for (index, listen) in listen.into_iter().enumerate() {
+    for (index, listen) in listen_addresses.into_iter().enumerate() {
         let mut config = inkfast_metastore_server::Config {
             dir: dir.join(match index {
-                // Without a number, as in clusters from when there was only one metastore.
+                // The first directory has no number, so that older clusters with a single member still start.
                 0 => "metastore".to_owned(),
                 _ => format!("metastore-{}", index + 1),
             }),
@@ -304,24 +304,26 @@ async fn start_metastores(
             disks: Disks::Os,
             log_limits: LogLimits::default(),
         };
+
         let rack = in_turn(racks, index);
-        let server = Hosted::start(start_metastore(config.clone(), rack)).await?;
-        let address = server.server.address();
+        let hosted = Hosted::start(start_metastore(config.clone(), rack)).await?;
+        let address = hosted.server.address();
         // A restart uses the same port.
         config.listen = address.to_string();
-        slots.push(MetastoreSlot { config, rack, address, server: Some(server) });
+        slots.push(MetastoreSlot { config, rack, address, server: Some(hosted) });
     }
     Ok(slots)
 }
 
+/// Starts one bookie for each listen address, all concurrently. The bookies are assigned to the racks in turn.
 async fn start_bookies(
     dir: PathBuf,
-    listen: Vec<String>,
+    listen_addresses: Vec<String>,
     metastore: Vec<String>,
     racks: &[&'static str],
 ) -> Result<Vec<BookieSlot>, Error> {
     let identity = Identity::load(&dir, Role::Bookie, None)?;
-    let starting = listen.into_iter().enumerate().map(async |(index, listen)| {
+    let starting = listen_addresses.into_iter().enumerate().map(async |(index, listen)| {
         let mut config = inkfast_bookie::Config {
             dirs: vec![dir.join(format!("bookie-{}", index + 1))],
             min_free: Some(MIN_FREE),
@@ -336,11 +338,12 @@ async fn start_bookies(
             net: Net::Os,
             disks: Disks::Os,
         };
-        let server = Hosted::start(Bookie::start(config.clone())).await?;
-        let address = server.server.address();
+
+        let hosted = Hosted::start(Bookie::start(config.clone())).await?;
+        let address = hosted.server.address();
         // A restart uses the same port.
         config.listen = address.to_string();
-        Ok(BookieSlot { config, id: server.server.id(), address, server: Some(server) })
+        Ok(BookieSlot { config, id: hosted.server.id(), address, server: Some(hosted) })
     });
     try_join_all(starting).await
 }
@@ -352,43 +355,46 @@ fn in_turn(racks: &[&'static str], index: usize) -> Option<&'static str> {
 /// Returns the address that each metastore listens at, known or new.
 fn metastores_to_listen(
     dir: &Path,
-    known: &[SocketAddr],
-    wanted: Option<usize>,
+    existing: &[SocketAddr],
+    wanted_count: Option<usize>,
 ) -> Result<Vec<String>, Error> {
-    let default = if known.is_empty() { METASTORES_DEFAULT } else { known.len() };
-    let wanted = wanted.unwrap_or(default);
-    if !matches!(wanted, 1 | 3 | 5) {
-        return Err(Error::Metastores(wanted));
+    let default_count = if existing.is_empty() { METASTORES_DEFAULT } else { existing.len() };
+    let wanted_count = wanted_count.unwrap_or(default_count);
+    if !matches!(wanted_count, 1 | 3 | 5) {
+        return Err(Error::Metastores(wanted_count));
     }
-    servers_to_listen(dir, "metastores", known, wanted)
+    servers_to_listen(dir, "metastores", existing, wanted_count)
 }
 
 /// Returns the address that each bookie listens at, known or new.
 fn bookies_to_listen(
     dir: &Path,
-    known: &[SocketAddr],
-    wanted: Option<usize>,
+    existing: &[SocketAddr],
+    wanted_count: Option<usize>,
 ) -> Result<Vec<String>, Error> {
-    let default = if known.is_empty() { BOOKIES_DEFAULT } else { known.len() };
-    let wanted = wanted.unwrap_or(default);
-    if !(1..=BOOKIES_MAX).contains(&wanted) {
-        return Err(Error::Bookies(wanted));
+    let default_count = if existing.is_empty() { BOOKIES_DEFAULT } else { existing.len() };
+    let wanted_count = wanted_count.unwrap_or(default_count);
+    if !(1..=BOOKIES_MAX).contains(&wanted_count) {
+        return Err(Error::Bookies(wanted_count));
     }
-    servers_to_listen(dir, "bookies", known, wanted)
+    servers_to_listen(dir, "bookies", existing, wanted_count)
 }
 
 /// Returns the known addresses, and a free port for each new server. Fails if fewer servers are wanted than exist.
+///
+/// `dir` and `servers`, which names the kind of server, are only for the error message.
 fn servers_to_listen(
     dir: &Path,
     servers: &'static str,
-    known: &[SocketAddr],
+    existing: &[SocketAddr],
     wanted: usize,
 ) -> Result<Vec<String>, Error> {
-    if wanted < known.len() {
-        return Err(Error::Fewer { dir: dir.into(), servers, existing: known.len(), wanted });
+    if wanted < existing.len() {
+        return Err(Error::Fewer { dir: dir.into(), servers, existing: existing.len(), wanted });
     }
-    let known = known.iter().map(SocketAddr::to_string);
-    Ok(known.chain(std::iter::repeat(LISTEN_ANYWHERE.to_owned())).take(wanted).collect())
+    let existing = existing.iter().map(SocketAddr::to_string);
+    let free_ports = std::iter::repeat(LISTEN_ANYWHERE.to_owned());
+    Ok(existing.chain(free_ports).take(wanted).collect())
 }
 
 #[cfg(test)]

@@ -48,6 +48,8 @@ impl Addresses {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(Error::file(&path, &error)),
         };
+
+        // The first member has its own key, for compatibility with older files that have only one member.
         let AddressesFile { metastore, more_metastores, bookies } =
             toml::from_str(&text).map_err(|error| Error::file(&path, &error))?;
         let metastores = [metastore].into_iter().chain(more_metastores).collect();
@@ -56,6 +58,7 @@ impl Addresses {
 
     /// Writes `cluster.toml` and `client.toml`.
     pub(crate) fn write(&self, dir: &Path) -> Result<(), Error> {
+        // The first member has its own key, for compatibility with older files that have only one member.
         let Some((metastore, more_metastores)) = self.metastores.split_first() else {
             return Err(Error::Metastores(0));
         };
@@ -72,14 +75,14 @@ impl Addresses {
 /// Replaces a file atomically.
 fn write(path: &Path, content: &impl Serialize) -> Result<(), Error> {
     let text = toml::to_string(content).map_err(|error| Error::file(path, &error))?;
-    let new = path.with_extension("toml.new");
-    let write = || {
-        let mut file = File::create(&new)?;
+    let temporary_path = path.with_extension("toml.new");
+    let write_and_rename = || {
+        let mut file = File::create(&temporary_path)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        fs::rename(&new, path)
+        fs::rename(&temporary_path, path)
     };
-    write().map_err(|error| Error::file(path, &error))
+    write_and_rename().map_err(|error| Error::file(path, &error))
 }
 
 #[cfg(test)]

@@ -54,17 +54,20 @@ impl<S: Send + 'static> Hosted<S> {
     /// Pauses the server, as SIGSTOP does. Writes to its disk that have begun are still finished.
     pub(crate) async fn pause(&mut self) {
         let (pause, resumed) = mpsc::channel::<()>();
-        let (paused, is_paused) = oneshot::channel();
+        let (blocked_sender, blocked) = oneshot::channel();
         self.pause = Some(pause);
+
         // This task blocks the server's only thread until `self.pause` is dropped.
-        let block = async move {
-            let _ = paused.send(());
+        let block_thread = async move {
+            let _ = blocked_sender.send(());
             let _ = resumed.recv();
         };
         if let Some(runtime) = &self.runtime.0 {
-            runtime.spawn(block);
+            runtime.spawn(block_thread);
         }
-        let _ = is_paused.await;
+
+        // Wait until the thread is blocked. An error means that the runtime has ended, so nothing runs anyway.
+        let _ = blocked.await;
     }
 
     /// Lets the server continue.

@@ -49,16 +49,18 @@ impl Executor {
         F: FnOnce() -> T + Send + 'static,
     {
         let called_at = Instant::now();
-        let timed = || {
-            let began = Instant::now();
-            (work(), began.elapsed())
+        let timed_work = || {
+            let began_at = Instant::now();
+            (work(), began_at.elapsed())
         };
-        let (result, took) = self.run(timed).await;
+        let (result, took) = self.run(timed_work).await;
+
         // A simulated delay stands for the latency of the disk, so it counts as part of the work.
         let took = if matches!(self, Self::Delayed(_)) { called_at.elapsed() } else { took };
         (result, took)
     }
 
+    /// Runs work whose type is erased, so that tokio's task code is compiled only once.
     async fn run_any(self, work: AnyWork) -> Box<dyn Any + Send> {
         match self {
             Self::Inline => work(),

@@ -37,11 +37,12 @@ impl FromStr for MinFree {
 /// assert_eq!(inkfast_disk::parse_bytes("1 kB"), Ok(1000));
 /// ```
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
+    let digit_count = text.bytes().take_while(u8::is_ascii_digit).count();
+    let (number, unit) = text.split_at(digit_count);
     let unit = unit.trim_start().to_ascii_lowercase();
     let invalid =
         || format!("`{text}` is not a valid size: use a number of bytes, or a unit as in 64MiB");
+
     let unit_bytes: u64 = match unit.as_str() {
         "" | "b" => 1,
         "k" | "kib" => 1 << 10,
@@ -54,6 +55,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
         "tb" => 1_000_000_000_000,
         _ => return Err(invalid()),
     };
+
     let count: u64 = number.parse().map_err(|_| invalid())?;
     count.checked_mul(unit_bytes).ok_or_else(invalid)
 }

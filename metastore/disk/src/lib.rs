@@ -174,15 +174,19 @@ fn read_uncached<F: DiskFile + ?Sized>(
     offset: u64,
     buffer: &mut [u8],
 ) -> io::Result<usize> {
-    let rest = file.len_bytes()?.saturating_sub(offset);
-    let bytes = usize::try_from(rest).map_or(buffer.len(), |rest| rest.min(buffer.len()));
-    if bytes == 0 {
+    let bytes_to_end = file.len_bytes()?.saturating_sub(offset);
+    let bytes_to_read = usize::try_from(bytes_to_end)
+        .map_or(buffer.len(), |bytes_to_end| bytes_to_end.min(buffer.len()));
+    if bytes_to_read == 0 {
         return Ok(0);
     }
-    file.forget(offset, bytes as u64);
-    let read = file.read_at(offset, &mut buffer[..bytes]);
-    file.forget(offset, bytes as u64);
-    read.map(|()| bytes)
+
+    // `forget` evicts the range from the page cache: first so that the read reaches the disk, and then so that the read
+    // leaves nothing cached.
+    file.forget(offset, bytes_to_read as u64);
+    let read = file.read_at(offset, &mut buffer[..bytes_to_read]);
+    file.forget(offset, bytes_to_read as u64);
+    read.map(|()| bytes_to_read)
 }
 
 /// Returns whether a call failed only because the disk or a quota is full.

@@ -137,16 +137,17 @@ impl Disk for OsDisk {
     }
 
     fn space(&self) -> io::Result<Space> {
-        let found = fstatvfs(&self.directory)?;
+        let stats = fstatvfs(&self.directory)?;
         let device = self.directory.metadata()?.dev();
-        if found.f_blocks == 0 {
+        if stats.f_blocks == 0 {
             // Some in-memory file systems report no size.
             return Ok(Space { device, capacity_bytes: UNKNOWN_BYTES, free_bytes: UNKNOWN_BYTES });
         }
         Ok(Space {
             device,
-            capacity_bytes: found.f_blocks * found.f_frsize,
-            free_bytes: found.f_bavail * found.f_frsize,
+            // `f_frsize` is the block size. `f_bavail` counts the free blocks that an unprivileged process may use.
+            capacity_bytes: stats.f_blocks * stats.f_frsize,
+            free_bytes: stats.f_bavail * stats.f_frsize,
         })
     }
 
@@ -174,6 +175,8 @@ pub fn evict_from_cache(file: &File) -> io::Result<()> {
 }
 
 /// Locks a directory or a file in it.
+///
+/// Does not wait for the lock. `directory` is only for the error message.
 fn try_lock(file: &File, directory: &Path) -> io::Result<()> {
     file.try_lock().map_err(|error| match error {
         TryLockError::WouldBlock => io::Error::new(
@@ -192,17 +195,23 @@ fn create_directory(path: &Path, mode: u32) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
+
+    // A relative path such as `data` has an empty parent, which means the working directory.
     let parent = match path.parent() {
         Some(parent) if parent != Path::new("") => parent,
         _ => Path::new("."),
     };
+    // Parents get the default mode, which the umask restricts.
     create_directory(parent, 0o777)?;
+
     if let Err(error) = DirBuilder::new().mode(mode).create(path) {
         let was_created_meanwhile = error.kind() == io::ErrorKind::AlreadyExists && path.is_dir();
         if !was_created_meanwhile {
             return Err(error);
         }
     }
+
+    // The new name is durable only after an fsync of the parent.
     File::open(parent)?.sync_all()
 }
 

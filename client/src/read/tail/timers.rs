@@ -40,6 +40,8 @@ impl TailDriver {
             self.retry_at = None;
             self.tail.on_retry();
         }
+
+        // If the entry is late, another bookie is tried. If it is overdue, its whole write set is asked once more.
         if let Some(awaited) = &mut self.awaited {
             let stripe = &mut self.stripes[awaited.stripe];
             if awaited.overdue_at <= now {
@@ -54,6 +56,8 @@ impl TailDriver {
                 self.tail.on_late();
             }
         }
+
+        // The pushing bookies may have lost the connection to the writer, so ask all for their last add confirmed.
         if self.quiet_since + QUIET <= now {
             self.quiet_since = now;
             let reader = self.reader.clone();
@@ -66,19 +70,23 @@ impl TailDriver {
     /// Notes since when the next entry is awaited. It is not awaited while its stripe has no
     /// credit, because the user has not taken the entries before it.
     pub(super) fn note_awaited(&mut self) {
-        let next = self.tail.awaited_entry();
+        let needed_entry = self.tail.awaited_entry();
         let has_credit = |entry: &EntryId| self.stripes[self.tail.stripe_of(*entry)].has_credit();
-        let entry = next.filter(has_credit);
+        let entry = needed_entry.filter(has_credit);
         if self.awaited.map(|awaited| awaited.entry) == entry {
+            // Nothing has changed, so any timers keep running.
             return;
         }
+
         // If the tail no longer needs the entry that was awaited, that entry has arrived.
         if let Some(arrived) = self.awaited
-            && Some(arrived.entry) != next
+            && Some(arrived.entry) != needed_entry
         {
-            let least = self.reader.connections.deadlines().read;
-            self.stripes[arrived.stripe].on_arrival(arrived.since.elapsed(), least);
+            // The time that this entry took determines how long the stripe's next entry may take.
+            let lateness_min = self.reader.connections.deadlines().read;
+            self.stripes[arrived.stripe].on_arrival(arrived.since.elapsed(), lateness_min);
         }
+
         let now = Instant::now();
         self.awaited = entry.map(|entry| {
             let stripe = self.tail.stripe_of(entry);

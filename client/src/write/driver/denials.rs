@@ -42,12 +42,15 @@ impl WriterDriver {
         let driver = self.this.clone();
         let subject = Subject::of(self.writer.metadata());
         self.bookies.connections().runtime().spawn(async move {
-            let allowed = connections.confirm_denial(&[Right::Write], &subject).await;
-            if allowed.is_ok() {
+            let permission = connections.confirm_denial(&[Right::Write], &subject).await;
+            if permission.is_ok() {
+                // The metastore has not confirmed the denial, so give the bookie time to update its ACLs.
                 sleep(UPDATE_DELAY).await;
             }
+
+            // The writer may have been dropped meanwhile.
             let Some(driver) = driver.upgrade() else { return };
-            match allowed {
+            match permission {
                 Ok(()) => on_failure(&mut driver.lock(), refusal),
                 Err(error) => driver.lock().deny(error),
             }

@@ -85,18 +85,23 @@ impl WriterDriver {
     /// Rolls the log if a writable bookie refuses this ledger permanently, and no other one has taken its place.
     /// A bookie does that if its journal is corrupt, or if it is of an earlier release and has lost its disk.
     pub(super) fn roll_if_refused(&mut self) {
-        let excluded = self.writer.excluded_bookies();
-        let may_roll = self.log.ledger_bytes.is_some() && !self.writer.is_detached();
-        if !may_roll || excluded.is_empty() || self.writer.is_checking_owner() {
+        let refusing_bookies = self.writer.excluded_bookies();
+        let is_log = self.log.ledger_bytes.is_some();
+        // A detached writer has already left its ledger. One that is checking the owner may have been fenced.
+        let may_roll = is_log && !self.writer.is_detached();
+        if !may_roll || refusing_bookies.is_empty() || self.writer.is_checking_owner() {
             return;
         }
+
         let ensemble = &self.writer.metadata().last_fragment().ensemble;
         let registry = self.bookies.connections().registry();
         for place in self.writer.vacant_places().iter() {
             let bookie = ensemble[place];
-            if !excluded.contains(&bookie) {
+            if !refusing_bookies.contains(&bookie) {
                 continue;
             }
+
+            // A bookie that is down or read-only would not accept the next ledger either.
             let Some(registration) = registry.registration(bookie) else { continue };
             // Roll only once per bookie process. A process that refuses every ledger would otherwise cause endless
             // rolls.
@@ -188,7 +193,8 @@ impl WriterDriver {
     /// Warns, once, that the writer is abandoned while some of its records have no outcome.
     pub(crate) fn warn_of_unconfirmed(&mut self) {
         let unconfirmed = self.confirmed()..self.next;
-        if self.outcome(unconfirmed.clone()).is_none() && !self.has_warned {
+        let has_pending = self.outcome(unconfirmed.clone()).is_none();
+        if has_pending && !self.has_warned {
             self.has_warned = true;
             let log = &self.writer.metadata().log;
             let ledger = self.ledger();
@@ -227,6 +233,8 @@ pub(super) fn failed_places(
         if !was_unwritable {
             continue;
         }
+
+        // The registry has the bookie's current state. If the bookie is writable again, its place has not failed.
         let Some(registration) = registry.registration(bookie) else {
             failed.insert(place, Refusal::Unknown("the bookie is down".to_owned()));
             continue;

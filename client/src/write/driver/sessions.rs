@@ -1,4 +1,7 @@
 //! The add sessions of a writer, one for each place, and their events.
+//!
+//! An *add session* carries the entries of one ledger to one bookie. A place begins a new *tenure* whenever a bookie is
+//! assigned to it. An acknowledgement counts only in the tenure in which its entry was sent.
 
 use std::sync::Arc;
 
@@ -42,9 +45,11 @@ impl WriterDriver {
                 driver.lock().on_add_event(place, tenure, bookie, event);
             }
         });
-        let request =
-            session_request(metadata, self.log.link, EntryId::after(self.last_add_confirmed()));
+
+        let first_unconfirmed = EntryId::after(self.last_add_confirmed());
+        let request = session_request(metadata, self.log.link, first_unconfirmed);
         let request = OpenSession { era: self.era, ..request };
+        // The footprint lets the stream prefetch this driver into the CPU cache.
         let owner = Footprint::of_weak(&self.this);
         let session = AddSession { request, queue: &self.send_queue, place, on_event, owner };
         self.bookies.open_session(bookie, session);
@@ -76,7 +81,7 @@ impl WriterDriver {
                 if !self.in_flight.is_empty() {
                     self.prefetch_parts();
                 }
-                let before = self.last_add_confirmed();
+                let confirmed_before = self.last_add_confirmed();
                 self.confirmations.on_added(first, last, bookie);
                 self.writer.on_added(place, tenure, first, last);
                 if is_followed {
@@ -84,23 +89,27 @@ impl WriterDriver {
                 } else {
                     self.followed.remove(place);
                 }
+
                 // An acknowledgement that confirms nothing leads to no action. But if it reports a waiting tail, the
                 // timers may have to send the last add confirmed sooner.
-                if self.last_add_confirmed() > before || is_followed {
+                if self.last_add_confirmed() > confirmed_before || is_followed {
                     self.run_actions();
                 }
             }
             AddEvent::Ended(refusal) => {
                 if let Some(why) = denial(&refusal) {
+                    // Unless the metastore confirms the denial, the event comes back here as a temporary refusal.
                     return self.on_bookie_denial(unconfirmed(why), move |driver, refusal| {
                         driver.on_add_event(place, tenure, bookie, AddEvent::Ended(refusal));
                     });
                 }
+
                 self.log_refusal(bookie, &refusal);
                 self.counts.bookie_failures += 1;
                 if !refusal.is_temporary() {
-                    let found = self.bookies.connections().registry().registration(bookie);
-                    self.refused_by.insert(bookie, found.unwrap_or_default().process);
+                    // The process is recorded, so that the bookie can be chosen again once it has restarted.
+                    let registration = self.bookies.connections().registry().registration(bookie);
+                    self.refused_by.insert(bookie, registration.unwrap_or_default().process);
                 }
                 self.writer.on_refused(place, tenure, refusal);
                 // Choose again for all vacant places: without this bookie, an ack quorum may need one that is resting.
@@ -110,6 +119,7 @@ impl WriterDriver {
         }
     }
 
+    /// Logs why a bookie has ended its session. A takeover or a deletion is normal, and needs no warning.
     fn log_refusal(&self, bookie: BookieId, refusal: &Refusal) {
         let LedgerMetadata { log, ledger, .. } = self.writer.metadata();
         let address = self.bookies.connections().registry().address(bookie);
@@ -124,6 +134,8 @@ impl WriterDriver {
     }
 }
 
+/// Returns the request that opens an add session for the ledger's last fragment. `link` says where the ledger belongs
+/// in its log, and is `None` for a standalone ledger. `resumes_at` is the first unconfirmed entry.
 fn session_request(
     metadata: &LedgerMetadata,
     link: Option<Link>,
