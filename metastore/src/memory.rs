@@ -104,20 +104,22 @@ impl Inner {
     /// Applies an operation, publishes its changes, and updates the deadline of a lease that it grants or ends. The
     /// outer error is a storage error, and the inner result is the response.
     fn apply(&mut self, operation: Operation) -> Result<Result<Answer, Error>, Error> {
-        let ended = match &operation {
+        let ended_lease = match &operation {
             Operation::EndLease(lease) => Some(*lease),
             _ => None,
         };
+
         let time_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let command = Command { request: Uuid::new_v4(), time_ms, operation };
         let mut changes = Vec::new();
         let answer = apply(&mut self.rows, command, &mut changes)?;
         self.changes.publish(changes, state::revision(&self.rows)?);
-        let granted = match answer {
+
+        let granted_lease = match answer {
             Ok(Answer::Granted(lease)) => Some(lease),
             _ => None,
         };
-        if let Some(lease) = ended.or(granted) {
+        if let Some(lease) = ended_lease.or(granted_lease) {
             self.leases.update(&self.rows, lease, Instant::now())?;
         }
         Ok(answer)

@@ -147,7 +147,7 @@ pub fn decode_gets(frame: &Frame) -> Option<Result<Vec<String>, Error>> {
 fn decode_keys(frame: &Frame) -> Result<Vec<String>, Error> {
     let proto::Gets { keys } =
         frame.decode().map_err(|error| Error::bad_request(error.to_string()))?;
-    if keys.len() > GETS_MAX || !keys.is_sorted_by(|one, next| one < next) {
+    if keys.len() > GETS_MAX || !keys.is_sorted_by(|key, next_key| key < next_key) {
         return Err(Error::bad_request(format!(
             "request at most {GETS_MAX} keys, in ascending order"
         )));
@@ -177,6 +177,8 @@ pub fn decode_command(bytes: Bytes) -> Result<Command, Error> {
     }
 }
 
+/// Converts a request to its protobuf message. The `stale` flag of a read and the id of a change are fields beside the
+/// message's body.
 fn request_message(request: Request) -> proto::Request {
     let mut message = proto::Request::default();
     message.body = Some(match request {
@@ -270,6 +272,8 @@ fn request_from(message: proto::Request) -> Result<Request, Error> {
         }
         RequestBody::End(lease) => Operation::EndLease(LeaseId::new(lease)),
     };
+
+    // Only a change has a request id, by which the metastore recognises its retries.
     let request = id_of(&request).map_err(Error::bad_request)?;
     Ok(Request::Change { request, operation })
 }
@@ -324,10 +328,12 @@ pub fn status_frame(report: MemberReport) -> Frame {
         free_bytes,
         backup_failure: report.backup_failure,
         backup_at_ms: report.backup_at_ms,
-        certificate_renew_at_ms: certificate.as_ref().and_then(|it| it.renew_at_ms),
-        certificate_rejected: certificate.and_then(|it| it.rejected),
+        certificate_renew_at_ms: certificate.as_ref().and_then(|state| state.renew_at_ms),
+        certificate_rejected: certificate.and_then(|state| state.rejected),
         ..status.into()
     });
+
+    // The era 0 means unknown. Only the response to a commit names an era.
     Frame::message(KIND_ANSWER, &proto::Answer { body: Some(body), era: 0 })
 }
 
@@ -335,27 +341,29 @@ pub fn status_frame(report: MemberReport) -> Frame {
 pub(crate) fn status_from_frame(frame: Frame) -> Result<MemberReport, String> {
     // `Answer::Status` lacks some fields of the report, so they come from the raw message. If the frame holds no
     // status, the second decoding below returns the error.
-    let message = match proto::Answer::decode(frame.body.clone()).map(|answer| answer.body) {
+    let raw_status = match proto::Answer::decode(frame.body.clone()).map(|answer| answer.body) {
         Ok(Some(AnswerBody::Status(status))) => status,
         _ => proto::Status::default(),
     };
     let answer = answer_from_frame(frame)?;
     let status = answer.and_then(Answer::status).map_err(|error| error.to_string())?;
+
     let certificate = status.certificate_ends_at_ms.map(|ends_at_ms| CertificateState {
         ends_at_ms,
-        renew_at_ms: message.certificate_renew_at_ms,
-        rejected: message.certificate_rejected,
+        renew_at_ms: raw_status.certificate_renew_at_ms,
+        rejected: raw_status.certificate_rejected,
     });
     Ok(MemberReport {
         status,
+        // The caller takes the release from the connection's handshake.
         release: None,
-        not_ready: message.not_ready,
+        not_ready: raw_status.not_ready,
         certificate,
-        rack: message.rack,
-        capacity_bytes: message.capacity_bytes,
-        free_bytes: message.free_bytes,
-        backup_failure: message.backup_failure,
-        backup_at_ms: message.backup_at_ms,
+        rack: raw_status.rack,
+        capacity_bytes: raw_status.capacity_bytes,
+        free_bytes: raw_status.free_bytes,
+        backup_failure: raw_status.backup_failure,
+        backup_at_ms: raw_status.backup_at_ms,
     })
 }
 
@@ -386,14 +394,18 @@ pub(crate) fn encode_answer(answer: Result<Answer, Error>) -> Vec<u8> {
         Err(Error::Compacted) => AnswerBody::Compacted(()),
         Err(Error::NotLeader { leader }) => AnswerBody::NotLeader(proto::NotLeader { leader }),
         Err(Error::BadRequest { why }) => AnswerBody::BadRequest(why),
+        // The wire format has no separate variants for `Refused` and `TimedOut`.
         Err(Error::Unavailable { why } | Error::Refused { why } | Error::TimedOut { why, .. }) => {
             AnswerBody::Unavailable(why)
         }
     };
+
+    // The era 0 means unknown. Only `committed_frame` names an era.
     proto::Answer { body: Some(body), era: 0 }.encode_to_vec()
 }
 
-/// Decodes the body of an answer, or returns why it is not valid.
+/// Decodes the body of an answer. The outer error says why the bytes are not valid. The inner result is the
+/// metastore's response, which may itself be an error.
 pub(crate) fn decode_answer(bytes: Bytes) -> Result<Result<Answer, Error>, String> {
     let message = proto::Answer::decode(bytes).map_err(|error| error.to_string())?;
     let body =

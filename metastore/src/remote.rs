@@ -116,6 +116,7 @@ impl RemoteMetastore {
 
     /// Returns a client for background work, which shares this one's connections. It has a small window of its own, so
     /// that it takes little of a busy metastore, and delays no request of this client.
+    /// A window limits the requests in flight.
     #[must_use]
     pub fn for_background(&self) -> Self {
         Self {
@@ -135,17 +136,20 @@ impl RemoteMetastore {
     /// Fails only if waiting cannot help: every member refuses this process's connections, the
     /// addresses are evenly split between clusters, or `addresses` is empty.
     pub async fn wait_until_available(&self) -> Result<(), Error> {
-        let since = Instant::now();
+        let started_at = Instant::now();
         let mut timeout = WAIT_MIN;
         loop {
+            // The key does not matter: only a leader responds to a read that must not be stale.
             let request = Request::Get { key: UNUSED_KEY.into(), stale: false };
             match self.leader.ask(&self.window, request, timeout).await {
                 Err(Error::Unavailable { why: members }) if !self.leader.is_refused() => {
-                    let waited = since.elapsed();
+                    let waited = started_at.elapsed();
                     tracing::warn!(members, ?waited, "metastore unavailable, waiting");
                 }
-                responded => return responded.map(drop),
+                outcome => return outcome.map(drop),
             }
+
+            // Each failed attempt logs one line, so longer attempts keep a long outage from flooding the log.
             timeout = WAIT_MAX.min(2 * timeout);
         }
     }
@@ -180,37 +184,41 @@ impl RemoteMetastore {
     /// Like [`status`](Self::status), with each member's release and readiness.
     #[doc(hidden)]
     pub async fn reports(&self) -> Vec<(String, Result<MemberReport, Error>)> {
-        let mut all = Vec::<(String, Result<MemberReport, Error>)>::new();
+        let mut reports = Vec::<(String, Result<MemberReport, Error>)>::new();
         // A timeout is ignored, because the error of each member below is more informative.
         let _ = timeout(STATUS_TIMEOUT, self.leader.find_cluster()).await;
         if let Some(conflict) = &*self.leader.members.conflict.lock() {
             return vec![("all addresses".to_owned(), Err(Error::unavailable(conflict.clone())))];
         }
+
+        // A status may name members that were unknown. `on_status` remembers them, and the next round asks them.
         for _ in 0..STATUS_ROUNDS {
             // A member that was asked at one address may advertise another, where it need not be asked again.
             let was_asked = |address: &str| {
-                all.iter().any(|(asked, answer)| {
-                    asked == address || answer.as_ref().is_ok_and(|it| it.status.address == address)
+                reports.iter().any(|(asked_address, answer)| {
+                    asked_address == address
+                        || answer.as_ref().is_ok_and(|report| report.status.address == address)
                 })
             };
-            let mut asked = JoinSet::new();
+            let mut requests = JoinSet::new();
             for member in self.leader.members.all() {
                 if !was_asked(member.address()) {
-                    asked.spawn(
-                        async move { (member.address().to_owned(), report_of(&member).await) },
-                    );
+                    requests.spawn(async move {
+                        (member.address().to_owned(), report_of(&member).await)
+                    });
                 }
             }
-            let mut answers = asked.join_all().await;
+
+            let mut answers = requests.join_all().await;
             answers.sort_by(|(one, _), (other, _)| one.cmp(other));
             for (address, answer) in answers {
                 if let Ok(report) = &answer {
                     self.leader.on_status(&report.status);
                 }
-                all.push((address, answer));
+                reports.push((address, answer));
             }
         }
-        all
+        reports
     }
 
     /// Adds the member at an address as a voter. It must belong to this cluster, and first receives
@@ -247,7 +255,7 @@ impl RemoteMetastore {
             )));
         }
         match self.change_members(Request::RemoveMember(id)).await {
-            // It was a member before: an attempt without an answer has removed it.
+            // If the response to the removal is lost, the retry is rejected because the member is already gone.
             Err(Error::BadRequest { .. }) if !self.has_member(id).await? => Ok(()),
             done => done,
         }
@@ -289,6 +297,8 @@ impl RemoteMetastore {
             let key = transaction.writes.first().map(Write::key);
             tracing::debug!(request = %id, key, "transaction requested");
         }
+
+        // Retries must end while the metastore still remembers the id. A later one would be applied again.
         let request = Request::Change { request: id, operation };
         self.leader.ask(&self.window, request, self.timeout.min(WRITE_TIMEOUT_MAX)).await
     }
@@ -356,6 +366,7 @@ impl Metastore for RemoteMetastore {
         Ok(Watch::new(RemoteWatch::open(&self.watches, prefix, after).await?))
     }
 
+    /// Returns the cluster's id. If it is not known yet, chooses among the clusters of the configured addresses.
     async fn cluster(&self) -> Result<Uuid, Error> {
         if self.endpoint.cluster().is_none() {
             let search = timeout(self.timeout, self.leader.find_cluster()).await;
@@ -366,7 +377,8 @@ impl Metastore for RemoteMetastore {
             }
         }
         if self.endpoint.cluster().is_none() {
-            // The endpoint learns the cluster in the handshake, so any answer of the only address will do.
+            // With only one address, the search above has contacted no member. Any request will do, because the
+            // endpoint learns the cluster in the handshake.
             self.leader.ask_any(Request::Status, self.timeout).await?.status()?;
         }
         self.endpoint

@@ -6,6 +6,9 @@
 //!
 //! Two structures exist only in memory, and each member builds its own: the [`LeaseDeadlines`], and
 //! the [`ChangeFeed`] with the recent changes for watches.
+//!
+//! The functions of commands return nested results, also under the alias `Outcome`. The outer error is a storage
+//! failure. The inner result is the response to the client, so `Ok(Err(..))` rejects a request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -65,13 +68,15 @@ pub fn apply(
         return decode_answer(answer).map_err(StateError);
     }
     let mut counters = read::<Counters>(rows, COUNTERS)?.unwrap_or_default();
+    // The time of the state never goes back, even if a command has an earlier time than its predecessor.
     let time_ms = time_ms.max(counters.time_ms);
     counters.time_ms = time_ms;
-    // The counter stays unset for operations of version 1. Members of the first release do not know it, and all members
-    // must have identical rows.
+    // `operations` is the highest version of any applied operation. It stays unset for version 1, because members of
+    // the first release do not know it, and all members must have identical rows.
     if operation.version() > 1 {
         counters.operations = counters.operations.max(operation.version());
     }
+
     let answer = match operation {
         Operation::Commit(transaction) => commit(rows, &mut counters, transaction, changes)?,
         Operation::NextSequence { name, count } => next_sequence(rows, &counters, &name, count)?,
@@ -101,15 +106,17 @@ pub fn get(rows: &impl Rows, key: &str) -> Result<Option<KeyValue>, StateError> 
 /// Reads a page of a scan. It has at least one entry if any key matches, however large it is.
 pub fn scan(rows: &impl Rows, scan: &Scan) -> Result<Page, StateError> {
     let prefix = key_row(&scan.prefix);
-    let from = match &scan.after {
+    // The page continues after the key `after`, unless that key sorts before all keys with the prefix.
+    let start = match &scan.after {
         Some(after) if key_row(after) >= prefix => Bound::Excluded(key_row(after)),
         _ => Bound::Included(prefix.clone()),
     };
     let limit = scan.limit.min(PAGE_ENTRIES_MAX);
     let revision = revision(rows)?;
+
     let mut page = Page { entries: Vec::new(), more: false, revision };
     let mut bytes = 0;
-    for row in rows.walk(from)? {
+    for row in rows.walk(start)? {
         let (row, value) = row?;
         if !row.starts_with(&prefix) {
             break;
@@ -117,6 +124,7 @@ pub fn scan(rows: &impl Rows, scan: &Scan) -> Result<Page, StateError> {
         // The key follows the one byte that gives the kind of the row.
         let key = text(&row, 1)?;
         let entry = decode::<StoredKey>(&row, value)?.into_key_value(key);
+        // `OPERATION_BYTES` is the overhead of an entry beside its key and value.
         bytes += entry.key.len() + entry.value.len() + OPERATION_BYTES;
         if page.entries.len() == limit || bytes > PAGE_BYTES_MAX {
             page.more = true;
@@ -162,12 +170,13 @@ pub fn answer_to(
 pub fn conflict(rows: &impl Rows, conditions: &[Condition]) -> Result<Option<Error>, StateError> {
     for condition in conditions {
         let stored = read::<StoredKey>(rows, &key_row(condition.key()))?;
+        // In both the found and the expected version, `None` means that the key is absent.
         let found = stored.map(|stored| Version::new(stored.version));
-        let wanted = match condition {
+        let expected = match condition {
             Condition::Absent { .. } => None,
             Condition::At { version, .. } => Some(*version),
         };
-        if found != wanted {
+        if found != expected {
             return Ok(Some(Error::Conflict { key: condition.key().into(), found }));
         }
     }
@@ -231,6 +240,7 @@ fn commit(
     if let Err(refusal) = check_leases(rows, &transaction.writes)? {
         return Ok(Err(refusal));
     }
+
     counters.revision += 1;
     let revision = Version::new(counters.revision);
     for write in transaction.writes {
@@ -259,13 +269,13 @@ fn check_leases(rows: &impl Rows, writes: &[Write]) -> Result<Result<(), Error>,
         }
     }
 
-    for (lease, written) in written_by_lease {
+    for (lease, written_keys) in written_by_lease {
         if lease_ttl(rows, LeaseId::new(lease))?.is_none() {
             return Ok(Err(Error::LeaseNotFound));
         }
         // In the set, a written key that the lease already has counts only once.
         let mut keys = rows_with_prefix(rows, lease_key_row(lease, ""))?;
-        for key in written {
+        for key in written_keys {
             keys.insert(lease_key_row(lease, key));
         }
         if keys.len() > LEASE_KEYS_MAX {
@@ -278,9 +288,11 @@ fn check_leases(rows: &impl Rows, writes: &[Write]) -> Result<Result<(), Error>,
     Ok(Ok(()))
 }
 
+/// Reserves the next `count` numbers of the sequence `name`, and responds with their range.
 fn next_sequence(rows: &mut impl RowsMut, counters: &Counters, name: &str, count: u64) -> Outcome {
     let row = sequence_row(name);
     let stored = read::<StoredSequence>(rows, &row)?;
+    // A sequence without a row starts at `new_sequence`, which is above all numbers from before a restore.
     let first = stored.map_or(counters.new_sequence, |sequence| sequence.next);
     let Some(next) = first.checked_add(count) else {
         return Ok(Err(Error::bad_request(format!("the sequence {name:?} has no more numbers"))));
@@ -289,6 +301,7 @@ fn next_sequence(rows: &mut impl RowsMut, counters: &Counters, name: &str, count
     Ok(Ok(Answer::Sequence(first..next)))
 }
 
+/// Creates a lease with the next unused id. `owner` is the name in a certificate; anyone may use a lease without one.
 fn grant_lease(
     rows: &mut impl RowsMut,
     counters: &mut Counters,
@@ -300,6 +313,7 @@ fn grant_lease(
             "too many leases: the limit is {LEASES_MAX}, end some or wait until they expire"
         ))));
     }
+
     counters.leases += 1;
     counters.last_lease += 1;
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
@@ -317,6 +331,8 @@ fn end_lease(
     if lease_ttl(rows, lease)?.is_none() {
         return Ok(Err(Error::LeaseNotFound));
     }
+
+    // Each key of the lease has an index row, whose name is this prefix followed by the key.
     let prefix = lease_key_row(lease.get(), "");
     let keys = rows_with_prefix(rows, prefix.clone())?;
     if !keys.is_empty() {
@@ -328,6 +344,7 @@ fn end_lease(
             changes.push(change);
         }
     }
+
     rows.remove(&lease_row(lease.get()))?;
     counters.leases -= 1;
     Ok(Ok(Answer::Done))
@@ -337,16 +354,18 @@ fn end_lease(
 fn put(rows: &mut impl RowsMut, key: String, stored: StoredKey) -> Result<Change, StateError> {
     take_off_lease(rows, &key)?;
     if let Some(lease) = stored.lease {
+        // This index row needs no value: its name says that the key belongs to the lease.
         rows.insert(&lease_key_row(lease, &key), &[])?;
     }
     write(rows, &key_row(&key), &stored)?;
+
     // Copy the value: it may be a slice of a much larger frame, which would stay in memory.
     let value = Bytes::copy_from_slice(&stored.value);
     let now = StoredKey { value, ..stored }.into_key_value(key.clone());
     Ok(Change { revision: now.version, key, now: Some(now) })
 }
 
-/// Deletes a key. Returns no change if it was absent.
+/// Deletes a key, and removes it from its lease. Returns the change for watches, or `None` if the key was absent.
 fn delete(
     rows: &mut impl RowsMut,
     key: String,
@@ -377,6 +396,7 @@ fn forget_old_answers(
     now_ms: u64,
 ) -> Result<(), StateError> {
     for _ in 0..FORGOTTEN_PER_COMMAND {
+        // The order rows are a queue of the stored responses, numbered by serial. A missing row means that it is empty.
         let row = order_row(counters.oldest_serial);
         let Some(oldest) = read::<StoredRequest>(rows, &row)? else {
             return Ok(());
@@ -384,6 +404,7 @@ fn forget_old_answers(
         if now_ms < oldest.time_ms.saturating_add(REMEMBERED_MS) {
             return Ok(());
         }
+
         let request = Uuid::from_slice(&oldest.request)
             .map_err(|error| StateError(format!("row {}: {error}", row.escape_ascii())))?;
         rows.remove(&row)?;
@@ -395,15 +416,16 @@ fn forget_old_answers(
 
 /// Returns the keys of all rows with a prefix. Use it only where they are few.
 fn rows_with_prefix(rows: &impl Rows, prefix: Vec<u8>) -> Result<BTreeSet<Vec<u8>>, StateError> {
-    let mut found = BTreeSet::new();
+    let mut row_keys = BTreeSet::new();
     for row in rows.walk(Bound::Included(prefix.clone()))? {
         let (row, _) = row?;
+        // The rows are sorted, so no later row has the prefix if this one lacks it.
         if !row.starts_with(&prefix) {
             break;
         }
-        found.insert(row);
+        row_keys.insert(row);
     }
-    Ok(found)
+    Ok(row_keys)
 }
 
 #[cfg(test)]

@@ -74,12 +74,16 @@ impl Storage {
     ) -> Result<Self, Error> {
         create_member(&*disk, bootstrap)?;
         let (file, recovered) = LogFile::open(&*disk)?;
+
+        // A member must not run again if it has applied entries that a leader lacks (diverged), or has forgotten
+        // entries that it had acknowledged (rolled back). A diverged member has both flags, so that check is first.
         if recovered.is_diverged {
             return Err(Error::Ended(diverged(recovered.identity.id)));
         }
         if recovered.is_rolled_back {
             return Err(Error::RolledBack { member: recovered.identity.id });
         }
+
         let database = open_state(&*disk, &recovered)?;
         let store = StateStore::new(database, disk.clone(), executor);
         let identity = recovered.identity.clone();
@@ -118,12 +122,14 @@ fn create_member(disk: &dyn Disk, bootstrap: Bootstrap) -> Result<(), Error> {
     if disk.exists(LOG).map_err(|error| Error::file(LOG, error))? {
         return Ok(());
     }
+
     let (cluster, is_founder) = match bootstrap {
         Bootstrap::NewCluster => (Uuid::new_v4(), true),
         Bootstrap::Join { cluster } => (cluster, false),
     };
     let mut identity = StoredIdentity::new(&MemberIdentity::new(cluster), is_founder);
     identity.must_join = !is_founder;
+    // The new log has only the identity. Dropping it closes the file before the rename.
     drop(LogFile::create(disk, NEW_LOG, &identity, &[])?);
     rename_durably(disk, NEW_LOG, LOG).map_err(|error| Error::file(LOG, error))
 }
@@ -137,6 +143,7 @@ pub(crate) fn open_state(disk: &dyn Disk, recovered: &RecoveredLog) -> Result<Da
     for incomplete in [NEW_LOG, NEW_STATE, INCOMING] {
         remove_if_exists(disk, incomplete).map_err(failed)?;
     }
+
     if !disk.exists(STATE).map_err(failed)? && recovered.purged.is_none() {
         drop(state_store::create(disk, NEW_STATE)?);
         rename_durably(disk, NEW_STATE, STATE).map_err(failed)?;
@@ -146,6 +153,7 @@ pub(crate) fn open_state(disk: &dyn Disk, recovered: &RecoveredLog) -> Result<Da
     if disk.exists(STATE).map_err(failed)? {
         let database = state_store::open(disk)?;
         applied = state_store::read_applied(&database)?.last_log_id;
+        // If the log is purged up to entry 100, the state must include entry 100: only later ones can be applied again.
         let covers_purged = match recovered.purged {
             Some(purged) => applied.is_some_and(|applied| applied.index >= purged.index),
             None => true,
@@ -155,11 +163,11 @@ pub(crate) fn open_state(disk: &dyn Disk, recovered: &RecoveredLog) -> Result<Da
         }
     }
 
-    let log_id = |id: Option<LogId>| id.map_or_else(|| "nothing".into(), |id| id.to_string());
+    let describe = |id: Option<LogId>| id.map_or_else(|| "nothing".into(), |id| id.to_string());
     Err(Error::not_a_metastore(format!(
         "{STATE} is missing or outdated: it covers entries up to {}, but {LOG} begins after {}",
-        log_id(applied),
-        log_id(recovered.purged)
+        describe(applied),
+        describe(recovered.purged)
     )))
 }
 

@@ -11,7 +11,7 @@ use crate::transaction::{Condition, Transaction, Write};
 
 impl From<Transaction> for proto::Transaction {
     fn from(transaction: Transaction) -> Self {
-        let condition = |condition| match condition {
+        let encode_condition = |condition| match condition {
             Condition::Absent { key } => {
                 proto::Condition { key, kind: Some(ConditionKind::Absent(())) }
             }
@@ -19,7 +19,7 @@ impl From<Transaction> for proto::Transaction {
                 proto::Condition { key, kind: Some(ConditionKind::At(version.get())) }
             }
         };
-        let write = |write| match write {
+        let encode_write = |write| match write {
             Write::Put { key, value, lease } => {
                 let lease = lease.map(LeaseId::get);
                 proto::Write { key, kind: Some(WriteKind::Put(proto::Put { value, lease })) }
@@ -27,8 +27,8 @@ impl From<Transaction> for proto::Transaction {
             Write::Delete { key } => proto::Write { key, kind: Some(WriteKind::Delete(())) },
         };
         Self {
-            conditions: transaction.conditions.into_iter().map(condition).collect(),
-            writes: transaction.writes.into_iter().map(write).collect(),
+            conditions: transaction.conditions.into_iter().map(encode_condition).collect(),
+            writes: transaction.writes.into_iter().map(encode_write).collect(),
         }
     }
 }
@@ -36,23 +36,24 @@ impl From<Transaction> for proto::Transaction {
 impl TryFrom<proto::Transaction> for Transaction {
     type Error = String;
 
+    /// Fails if a condition or a write has no kind, which is how a kind of a newer release decodes.
     fn try_from(message: proto::Transaction) -> Result<Self, String> {
-        let condition = |proto::Condition { key, kind }| match kind {
+        let decode_condition = |proto::Condition { key, kind }| match kind {
             Some(ConditionKind::At(version)) => {
                 Ok(Condition::At { key, version: Version::new(version) })
             }
             Some(ConditionKind::Absent(())) => Ok(Condition::Absent { key }),
             None => Err(unknown_kind("condition", &key)),
         };
-        let write = |proto::Write { key, kind }| match kind {
+        let decode_write = |proto::Write { key, kind }| match kind {
             Some(WriteKind::Put(proto::Put { value, lease })) => {
                 Ok(Write::Put { key, value, lease: lease.map(LeaseId::new) })
             }
             Some(WriteKind::Delete(())) => Ok(Write::Delete { key }),
             None => Err(unknown_kind("write", &key)),
         };
-        let conditions = message.conditions.into_iter().map(condition);
-        let writes = message.writes.into_iter().map(write);
+        let conditions = message.conditions.into_iter().map(decode_condition);
+        let writes = message.writes.into_iter().map(decode_write);
         Ok(Self {
             conditions: conditions.collect::<Result<_, String>>()?,
             writes: writes.collect::<Result<_, String>>()?,
@@ -61,10 +62,12 @@ impl TryFrom<proto::Transaction> for Transaction {
 }
 
 impl From<ChangeBatch> for proto::Changes {
+    /// Groups consecutive changes by their revision, so that each revision's number is sent once.
     fn from(batch: ChangeBatch) -> Self {
         let mut revisions = Vec::<proto::Revision>::new();
         for Change { revision, key, now } in batch.changes {
             let number = revision.get();
+            // `now` is the key's state after the change.
             let kind = match now {
                 Some(KeyValue { value, lease, .. }) => {
                     WriteKind::Put(proto::Put { value, lease: lease.map(LeaseId::get) })
@@ -84,11 +87,13 @@ impl From<ChangeBatch> for proto::Changes {
 impl TryFrom<proto::Changes> for ChangeBatch {
     type Error = String;
 
+    /// Flattens the revisions to one change for each write. Fails if this release does not know a write's kind.
     fn try_from(message: proto::Changes) -> Result<Self, String> {
         let mut changes = Vec::new();
         for proto::Revision { number, writes } in message.revisions {
             let revision = Version::new(number);
             for proto::Write { key, kind } in writes {
+                // `now` is the key's state after the change.
                 let now = match kind {
                     Some(WriteKind::Put(proto::Put { value, lease })) => Some(KeyValue {
                         key: key.clone(),
@@ -120,7 +125,7 @@ impl From<proto::Entry> for KeyValue {
 
 impl From<MemberStatus> for proto::Status {
     fn from(status: MemberStatus) -> Self {
-        let member =
+        let encode_member =
             |MemberInfo { id, address, voter }| proto::Member { id: id_bytes(id), address, voter };
         Self {
             id: id_bytes(status.id),
@@ -130,10 +135,11 @@ impl From<MemberStatus> for proto::Status {
             log: status.log,
             applied: status.applied,
             revision: status.revision.get(),
-            members: status.members.into_iter().map(member).collect(),
+            members: status.members.into_iter().map(encode_member).collect(),
             version: status.version,
             warnings: status.warnings,
             certificate_ends_at_ms: status.certificate_ends_at_ms,
+            // The other fields belong to a member's report. `status_frame` sets them.
             ..Self::default()
         }
     }
@@ -143,7 +149,7 @@ impl TryFrom<proto::Status> for MemberStatus {
     type Error = String;
 
     fn try_from(message: proto::Status) -> Result<Self, String> {
-        let member = |proto::Member { id, address, voter }| {
+        let decode_member = |proto::Member { id, address, voter }| {
             Ok(MemberInfo { id: id_of(&id)?, address, voter })
         };
         Ok(Self {
@@ -154,9 +160,14 @@ impl TryFrom<proto::Status> for MemberStatus {
             log: message.log,
             applied: message.applied,
             revision: Version::new(message.revision),
-            // Earlier releases report no version, which decodes as 0. They apply version 1.
+            // This is the version of the operations that the member can apply. Earlier releases apply version 1,
+            // but report none, which decodes as 0.
             version: message.version.max(1),
-            members: message.members.into_iter().map(member).collect::<Result<_, String>>()?,
+            members: message
+                .members
+                .into_iter()
+                .map(decode_member)
+                .collect::<Result<_, String>>()?,
             warnings: message.warnings,
             certificate_ends_at_ms: message.certificate_ends_at_ms,
         })

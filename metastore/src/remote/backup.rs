@@ -42,11 +42,14 @@ impl Backup {
     /// Fails with [`Error::Unavailable`] if the stream breaks or stalls for 30 s. The backup is
     /// then incomplete and unusable: start another one.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
+        // The first chunk has already arrived, as the response to the request that began the backup.
         let piece = match self.first.take() {
             Some(first) => first,
             None if self.ended => return Ok(None),
             None => self.receive().await?.piece()?,
         };
+
+        // An empty chunk marks the end.
         self.ended = piece.is_empty();
         if self.ended {
             return Ok(None);

@@ -6,6 +6,8 @@
 //! belong.
 //!
 //! Usually the first member to respond lists all the addresses, and no other is asked.
+//!
+//! A *claim* is a member's response: its cluster, and the configured addresses that it lists as members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -59,35 +61,39 @@ impl Leader {
         let members = &self.members.configured;
         let configured = members.iter().map(|member| member.address().to_owned()).collect();
         let mut choice = ClusterChoice { configured, claims: BTreeMap::new() };
-        let mut asking = JoinSet::new();
+        let mut requests = JoinSet::new();
         let mut outstanding = BTreeSet::new();
         let mut refusals = Refusals::default();
+
         // The first member has a head start. All later rounds ask every member.
-        let mut asked = 1;
+        let mut members_to_ask = 1;
         let started_at = Instant::now();
-        let mut next_round = started_at;
+        let mut next_round_at = started_at;
         // The first claim sets the time until which the other members may respond.
         let mut decide_at = None;
         loop {
             tokio::select! {
-                () = sleep_until(next_round) => {
-                    for member in &members[..asked] {
+                () = sleep_until(next_round_at) => {
+                    for member in &members[..members_to_ask] {
                         let address = member.address().to_owned();
                         if !choice.claims.contains_key(&address) && !outstanding.contains(&address) {
                             outstanding.insert(address);
                             let member = member.clone();
                             let configured = choice.configured.clone();
-                            asking.spawn(async move {
+                            requests.spawn(async move {
                                 let claim = member.claim(&configured).await;
                                 (member, claim)
                             });
                         }
                     }
-                    next_round = Instant::now() + if asked == 1 { HEAD_START } else { probe_interval(started_at) };
-                    asked = members.len();
+                    next_round_at = Instant::now()
+                        + if members_to_ask == 1 { HEAD_START } else { probe_interval(started_at) };
+                    members_to_ask = members.len();
                 }
-                () = sleep_until(decide_at.unwrap_or(next_round)), if decide_at.is_some() => {}
-                Some(Ok((member, claim))) = asking.join_next() => {
+                // This arm only wakes the loop for the decision. Without `decide_at` it is disabled, and the fallback
+                // time is a placeholder.
+                () = sleep_until(decide_at.unwrap_or(next_round_at)), if decide_at.is_some() => {}
+                Some(Ok((member, claim))) = requests.join_next() => {
                     outstanding.remove(member.address());
                     refusals.note(&member, claim.as_ref().err());
                     match claim {
@@ -96,7 +102,8 @@ impl Leader {
                                 decide_at = Some(Instant::now() + OTHERS_DEADLINE);
                             }
                             choice.claims.insert(member.address().to_owned(), claim);
-                            next_round = Instant::now();
+                            // Unless this claim decides the choice, the other members are asked at once.
+                            next_round_at = Instant::now();
                         }
                         Err(error) => member.note(error.to_string()),
                     }
@@ -105,14 +112,15 @@ impl Leader {
                     }
                 }
             }
-            let is_over = decide_at.is_some_and(|at| Instant::now() >= at);
-            if let Some(decision) = choice.decide(is_over) {
+
+            let is_wait_over = decide_at.is_some_and(|at| Instant::now() >= at);
+            if let Some(decision) = choice.decide(is_wait_over) {
                 return self.settle(decision, &choice);
             }
         }
     }
 
-    /// Uses the chosen cluster from now on. Returns false if there is none.
+    /// Uses the chosen cluster from now on. After a tie, fails the waiting requests instead, and returns false.
     fn settle(&self, decision: Decision, choice: &ClusterChoice) -> bool {
         let conflict = choice.conflict();
         let Decision::Cluster(cluster) = decision else {
@@ -123,11 +131,14 @@ impl Leader {
         if let Some(conflict) = conflict {
             tracing::error!(%cluster, "using the cluster to which most metastore addresses belong: {conflict}");
         }
+
+        // Each restore of the metastore increases its generation. Members of an older generation have outdated data, so
+        // they must not name the leader.
         let claims = choice.claims.values().filter(|claim| claim.cluster == cluster);
-        let newest = claims.clone().map(|claim| claim.generation).max().unwrap_or(0);
-        self.members.settle(cluster, newest);
+        let newest_generation = claims.clone().map(|claim| claim.generation).max().unwrap_or(0);
+        self.members.settle(cluster, newest_generation);
         self.begin_without_leader();
-        for claim in claims.filter(|claim| claim.generation == newest) {
+        for claim in claims.filter(|claim| claim.generation == newest_generation) {
             self.on_status(&claim.status);
         }
         true
@@ -138,6 +149,7 @@ impl Member {
     /// Asks the member for its cluster, and which of the configured addresses belong to it.
     async fn claim(&self, configured: &BTreeSet<String>) -> Result<Claim, WireError> {
         let (connection, MemberReport { status, .. }) = self.probe().await?;
+        // The member's own address counts too, even if its list of members lacks it.
         let addresses = status.members.iter().map(|member| member.address.clone());
         let addresses = addresses.chain([status.address.clone()]).collect();
         Ok(Claim {
@@ -156,24 +168,26 @@ async fn listed(
     configured: &BTreeSet<String>,
     members: &BTreeSet<String>,
 ) -> BTreeSet<String> {
-    let compare_names = async {
-        let mut resolved = BTreeSet::new();
+    // This future runs only if comparing the texts leaves addresses over. A name that does not resolve matches nothing.
+    let find_aliases = async {
+        let mut member_sockets = BTreeSet::new();
         for member in members {
-            resolved.extend(endpoint.resolve(member).await.unwrap_or_default());
+            member_sockets.extend(endpoint.resolve(member).await.unwrap_or_default());
         }
-        let mut same = Vec::new();
+        let mut aliases = Vec::new();
         for address in configured.difference(members) {
-            let names = endpoint.resolve(address).await.unwrap_or_default();
-            if names.iter().any(|name| resolved.contains(name)) {
-                same.push(address.clone());
+            let sockets = endpoint.resolve(address).await.unwrap_or_default();
+            if sockets.iter().any(|socket| member_sockets.contains(socket)) {
+                aliases.push(address.clone());
             }
         }
-        same
+        aliases
     };
+
     let mut listed: BTreeSet<_> = configured.intersection(members).cloned().collect();
     if listed.len() < configured.len() {
         // If DNS times out, the addresses stay unlisted, so the choice waits for their own responses.
-        listed.extend(timeout(RESOLVE_DEADLINE, compare_names).await.unwrap_or_default());
+        listed.extend(timeout(RESOLVE_DEADLINE, find_aliases).await.unwrap_or_default());
     }
     listed
 }
@@ -182,16 +196,21 @@ impl ClusterChoice {
     /// Chooses the cluster to which most addresses belong. Returns none until one cluster has all addresses, all
     /// members have responded, or the wait for their responses `is_over`.
     fn decide(&self, is_over: bool) -> Option<Decision> {
-        let mut counts: Vec<_> =
-            self.addresses().into_iter().map(|(cluster, all)| (all.len(), cluster)).collect();
-        counts.sort_unstable();
-        let (most, cluster) = *counts.last()?;
+        let mut address_counts: Vec<_> = self
+            .addresses()
+            .into_iter()
+            .map(|(cluster, addresses)| (addresses.len(), cluster))
+            .collect();
+        address_counts.sort_unstable();
+        let (highest_count, cluster) = *address_counts.last()?;
+
         let is_complete =
-            most == self.configured.len() || self.claims.len() == self.configured.len();
+            highest_count == self.configured.len() || self.claims.len() == self.configured.len();
         if !is_complete && !is_over {
             return None;
         }
-        let is_tie = counts.iter().filter(|(count, _)| *count == most).count() > 1;
+
+        let is_tie = address_counts.iter().filter(|(count, _)| *count == highest_count).count() > 1;
         Some(if is_tie { Decision::Tie } else { Decision::Cluster(cluster) })
     }
 
@@ -214,16 +233,16 @@ impl ClusterChoice {
 
         let mut descriptions = Vec::new();
         for (cluster, addresses) in clusters {
-            let mut own = Vec::new();
+            let mut cluster_addresses = Vec::new();
             for address in addresses {
                 // A cluster may still list an address whose member has responded for another cluster.
                 let is_elsewhere =
                     self.claims.get(address).is_some_and(|claim| claim.cluster != cluster);
                 if !is_elsewhere {
-                    own.push(address);
+                    cluster_addresses.push(address);
                 }
             }
-            descriptions.push(format!("{} to cluster {cluster}", own.join(", ")));
+            descriptions.push(format!("{} to cluster {cluster}", cluster_addresses.join(", ")));
         }
         let clusters = descriptions.join("; ");
         Some(format!(

@@ -54,8 +54,11 @@ impl Gets {
         if starts_batch {
             tokio::spawn(Arc::clone(self).serve());
         }
+
+        // The timeout runs only while no read succeeds, and yields `None`. `Err` means that the batch was dropped
+        // without a response.
         match self.window.unless_stalled(self.timeout, response).await {
-            Some((Ok(outcome), _)) => outcome,
+            Some((Ok(outcome), _time_used)) => outcome,
             Some((Err(_), _)) | None => Err(Error::unavailable(self.leader.describe())),
         }
     }
@@ -66,16 +69,18 @@ impl Gets {
         let _slot = self.window.enter().await;
         let mut batch = self.waiting.lock().pop_front().expect("each task has a batch");
         let keys = Vec::from_iter(batch.keys().cloned());
-        let abandoned = async {
+
+        let all_callers_gone = async {
             for caller in batch.values_mut().flatten() {
                 caller.closed().await;
             }
         };
         let outcomes = tokio::select! {
             biased;
-            () = abandoned => return,
+            () = all_callers_gone => return,
             outcomes = self.read(&keys) => outcomes,
         };
+
         for (callers, outcome) in batch.into_values().zip(outcomes) {
             for caller in callers {
                 // The caller may have stopped waiting.
@@ -84,16 +89,17 @@ impl Gets {
         }
     }
 
-    /// Returns the outcome for each of some keys, which are sorted.
+    /// Returns the outcome for each of the sorted `keys`, in their order. Tries to read several keys with one request.
     async fn read(&self, keys: &[String]) -> Vec<Outcome> {
         let mut outcomes = Vec::with_capacity(keys.len());
         if keys.len() > 1 {
             let read = self.leader.read(encode_gets(keys.to_vec()), self.timeout).await;
             match read.and_then(|answer| answer.page()) {
                 Ok(page) => {
+                    // A success restarts the timeouts of the waiting callers.
                     self.window.note_progress();
                     // A page that was cut short says nothing about the keys after its last entry.
-                    let covered = if page.more {
+                    let covered_count = if page.more {
                         match page.entries.last() {
                             Some(last) => keys.partition_point(|key| *key <= last.key),
                             None => 0,
@@ -102,13 +108,13 @@ impl Gets {
                         keys.len()
                     };
                     // The page has only the keys that exist, in the same order.
-                    let mut found = page.entries.into_iter().peekable();
-                    for key in &keys[..covered] {
-                        let entry = found.next_if(|entry| entry.key == *key);
+                    let mut existing = page.entries.into_iter().peekable();
+                    for key in &keys[..covered_count] {
+                        let entry = existing.next_if(|entry| entry.key == *key);
                         outcomes.push(Ok(entry));
                     }
                 }
-                // A member of an earlier release does not know the request.
+                // A member of an earlier release does not know the request, so the keys are read singly below.
                 Err(Error::BadRequest { .. }) => {}
                 Err(error) => return vec![Err(error); keys.len()],
             }

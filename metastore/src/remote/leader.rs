@@ -4,6 +4,10 @@
 //! lost, or when a member reports the leader of a later term. While a request has no leader, or has
 //! waited too long for a response, one task polls all members for their status. Requests only wait
 //! for its result, so ten thousand of them cause no more polling than one.
+//!
+//! That task is the *search*, and each of its status requests is a *probe*. A *refusal* is a connection that fails for
+//! a permanent reason, such as a wrong certificate. A *denial* is a member's statement that this process is blocked.
+//! The members are *settled* once it is clear which cluster this client uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -57,7 +61,7 @@ enum KnownLeader {
     Refused {
         /// When the oldest probe was sent that a member has denied. It says nothing about later requests, for which
         /// the client may have been unblocked.
-        denied_at: Option<Instant>,
+        oldest_probe_at: Option<Instant>,
     },
 }
 
@@ -68,7 +72,7 @@ pub(super) struct Refusals {
     since: BTreeMap<String, Instant>,
     errors: BTreeMap<String, WireError>,
     /// When each probe of a search was sent whose denial is in `errors`.
-    denied_at: BTreeMap<String, Instant>,
+    denied_probes_sent_at: BTreeMap<String, Instant>,
 }
 
 /// The search for the leader, which may be running.
@@ -84,6 +88,7 @@ impl Leader {
     pub(super) fn new(members: Members) -> Self {
         let known = match members.all().into_iter().next() {
             Some(_) if !members.is_settled() => KnownLeader::NoCluster,
+            // A guess has no term, so any status that names a leader replaces it.
             Some(member) => KnownLeader::Member { member, term: None },
             None => KnownLeader::Unknown,
         };
@@ -125,7 +130,7 @@ impl Leader {
         found.is_ok_and(|known| !known.is_refused())
     }
 
-    /// Waits until a leader is known. Returns none if it is useless to wait.
+    /// Waits until a leader is known. Returns none if no address is known, or if the search gives up.
     pub(super) async fn find(self: &Arc<Self>) -> Option<Arc<Member>> {
         if let Some(member) = self.current() {
             return Some(member);
@@ -133,19 +138,24 @@ impl Leader {
         if self.members.all().is_empty() {
             return None;
         }
+
         let called_at = Instant::now();
+        // The search runs as long as this handle is held.
         let _search = self.keep_searching();
         let mut known = self.known.subscribe();
         let ends_wait = |known: &KnownLeader| match known {
             KnownLeader::Member { .. } => true,
             // A denial from before this call does not count, because the block may have been lifted since.
-            KnownLeader::Refused { denied_at } => denied_at.is_none_or(|at| at >= called_at),
+            KnownLeader::Refused { oldest_probe_at } => {
+                oldest_probe_at.is_none_or(|at| at >= called_at)
+            }
             KnownLeader::Unknown | KnownLeader::NoCluster => false,
         };
         known.wait_for(ends_wait).await.ok()?.member().cloned()
     }
 
-    /// Waits for an answer of the leader. Returns none if another leader is found before.
+    /// Awaits `work`, a request to `member`, which is believed to lead. If the request is slow, searches for the leader
+    /// meanwhile. Returns none if another leader is found before the request ends.
     pub(super) async fn unless_leader_moves<T>(
         self: &Arc<Self>,
         member: &Arc<Member>,
@@ -157,6 +167,7 @@ impl Leader {
         if let Ok(done) = timeout(patience, &mut work).await {
             return Some(done);
         }
+
         member.note("no response yet");
         let _search = self.keep_searching();
         tokio::select! {
@@ -175,21 +186,24 @@ impl Leader {
     }
 
     /// Handles the answer of a member that it does not lead. It may have named the leader.
-    pub(super) fn redirect(&self, from: &Arc<Member>, to: Option<&str>) {
-        from.note(match to {
+    pub(super) fn redirect(&self, responder: &Arc<Member>, leader_address: Option<&str>) {
+        responder.note(match leader_address {
             Some(address) => format!("not the leader, redirects to {address}").into(),
             None => std::borrow::Cow::from("not the leader, and no leader is known"),
         });
-        let named = to.and_then(|address| self.members.at(address));
-        let named = named.filter(|named| !Arc::ptr_eq(named, from));
+        let named_leader = leader_address.and_then(|address| self.members.at(address));
+        // A redirect to the responder itself counts as naming no leader.
+        let named_leader =
+            named_leader.filter(|named_leader| !Arc::ptr_eq(named_leader, responder));
         self.known.send_if_modified(|known| {
+            // A redirect has no term. Keeping the old one prevents a status of that term from undoing the redirect.
             let term = match &*known {
-                KnownLeader::Member { member, term } if Arc::ptr_eq(member, from) => *term,
+                KnownLeader::Member { member, term } if Arc::ptr_eq(member, responder) => *term,
                 // Another leader was found in the meantime, so the redirect is outdated.
                 KnownLeader::Member { .. } => return false,
                 KnownLeader::Unknown | KnownLeader::NoCluster | KnownLeader::Refused { .. } => None,
             };
-            *known = match named {
+            *known = match named_leader {
                 Some(member) => KnownLeader::Member { member, term },
                 None => KnownLeader::Unknown,
             };
@@ -201,21 +215,23 @@ impl Leader {
     /// connection still works and only the stream was lost.
     pub(super) fn fail(
         &self,
-        from: &Arc<Member>,
+        failed_member: &Arc<Member>,
         connection: Option<&Connection>,
         error: &WireError,
     ) {
-        from.note(error.to_string());
+        failed_member.note(error.to_string());
         let is_connected = connection.is_some_and(|connection| !connection.is_closed());
         if is_connected && matches!(error, WireError::Lost { .. }) {
             return;
         }
+
         self.known.send_if_modified(|known| {
-            let lost = known.member().is_some_and(|member| Arc::ptr_eq(member, from));
-            if lost {
+            let was_leader =
+                known.member().is_some_and(|member| Arc::ptr_eq(member, failed_member));
+            if was_leader {
                 *known = KnownLeader::Unknown;
             }
-            lost
+            was_leader
         });
     }
 
@@ -229,19 +245,22 @@ impl Leader {
         if !self.members.is_settled() {
             return;
         }
-        let named = status.leader_address().and_then(|address| self.members.at(address));
-        let Some(named) = named else { return };
+
+        let reported_leader = status.leader_address().and_then(|address| self.members.at(address));
+        let Some(reported_leader) = reported_leader else { return };
+        // The closure returns whether to wake the waiting requests, which a new term alone does not need.
         self.known.send_if_modified(|known| {
             if let KnownLeader::Member { member, term } = known {
+                // Only a later term overrides the known leader. A mere guess has no term, and is always overridden.
                 if term.is_some_and(|term| status.term <= term) {
                     return false;
                 }
                 *term = Some(status.term);
-                let moved = !Arc::ptr_eq(member, &named);
-                *member = named;
-                return moved;
+                let has_leader_changed = !Arc::ptr_eq(member, &reported_leader);
+                *member = reported_leader;
+                return has_leader_changed;
             }
-            *known = KnownLeader::Member { member: named, term: Some(status.term) };
+            *known = KnownLeader::Member { member: reported_leader, term: Some(status.term) };
             true
         });
     }
@@ -267,6 +286,8 @@ impl Leader {
             };
             true
         });
+
+        // Only the callers hold the task, so it is aborted when the last of them drops it.
         let running = Arc::new(AbortOnDrop(tokio::spawn(self.clone().search())));
         search.running = Arc::downgrade(&running);
         running
@@ -280,19 +301,21 @@ impl Leader {
         } else if !self.choose_cluster().await {
             return;
         }
+
         let started_at = Instant::now();
-        let mut next = self.search.lock().next;
-        let mut statuses = JoinSet::new();
+        // This time outlives the search, so that many short searches poll no faster than a long one.
+        let mut next_round_at = self.search.lock().next;
+        let mut probes = JoinSet::new();
         let mut outstanding = BTreeSet::new();
         let mut refusals = Refusals::default();
         loop {
             tokio::select! {
-                () = sleep_until(next) => {
-                    next = Instant::now() + probe_interval(started_at);
-                    self.search.lock().next = next;
+                () = sleep_until(next_round_at) => {
+                    next_round_at = Instant::now() + probe_interval(started_at);
+                    self.search.lock().next = next_round_at;
                     for member in self.members.all() {
                         if outstanding.insert(member.address().to_owned()) {
-                            statuses.spawn(async move {
+                            probes.spawn(async move {
                                 let sent_at = Instant::now();
                                 let answer = member.probe().await;
                                 (member, sent_at, answer)
@@ -300,13 +323,15 @@ impl Leader {
                         }
                     }
                 }
-                Some(Ok((member, sent_at, answer))) = statuses.join_next() => {
+                Some(Ok((member, sent_at, answer))) = probes.join_next() => {
                     outstanding.remove(member.address());
                     refusals.note_probe(&member, sent_at, answer.as_ref().err());
                     match answer {
                         Ok((_, report)) => self.note_status(&member, &report.status),
                         Err(error) => member.note(error.to_string()),
                     }
+
+                    // Giving up only fails the waiting requests. The search continues while any request holds it.
                     self.give_up_if_refused(&refusals);
                 }
             }
@@ -322,41 +347,45 @@ impl Leader {
     }
 
     /// Ends the waiting for a leader if every member has refused our connections for a while, or if the members
-    /// deny this process access. Returns whether they have.
+    /// deny this process access. Returns whether either is the case.
     pub(super) fn give_up_if_refused(&self, refusals: &Refusals) -> bool {
         if let Some(why) = refusals.denial(&self.members.all()) {
-            let oldest_probe_at = refusals.denied_at.values().min().copied();
-            self.end_waiting(Some(why.to_owned()), oldest_probe_at);
+            // The denial fails only requests that were waiting when the oldest denied probe was sent. For later
+            // requests, the block may have been lifted.
+            let oldest_probe_at = refusals.denied_probes_sent_at.values().min().copied();
+            self.give_up_with(Some(why.to_owned()), oldest_probe_at);
             return true;
         }
-        let refuses = |member: &Arc<Member>| {
+
+        // Refusals for a short time are normal during a certificate rotation.
+        let has_refused_too_long = |member: &Arc<Member>| {
             refusals
                 .since
                 .get(member.address())
                 .is_some_and(|since| since.elapsed() >= REFUSALS_MAX)
         };
-        let all_refuse = self.members.all().iter().all(refuses);
+        let all_refuse = self.members.all().iter().all(has_refused_too_long);
         if all_refuse {
             self.give_up();
         }
         all_refuse
     }
 
-    /// Ends the waiting for a leader.
+    /// Fails all requests that wait for a leader, for another reason than a denial.
     pub(super) fn give_up(&self) {
-        self.end_waiting(None, None);
+        self.give_up_with(None, None);
     }
 
     /// Stores the reason of a denial, if any. Unless a leader is known, tells the waiting requests that the members
-    /// refuse this process.
-    fn end_waiting(&self, denial: Option<String>, denied_at: Option<Instant>) {
+    /// refuse this process. With `oldest_probe_at`, requests that began to wait for a leader later keep waiting.
+    fn give_up_with(&self, denial: Option<String>, oldest_probe_at: Option<Instant>) {
         *self.denial.lock() = denial;
         self.known.send_if_modified(|known| {
-            let waits = known.member().is_none();
-            if waits {
-                *known = KnownLeader::Refused { denied_at };
+            let has_no_leader = known.member().is_none();
+            if has_no_leader {
+                *known = KnownLeader::Refused { oldest_probe_at };
             }
-            waits
+            has_no_leader
         });
     }
 
@@ -386,10 +415,11 @@ impl KnownLeader {
 }
 
 impl Refusals {
-    /// Notes how a request to a member has failed, if it has.
+    /// Records the outcome of the latest request to a member. `None` is a success, which clears its earlier failure.
     pub(super) fn note(&mut self, member: &Member, error: Option<&WireError>) {
         let address = member.address();
         if error.is_some_and(is_refusal) {
+            // Consecutive refusals keep the time of the first.
             self.since.entry(address.to_owned()).or_insert_with(Instant::now);
         } else {
             self.since.remove(address);
@@ -403,8 +433,8 @@ impl Refusals {
     fn note_probe(&mut self, member: &Member, sent_at: Instant, error: Option<&WireError>) {
         self.note(member, error);
         match error.and_then(WireError::denial) {
-            Some(_) => self.denied_at.insert(member.address().to_owned(), sent_at),
-            None => self.denied_at.remove(member.address()),
+            Some(_) => self.denied_probes_sent_at.insert(member.address().to_owned(), sent_at),
+            None => self.denied_probes_sent_at.remove(member.address()),
         };
     }
 
@@ -413,7 +443,7 @@ impl Refusals {
     pub(super) fn denial(&self, members: &[Arc<Member>]) -> Option<&str> {
         let mut denial = None;
         for member in members {
-            // A member without an error may still serve this process.
+            // A member without an error may still serve this process, so the whole result is then `None`.
             let error = self.errors.get(member.address())?;
             if denial.is_none() {
                 denial = error.denial();

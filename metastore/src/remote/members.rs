@@ -50,8 +50,10 @@ impl Members {
     pub(super) fn new(endpoint: &Endpoint, addresses: Vec<String>) -> Self {
         // Several addresses may belong to different clusters, so the endpoint must not adopt the cluster of the first
         // member that responds.
-        let shared = if addresses.len() > 1 { endpoint.undecided() } else { endpoint.clone() };
-        let configured = addresses.into_iter().map(|address| Member::new(&shared, address));
+        let member_endpoint =
+            if addresses.len() > 1 { endpoint.undecided() } else { endpoint.clone() };
+        let configured =
+            addresses.into_iter().map(|address| Member::new(&member_endpoint, address));
         Self {
             endpoint: endpoint.clone(),
             configured: configured.collect(),
@@ -89,10 +91,11 @@ impl Members {
         if let Some(member) = self.configured.iter().find(|member| has_address(member)) {
             return Some(member.clone());
         }
+
         let mut learned = self.learned.lock();
         // A known member moves to the end of the list, so that it is forgotten last.
         let member = match learned.iter().position(has_address) {
-            Some(known) => learned.remove(known),
+            Some(index) => learned.remove(index),
             None => {
                 check_address(address).ok()?;
                 if learned.len() >= LEARNED_MAX {
@@ -107,27 +110,31 @@ impl Members {
 
     /// Describes the last outcome of each member, for error messages.
     pub(super) fn describe(&self) -> String {
+        // If the addresses are evenly split between clusters, that explains every failure.
         if let Some(conflict) = &*self.conflict.lock() {
             return conflict.clone();
         }
         let members = self.all();
-        let outcomes =
-            members.iter().map(|it| format!("{}: {}", it.address, it.last_outcome.lock()));
+        let outcomes = members
+            .iter()
+            .map(|member| format!("{}: {}", member.address, member.last_outcome.lock()));
         let outcomes = outcomes.collect::<Vec<_>>().join("; ");
         if outcomes.is_empty() { "no address is configured".into() } else { outcomes }
     }
 }
 
 impl Member {
+    /// Creates a member without connecting to it. Any metastore process at the address is accepted, whatever its id.
     fn new(endpoint: &Endpoint, address: String) -> Arc<Self> {
         let addresses = vec![address.clone()];
         let target = Target { role: Role::Metastore, instance: None, addresses };
+        let (shortest_deadline, _) = PROBE_DEADLINE;
         Arc::new(Self {
             address,
             endpoint: endpoint.clone(),
             remote: Remote::new(endpoint, target),
             connection: Mutex::default(),
-            probe_deadline: Mutex::new(PROBE_DEADLINE.0),
+            probe_deadline: Mutex::new(shortest_deadline),
             last_outcome: Mutex::new("not contacted yet".into()),
         })
     }
@@ -175,14 +182,16 @@ impl Member {
         &self,
         deadline: Duration,
     ) -> Result<(Connection, MemberReport), WireError> {
-        let end = Instant::now() + deadline;
+        let expires_at = Instant::now() + deadline;
         let Ok(connected) = timeout(deadline, self.connection()).await else {
             return Err(self.remote.timeout_error(deadline));
         };
         let connection = connected?;
-        let left = end.saturating_duration_since(Instant::now());
-        let answer = connection.request(encode_request(Request::Status), left).await?;
+
+        let time_left = expires_at.saturating_duration_since(Instant::now());
+        let answer = connection.request(encode_request(Request::Status), time_left).await?;
         let report = status_from_frame(answer).map_err(|why| WireError::Malformed { why })?;
+        // The member names its release in the handshake, not in the status.
         let release = connection.release().map(str::to_owned);
         Ok((connection, MemberReport { release, ..report }))
     }

@@ -21,12 +21,12 @@ impl Overload {
         let mut state = self.0.lock();
         let now = Instant::now();
         let mut backoff = match *state {
-            Some((_, end)) if now < end => return,
-            Some((backoff, end)) if now < end + CALM => backoff,
+            Some((_, ends_at)) if now < ends_at => return,
+            Some((backoff, ends_at)) if now < ends_at + CALM => backoff,
             _ => BACKOFF,
         };
-        let end = now + backoff.next_delay();
-        *state = Some((backoff, end));
+        let ends_at = now + backoff.next_delay();
+        *state = Some((backoff, ends_at));
     }
 
     /// Returns whether a request was refused in the last seconds.

@@ -1,6 +1,7 @@
 //! Watch multiplexing. Once a client has many watches, further ones share one watch on their folder: the part of
 //! their prefix up to the first slash. The client then receives every change in the folder, and the leader's load
-//! no longer grows with the number of watches.
+//! no longer grows with the number of watches. A *relay* copies the changes of the shared watch to a *feed*, a buffer
+//! from which the other watches read.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -47,15 +48,20 @@ impl Relays {
     ) -> Option<RelayedWatch> {
         let first_slash = prefix.find('/')?;
         let folder = &prefix[..=first_slash];
+
         let mut relays = self.0.lock();
-        let running =
-            relays.get(folder).and_then(Weak::upgrade).filter(|it| it.failure.borrow().is_none());
-        let relay = running.unwrap_or_else(|| {
+        let healthy_relay = relays
+            .get(folder)
+            .and_then(Weak::upgrade)
+            .filter(|relay| relay.failure.borrow().is_none());
+        let relay = healthy_relay.unwrap_or_else(|| {
             let relay = Arc::new(Relay::start(context.clone(), folder.to_owned(), after));
+            // A relay ends with its last watch, but leaves its entry in the map.
             relays.retain(|_, relay| relay.strong_count() > 0);
             relays.insert(folder.to_owned(), Arc::downgrade(&relay));
             relay
         });
+
         // The relay may not have reached `after` yet. Passing it as the store's revision too keeps the feed from
         // rejecting it as a future revision.
         let watcher = relay.feed.watch(prefix, after, after).ok()?;
@@ -64,13 +70,15 @@ impl Relays {
 }
 
 impl Relay {
+    /// Starts the task that publishes the changes in `folder` after the revision `after`.
     fn start(context: Arc<WatchContext>, folder: String, after: Version) -> Self {
-        let feed = ChangeFeed::with_limits(after, RECENT_MAX, usize::MAX);
-        let (failed, failure) = watch::channel(None);
-        let published = feed.clone();
+        let watchers_max = usize::MAX;
+        let feed = ChangeFeed::with_limits(after, RECENT_MAX, watchers_max);
+        let (failure_sender, failure) = watch::channel(None);
+        let task_feed = feed.clone();
         let task = tokio::spawn(async move {
-            let error = relay(&context, &folder, after, &published).await;
-            failed.send_replace(Some(error));
+            let error = relay(&context, &folder, after, &task_feed).await;
+            failure_sender.send_replace(Some(error));
         });
         Self { feed, failure, _task: AbortOnDrop(task) }
     }
@@ -100,8 +108,10 @@ async fn relay(
 
 #[async_trait]
 impl ChangeSource for RelayedWatch {
+    /// Waits for the next changes, or for the relay's failure. Changes that the relay has already published come first.
     async fn next(&mut self) -> Result<Vec<Change>, Error> {
         let mut failure = self.relay.failure.clone();
+        // This yields `None` if the relay's task is dropped without having reported an error.
         let failed =
             async { failure.wait_for(Option::is_some).await.ok().and_then(|error| error.clone()) };
         tokio::select! {

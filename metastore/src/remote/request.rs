@@ -1,4 +1,7 @@
 //! Sends requests, and retries them at other members.
+//!
+//! A *window* limits the requests in flight: each needs one of its *slots*. A *denial* is a member's statement that
+//! this process lacks access.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -94,9 +97,10 @@ impl Leader {
         self: &Arc<Self>,
         window: &Arc<Window>,
         request: Request,
-        limit: Duration,
+        time_limit: Duration,
     ) -> Result<OpenedStream, Error> {
-        let pending = PendingRequest { keeps_stream: true, ..PendingRequest::new(request, limit) };
+        let pending =
+            PendingRequest { keeps_stream: true, ..PendingRequest::new(request, time_limit) };
         let Reply { answer, stream, connection, member } =
             pending.complete_in(self, window).await?;
         let stream = stream.expect("the request keeps its stream");
@@ -109,10 +113,10 @@ impl Leader {
     pub(super) async fn ask_any(
         self: &Arc<Self>,
         request: Request,
-        limit: Duration,
+        time_limit: Duration,
     ) -> Result<Answer, Error> {
         let frame = encode_request(request);
-        match timeout(limit, self.try_all(&frame)).await {
+        match timeout(time_limit, self.try_all(&frame)).await {
             Ok(Some(answer)) => answer,
             Ok(None) => Err(Error::Refused { why: self.members.describe() }),
             Err(_) => Err(Error::unavailable(self.members.describe())),
@@ -122,23 +126,26 @@ impl Leader {
     /// Sends a request to one member after the other. Returns none if all refuse our connections.
     async fn try_all(self: &Arc<Self>, frame: &Frame) -> Option<Result<Answer, Error>> {
         if !self.find_cluster().await {
+            // No cluster could be chosen. A denial has an error of its own, and any other cause counts as a refusal.
             return self.denial().map(Err);
         }
-        let started = Instant::now();
+
+        let started_at = Instant::now();
         let mut deadline = ANY_MEMBER_DEADLINE;
         let mut backoff = BACKOFF;
         loop {
-            let mut only_refused = true;
+            let mut all_refuse = true;
             let mut refusals = Refusals::default();
             for member in self.preferred_first() {
+                // The outer error is a failure of the transport. The inner result is the member's response.
                 match member.request(frame.clone(), deadline).await {
                     Ok(Err(Error::Unavailable { why })) => {
                         member.note(why);
-                        only_refused = false;
+                        all_refuse = false;
                     }
                     Ok(Err(error @ Error::NotLeader { .. })) => {
                         member.note(error.to_string());
-                        only_refused = false;
+                        all_refuse = false;
                     }
                     Ok(answer) => {
                         *self.members.preferred.lock() = Some(member);
@@ -148,34 +155,38 @@ impl Leader {
                         member.note(error.to_string());
                         refusals.note(&member, Some(&error));
                         if !is_refusal(&error) {
-                            only_refused = false;
+                            all_refuse = false;
                         }
                     }
                 }
             }
+
             if let Some(why) = refusals.denial(&self.members.all()) {
                 return Some(Err(Error::denied(why)));
             }
             // Refusals for a short time are normal during a certificate rotation.
-            if only_refused && (started.elapsed() >= REFUSALS_MAX || self.members.all().is_empty())
+            if all_refuse && (started_at.elapsed() >= REFUSALS_MAX || self.members.all().is_empty())
             {
                 return None;
             }
+
+            // The members may just be slow, so the next round gives each more time.
             deadline *= 2;
             backoff.wait().await;
         }
     }
 
     /// Returns all members, with the preferred one moved to the front, or the leader if none is preferred.
+    /// The preferred member is the last one that has responded to a request that any member can answer.
     fn preferred_first(&self) -> Vec<Arc<Member>> {
-        let mut all = self.members.all();
+        let mut members = self.members.all();
         let preferred = self.members.preferred.lock().clone();
         if let Some(preferred) = preferred.or_else(|| self.current())
-            && let Some(index) = all.iter().position(|member| Arc::ptr_eq(member, &preferred))
+            && let Some(index) = members.iter().position(|member| Arc::ptr_eq(member, &preferred))
         {
-            all[..=index].rotate_right(1);
+            members[..=index].rotate_right(1);
         }
-        all
+        members
     }
 }
 
@@ -185,6 +196,7 @@ impl PendingRequest {
         Self { changes, ..Self::of_read(encode_request(request), timeout) }
     }
 
+    /// Creates a request that writes nothing, has one response, and is not urgent.
     const fn of_read(frame: Frame, timeout: Duration) -> Self {
         Self {
             frame,
@@ -206,14 +218,17 @@ impl PendingRequest {
         let leader = Arc::clone(leader);
         let window = Arc::clone(window);
         let limit = self.timeout;
+        // The slot is held in a task of its own. Otherwise a caller that stops polling would keep it from the others.
         let mut task = AbortOnDrop(tokio::spawn(async move {
             let entered = window.enter_within(limit).await;
             let (_slot, time_used) =
                 entered.ok_or_else(|| Error::unavailable(leader.describe()))?;
             let reply = self.complete(&leader, limit - time_used).await?;
+            // A reply restarts the timeouts of the requests that wait for a slot.
             window.note_progress();
             Ok(reply)
         }));
+
         match (&mut task.0).await {
             Ok(outcome) => outcome,
             Err(_) => {
@@ -223,20 +238,24 @@ impl PendingRequest {
     }
 
     /// Retries the request until there is a reply, or the time is up.
+    ///
+    /// Fails with `TimedOut` only if a write may have been applied. Any other failure means that nothing was written.
     async fn complete(
         &mut self,
         leader: &Arc<Leader>,
         time_left: Duration,
     ) -> Result<Reply, Error> {
-        let limit = self.timeout;
+        let whole_timeout = self.timeout;
         let denial = match timeout(time_left, self.retry(leader)).await {
-            Ok(Some(responded)) => return Ok(responded),
+            Ok(Some(reply)) => return Ok(reply),
+            // The search for a leader has given up, possibly because of a denial.
             Ok(None) => leader.denial(),
             Err(_) => None,
         };
+
         let why = leader.describe();
         if self.may_be_applied {
-            return Err(Error::TimedOut { timeout: limit, why });
+            return Err(Error::TimedOut { timeout: whole_timeout, why });
         }
         Err(denial.unwrap_or(Error::Unavailable { why }))
     }
@@ -247,12 +266,16 @@ impl PendingRequest {
         let mut backoff = BACKOFF;
         for attempt in 1_u32.. {
             if !self.is_urgent {
+                // Requests back off together after the leader has refused one as busy.
                 leader.overload.wait().await;
             }
             let member = leader.find().await?;
             match leader.unless_leader_moves(&member, self.exchange(leader, &member)).await {
-                Some(Ok(Reply { answer: Err(Error::NotLeader { leader: named }), .. })) => {
-                    leader.redirect(&member, named.as_deref());
+                Some(Ok(Reply {
+                    answer: Err(Error::NotLeader { leader: leader_address }),
+                    ..
+                })) => {
+                    leader.redirect(&member, leader_address.as_deref());
                 }
                 Some(Ok(Reply { answer: Err(Error::Unavailable { why }), .. })) => member.note(why),
                 Some(Ok(reply)) => return Some(reply),
@@ -261,6 +284,8 @@ impl PendingRequest {
                     tracing::debug!(old = member.address(), "leader changed, retrying the request")
                 }
             }
+
+            // The first attempts have no backoff, so that a redirect to the leader is followed at once.
             if attempt >= IMMEDIATE_ATTEMPTS_MAX {
                 backoff.wait().await;
             }
@@ -275,6 +300,7 @@ impl PendingRequest {
         leader: &Leader,
         member: &Arc<Member>,
     ) -> Result<Reply, WireError> {
+        // If connecting fails, the caller must not see the connection of an earlier attempt.
         self.connection = None;
         // A member that has denied us access would close a new connection after the handshake, which would leave the
         // outcome of a write unknown.
@@ -313,7 +339,7 @@ impl PendingRequest {
             self.may_be_applied = was_in_doubt;
         }
         let answer = answer.map_err(|error| match error.denial() {
-            // The earlier attempt may have been allowed.
+            // An earlier attempt may have been allowed and applied. `TimedOut` says that the outcome is unknown.
             Some(why) if was_in_doubt => {
                 Error::TimedOut { timeout: self.timeout, why: denied(why) }
             }

@@ -90,6 +90,7 @@ impl WatchContext {
         {
             return running;
         }
+
         let leader = self.leader.clone();
         let timeout = self.timeout;
         let running = Arc::new(AbortOnDrop(tokio::spawn(async move {
@@ -117,7 +118,7 @@ impl RemoteWatch {
         Ok(watch)
     }
 
-    /// Creates a watch that opens when it is first read.
+    /// Creates a watch of the changes after the revision `after`. The leader registers it only when it is first read.
     pub(super) fn new(
         context: &Arc<WatchContext>,
         prefix: &str,
@@ -149,9 +150,11 @@ impl RemoteWatch {
             let window = self.context.window.clone();
             let timeout = self.context.timeout;
             let request = Request::Watch { prefix: self.prefix.clone(), after: self.seen };
+            // A task survives the cancellation of this call, so the next call continues with the same request.
             let task = tokio::spawn(async move { leader.open(&window, request, timeout).await });
             self.state = State::Opening(AbortOnDrop(task));
         }
+
         if let State::Opening(task) = &mut self.state {
             let joined = (&mut task.0).await;
             // If one of the next steps fails, the next call starts a new task.
@@ -160,9 +163,11 @@ impl RemoteWatch {
                 return Err(Error::unavailable("the runtime is shutting down"));
             };
             let opened = outcome?;
+            // The first response must be `Done`, which confirms that the watch is registered.
             opened.answer.clone().done()?;
             self.state = State::Open(Box::new(OpenWatch { opened, deadline: None }));
         }
+
         match &mut self.state {
             State::Open(watch) => Ok(watch),
             State::Closed | State::Opening(_) => Err(Error::unavailable("the watch did not open")),
@@ -188,12 +193,16 @@ impl ChangeSource for RemoteWatch {
                     continue;
                 }
             };
+
+            // The outer error is a failure of the transport. The inner result is the member's response.
             match answer {
                 Ok(Ok(batch)) => {
                     self.seen = batch.seen;
                     if !batch.changes.is_empty() {
                         return Ok(batch.changes);
                     }
+
+                    // An empty batch only reports progress, which shows that the watch works.
                     backoff.reset();
                     continue;
                 }
@@ -216,23 +225,29 @@ impl ChangeSource for RemoteWatch {
 
 impl OpenWatch {
     /// Requests the next changes, unless a cancelled call has done so, and waits for them.
+    /// The outer error is a failure of the transport. The inner result is the member's response.
     async fn next(&mut self) -> Result<Result<ChangeBatch, Error>, WireError> {
-        let late =
+        let timed_out =
             || WireError::TimedOut { what: "waiting for the next changes of a watch".into() };
         let stream = &mut self.opened.stream;
+        // A stored deadline means that a request is already under way.
         let deadline = match self.deadline {
             Some(deadline) => deadline,
             None => {
+                // Even without changes, the leader responds after `PROGRESS_INTERVAL`.
                 let deadline = Instant::now() + PROGRESS_INTERVAL + PROGRESS_MARGIN;
                 let more = encode_request(Request::More);
-                let sent =
-                    timeout_at(deadline, stream.sender.send(&more)).await.map_err(|_| late())?;
+                let sent = timeout_at(deadline, stream.sender.send(&more))
+                    .await
+                    .map_err(|_| timed_out())?;
                 sent?;
                 self.deadline = Some(deadline);
                 deadline
             }
         };
-        let received = timeout_at(deadline, stream.receiver.next()).await.map_err(|_| late())?;
+
+        let received =
+            timeout_at(deadline, stream.receiver.next()).await.map_err(|_| timed_out())?;
         self.deadline = None;
         let Some(frame) = received? else {
             return Err(WireError::Lost { why: "the member closed the watch".into() });

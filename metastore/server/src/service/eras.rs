@@ -31,31 +31,38 @@ impl Eras {
 impl MetastoreService {
     /// Returns once the era of a term in which this member leads is committed.
     pub(super) async fn begin_era(&self, term: u64) -> Result<(), Error> {
+        // The guard writes the record of an era, so a metastore without a guard has no eras.
         let Some(guard) = self.guard else { return Ok(()) };
         if self.eras.has_begun(term) {
             return Ok(());
         }
+
         let _turn = self.eras.turn.lock().await;
         // Another request may have begun the era while this one waited for its turn.
         if self.eras.has_begun(term) {
             return Ok(());
         }
 
+        // Confirming the leadership ensures that the guard reads all that earlier leaders have committed.
         self.consensus.confirm().await?;
-        let (_, id) = Uuid::new_v4().as_u64_pair();
-        let read = self.store.read(move |rows| guard.begin_era(id, &|key| state::get(rows, key)));
-        let record = read.await?;
-        let is_recorded = !record.writes.is_empty();
+        let (_, random_id) = Uuid::new_v4().as_u64_pair();
+        let read =
+            self.store.read(move |rows| guard.begin_era(random_id, &|key| state::get(rows, key)));
+        let transaction = read.await?;
+        let is_recorded = !transaction.writes.is_empty();
         if is_recorded {
             // The caller's own change was not proposed, so its outcome is not in doubt.
-            let failed = |error| match error {
+            let to_caller_error = |error| match error {
                 Error::NotLeader { .. } => error,
                 error => Error::unavailable(format!("the leader has not begun its era: {error}")),
             };
-            self.propose(term, Uuid::new_v4(), Operation::Commit(record)).await.map_err(failed)?;
+            self.propose(term, Uuid::new_v4(), Operation::Commit(transaction))
+                .await
+                .map_err(to_caller_error)?;
         }
+
         // An era that the guard does not record has the id 0, which clients take as unknown.
-        let era = if is_recorded { id } else { 0 };
+        let era = if is_recorded { random_id } else { 0 };
         *self.eras.latest.lock() = (term, era);
         Ok(())
     }

@@ -43,22 +43,23 @@ impl MetastoreService {
         let mut last_term = None;
         let mut last_tick = Instant::now();
         // Tasks of their own, so that a lease that takes long to end does not delay the others.
-        let mut ending = JoinSet::new();
+        let mut revocations = JoinSet::new();
         loop {
             ticks.tick().await;
             let now = Instant::now();
-            // Clients send no keep-alives to a leader without a majority.
+            // The term is `None` unless this member leads with a majority. Only then do clients send it keep-alives.
             let term = self.consensus.acknowledged_term();
             let was_suspended = now - last_tick > SUSPENDED;
             if term.is_some() && (term != last_term || was_suspended) {
                 self.leases.lock().restart(now);
             } else if term.is_some() {
                 for lease in self.leases.lock().take_expired(now) {
-                    ending.spawn(self.clone().expire(lease));
+                    revocations.spawn(self.clone().expire(lease));
                 }
             }
+
             // Free the tasks that have finished.
-            while ending.try_join_next().is_some() {}
+            while revocations.try_join_next().is_some() {}
             last_term = term;
             last_tick = now;
         }
@@ -68,32 +69,37 @@ impl MetastoreService {
     async fn expire(self, lease: LeaseId) {
         tracing::info!(%lease, "lease expired");
         self.metrics.expired_leases.increment(1);
+
         // Every attempt has the same request id. That is safe, because a lease ends only once and its
         // number is never reused.
         let request = Uuid::from_u64_pair(0, lease.get());
         let ended = self.change(request, Operation::EndLease(lease)).await;
         let Err(error) = ended else { return };
+
         tracing::info!(%lease, %error, "revoking a lease failed, renewing it if it still exists");
         let leases = self.leases.clone();
         let now = Instant::now();
-        let update = move |rows: &_| leases.lock().update(rows, lease, now);
-        if let Err(error) = self.store.read(update).await {
+        let renew_if_exists = move |rows: &_| leases.lock().update(rows, lease, now);
+        if let Err(error) = self.store.read(renew_if_exists).await {
             tracing::warn!(%lease, %error, "reading a lease failed");
         }
     }
 
     /// Gives a lease its whole TTL again. The keep-alive counts from its arrival, and waits in no queue.
     pub(super) async fn keep_alive(&self, caller: &Caller, lease: LeaseId) -> Outcome {
-        // The hold keeps the lease from expiring during the confirmation, and renews it when it is dropped. If another
-        // member leads after the confirmation, it has given the lease its whole TTL anyway.
+        // The hold keeps the lease from expiring while this member confirms its leadership, and renews it when it is
+        // dropped. If another member leads after the confirmation, it has given the lease its whole TTL anyway.
         let _hold = self.hold(caller, lease);
         self.consensus.confirm().await?;
+
         // The lease may have ended meanwhile, or may have been unknown here before: an earlier leader
         // granted it, and the confirmation has waited until that was applied.
         let is_renewed = self.hold(caller, lease).is_some();
         if is_renewed {
             return Ok(Answer::Done);
         }
+
+        // The renewal has failed. The stored state tells why; `check_lease` fails if the lease has another owner.
         let exists = self.check_lease(caller, lease).await?;
         if exists {
             Err(Error::unavailable("the lease has expired, and is being revoked"))

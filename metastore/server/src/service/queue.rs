@@ -33,13 +33,15 @@ impl FairQueue {
 
     /// Waits for a slot. Fails with [`Error::busy`] if that takes too long.
     pub(super) async fn enter(&self) -> Result<SemaphorePermit<'_>, Error> {
-        let since = Instant::now();
+        let started_at = Instant::now();
         let entering = async {
+            // Only one request of each connection waits for a slot, so a busy connection cannot starve the others.
             let _turn = self.turn.lock().await;
             self.slots.acquire().await.ok()
         };
         let slot = timeout(WAIT_MAX, entering).await.ok().flatten();
-        self.metrics.wait_seconds.record(since.elapsed());
+        self.metrics.wait_seconds.record(started_at.elapsed());
+
         let Some(slot) = slot else {
             self.metrics.refusals.increment(1);
             return Err(Error::busy());

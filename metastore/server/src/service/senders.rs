@@ -32,13 +32,16 @@ impl MetastoreService {
         if request.kind == KIND_REPORT {
             return None;
         }
-        let Vote { node, .. } = match Sender::decode(request.body.clone()) {
+
+        // Every other Raft request carries a vote, which names the candidate or leader that claims to send it.
+        let Vote { node: claimed_id, .. } = match Sender::decode(request.body.clone()) {
             Ok(sender) => sender.vote.unwrap_or_default(),
             Err(error) => return Some(error.to_string()),
         };
-        if node[..] != peer.instance.as_bytes()[..] {
+        if claimed_id[..] != peer.instance.as_bytes()[..] {
             return Some(format!("{} sent a request with another member's id", peer.instance));
         }
+
         if self.consensus.may_be_member(peer.instance) || self.is_new_member(peer.instance).await {
             return None;
         }
@@ -48,22 +51,24 @@ impl MetastoreService {
     /// Asks the members that this one knows whether `sender` is a member, and caches the result. The sender may have
     /// joined while this member was down, and lead now.
     async fn is_new_member(&self, sender: Uuid) -> bool {
-        let mut known = self.unknown_senders.lock().await;
-        known.retain(|_, (asked_at, _)| asked_at.elapsed() < RESPONSE_VALID);
-        if let Some((_, is_member)) = known.get(&sender) {
+        let mut cache = self.unknown_senders.lock().await;
+        cache.retain(|_, (asked_at, _)| asked_at.elapsed() < RESPONSE_VALID);
+        if let Some((_, is_member)) = cache.get(&sender) {
             return *is_member;
         }
-        let mut members = self.consensus.status().members;
-        members.retain(|member| member.id != self.local.identity.id);
-        let asked = members.iter().map(|member| self.status_of(member));
-        let answers: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-        let mut known_there = answers.iter().flat_map(|status| &status.members);
+
+        let mut other_members = self.consensus.status().members;
+        other_members.retain(|member| member.id != self.local.identity.id);
+        let requests = other_members.iter().map(|member| self.status_of(member));
+        let statuses: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
+        let mut listed_members = statuses.iter().flat_map(|status| &status.members);
+
         // If none of the others responds, they may all have been replaced, so the sender is accepted. If there are no
         // others, no member can have joined without this one's knowledge.
-        let may_be_replaced = answers.is_empty() && !members.is_empty();
-        let is_member = may_be_replaced || known_there.any(|member| member.id == sender);
+        let others_may_be_replaced = statuses.is_empty() && !other_members.is_empty();
+        let is_member = others_may_be_replaced || listed_members.any(|member| member.id == sender);
         tracing::info!(%sender, is_member, "checked an unknown sender with the other members");
-        known.insert(sender, (Instant::now(), is_member));
+        cache.insert(sender, (Instant::now(), is_member));
         is_member
     }
 

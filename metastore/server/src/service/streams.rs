@@ -62,6 +62,7 @@ impl MetastoreService {
                     None => self.consensus.answer(frame).await,
                 }
             } else if let Some(keys) = decode_gets(&frame) {
+                // The stream is abandoned once the caller no longer waits, which makes the read useless.
                 tokio::select! {
                     biased;
                     () = stream.sender.abandoned() => return Ok(()),
@@ -73,13 +74,14 @@ impl MetastoreService {
                         return self.serve_watch(&prefix, after, stream).await;
                     }
                     Ok(request @ Request::Backup) => match caller.check(&request) {
-                        Ok(note) => {
-                            caller.audit(note).finish(&Ok(()));
+                        Ok(audit_note) => {
+                            caller.audit(audit_note).finish(&Ok(()));
                             return self.serve_backup(stream).await;
                         }
                         Err(error) => into_answer_frame(Err(error)),
                     },
                     request => {
+                        // `request` may also be a decoding error, which becomes the response.
                         let may_drop = request.as_ref().is_ok_and(is_droppable);
                         tokio::select! {
                             biased;
@@ -123,6 +125,7 @@ impl MetastoreService {
             if has_failed {
                 return Ok(());
             }
+
             let Some(frame) = stream.receiver.next().await? else { return Ok(()) };
             answer = match decode_request(&frame) {
                 Ok(Request::More) => tokio::select! {
@@ -160,6 +163,7 @@ impl MetastoreService {
     /// Sends a backup in parts, and an empty part after the last.
     async fn serve_backup(&self, stream: &mut Stream) -> Result<(), WireError> {
         let cluster = self.local.identity.cluster;
+        // Confirming the leadership ensures that the backup has all that was committed before the request.
         let started = match self.consensus.confirm().await {
             Ok(()) => Backup::start(&self.store, cluster).await.map_err(Error::from),
             Err(error) => Err(error),
@@ -168,9 +172,11 @@ impl MetastoreService {
             Ok(backup) => backup,
             Err(error) => return stream.sender.send(&into_answer_frame(Err(error))).await,
         };
+
         loop {
             let part = backup.next().await.map_err(Error::from);
             let has_ended = matches!(&part, Ok(None) | Err(_));
+            // `None` follows the last part, and is sent as the empty part.
             let answer = part.map(|part| Answer::Piece(part.unwrap_or_default()));
             let sent =
                 timeout(BACKUP_DEADLINE, stream.sender.send(&into_answer_frame(answer))).await;

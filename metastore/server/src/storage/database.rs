@@ -23,20 +23,22 @@ const FORMATS: RangeInclusive<u32> = 3..=FORMAT;
 pub(crate) const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 const META_FORMAT: &str = "format";
 
-/// Opens an existing file. With `check`, verifies the checksums of all its pages.
+/// Opens an existing file. With `check_pages`, verifies the checksums of all its pages.
 pub(crate) fn open(
     disk: &dyn Disk,
     name: &str,
     cache_bytes: usize,
-    check: bool,
+    check_pages: bool,
 ) -> Result<Database, Error> {
     let file = disk.open(name).map_err(|error| Error::file(name, error))?;
+    // After a failed fsync, the page cache may hold pages that never reached the disk. They must not be read.
     file.drop_lost_pages().map_err(|error| Error::file(name, error))?;
-    let database = open_file(file, name, cache_bytes, check)?;
+    let database = open_file(file, name, cache_bytes, check_pages)?;
     check_format(&database, name)?;
     Ok(database)
 }
 
+/// Fails unless the file has a format version that this release can read. `name` is the file's name, for errors.
 fn check_format(database: &Database, name: &str) -> Result<(), Error> {
     let corrupt = |why: String| Error::not_a_metastore(format!("{name}: {why}"));
     let transaction = database.begin_read().map_err(|error| Error::file(name, error))?;
@@ -47,6 +49,7 @@ fn check_format(database: &Database, name: &str) -> Result<(), Error> {
         }
         Err(error) => return Err(corrupt(error.to_string())),
     };
+
     let row = meta.get(META_FORMAT).map_err(|error| Error::file(name, error))?;
     let bytes: Option<[u8; 4]> = row.and_then(|row| row.value().try_into().ok());
     match bytes.map(u32::from_le_bytes) {
@@ -69,8 +72,10 @@ pub(crate) fn create(
     let file = file.map_err(|error| Error::file(name, error))?;
     let check_pages = false;
     let database = open_file(file, name, cache_bytes, check_pages)?;
+
     let write = || {
         let mut transaction = database.begin_write()?;
+        // Without quick repair, an open after a crash would walk the whole file.
         transaction.set_quick_repair(true);
         transaction.open_table(META)?.insert(META_FORMAT, FORMAT.to_le_bytes().as_slice())?;
         fill(&transaction)?;
@@ -80,15 +85,17 @@ pub(crate) fn create(
     Ok(database)
 }
 
+/// Opens a file as a redb database, and initializes it if it is empty. With `check_pages`, verifies the checksums of
+/// all its pages.
 fn open_file(
     file: Arc<dyn DiskFile>,
     name: &str,
     cache_bytes: usize,
-    check: bool,
+    check_pages: bool,
 ) -> Result<Database, Error> {
     Builder::new()
         .set_cache_size(cache_bytes)
-        .set_check_integrity_on_open(check)
+        .set_check_integrity_on_open(check_pages)
         .create_with_backend(Backend(file))
         .map_err(|error| Error::file(name, error))
 }

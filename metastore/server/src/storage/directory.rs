@@ -50,6 +50,8 @@ fn open_if(
         io::ErrorKind::ResourceBusy => Error::InUse { path: path.into() },
         _ => failed(path)(error),
     };
+
+    // Opening locks the directory itself. The lock file is needed too, because the first release locks only that.
     let disk = disks.open(path).map_err(lock_error)?;
     check_owner(&*disk, path)?;
     check(&*disk)?;
@@ -105,14 +107,16 @@ fn check_owner(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
 /// Finds a file that shows that a directory belongs to another program. Certificates do not: they
 /// may be stored in any directory.
 fn foreign_file(names: Vec<String>) -> Option<String> {
+    // A directory with a Raft log belongs to a member, whatever else it contains.
     if names.iter().any(|name| name == LOG) {
         return None;
     }
     names.into_iter().find(|name| {
-        let is_ours = [LOCK, NEW_LOG, NEW_STATE, "lost+found"].contains(&name.as_str());
+        // An interrupted creation of a member may leave the first three. The file system creates `lost+found`.
+        let is_expected = [LOCK, NEW_LOG, NEW_STATE, "lost+found"].contains(&name.as_str());
         // Fresh volumes may have hidden files, such as `.snapshot`.
         let is_hidden = name.starts_with('.');
-        !is_ours && !is_hidden && !name.ends_with(".pem") && !name.ends_with(".key")
+        !is_expected && !is_hidden && !name.ends_with(".pem") && !name.ends_with(".key")
     })
 }
 

@@ -77,15 +77,17 @@ impl SpaceGauge {
 
     /// Stores a new measurement, starts a new count of the admitted bytes, and logs a change of the level.
     pub(crate) fn set(&self, space: Space) {
-        let mut last = self.0.lock();
-        let before = last.level;
-        last.space = space;
-        last.admitted_before_bytes = std::mem::take(&mut last.admitted_bytes);
-        let watermarks = last.watermarks();
-        let free_bytes = last.free_bytes();
-        last.level = before.next(free_bytes, watermarks);
-        if last.level != before {
-            let event = match last.level {
+        let mut measurement = self.0.lock();
+        let old_level = measurement.level;
+        measurement.space = space;
+        // Recently admitted changes may not be on disk yet, so their bytes count as used for one more measurement.
+        measurement.admitted_before_bytes = std::mem::take(&mut measurement.admitted_bytes);
+
+        let watermarks = measurement.watermarks();
+        let free_bytes = measurement.free_bytes();
+        measurement.level = old_level.next(free_bytes, watermarks);
+        if measurement.level != old_level {
+            let event = match measurement.level {
                 SpaceLevel::Plenty => "free disk space sufficient",
                 SpaceLevel::Low => "free disk space low: new ledgers and logs may be refused",
                 SpaceLevel::Full => "disk nearly full: writes that need more space may be refused",

@@ -39,7 +39,7 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Starts the task that writes. It ends with the last clone.
+    /// Creates the log from its open file, and starts the task that writes. The task ends with the log's last clone.
     pub(crate) fn start(
         file: LogFile,
         recovered: RecoveredLog,
@@ -47,8 +47,8 @@ impl Log {
         executor: Executor,
     ) -> Self {
         let shared = Arc::new(Shared::new(InMemoryLog::new(recovered), file, disk, executor));
-        let (queue, queued) = mpsc::channel(QUEUED_MAX);
-        tokio::spawn(write_batches(shared.clone(), queued));
+        let (queue, receiver) = mpsc::channel(QUEUED_MAX);
+        tokio::spawn(write_batches(shared.clone(), receiver));
         Self { shared, queue }
     }
 
@@ -110,17 +110,20 @@ impl Log {
     /// Reads the entries of a range that exist, at most `bytes_max` in all, but at least one.
     async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         loop {
-            let ReadPlan { from_file, mut recent, removals } =
+            let ReadPlan { from_file, mut recent, removals: removals_before } =
                 self.shared.log().plan_read(range.clone(), bytes_max);
             if from_file.is_empty() {
                 return Ok(recent);
             }
+
+            // The older entries are only in the file. The log is not locked during this read, so it may change.
             let inclusive = from_file.start..=from_file.end - 1;
             let read = self.shared.with_file(move |file| file.read(inclusive, bytes_max)).await?;
-            if self.shared.log().removals != removals {
+            if self.shared.log().removals != removals_before {
                 // Entries were truncated or purged meanwhile, and others may have their indexes.
                 continue;
             }
+
             let ReadEntries { mut entries, is_partial } = read;
             let indexes = entries.iter().map(|entry| entry.log_id.index);
             let expected_indexes = from_file.clone().take(entries.len());
@@ -131,6 +134,8 @@ impl Log {
                     "entries of {range:?} are not in the Raft log"
                 )));
             }
+
+            // A partial read has stopped at `bytes_max`, so the entries from memory would not follow its last entry.
             if !is_partial {
                 entries.append(&mut recent);
             }
@@ -157,10 +162,14 @@ impl Log {
         apply: impl FnOnce(&mut InMemoryLog) -> io::Result<LogChange>,
     ) -> io::Result<()> {
         let closed = || io::Error::other("the Raft log is closed");
+
+        // The queue limits both the bytes and the number of its changes. A change that exceeds the whole budget of
+        // bytes takes just that budget, because it would otherwise wait forever.
         let bytes = u32::try_from(bytes.min(QUEUED_BYTES_MAX)).unwrap_or(u32::MAX);
         let permit = self.shared.budget.clone().acquire_many_owned(bytes).await;
         let _permit = permit.map_err(|_| closed())?;
         let slot = self.queue.reserve().await.map_err(|_| closed())?;
+
         let mut log = self.shared.log();
         if let Some(error) = &log.failure {
             return Err(io::Error::other(error.clone()));
@@ -207,22 +216,23 @@ impl RaftLogReader<Types> for Log {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         // The stream's state is the log, the entries that were read ahead, and the indexes not yet returned.
-        let next = |(log, mut buffered, rest): (Self, VecDeque<Entry>, Range<u64>)| async move {
-            if buffered.is_empty() && !rest.is_empty() {
-                let more = log.read(rest.clone(), READ_BYTES_MAX).await?;
-                if !log.read_began_at(&more, rest.start) {
+        let next_entry = |(log, mut buffered, remaining): (Self, VecDeque<Entry>, Range<u64>)| async move {
+            if buffered.is_empty() && !remaining.is_empty() {
+                let piece = log.read(remaining.clone(), READ_BYTES_MAX).await?;
+                if !log.read_began_at(&piece, remaining.start) {
                     return Err(io::Error::other(format!(
                         "the Raft log has no entry {}",
-                        rest.start
+                        remaining.start
                     )));
                 }
-                buffered = more.into();
+                buffered = piece.into();
             }
+
             let Some(entry) = buffered.pop_front() else { return Ok(None) };
-            let rest = entry.log_id.index + 1..rest.end;
-            Ok(Some((entry, (log, buffered, rest))))
+            let remaining = entry.log_id.index + 1..remaining.end;
+            Ok(Some((entry, (log, buffered, remaining))))
         };
-        stream::try_unfold((self.clone(), VecDeque::new(), half_open(&range)), next)
+        stream::try_unfold((self.clone(), VecDeque::new(), half_open(&range)), next_entry)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -272,6 +282,7 @@ impl RaftLogStorage<Types> for Log {
     }
 }
 
+/// Converts any range of indexes to the form `start..end`. For example, `3..=5` becomes `3..6`.
 fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,

@@ -110,18 +110,18 @@ impl LogFile {
     fn verify(&self) -> Result<RecoveredLog, StateError> {
         let transaction = self.0.begin_read().map_err(corrupt)?;
         let meta = transaction.open_table(META).map_err(corrupt)?;
-        let stored = stored_identity(&meta)?;
+        let member_record = stored_identity(&meta)?;
         let vote = value(&meta, META_VOTE)?.map(Vote::decode).transpose().map_err(corrupt)?;
         let purged = value(&meta, META_PURGED)?.map(LogId::decode).transpose().map_err(corrupt)?;
-        let first = purged.map_or(0, |purged| purged.index + 1);
-        let committed = match value(&meta, META_LANDMARKS)? {
+        let first_index = purged.map_or(0, |purged| purged.index + 1);
+        let committed_landmarks = match value(&meta, META_LANDMARKS)? {
             Some(bytes) => StoredLandmarks::decode(bytes).map_err(corrupt)?.committed,
             None => Vec::new(),
         };
-        let mut landmarks = Landmarks::from_committed(committed);
+        let mut landmarks = Landmarks::from_committed(committed_landmarks);
 
         let mut last = purged;
-        let mut next = first;
+        let mut next = first_index;
         let entries = transaction.open_table(ENTRIES).map_err(corrupt)?;
         for row in entries.range::<u64>(..).map_err(corrupt)? {
             let (index, sealed) = row.map_err(corrupt)?;
@@ -129,6 +129,8 @@ impl LogFile {
             if entry.log_id.index != next {
                 return Err(corrupt(format!("entry {next} is missing: found {}", index.value())));
             }
+
+            // Leader ids are ordered by their terms first.
             if last.is_some_and(|last| entry.log_id.leader_id < last.leader_id) {
                 return Err(corrupt(format!("entry {next} has a lower term than its predecessor")));
             }
@@ -136,18 +138,19 @@ impl LogFile {
             last = Some(entry.log_id);
             next += 1;
         }
-        let identity = stored.identity().ok_or_else(no_identity)?;
+
+        let identity = member_record.identity().ok_or_else(no_identity)?;
         Ok(RecoveredLog {
             identity,
-            is_founder: stored.is_founder,
-            must_join: stored.must_join,
-            is_rolled_back: stored.is_rolled_back,
-            is_diverged: stored.is_diverged,
+            is_founder: member_record.is_founder,
+            must_join: member_record.must_join,
+            is_rolled_back: member_record.is_rolled_back,
+            is_diverged: member_record.is_diverged,
             landmarks,
             vote,
             purged,
             last,
-            entries: first..next,
+            entries: first_index..next,
         })
     }
 
@@ -178,6 +181,7 @@ impl LogFile {
     ) -> Result<ReadEntries, StateError> {
         let transaction = self.0.begin_read().map_err(corrupt)?;
         let table = transaction.open_table(ENTRIES).map_err(corrupt)?;
+
         let mut entries = Vec::new();
         let mut bytes = 0;
         for row in table.range(range).map_err(corrupt)? {
@@ -192,6 +196,7 @@ impl LogFile {
     }
 }
 
+/// Makes the changes in their order, and leaves the commit to the caller.
 fn write_all(transaction: &WriteTransaction, changes: &[LogChange]) -> Result<(), redb::Error> {
     let mut meta = transaction.open_table(META)?;
     let mut entries = transaction.open_table(ENTRIES)?;
@@ -204,6 +209,7 @@ fn write_all(transaction: &WriteTransaction, changes: &[LogChange]) -> Result<()
                     entries.insert(index, sealed.as_slice())?;
                 }
             }
+            // Retaining nothing in a range deletes that range.
             LogChange::Truncate(from) => entries.retain_in::<u64, _>(from.., |_, _| false)?,
             LogChange::Purge(upto) => {
                 entries.retain_in::<u64, _>(..=upto.index, |_, _| false)?;
@@ -253,6 +259,7 @@ fn stored_identity(
     identity.ok_or_else(no_identity)
 }
 
+/// Reads the metadata record `name`, and verifies its checksum. Returns `None` if there is no such record.
 fn value(
     meta: &impl ReadableTable<&'static str, &'static [u8]>,
     name: &str,
@@ -264,6 +271,7 @@ fn value(
     }
 }
 
+/// Decodes the entry that is stored under `index`. Fails if its checksum is wrong, or if it has another index.
 fn decode_entry(index: u64, sealed: &[u8]) -> Result<Entry, StateError> {
     let value = unseal(&index.to_le_bytes(), sealed)
         .ok_or_else(|| corrupt(format!("entry {index} is corrupt")))?;

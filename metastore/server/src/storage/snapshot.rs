@@ -85,6 +85,7 @@ impl StateStore {
     pub(crate) async fn view(&self) -> Result<(SnapshotMeta, SnapshotView), StateError> {
         let store = self.clone();
         self.sync_and(move |file| {
+            // No commit can happen during this closure, so both reads see the same state.
             let (meta, rows) = file.with(|database| {
                 Ok((state_store::read_applied(database)?, state_store::rows(database)?))
             })?;
@@ -100,6 +101,9 @@ impl StateStore {
         let _permit =
             permit.map_err(|_| StateError("another snapshot is being received".into()))?;
         let file = IncomingFile { store: self.clone(), _permit };
+
+        // Dropping `file` removes the file and frees the permit. It moves through the blocking work, so that this
+        // cannot happen during the creation, even if the call is cancelled.
         let create = move |store: &Self| {
             let writer = store.with_disk(|disk| Ok(SnapshotWriter::create(disk, INCOMING)))?;
             Ok((writer.map_err(state_error)?, file))
@@ -114,7 +118,9 @@ impl StateStore {
         received: ReceivedSnapshot,
         meta: SnapshotMeta,
     ) -> Result<(), StateError> {
+        // `_file` must live until the file is renamed, because dropping it removes the file.
         let ReceivedSnapshot { database, _file } = received;
+        // The chunks had only rows, and were not synced. This commit adds the last applied entry, and syncs them all.
         let finish = move |_: &Self| {
             state_store::write(&database, Durability::Immediate, |_, applied| {
                 *applied = meta;
@@ -136,6 +142,8 @@ impl SnapshotView {
 
     /// Reads the next chunk, which fits a frame, or returns none after the last.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, StateError> {
+        // The blocking work must own `reading`, and gives it back on success. If it is missing, an earlier call has
+        // failed or was cancelled.
         let mut reading = self.reading.take().ok_or_else(interrupted)?;
         let file = self.file.clone();
         let read = move |_: &StateStore| {
@@ -152,6 +160,8 @@ impl SnapshotView {
 impl IncomingSnapshot {
     /// Writes the next chunk.
     pub(crate) async fn add(&mut self, chunk: Bytes) -> Result<(), StateError> {
+        // The blocking work must own the writer, and gives it back on success. If it is missing, an earlier call has
+        // failed or was cancelled.
         let mut writer = self.writer.take().ok_or_else(interrupted)?;
         let add = move |_: &StateStore| {
             writer.add(chunk)?;
@@ -195,6 +205,7 @@ impl SnapshotWriter {
         if self.has_ended {
             return Err(StateError("the snapshot has data after its last chunk".into()));
         }
+
         let Chunk { rows: added, end } = Chunk::decode(chunk).map_err(state_error)?;
         state_store::write(&self.database, Durability::None, |rows, _| {
             for Row { key, value } in &added {
@@ -206,6 +217,7 @@ impl SnapshotWriter {
             self.totals.count(row);
         }
 
+        // Only the last chunk has `end`: the sender's totals and checksum of all rows.
         if let Some(end) = end {
             if end != self.totals {
                 return Err(StateError(format!(
@@ -241,12 +253,14 @@ impl ChunkEncoder {
         if self.has_ended {
             return Ok(None);
         }
+
         let mut chunk = Chunk::default();
         let mut bytes = 0;
-        let from = self.last_key.take().map_or(Bound::Unbounded, Bound::Excluded);
-        let mut rest = rows.walk(from)?;
+        let start = self.last_key.take().map_or(Bound::Unbounded, Bound::Excluded);
+        let mut remaining_rows = rows.walk(start)?;
         loop {
-            let Some((key, value)) = rest.next().transpose()? else {
+            let Some((key, value)) = remaining_rows.next().transpose()? else {
+                // No row is left. The totals mark this chunk as the last.
                 chunk.end = Some(self.totals);
                 self.has_ended = true;
                 break;
@@ -260,6 +274,7 @@ impl ChunkEncoder {
             self.totals.count(&row);
             chunk.rows.push(row);
         }
+
         self.last_key = chunk.rows.last().map(|row| row.key.to_vec());
         Ok(Some(chunk.encode_to_vec().into()))
     }

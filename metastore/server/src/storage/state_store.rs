@@ -108,6 +108,7 @@ pub(crate) struct BatchSize {
 }
 
 impl StateStore {
+    /// Wraps the open state file of the directory `disk`. `executor` runs the blocking work.
     pub(super) fn new(database: Database, disk: Arc<dyn Disk>, executor: Executor) -> Self {
         let open = Open { file: Arc::new(StateFile(RwLock::new(Some(database)))), disk };
         let shared = Shared {
@@ -152,10 +153,12 @@ impl StateStore {
             let mut unsynced = store.lock_to_write();
             unsynced.entries += size.entries;
             unsynced.bytes += size.bytes;
+            // When disk space is low, syncs are more frequent, because only a sync frees old copies of changed pages.
             let entries_max =
                 if store.space().is_low() { UNSYNCED_ENTRIES_LOW } else { UNSYNCED_ENTRIES_MAX };
             let must_sync = unsynced.entries >= entries_max || unsynced.bytes >= UNSYNCED_BYTES_MAX;
             let durability = if must_sync { Durability::Immediate } else { Durability::None };
+
             let result = store.file()?.with(|database| write(database, durability, work))?;
             if must_sync {
                 *unsynced = Unsynced::default();
@@ -191,6 +194,7 @@ impl StateStore {
             let mut unsynced = store.lock_to_write();
             store.with_disk(|disk| rename_durably(disk, name, STATE))?;
             *unsynced = Unsynced::default();
+            // `database` is the renamed file, already open. Readers of the old file keep that one until they are done.
             let mut open = store.shared.open.write();
             let open = open.as_mut().ok_or_else(closed)?;
             open.file = Arc::new(StateFile(RwLock::new(Some(database))));
@@ -218,12 +222,14 @@ impl StateStore {
                 space = store.with_disk(|disk| disk.space())?;
             }
             drop(unsynced);
+            // Free pages do not count if space is plentiful, or if it is nearly gone: the Raft log cannot use them.
             if !store.space().counts_free_pages(space) {
                 return Ok(space);
             }
             let allocated = store.with_disk(|disk| disk.open(STATE)?.allocated_bytes())?;
             let used = file.with(|database| rows(database)?.used_bytes())?;
-            let free_bytes = space.free_bytes + allocated.saturating_sub(used);
+            let free_page_bytes = allocated.saturating_sub(used);
+            let free_bytes = space.free_bytes + free_page_bytes;
             Ok(Space { free_bytes, ..space })
         })
         .await
@@ -251,7 +257,9 @@ impl StateStore {
         let close = move |store: &Self| {
             let mut unsynced = store.lock_to_write();
             let open = store.shared.open.write().take();
+            // `None` means that the store is already closed.
             let Some(open) = open else { return Ok(()) };
+            // The file is closed even if the sync fails.
             let synced = sync(&mut unsynced, &open.file);
             open.file.close();
             synced
@@ -276,6 +284,7 @@ impl StateStore {
         run(self.executor, move || work(&store)).await
     }
 
+    /// Runs blocking work on the store, and fails if it takes longer than `deadline`. The work continues then.
     async fn run_within<T: Send + 'static>(
         &self,
         deadline: Duration,
@@ -416,6 +425,7 @@ pub(super) fn read_applied(database: &Database) -> Result<SnapshotMeta, StateErr
     applied(&transaction.open_table(META).map_err(state_error)?)
 }
 
+/// Reads the last applied entry, and the membership at that entry, from the metadata table. Verifies their checksum.
 fn applied(
     meta: &impl ReadableTable<&'static str, &'static [u8]>,
 ) -> Result<SnapshotMeta, StateError> {
@@ -449,12 +459,13 @@ pub(crate) fn change<T>(
     work: impl FnOnce(&mut StateWriter<'_>, &mut SnapshotMeta) -> Result<T, StateError>,
 ) -> Result<T, StateError> {
     let mut meta = transaction.open_table(META).map_err(state_error)?;
-    let before = applied(&meta)?;
-    let mut after = before.clone();
+    let applied_before = applied(&meta)?;
+    let mut applied_after = applied_before.clone();
     let mut rows = StateTable(transaction.open_table(ROWS).map_err(state_error)?);
-    let result = work(&mut rows, &mut after)?;
-    if after != before {
-        let sealed = seal(META_APPLIED.as_bytes(), &after.encode());
+    let result = work(&mut rows, &mut applied_after)?;
+
+    if applied_after != applied_before {
+        let sealed = seal(META_APPLIED.as_bytes(), &applied_after.encode());
         meta.insert(META_APPLIED, sealed.as_slice()).map_err(state_error)?;
     }
     Ok(result)

@@ -30,15 +30,16 @@ impl<T: ReadableTable<&'static [u8], &'static [u8]>> Rows for StateTable<T> {
         Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
     }
 
+    /// Iterates over the keys and values of the rows in key order, from the key `start` to the end of the table.
     fn walk(
         &self,
-        from: Bound<Vec<u8>>,
+        start: Bound<Vec<u8>>,
     ) -> Result<impl Iterator<Item = Result<(Vec<u8>, Bytes), StateError>>, StateError> {
-        let from = from.as_ref().map(Vec::as_slice);
-        let rows = self.0.range::<&[u8]>((from, Bound::Unbounded)).map_err(state_error)?;
+        let start = start.as_ref().map(Vec::as_slice);
+        let rows = self.0.range::<&[u8]>((start, Bound::Unbounded)).map_err(state_error)?;
         Ok(rows.map(|row| {
-            let (row, value) = row.map_err(state_error)?;
-            Ok((row.value().to_vec(), Bytes::copy_from_slice(value.value())))
+            let (key, value) = row.map_err(state_error)?;
+            Ok((key.value().to_vec(), Bytes::copy_from_slice(value.value())))
         }))
     }
 }

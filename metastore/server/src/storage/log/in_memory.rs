@@ -54,6 +54,7 @@ pub(super) struct ReadPlan {
 }
 
 impl InMemoryLog {
+    /// Starts from what was read from the file. No entry is in memory yet, and no change is queued.
     pub(super) fn new(recovered: RecoveredLog) -> Self {
         Self {
             vote: recovered.vote,
@@ -83,51 +84,58 @@ impl InMemoryLog {
                     self.entries
                 )));
             }
+
             if self.entries.is_empty() {
                 self.entries.start = index;
             }
             self.entries.end = index + 1;
             self.landmarks.on_append(self.last, entry);
             self.last = Some(entry.log_id);
+
             let bytes = entry_bytes(entry);
             self.recent_bytes += bytes;
             self.grown_bytes += bytes;
-            // The caller queues this change next.
+            // The caller queues this change next, under this number. The entry stays in memory until that is synced.
             let change = self.queued + 1;
             self.recent.push_back(RecentEntry { entry: entry.clone(), bytes, change });
         }
         Ok(LogChange::Append(entries))
     }
 
-    /// Removes the entries after `last`.
-    pub(super) fn truncate(&mut self, last: Option<LogId>) -> LogChange {
-        let from = last.map_or(0, |last| last.index + 1);
-        self.landmarks.on_truncate(from);
-        if from < self.entries.end {
+    /// Removes the entries after `last_kept`, or all entries if it is `None`. Returns the change for the file.
+    pub(super) fn truncate(&mut self, last_kept: Option<LogId>) -> LogChange {
+        let first_removed = last_kept.map_or(0, |last_kept| last_kept.index + 1);
+        self.landmarks.on_truncate(first_removed);
+        if first_removed < self.entries.end {
             self.removals += 1;
-            self.entries.end = from.max(self.entries.start);
-            self.last = if self.entries.is_empty() { self.purged } else { last };
+            // The truncation may begin among the purged entries, but the range must not end before its start.
+            self.entries.end = first_removed.max(self.entries.start);
+            self.last = if self.entries.is_empty() { self.purged } else { last_kept };
             while let Some(newest) =
-                self.recent.pop_back_if(|newest| newest.entry.log_id.index >= from)
+                self.recent.pop_back_if(|newest| newest.entry.log_id.index >= first_removed)
             {
                 self.recent_bytes -= newest.bytes;
             }
         }
-        LogChange::Truncate(from)
+        LogChange::Truncate(first_removed)
     }
 
-    /// Removes the entries up to and including `upto`.
+    /// Removes the entries up to and including `upto`, which is committed. Returns the change for the file.
     pub(super) fn purge(&mut self, upto: LogId) -> LogChange {
-        let first = upto.index + 1;
+        let first_kept = upto.index + 1;
         self.landmarks.on_commit(upto, self.last);
         self.removals += 1;
         self.grown_bytes = 0;
+
+        // No bound moves back, and `None` is less than any id. With the entries 5..10, a purge up to 3 leaves them all.
+        // A purge up to 20, as after the installation of a snapshot, leaves the empty range 21..21.
         self.purged = self.purged.max(Some(upto));
         self.last = self.last.max(Some(upto));
-        self.entries.start = self.entries.start.max(first);
+        self.entries.start = self.entries.start.max(first_kept);
         self.entries.end = self.entries.end.max(self.entries.start);
+
         while let Some(oldest) =
-            self.recent.pop_front_if(|oldest| oldest.entry.log_id.index < first)
+            self.recent.pop_front_if(|oldest| oldest.entry.log_id.index < first_kept)
         {
             self.recent_bytes -= oldest.bytes;
         }
@@ -141,6 +149,7 @@ impl InMemoryLog {
         let synced = self.synced;
         while self.recent.len() > RECENT_MAX || self.recent_bytes > RECENT_BYTES_MAX {
             let Some(oldest) = self.recent.pop_front_if(|oldest| oldest.change <= synced) else {
+                // The oldest entry is not on disk yet, so readers can find it only here.
                 return;
             };
             self.recent_bytes -= oldest.bytes;
@@ -149,19 +158,24 @@ impl InMemoryLog {
 
     /// Splits a read into the range that the file has to serve and the entries in memory: at most
     /// `bytes_max` of these, but at least one.
+    ///
+    /// For example, the log has the entries 5..20, of which 15..20 are in memory. A read of 0..18 takes 5..15 from the
+    /// file, and 15..18 from memory.
     pub(super) fn plan_read(&self, range: Range<u64>, bytes_max: usize) -> ReadPlan {
         let start = range.start.max(self.entries.start);
         let end = range.end.min(self.entries.end);
         let recent_start = self.entries.end - self.recent.len() as u64;
         let from_file = start..end.min(recent_start);
-        let skipped = usize::try_from(start.saturating_sub(recent_start)).unwrap_or(usize::MAX);
+
+        let recent_before_start =
+            usize::try_from(start.saturating_sub(recent_start)).unwrap_or(usize::MAX);
         let mut recent = Vec::new();
         let mut bytes = 0;
-        for RecentEntry { entry, bytes: more, .. } in self.recent.iter().skip(skipped) {
+        for RecentEntry { entry, bytes: size, .. } in self.recent.iter().skip(recent_before_start) {
             if entry.log_id.index >= end {
                 break;
             }
-            bytes += more;
+            bytes += size;
             if bytes > bytes_max && !recent.is_empty() {
                 break;
             }

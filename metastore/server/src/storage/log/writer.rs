@@ -52,6 +52,7 @@ pub(super) enum Completion {
 }
 
 impl Shared {
+    /// Creates the shared part of an open log. `disk` is kept only so that the directory stays locked.
     pub(super) fn new(
         log: InMemoryLog,
         file: LogFile,
@@ -102,15 +103,17 @@ pub(super) async fn write_batches(shared: Arc<Shared>, mut queue: mpsc::Receiver
     let mut batch = Vec::new();
     while queue.recv_many(&mut batch, QUEUED_MAX).await > 0 {
         let mut changes = Vec::new();
-        let mut waiting = Vec::new();
+        let mut completions = Vec::new();
         for QueuedChange { change, completion, _permit } in batch.drain(..) {
             changes.push(change);
-            waiting.push((completion, _permit));
+            // The permit is kept until the write has ended, so that its bytes still count against the queue's budget.
+            completions.push((completion, _permit));
         }
+
         let written = write(&shared, changes).await;
         let mut log = shared.log();
         match &written {
-            Ok(()) => log.on_synced(waiting.len() as u64),
+            Ok(()) => log.on_synced(completions.len() as u64),
             Err(error) => {
                 let is_first_failure = log.failure.is_none();
                 log.failure = Some(error.clone());
@@ -120,7 +123,8 @@ pub(super) async fn write_batches(shared: Arc<Shared>, mut queue: mpsc::Receiver
             }
         }
         drop(log);
-        for (completion, _permit) in waiting {
+
+        for (completion, _permit) in completions {
             completion.report(written.clone().map_err(io::Error::other));
         }
     }
@@ -135,6 +139,7 @@ async fn write(shared: &Arc<Shared>, changes: Vec<LogChange>) -> Result<(), Stat
 }
 
 impl Completion {
+    /// Passes the outcome of a change's write to whoever waits for it.
     fn report(self, written: io::Result<()>) {
         match self {
             Self::Flushed(callback) => callback.io_completed(written),
