@@ -21,11 +21,15 @@ const BUFFER_BYTES: usize = 64 << 10;
 const LINE_END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints what a command is about to do, and asks for a confirmation unless it was given in advance.
-pub(crate) fn confirm(what: impl fmt::Display, yes: bool) -> Result<(), CommandError> {
-    note(what);
-    if yes {
+pub(crate) fn confirm(
+    planned_action: impl fmt::Display,
+    is_confirmed: bool,
+) -> Result<(), CommandError> {
+    note(planned_action);
+    if is_confirmed {
         return Ok(());
     }
+
     write!(io::stderr(), "Type yes to continue: ")?;
     let mut response = String::new();
     io::stdin().read_line(&mut response)?;
@@ -97,8 +101,10 @@ pub(crate) fn check_chunk_bytes(bytes: Option<usize>) -> Result<(), CommandError
     check_range("chunk-bytes", bytes, 1..=PAYLOAD_BYTES_MAX)
 }
 
-/// Appends standard input in chunks of this size, or else in lines. Fails as soon as an append does. The inner error
-/// says why the input has ended too early, so that the caller can still await the earlier appends.
+/// Appends standard input in chunks of `chunk_bytes` or, with `None`, in lines.
+///
+/// Returns `Err` as soon as an append fails. Returns `Ok(Err(why))` if the input cannot be read to its end, so that the
+/// caller can still await the earlier appends.
 pub(crate) async fn append_stdin(
     chunk_bytes: Option<usize>,
     append: impl AsyncFn(Bytes) -> Result<(), Error>,
@@ -138,16 +144,18 @@ impl<R: AsyncRead + Unpin> InputEntries<R> {
     /// Returns the next entry, or `None` at the end of the input.
     pub(crate) async fn next(&mut self) -> io::Result<Option<Bytes>> {
         let mut entry = Vec::new();
-        let mut rest = (&mut self.input).take(self.bytes_max);
+        let mut limited_input = (&mut self.input).take(self.bytes_max);
         if self.by_line {
-            rest.read_until(b'\n', &mut entry).await?;
+            limited_input.read_until(b'\n', &mut entry).await?;
         } else {
-            rest.read_to_end(&mut entry).await?;
+            limited_input.read_to_end(&mut entry).await?;
         }
+
         let may_be_cut_off = entry.len() as u64 == self.bytes_max && !entry.ends_with(b"\n");
         if self.rejects_longer && may_be_cut_off {
             self.check_line_end().await?;
         }
+
         self.returned += 1;
         if entry.is_empty() { Ok(None) } else { Ok(Some(entry.into())) }
     }
@@ -155,32 +163,37 @@ impl<R: AsyncRead + Unpin> InputEntries<R> {
     /// Fails if a line continues after `bytes_max` bytes without a newline.
     async fn check_line_end(&mut self) -> io::Result<()> {
         if self.input.fill_buf().await?.is_empty() {
+            // The input ends here, so its last line fits exactly.
             return Ok(());
         }
+
+        // The line is too long. Its rest is read only to report its size.
         let Self { bytes_max, returned, .. } = *self;
         let size = match timeout(LINE_END_TIMEOUT, self.skip_line()).await {
-            Ok(rest) => (bytes_max + rest?).to_string(),
+            Ok(skipped_bytes) => (bytes_max + skipped_bytes?).to_string(),
             // Stop counting after the timeout, because the line may never end.
             Err(_) => format!("more than {bytes_max}"),
         };
+        let line_number = returned + 1;
         Err(io::Error::other(format!(
-            "line {} has {size} bytes, and the limit is {bytes_max}; --chunk-bytes splits the input by size, \
-             not by line",
-            returned + 1
+            "line {line_number} has {size} bytes, and the limit is {bytes_max}; --chunk-bytes splits the input by \
+             size, not by line"
         )))
     }
 
-    /// Skips the rest of the line, and returns its length.
+    /// Skips the rest of the line, including its newline, and returns the number of skipped bytes.
     async fn skip_line(&mut self) -> io::Result<u64> {
-        let mut bytes = 0;
+        let mut skipped_bytes = 0;
         loop {
-            let read = self.input.fill_buf().await?;
-            let newline = read.iter().position(|byte| *byte == b'\n');
-            let count = newline.map_or(read.len(), |newline| newline + 1);
+            let buffered = self.input.fill_buf().await?;
+            let newline = buffered.iter().position(|byte| *byte == b'\n');
+            let count = newline.map_or(buffered.len(), |newline| newline + 1);
             self.input.consume(count);
-            bytes += count as u64;
-            if newline.is_some() || count == 0 {
-                return Ok(bytes);
+            skipped_bytes += count as u64;
+
+            let is_end_of_input = count == 0;
+            if newline.is_some() || is_end_of_input {
+                return Ok(skipped_bytes);
             }
         }
     }

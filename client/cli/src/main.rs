@@ -66,7 +66,9 @@ fn main() -> ExitCode {
     status
 }
 
+/// Parses the arguments, sets up the output, the allocator and the runtime, and runs the command.
 fn run() -> ExitCode {
+    // A private key that was passed in place of a path is refused first, so that no error message quotes it.
     for argument in std::env::args_os() {
         if let Err(error) = check_no_key("an argument", argument) {
             return fail(&CommandError::Usage(error.to_string()));
@@ -89,6 +91,7 @@ fn run() -> ExitCode {
     }
     let levels = if arguments.starts_servers() { SERVER_LEVELS } else { COMMAND_LEVELS };
     log_to_stderr(levels, &arguments);
+
     if arguments.starts_one_member() {
         allocator::limit_arenas();
     } else if !arguments.starts_servers() {
@@ -147,17 +150,18 @@ fn escape_arguments(mut message: String) -> String {
 
 /// Waits for SIGINT or SIGTERM, and returns its number.
 async fn stop_signal() -> u8 {
-    let received = |kind| async move {
+    let wait_for = |kind| async move {
         match signal(kind) {
             Ok(mut signal) => {
                 signal.recv().await;
             }
+            // If the handler cannot be installed, the command continues without it.
             Err(_) => pending().await,
         }
     };
     tokio::select! {
-        () = received(SignalKind::interrupt()) => 2,
-        () = received(SignalKind::terminate()) => 15,
+        () = wait_for(SignalKind::interrupt()) => 2,
+        () = wait_for(SignalKind::terminate()) => 15,
     }
 }
 
@@ -174,26 +178,29 @@ fn log_to_stderr(default_levels: &str, arguments: &Arguments) {
     let levels = levels.unwrap_or_else(|| default_levels.parse().unwrap_or_default());
     // The warning about dropped log lines is printed regardless of `RUST_LOG`.
     let levels = levels.with_target(output::daemon::DROPPED_LINES, Level::WARN);
-    let fields = debug_fn(|writer, field, value| {
+
+    let escaped_fields = debug_fn(|writer, field, value| {
         let value = format!("{value:?}");
         match field.name() {
             "message" => write!(writer, "{}", output::escaped(&value)),
             name => write!(writer, "{name}={}", output::escaped(&value)),
         }
     });
-    let events = tracing_subscriber::fmt::layer().with_writer(|| output::Stderr);
-    let events = match arguments.log {
-        LogFormat::Text => events
-            .fmt_fields(fields.delimited(" "))
+    let printer = tracing_subscriber::fmt::layer().with_writer(|| output::Stderr);
+    let printer = match arguments.log {
+        LogFormat::Text => printer
+            .fmt_fields(escaped_fields.delimited(" "))
             .with_ansi(std::io::stderr().is_terminal())
             .boxed(),
-        LogFormat::Json => events.json().flatten_event(true).boxed(),
+        LogFormat::Json => printer.json().flatten_event(true).boxed(),
     };
-    // The stage layer needs trace events, so with it the levels filter only the printed events.
+
+    // The stage layer times the stages of appends from trace events. The levels must not hide those from it, so they
+    // then filter only the printer.
     if arguments.traces_appends() {
-        tracing_subscriber::registry().with(events.with_filter(levels)).with(stage_layer()).init();
+        tracing_subscriber::registry().with(printer.with_filter(levels)).with(stage_layer()).init();
     } else {
-        tracing_subscriber::registry().with(events).with(levels).init();
+        tracing_subscriber::registry().with(printer).with(levels).init();
     }
 }
 

@@ -185,14 +185,17 @@ pub(crate) fn print_line(line: impl fmt::Display) -> io::Result<()> {
 }
 
 /// Writes and flushes a line. For commands that only print, and therefore exit on a broken pipe.
+///
+/// A daemon only queues the line, so that a slow reader cannot block it.
 pub(crate) fn write_line(line: impl fmt::Display) -> io::Result<()> {
     let line = escaped_lines(line);
     if let Some(queue) = daemon::stdout_queue() {
-        // A script that has seen the line `ready` expects the log to have the events before it.
+        // A script that has seen the line `ready` expects the earlier events to be on standard error already.
         daemon::flush();
         queue.push(line.as_bytes());
         return Ok(());
     }
+
     progress::suspend(|| {
         let mut stdout = io::stdout().lock();
         stdout.write_all(line.as_bytes())?;

@@ -17,13 +17,15 @@ pub(crate) fn suggest(mut error: clap::Error) -> clap::Error {
     let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     let typed = context(ContextKind::InvalidSubcommand);
     let usage = context(ContextKind::Usage);
-    let parent = usage.split_whitespace().find(|word| matches!(*word, "log" | "ledger"));
-    let meant = SYNONYMS.iter().find(|(_, words)| words.contains(&typed.as_str()));
-    let Some(parent) = parent else { return error };
-    let Some((meant, _)) = meant else { return error };
 
-    let mut tip = format!("use `inkfast {parent} {meant}`");
-    if *meant == "write" {
+    // The usage line, such as `inkfast log <COMMAND>`, shows under which command the word was typed.
+    let parent = usage.split_whitespace().find(|word| matches!(*word, "log" | "ledger"));
+    let subcommand = SYNONYMS.iter().find(|(_, synonyms)| synonyms.contains(&typed.as_str()));
+    let Some(parent) = parent else { return error };
+    let Some((subcommand, _)) = subcommand else { return error };
+
+    let mut tip = format!("use `inkfast {parent} {subcommand}`");
+    if *subcommand == "write" {
         tip += &format!(", which creates the {parent} and appends standard input");
     }
     error.remove(ContextKind::SuggestedSubcommand);

@@ -55,6 +55,8 @@ impl Admission {
     /// Decides whether to accept a writer.
     pub fn decide(&self, applicant: Applicant) -> Decision {
         let Applicant { ledger, resumes_at, is_in_limbo } = applicant;
+        // A writer without `resumes_at` is of an earlier release, and still counts acknowledgements of earlier
+        // sessions.
         if is_in_limbo && resumes_at.is_none() {
             // The limbo cannot end while the writer counts acknowledgements of the lost disk. The refusal
             // makes it change its ensemble or roll its log.

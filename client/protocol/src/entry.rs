@@ -134,6 +134,8 @@ impl EntryHeader {
         if crc32c::crc32c(&bytes[CRC_BYTES..]) != u32_at(bytes, 0) {
             return Err(EntryError::Corrupt("checksum mismatch"));
         }
+
+        // The checksum matches, so an unknown version or flag comes from a newer writer, and not from corruption.
         let version = bytes[4];
         let flags = bytes[5];
         if !versions.contains(&version) || flags != 0 {
@@ -155,15 +157,19 @@ impl EntryHeader {
                 "the header and payload lengths do not match the size",
             ));
         }
+
         let entry = EntryId::new(u64_at(bytes, 16));
         let header = Self {
             ledger: LedgerId::new(u64_at(bytes, 8))
                 .ok_or(EntryError::Corrupt("ledger id out of range"))?,
             entry,
+            // The field stores the id plus one, and 0 for `None`.
             last_add_confirmed: u64_at(bytes, 24).checked_sub(1).map(EntryId::new),
             length: u64_at(bytes, 32),
             written_at_ms: u64_at(bytes, 40),
         };
+
+        // Only earlier entries can be confirmed when an entry is written. `None` is below every `Some`, so it passes.
         if header.last_add_confirmed >= Some(entry) || entry > EntryId::MAX {
             return Err(EntryError::Corrupt("last add confirmed or entry id out of range"));
         }

@@ -197,6 +197,7 @@ impl Gate {
             return self.refuse(request, Refusal::Deleted);
         }
         if let AddSource::Writer { id, .. } | AddSource::Replica { id, .. } = source {
+            // A fence stops only the writer. Recoveries and fetching bookies still add entries under the writer's id.
             if self.fence != DurableFlag::Unset && source.is_writer() {
                 return self.refuse(request, Refusal::Fenced);
             }
@@ -204,15 +205,20 @@ impl Gate {
                 return self.refuse(request, Refusal::OtherWriter);
             }
         }
+
         // A client that lost its connection may repeat adds that are still in flight.
-        let batch = if Some(batch.first()) <= self.in_flight_max {
+        // If none is in flight, `in_flight_max` is `None`, which is below every `Some`.
+        let may_repeat = Some(batch.first()) <= self.in_flight_max;
+        let batch = if may_repeat {
             match self.without_in_flight(request, batch) {
                 Some(batch) => batch,
+                // The add was refused, or now waits for an add in flight.
                 None => return,
             }
         } else {
             batch
         };
+
         match stored {
             Stored::Nothing => self.admit(request, source, batch),
             Stored::Same => self.respond(request, Response::Added),
@@ -281,11 +287,14 @@ impl Gate {
     /// Signals that a record is durable and readable.
     pub fn on_durable(&mut self, record: &Record) {
         match record {
+            // No request waits for this record: the add completes with its entries, which follow it.
             Record::Writer { .. } => {}
             Record::Entries(batch) => {
+                // Records become durable in the order in which they were queued, so this is the oldest add in flight.
                 if let Some(in_flight) = self.in_flight.pop_front() {
                     assert_eq!(in_flight.batch.first(), batch.first(), "out of order");
                     self.respond(in_flight.request, Response::Added);
+                    // These requests have repeated entries of the add.
                     for request in in_flight.waiting {
                         self.respond(request, Response::Added);
                     }
@@ -318,6 +327,7 @@ impl Gate {
     pub fn on_found(&mut self, record: &Record) {
         let flag = match record {
             Record::Writer { id, .. } => {
+                // Only the first writer counts.
                 self.writer.get_or_insert(*id);
                 return;
             }
@@ -328,6 +338,7 @@ impl Gate {
             Record::Fence => &mut self.fence,
             Record::Tombstone => &mut self.tombstone,
         };
+
         // If a new record is being written, its requests complete when that record is durable.
         if *flag == DurableFlag::Unset {
             *flag = DurableFlag::Durable;
@@ -392,25 +403,27 @@ impl Gate {
     /// Returns `None` if there is nothing left to write: the add is refused, or waits for the last
     /// batch in flight that has one of its entries.
     fn without_in_flight(&mut self, request: RequestId, batch: EntryBatch) -> Option<EntryBatch> {
-        let mut new = Vec::new();
+        let mut new_entries = Vec::new();
         let mut last_overlap = None;
         for entry in batch.entries() {
-            let found = self.in_flight.iter().enumerate().find_map(|(index, add)| {
-                let other = add.batch.get(entry.id())?;
-                Some((index, other))
+            let overlap = self.in_flight.iter().enumerate().find_map(|(index, add)| {
+                let in_flight_entry = add.batch.get(entry.id())?;
+                Some((index, in_flight_entry))
             });
-            match found {
-                Some((_, other)) if other != entry => {
+            match overlap {
+                Some((_, in_flight_entry)) if in_flight_entry != entry => {
                     self.refuse(request, Refusal::Conflict);
                     return None;
                 }
                 Some((index, _)) => last_overlap = last_overlap.max(Some(index)),
-                None => new.push(entry),
+                None => new_entries.push(entry),
             }
         }
 
         let Some(last_overlap) = last_overlap else { return Some(batch) };
-        let remainder = EntryBatch::new(new);
+        let remainder = EntryBatch::new(new_entries);
+        // If all entries are in flight, the request completes with the last of their batches. A remainder needs no such
+        // wait, because it becomes durable after them.
         if remainder.is_none()
             && let Some(add) = self.in_flight.get_mut(last_overlap)
         {
@@ -431,9 +444,11 @@ impl Gate {
             let record = Record::Writer { id: *id, fragment: fragment.clone() };
             self.actions.push_back(GateAction::Write(record));
         }
+
         // The last add confirmed is valid even if this add never reaches the disk: it is about
         // entries that an ack quorum already has.
         self.last_add_confirmed = self.last_add_confirmed.max(batch.last_add_confirmed());
+
         self.in_flight_max = self.in_flight_max.max(Some(batch.last()));
         self.in_flight.push_back(InFlight { batch: batch.clone(), request, waiting: Vec::new() });
         self.actions.push_back(GateAction::Write(Record::Entries(batch)));

@@ -47,8 +47,9 @@ pub fn check_new_name(name: &str) -> Result<(), String> {
     if name.starts_with(' ') || name.ends_with(' ') {
         return Err(format!("the log name {name:?} must not start or end with a space"));
     }
-    let other_space = |c: &char| c.is_whitespace() && *c != ' ';
-    match (stray_invisible(name), name.chars().find(other_space)) {
+
+    let is_unusual_space = |c: &char| c.is_whitespace() && *c != ' ';
+    match (stray_invisible(name), name.chars().find(is_unusual_space)) {
         (Some(invisible), _) => Err(refusal(name, invisible, "an invisible character")),
         (None, Some(space)) => Err(refusal(name, space, "a space other than U+0020")),
         (None, None) => Ok(()),
@@ -64,28 +65,33 @@ fn stray_invisible(name: &str) -> Option<char> {
 
 /// Returns whether the invisible character at an index is part of a word or an emoji. Each case requires a visible
 /// non-ASCII character, so an accepted name never looks like an ASCII name because of it.
-fn is_needed(chars: &[char], at: usize) -> bool {
-    let is_base = |c: &char| !c.is_ascii() && !is_invisible(c);
+fn is_needed(chars: &[char], index: usize) -> bool {
+    let is_visible_non_ascii = |c: &char| !c.is_ascii() && !is_invisible(c);
+    // Tags are invisible counterparts of ASCII characters. Flags use those of 0 to 9 and a to z.
     let is_tag = |c: &&char| matches!(c, '\u{e0030}'..='\u{e0039}' | '\u{e0061}'..='\u{e007a}');
-    let before = &chars[..at];
-    let after = &chars[at + 1..];
+    let before = &chars[..index];
+    let after = &chars[index + 1..];
     let Some(previous) = before.last() else { return false };
-    match chars[at] {
+
+    match chars[index] {
         NON_JOINER | JOINER => {
+            // In an emoji sequence, a joiner may follow the emoji selector, but no other invisible character.
             let can_join = *previous == EMOJI_SELECTOR || !is_invisible(previous);
-            is_base(previous) || (can_join && after.first().is_some_and(is_base))
+            is_visible_non_ascii(previous)
+                || (can_join && after.first().is_some_and(is_visible_non_ascii))
         }
         TEXT_SELECTOR | EMOJI_SELECTOR => {
+            // A keycap emoji consists of a key such as `1`, a selector, and `KEYCAP`.
             let is_key = matches!(previous, '0'..='9' | '#' | '*');
-            is_base(previous) || (is_key && after.first() == Some(&KEYCAP))
+            is_visible_non_ascii(previous) || (is_key && after.first() == Some(&KEYCAP))
         }
         // The flag of a region: a black flag, the region's code in tags, and a cancel tag.
         _ => {
-            let start = at - before.iter().rev().take_while(is_tag).count();
-            let end = at + chars[at..].iter().take_while(is_tag).count();
-            start < end
-                && chars[..start].last() == Some(&BLACK_FLAG)
-                && chars.get(end) == Some(&CANCEL_TAG)
+            let tags_start = index - before.iter().rev().take_while(is_tag).count();
+            let tags_end = index + chars[index..].iter().take_while(is_tag).count();
+            tags_start < tags_end
+                && chars[..tags_start].last() == Some(&BLACK_FLAG)
+                && chars.get(tags_end) == Some(&CANCEL_TAG)
         }
     }
 }

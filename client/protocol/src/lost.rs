@@ -1,6 +1,9 @@
 //! The entries of a closed ledger whose loss an admin has accepted. No other entry is ever skipped.
 //!
 //! They are part of the ledger's custom metadata, which earlier releases preserve when they repair the ledger.
+//!
+//! A *stripe* consists of the entries whose ids leave the same remainder modulo the ensemble size, the *period*. Within
+//! a fragment, they have the same write set.
 
 use std::fmt;
 use std::ops::Range;
@@ -57,11 +60,16 @@ impl LostEntries {
     }
 
     /// Returns the first consecutive lost entries from an entry on.
+    ///
+    /// If the entries 3, 4, 5 and 9 are lost, the result is `4..6` from entry 4, `9..10` from entry 6, and `None` from
+    /// entry 10.
     pub fn hole_from(&self, from: EntryId) -> Option<Range<EntryId>> {
         let index = self.0.partition_point(|range| range.last < from);
         let range = self.0.get(index)?;
         let mut entries = (from.max(range.first).get()..=range.last.get()).map(EntryId::new);
+        // A range may cover only some stripes, so not every entry between its ends is lost.
         let first = entries.find(|entry| range.contains(*entry))?;
+
         // Advance to the next entry that is not lost. The hole may continue into an adjacent range.
         let mut end = first;
         while let Some(range) = self.range_of(end) {
@@ -112,26 +120,27 @@ impl Collector {
         Self { lost: LostEntries::default(), period, next: EntryId::FIRST, intact: 0 }
     }
 
-    /// Adds the verdict on the next entry.
+    /// Notes whether the next entry is lost.
     pub fn push(&mut self, is_lost: bool) {
         let entry = self.next;
         let period = self.period;
-        let stripe = 1 << (entry.get() % period);
+        let stripe_bit = 1 << (entry.get() % period);
         self.next = entry.next();
         if !is_lost {
-            self.intact |= stripe;
+            self.intact |= stripe_bit;
             return;
         }
 
         // Extend the last range, unless it would then cover an intact entry.
+        // `intact` has a bit for each stripe that has had an intact entry since that range began.
         let LostEntries(ranges) = &mut self.lost;
         if let Some(range) = ranges.last_mut()
-            && (range.stripes | stripe) & self.intact == 0
+            && (range.stripes | stripe_bit) & self.intact == 0
         {
             range.last = entry;
-            range.stripes |= stripe;
+            range.stripes |= stripe_bit;
         } else {
-            ranges.push(LostRange { first: entry, last: entry, period, stripes: stripe });
+            ranges.push(LostRange { first: entry, last: entry, period, stripes: stripe_bit });
             self.intact = 0;
         }
     }
@@ -151,8 +160,10 @@ impl LedgerMetadata {
         };
 
         let period = self.replication.ensemble() as u64;
+        // The mask has one bit per stripe: 0b111 for an ensemble of 3.
         let all_stripes = u64::MAX >> (64 - period);
-        let end = self.entry_count().unwrap_or(0);
+        // Only a closed ledger can have lost entries. For any other, the 0 makes every range invalid.
+        let entry_count = self.entry_count().unwrap_or(0);
         let mut ranges = Vec::new();
         for proto::LostRange { first, last, stripes } in stored.ranges {
             let range = LostRange {
@@ -161,13 +172,16 @@ impl LedgerMetadata {
                 period,
                 stripes: stripes & all_stripes,
             };
-            let is_valid = last < end && range.contains(range.first) && range.contains(range.last);
+            // A range must begin and end with an entry of one of its lost stripes.
+            let is_valid =
+                last < entry_count && range.contains(range.first) && range.contains(range.last);
             if !is_valid {
                 return LostEntries::default();
             }
             ranges.push(range);
         }
-        if !ranges.is_sorted_by(|one, next| one.last < next.first) {
+
+        if !ranges.is_sorted_by(|earlier, later| earlier.last < later.first) {
             return LostEntries::default();
         }
         LostEntries(ranges)
@@ -178,7 +192,7 @@ impl LedgerMetadata {
     /// # Panics
     /// If they are not entries of this closed ledger.
     #[doc(hidden)]
-    pub fn set_lost_entries(&mut self, lost: &LostEntries, by: &str, at_ms: u64) {
+    pub fn set_lost_entries(&mut self, lost: &LostEntries, admin: &str, at_ms: u64) {
         if lost.is_empty() {
             self.custom.remove(KEY);
         } else {
@@ -187,14 +201,19 @@ impl LedgerMetadata {
                 last: range.last.get(),
                 stripes: range.stripes,
             });
-            let stored = proto::LostEntries { ranges: ranges.collect(), by: by.to_owned(), at_ms };
+            let stored =
+                proto::LostEntries { ranges: ranges.collect(), by: admin.to_owned(), at_ms };
             self.custom.insert(KEY.to_owned(), stored.encode_to_vec().into());
         }
+
+        // An invalid list reads back as empty, so this validates the ranges.
         assert_eq!(self.lost_entries(), *lost, "ledger {} cannot lose these entries", self.ledger);
     }
 
     /// Returns the places of a fragment that need an entry whose whole write set is unavailable. Lost entries and
     /// entries after `last` are not needed.
+    ///
+    /// If `last` is `None`, no entry is needed.
     #[doc(hidden)]
     pub fn places_without_source(
         &self,
@@ -205,24 +224,24 @@ impl LedgerMetadata {
         let period = self.replication.ensemble() as u64;
         let mut places = Places::default();
         // All entries of a stripe have the same write set, so the first entry of each stands for the others.
-        for first in fragment.first.get()..fragment.first.get() + period {
+        for stripe_first in fragment.first.get()..fragment.first.get() + period {
             let has_source = self
                 .replication
-                .write_set(first)
+                .write_set(stripe_first)
                 .any(|place| is_available(fragment.ensemble[place]));
             if has_source {
                 continue;
             }
 
             // Find the first entry of the stripe that is not lost.
-            let mut entry = first;
+            let mut entry = stripe_first;
             while let Some(range) = lost.range_of(EntryId::new(entry)) {
                 // Jump to the first entry of the stripe after this range.
                 entry += (range.last.get() + 1 - entry).next_multiple_of(period);
             }
             let is_needed = last.is_some_and(|last| entry <= last.get());
             if is_needed {
-                for place in self.replication.write_set(first) {
+                for place in self.replication.write_set(stripe_first) {
                     places.insert(place);
                 }
             }

@@ -230,6 +230,7 @@ impl LedgerMetadata {
 
     /// Returns the first violated rule as an error.
     fn check(&self) -> Result<(), String> {
+        // Inkfast adds the keys of the placement rule itself, so they do not count towards the application's limit.
         let custom = self.custom.iter().filter(|(key, _)| !placement::KEYS.contains(&key.as_str()));
         let custom_bytes: usize = custom.map(|(key, value)| key.len() + value.len()).sum();
         if custom_bytes > CUSTOM_METADATA_BYTES_MAX {
@@ -237,6 +238,7 @@ impl LedgerMetadata {
                 "custom metadata is too large: {custom_bytes} bytes, limit {CUSTOM_METADATA_BYTES_MAX}"
             ));
         }
+
         Self::check_namespace(&self.namespace)?;
         check_name("owner", &self.owner)?;
         if let Some(log) = &self.log {
@@ -249,7 +251,7 @@ impl LedgerMetadata {
         if self.fragments.first().is_none_or(|fragment| fragment.first != EntryId::FIRST) {
             return Err("the first fragment does not start at entry 0".to_owned());
         }
-        if !self.fragments.is_sorted_by(|a, b| a.first < b.first) {
+        if !self.fragments.is_sorted_by(|earlier, later| earlier.first < later.first) {
             return Err("the fragments are out of order".to_owned());
         }
         for fragment in &self.fragments {
@@ -258,6 +260,7 @@ impl LedgerMetadata {
         Ok(())
     }
 
+    /// Checks that a fragment has a bookie for each place, and no bookie twice.
     fn check_ensemble(&self, fragment: &Fragment) -> Result<(), String> {
         let distinct: BTreeSet<_> = fragment.ensemble.iter().collect();
         if fragment.ensemble.len() != self.replication.ensemble()

@@ -51,6 +51,8 @@ impl Placement {
     /// Returns custom metadata with this rule instead of any other.
     pub fn added_to(self, mut custom: BTreeMap<String, Bytes>) -> BTreeMap<String, Bytes> {
         custom.retain(|key, _| !KEYS.contains(&key.as_str()));
+
+        // A flag is set by the presence of its key, so its value is empty.
         if self.strict_racks {
             custom.insert(STRICT_RACKS.to_owned(), Bytes::new());
         }
@@ -95,6 +97,8 @@ impl FromStr for Group {
                  underscores"
             ));
         }
+
+        // The name is padded with zeros to a fixed size, so that a group is `Copy`.
         let mut bytes = [0; GROUP_BYTES_MAX];
         bytes[..name.len()].copy_from_slice(name.as_bytes());
         Ok(Self(bytes))

@@ -3,6 +3,9 @@
 //! A [`Request`] asks one bookie for a range of entries and a number of bytes, its *credit*. The bookie stops at
 //! whichever ends first, so a wrong guess of the entries' sizes costs a further request, but neither memory nor a
 //! second read. The bookies of a write set take turns. If E > Qw, each stripe has its own requests.
+//!
+//! A *stripe* has the entries with the same write set. It is divided into *spans* of successive entries, and each
+//! request is for one span. Events of a request that has ended or was cancelled find no span, and are ignored.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -87,33 +90,38 @@ impl Reader {
 
     /// Handles the next verified entries of a request.
     pub fn on_entries(&mut self, request: RequestId, entries: Vec<RunSlice>) {
-        let Some(at @ (stripe, span)) = self.span_of(request) else { return };
+        let Some(span_index @ (stripe, span)) = self.span_of(request) else { return };
         if !self.stripes[stripe].expects(span, &entries) {
             let why = "the bookie sent entries that were not requested".to_owned();
             return self.on_refused(request, Refusal::Unknown(why));
         }
+
         // The first request to respond wins, and the others for this span are cancelled.
-        let rivals = self.span(at).requests.extract_if(.., |(other, _)| *other != request);
+        let rivals = self.span(span_index).requests.extract_if(.., |(id, _)| *id != request);
         for (rival, bookie) in rivals.collect::<Vec<_>>() {
             self.actions.push_back(ReaderAction::Cancel(rival));
+            // Request ids rise. A bookie that was asked first and still lost is slow, so it is tried last from now on.
             let was_asked_earlier = rival < request;
             if was_asked_earlier {
                 self.note_unresponsive(bookie);
             }
         }
-        self.span(at).responder = Some(request);
+
+        self.span(span_index).responder = Some(request);
         self.stripes[stripe].receive(span, entries);
         self.deliver();
     }
 
     /// Signals that a request has used up its credit.
     pub fn on_finished(&mut self, request: RequestId) {
-        let Some(at) = self.span_of(request) else { return };
-        let Span { requests, responder, refusals, .. } = self.span(at);
+        let Some(span_index) = self.span_of(request) else { return };
+        let Span { requests, responder, refusals, .. } = self.span(span_index);
+        // The responder is the request that has returned the span's latest entries.
         if *responder != Some(request) {
             return self.on_unresponsive(request, "the bookie ended the read without an entry");
         }
-        requests.retain(|(other, _)| *other != request);
+
+        requests.retain(|(id, _)| *id != request);
         if requests.is_empty() {
             // The rest of the span is planned anew, and any bookie may be asked for it.
             refusals.clear();
@@ -122,15 +130,16 @@ impl Reader {
 
     /// Handles a bookie's refusal to return the next entry of a request, which ends the request.
     pub fn on_refused(&mut self, request: RequestId, refusal: Refusal) {
-        let Some(at) = self.span_of(request) else { return };
-        let Span { requests, refusals, .. } = self.span(at);
+        let Some(span_index) = self.span_of(request) else { return };
+        let Span { requests, refusals, .. } = self.span(span_index);
         let is_newest = requests.last().is_some_and(|(newest, _)| *newest == request);
-        for (_, bookie) in requests.extract_if(.., |(other, _)| *other == request) {
+        for (_, bookie) in requests.extract_if(.., |(id, _)| *id == request) {
             refusals.push((bookie, refusal.clone()));
         }
+
         // If there is a newer request, another bookie has been asked already.
         if is_newest {
-            self.request(at);
+            self.request(span_index);
         }
     }
 
@@ -176,6 +185,8 @@ impl Reader {
             self.end(ReaderAction::Done);
             return;
         };
+
+        // The first span of that stripe has the next entry to deliver.
         let span = &self.stripes[next_stripe].spans[0];
         if span.refusals.len() == self.metadata.replication.write_quorum() {
             let entry = EntryId::new(span.next);
@@ -187,6 +198,7 @@ impl Reader {
         for stripe in 0..self.stripes.len() {
             while let Some(span) = self.stripes[stripe].plan() {
                 self.request((stripe, span));
+                // The bookies of a write set take turns, to share the load.
                 self.turn = self.turn.wrapping_add(1);
             }
         }
@@ -212,20 +224,24 @@ impl Reader {
     }
 
     /// Requests the rest of a span from the best bookie that was not asked for its next entry, if there is one.
-    fn request(&mut self, at: SpanIndex) {
-        let (stripe, span) = at;
+    fn request(&mut self, span_index: SpanIndex) {
+        let (stripe, span) = span_index;
         let Span { next, requests, refusals, .. } = &self.stripes[stripe].spans[span];
         let ensemble = &self.metadata.fragment_of(EntryId::new(*next)).ensemble;
         let replication = self.metadata.replication;
-        // The write sets of stripes begin at different places, which spreads their requests.
+
+        // With striping, the entry determines the write set. Without it, every bookie has every entry, and `turn` only
+        // rotates their order, which spreads the requests.
         let rotation = if replication.is_striped() { *next } else { self.turn };
         let write_set = replication.write_set(rotation).map(|place| ensemble[place]);
         let untried = write_set.filter(|bookie| {
             requests.iter().all(|(_, asked)| asked != bookie)
                 && refusals.iter().all(|(tried, _)| tried != bookie)
         });
+
         // Prefer a responsive bookie, and among those a near one.
         let best = untried.min_by_key(|bookie| {
+            // A responsive bookie has the rank `None`, which sorts first.
             let unresponsive_rank = self.unresponsive.iter().position(|other| other == bookie);
             let is_far = !self.near.contains(bookie);
             (unresponsive_rank, is_far)
@@ -234,7 +250,7 @@ impl Reader {
 
         self.last_request += 1;
         let id = self.last_request;
-        self.span(at).requests.push((id, bookie));
+        self.span(span_index).requests.push((id, bookie));
         let mut request = self.stripes[stripe].request(span, id, bookie);
         request.is_short |= self.is_single;
         self.actions.push_back(ReaderAction::Request(request));

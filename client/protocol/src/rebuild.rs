@@ -2,6 +2,9 @@
 //!
 //! Each bookie stores the first fragment that the writer sent to it, or that it has fetched. If its replica was moved
 //! there, that fragment still names the source, and the bookie is matched by the entries that it stores.
+//!
+//! A *holding* is a bookie's report of what it stores of a ledger: that fragment, its last entry, and a *sample* of its
+//! first entry ids. The fragment may have a *label*, with the ledger's owner, log and other settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -24,16 +27,20 @@ const OWNER: &str = "rebuilt";
 /// because its last entry is unknown.
 ///
 /// Returns `None` if no surviving bookie has a fragment of the ledger.
+///
+/// Also returns `None` if the result is invalid, which encoding it reveals.
 pub fn rebuild(ledger: LedgerId, holdings: &BTreeMap<BookieId, Holding>) -> Option<LedgerMetadata> {
-    let (writer, replication, first) = described(holdings).min_by_key(|(.., it)| it.first)?;
+    let (writer, replication, earliest_fragment) =
+        reported_fragments(holdings).min_by_key(|(.., fragment)| fragment.first)?;
     // If all bookies of the first fragment were replaced, their successors are found below.
     let mut metadata = LedgerMetadata {
         owner: OWNER.to_owned(),
         state: LedgerState::InRecovery,
-        ..LedgerMetadata::new(ledger, writer, replication, first.ensemble)
+        ..LedgerMetadata::new(ledger, writer, replication, earliest_fragment.ensemble)
     };
     roll_forward(&mut metadata, holdings);
     follow_moves(&mut metadata, holdings);
+
     let labelled = label(holdings).map(|label| LedgerMetadata {
         namespace: label.namespace.clone(),
         owner: label.owner.clone(),
@@ -59,21 +66,26 @@ pub fn label(holdings: &BTreeMap<BookieId, Holding>) -> Option<&LedgerLabel> {
 
 /// Adds the fragments that the writer has begun since this metadata, unless the ledger is closed.
 pub fn roll_forward(metadata: &mut LedgerMetadata, holdings: &BTreeMap<BookieId, Holding>) {
-    let known = metadata.last_fragment().first;
+    let last_known_start = metadata.last_fragment().first;
     let is_open = metadata.entry_count().is_none();
-    let replicas = |fragment: &Fragment| {
+    // This counts the bookies of a fragment's ensemble that have entries in or after the fragment.
+    let count_holders = |fragment: &Fragment| {
         let range = fragment.first..=EntryId::MAX;
         fragment.ensemble.iter().filter(|bookie| has_any(holdings, **bookie, &range)).count()
     };
-    for (_, replication, fragment) in described(holdings) {
-        if !is_open || replication != metadata.replication || fragment.first < known {
+
+    for (_, replication, fragment) in reported_fragments(holdings) {
+        // A ledger's quorums never change, so a fragment with other quorums does not fit it. A writer changes only the
+        // end of its ledger, so the metadata already has the fragments before its last one.
+        if !is_open || replication != metadata.replication || fragment.first < last_known_start {
             continue;
         }
+
         let fragments = &mut metadata.fragments;
         match fragments.binary_search_by_key(&fragment.first, |it| it.first) {
             // If an ensemble was replaced before it had a confirmed entry, two fragments begin at the same entry. Keep
             // the one of which more bookies have entries.
-            Ok(index) if replicas(&fragment) > replicas(&fragments[index]) => {
+            Ok(index) if count_holders(&fragment) > count_holders(&fragments[index]) => {
                 fragments[index] = fragment
             }
             Ok(_) => {}
@@ -95,43 +107,50 @@ pub fn follow_moves(metadata: &mut LedgerMetadata, holdings: &BTreeMap<BookieId,
 }
 
 /// Returns the valid fragments that the bookies have got from the writer.
-fn described(
+fn reported_fragments(
     holdings: &BTreeMap<BookieId, Holding>,
 ) -> impl Iterator<Item = (WriterId, Replication, Fragment)> {
     holdings.values().filter_map(|holding| {
         let writer = Uuid::from_slice(holding.writer.as_deref()?).ok()?;
         let (replication, fragment) = holding.fragment.as_ref()?.parse()?;
-        let is_distinct = BTreeSet::from_iter(&fragment.ensemble).len() == fragment.ensemble.len();
-        is_distinct.then_some((WriterId(writer), replication, fragment))
+        let has_distinct_bookies =
+            BTreeSet::from_iter(&fragment.ensemble).len() == fragment.ensemble.len();
+        has_distinct_bookies.then_some((WriterId(writer), replication, fragment))
     })
 }
 
 /// Replaces bookies that have no entry of a fragment by others that have the entries due at their places.
 fn replace_missing(
     ensemble: &mut [BookieId],
-    range: &RangeInclusive<EntryId>,
+    fragment_entries: &RangeInclusive<EntryId>,
     replication: Replication,
     holdings: &BTreeMap<BookieId, Holding>,
 ) {
     for place in 0..ensemble.len() {
-        if has_any(holdings, ensemble[place], range) {
+        if has_any(holdings, ensemble[place], fragment_entries) {
             continue;
         }
-        let is_due = |entry: &u64| replication.write_set(*entry).any(|due| due == place);
+
+        let belongs_at_place =
+            |entry: &u64| replication.write_set(*entry).any(|member| member == place);
         // A candidate is outside the ensemble, and all its sampled entries of the fragment belong at this place.
-        let mut others = holdings.iter().filter(|(bookie, holding)| {
+        let mut candidates = holdings.iter().filter(|(bookie, holding)| {
             let mut sample = holding.sample.iter();
             !ensemble.contains(bookie)
-                && has_any(holdings, **bookie, range)
-                && sample.all(|entry| !range.contains(&EntryId::new(*entry)) || is_due(entry))
+                && has_any(holdings, **bookie, fragment_entries)
+                && sample.all(|entry| {
+                    !fragment_entries.contains(&EntryId::new(*entry)) || belongs_at_place(entry)
+                })
         });
-        if let Some((bookie, _)) = others.next() {
+        if let Some((bookie, _)) = candidates.next() {
             ensemble[place] = *bookie;
         }
     }
 }
 
 /// Returns whether a bookie has entries of a range, or may have some.
+///
+/// Only the bookie's first and last entry are compared with the range, so it may lack those between them.
 pub fn has_any(
     holdings: &BTreeMap<BookieId, Holding>,
     bookie: BookieId,
@@ -140,6 +159,7 @@ pub fn has_any(
     let Some(holding) = holdings.get(&bookie) else { return false };
     let first = holding.sample.first().copied().map(EntryId::new);
     let last = holding.last.map(EntryId::new);
+    // Without entries, `last` is `None`, which is below every `Some`.
     first.is_some_and(|first| first <= *range.end()) && last >= Some(*range.start())
 }
 

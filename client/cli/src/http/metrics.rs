@@ -38,6 +38,7 @@ impl Metrics {
             .map_err(|error| error.to_string())?;
         let metrics = Self { totals: Arc::new(totals.build_recorder()), gauges: Arc::default() };
         set_global_recorder(metrics.clone()).map_err(|error| error.to_string())?;
+
         describe_cluster();
         describe_process();
         Ok(metrics)
@@ -52,7 +53,9 @@ impl Metrics {
     /// Measures how long the process gets no CPU time, and runs the upkeep of the recorder.
     pub(super) async fn maintain(self) {
         let suspended = gauge!("inkfast_suspended_seconds");
+        // This publishes the gauge before the first measurement.
         suspended.increment(0.0);
+
         let mut upkeep_at = Instant::now();
         loop {
             let now = Instant::now();
@@ -64,22 +67,24 @@ impl Metrics {
             // Randomize the interval. A fixed one could synchronize with the period of a container's CPU limit, and
             // bias the samples.
             let interval = TICK_INTERVAL.mul_f64(0.5 + fastrand::f64());
-            let since = Instant::now();
+            let sleep_started_at = Instant::now();
             sleep(interval).await;
-            let late = since.elapsed().saturating_sub(interval);
-            suspended.increment(paused(interval, late));
+            let overslept = sleep_started_at.elapsed().saturating_sub(interval);
+            suspended.increment(estimate_pause(interval, overslept));
         }
     }
 }
 
 /// Estimates for how long the process was paused during a sleep that ended late. Short pauses fit between two checks, so
 /// each check is a sample that stands for its whole interval.
-fn paused(interval: Duration, late: Duration) -> Duration {
+///
+/// After a sleep of 100 ms, waking 5 ms late counts as 0, 30 ms late as 130 ms, and 2 s late as 2 s.
+fn estimate_pause(interval: Duration, overslept: Duration) -> Duration {
     // A pause longer than a tick is rarely missed, so it counts only with its measured length.
-    if late > TICK_INTERVAL {
-        late
-    } else if late > PAUSE_MIN {
-        late + interval
+    if overslept > TICK_INTERVAL {
+        overslept
+    } else if overslept > PAUSE_MIN {
+        overslept + interval
     } else {
         Duration::ZERO
     }
@@ -111,6 +116,7 @@ impl Recorder for Metrics {
     }
 }
 
+/// Registers the help texts of the gauges about the whole cluster.
 fn describe_cluster() {
     describe_gauge!(
         "inkfast_cluster_unhealthy",
@@ -142,6 +148,7 @@ fn describe_cluster() {
     );
 }
 
+/// Registers the help texts of the gauges about this process.
 fn describe_process() {
     describe_gauge!("inkfast_build_info", "Always 1, with the label version");
     describe_gauge!(

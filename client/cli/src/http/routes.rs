@@ -58,6 +58,7 @@ impl Routes {
             response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
             return response;
         }
+
         match request.uri().path() {
             "/metrics" => text(StatusCode::OK, self.metrics()),
             "/healthz" => text(StatusCode::OK, "ok\n"),
@@ -65,6 +66,7 @@ impl Routes {
                 Ok(()) => text(StatusCode::OK, "ready\n"),
                 Err(why) => unavailable(why),
             },
+            // A daemon that is only a client has no console.
             _ if self.client.get().is_some() => {
                 text(StatusCode::NOT_FOUND, "not found; the metrics are at /metrics\n")
             }
@@ -83,6 +85,8 @@ impl Routes {
     /// Sets the gauges whose values are known without waiting, and returns all metrics.
     fn metrics(&self) -> String {
         gauge!("inkfast_ready").set(f64::from(u8::from(self.readiness().is_ok())));
+
+        // A server has `cluster`, and a daemon that is only a client has `client`. Neither is set during the start.
         let identity = match self.cluster.get() {
             Some(cluster) => Some(&cluster.identity),
             None => self.client.get(),
@@ -110,10 +114,14 @@ impl Routes {
                 return text(StatusCode::MISDIRECTED_REQUEST, why);
             }
         }
+
         let path = request.uri().path();
-        if let Some((kind, file)) = console::file(path) {
-            return with_type(text(StatusCode::OK, file), kind);
+        if let Some((content_type, file)) = console::file(path) {
+            return with_type(text(StatusCode::OK, file), content_type);
         }
+
+        // Each path of the console's data has a `Query`, except `/status`. After this check, `None` stands for that
+        // path.
         let query = Query::at(path);
         if query.is_none() && path != "/status" {
             return text(StatusCode::NOT_FOUND, "not found; the console is at /\n");
@@ -121,6 +129,7 @@ impl Routes {
         if let (Some(Query::Records), Err(why)) = (query, self.records.check(peer)) {
             return text(StatusCode::FORBIDDEN, why);
         }
+
         let Some(cluster) = self.cluster.get() else { return unavailable(STARTING) };
         let parameters = Parameters::parse(request.uri().query().unwrap_or_default());
         let json = match query {

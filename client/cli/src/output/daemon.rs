@@ -33,8 +33,12 @@ pub(crate) fn start() -> io::Result<()> {
         WRITES_STDERR.set(true);
         STDERR.wait().run_writer(|line| io::stderr().write_all(line), report_dropped)
     })?;
+
+    // The threads wait for their queues, which are created only now: if a thread cannot start, the output stays direct,
+    // and the error can still be printed.
     STDOUT.get_or_init(LineQueue::new);
     let stderr = STDERR.get_or_init(LineQueue::new);
+
     panic::set_hook(Box::new(|panic| {
         stderr.push(describe_panic(panic).as_bytes());
         // The panic may end the process.

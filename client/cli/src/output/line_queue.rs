@@ -60,6 +60,7 @@ impl LineQueue {
         if is_writer_idle {
             state.progressed_at = Instant::now();
         }
+
         state.pushed += 1;
         if state.waiting.bytes < QUEUED_BYTES_MAX {
             state.waiting.bytes += line.len();
@@ -72,11 +73,12 @@ impl LineQueue {
 
     /// Waits until the lines that were pushed so far are written, unless their reader has stalled or is too slow.
     pub(super) fn flush(&self) {
-        let latest = Instant::now() + FLUSH_TIMEOUT;
+        let flush_deadline = Instant::now() + FLUSH_TIMEOUT;
         let mut state = self.state.lock();
-        let awaited = state.pushed;
-        while state.finished < awaited {
-            let deadline = latest.min(state.progressed_at + STALL_TIMEOUT);
+        let pushed_before_flush = state.pushed;
+        while state.finished < pushed_before_flush {
+            let stall_deadline = state.progressed_at + STALL_TIMEOUT;
+            let deadline = flush_deadline.min(stall_deadline);
             if Instant::now() >= deadline {
                 return;
             }
@@ -84,31 +86,34 @@ impl LineQueue {
         }
     }
 
-    /// Writes all lines in order. It calls `report_dropped` with the number of missing lines: in the place of those that
-    /// did not fit, and after the first write that succeeds again.
+    /// Writes all lines in order, and calls `report_dropped` with the number of lost lines. Lines that did not fit into
+    /// the queue are reported where they would have been. Lines whose write failed are reported after the next
+    /// successful write.
     pub(super) fn run_writer(
         &self,
         write: impl Fn(&[u8]) -> io::Result<()>,
         report_dropped: impl Fn(u64),
     ) -> ! {
-        let mut failed = 0;
+        let mut unreported_lines = 0;
         loop {
             let batch = self.next_batch();
             for line in batch.lines {
                 if write(&line).is_err() {
-                    failed += 1;
-                } else if failed > 0 {
-                    report_dropped(failed);
-                    failed = 0;
+                    unreported_lines += 1;
+                } else if unreported_lines > 0 {
+                    report_dropped(unreported_lines);
+                    unreported_lines = 0;
                 }
                 self.finish(1);
             }
-            if failed > 0 {
+
+            if unreported_lines > 0 {
                 // The output is still failing, so these lines are reported after the next successful write.
-                failed += batch.dropped;
+                unreported_lines += batch.dropped;
             } else if batch.dropped > 0 {
                 report_dropped(batch.dropped);
             }
+            // Lost lines count as finished too, so that a flush does not wait for them.
             self.finish(batch.dropped);
         }
     }

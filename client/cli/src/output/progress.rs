@@ -29,6 +29,7 @@ impl Progress {
     /// Starts a bar that fills up over `duration`. Must be called within the runtime.
     pub(crate) fn timed(what: impl Into<String>, duration: Duration) -> Self {
         let progress = Self::start(what.into(), "{spinner} {msg} [{bar:30}] {pos}/{len} s");
+        // There is a bar only on a terminal. Dropping `progress` finishes it, which ends the task.
         if let Some(bar) = progress.0.clone() {
             bar.set_length(duration.as_secs());
             tokio::spawn(async move {
@@ -41,14 +42,16 @@ impl Progress {
         progress
     }
 
-    fn start(what: String, template: &str) -> Self {
+    /// Shows `message` in a template of indicatif. If standard error is not a terminal, the result shows nothing.
+    fn start(message: String, template: &str) -> Self {
         if !io::stderr().is_terminal() {
             return Self(None);
         }
 
         let style = ProgressStyle::with_template(template).expect("the templates are valid");
         let style = style.tick_chars("|/-\\ ").progress_chars("=> ");
-        let bar = ProgressBar::hidden().with_style(style).with_message(what);
+        // The bar stays hidden until it is added to `BARS`, which draws all bars together.
+        let bar = ProgressBar::hidden().with_style(style).with_message(message);
         let bar = BARS.get_or_init(MultiProgress::new).add(bar);
         // A thread redraws the bar, so it also moves while the command blocks.
         bar.enable_steady_tick(REDRAW_INTERVAL);

@@ -43,10 +43,12 @@ impl Run {
         let (header, header_bytes) = EntryHeader::verify(&bytes, VERSION..=RUN_VERSION)?;
         let version = bytes[4];
         let count = if version == VERSION {
+            // This is the format of a single entry.
             Some(1)
         } else if header_bytes == ENTRY_HEADER_BYTES && bytes.len() <= RUN_BYTES_MAX {
             count_packed(&header, &bytes[header_bytes..])
         } else {
+            // No valid run has a longer header, or exceeds the size limit.
             None
         };
         let count = count.ok_or(EntryError::Corrupt("invalid run of entries"))?;
@@ -129,6 +131,8 @@ impl Run {
         // A single entry has no size before its payload.
         let first_payload = if self.count == 1 { Some(payloads.0) } else { payloads.next() };
         let first = first_payload.map(|payload| RunPart { run: self, header, payload });
+
+        // The stored header is that of the first entry. Each later header follows from the one before it.
         let later = payloads.take(usize::from(self.count) - 1).map(move |payload| {
             header.entry = header.entry.next();
             header.length += payload.len() as u64;
@@ -207,21 +211,21 @@ impl<'a> Iterator for Payloads<'a> {
 }
 
 /// Returns the number of entries in the payload of a run; none if it is invalid.
-fn count_packed(first: &EntryHeader, payload: &[u8]) -> Option<u16> {
+fn count_packed(first_header: &EntryHeader, payload: &[u8]) -> Option<u16> {
     let mut payloads = Payloads(payload);
     // The header's length includes the first payload. The later ones are added only to detect an overflow.
     payloads.next()?;
-    let mut length = first.length;
+    let mut length = first_header.length;
     let mut later_count = 0_u16;
-    for later in &mut payloads {
+    for later_payload in &mut payloads {
         later_count = later_count.checked_add(1)?;
-        length = length.checked_add(later.len() as u64)?;
+        length = length.checked_add(later_payload.len() as u64)?;
     }
 
     let Payloads(unparsed) = payloads;
     let is_valid = unparsed.is_empty()
         && (1..RUN_ENTRIES_MAX).contains(&later_count)
-        && first.entry.get() + u64::from(later_count) <= EntryId::MAX.get();
+        && first_header.entry.get() + u64::from(later_count) <= EntryId::MAX.get();
     if is_valid { Some(later_count + 1) } else { None }
 }
 

@@ -50,6 +50,7 @@ impl Deletion {
     /// segments. Any other log is fenced and marked first.
     fn on_log(&mut self, log: VersionedLog) -> Step {
         let id = log.value.id;
+        // Unless the deletion was given an id, it applies to the first log that it sees under the name.
         let target_id = *self.log.get_or_insert(id);
         if id != target_id {
             // The deletion is complete, and a new log has the name.
@@ -59,6 +60,7 @@ impl Deletion {
             self.phase = Phase::DeletingCursors(log);
             return LogStep::Request(LogRequest::DeleteCursors(id));
         }
+
         let last = log.value.last().ledger;
         if self.deleted == Some(last) {
             // The ledger was deleted directly, and cannot be recovered.
@@ -114,6 +116,7 @@ impl LogOperation for Deletion {
                 self.mark_deleting(log)
             }
             (Phase::DeletingCursors(log), LogResponse::CursorsDeleted) => {
+                // All segments are to be removed, so only the size of a transaction limits their number.
                 let ledgers = removal::candidates(&log.value, usize::MAX);
                 self.phase = Phase::ReadingLedgers(log, ledgers.len());
                 LogStep::Request(LogRequest::ReadLedgers(ledgers))
@@ -122,7 +125,9 @@ impl LogOperation for Deletion {
                 self.commit(removal::transaction(&log, count, ledgers))
             }
             (Phase::Committing(transaction), LogResponse::Committed(outcome)) => match outcome {
+                // A repetition is safe, because the transaction is conditional on the log's version.
                 CasOutcome::Unknown => self.commit(*transaction),
+                // A deletion takes several transactions, so it rereads the log until that is gone.
                 CasOutcome::Won(_) | CasOutcome::Lost => self.begin(),
             },
             (_, response) => unexpected(&response),

@@ -58,12 +58,15 @@ impl Lookup {
 
     /// Decides from the log's metadata if possible. A segment whose successor follows without a gap has a record at
     /// each of its positions. For any other segment, the ledger is read to find its end.
-    fn on_log(&mut self, found: Option<VersionedLog>) -> Step {
+    ///
+    /// A position in a segment of another epoch belongs to another writer, so the record is not in the log.
+    fn on_log(&mut self, stored_log: Option<VersionedLog>) -> Step {
         // An epoch below the log's id is that of an earlier log with the same name.
-        let found = found.filter(|log| !log.value.deleting && log.value.id <= self.epoch);
-        let Some(VersionedLog { version, value: log }) = found else {
+        let stored_log = stored_log.filter(|log| !log.value.deleting && log.value.id <= self.epoch);
+        let Some(VersionedLog { version, value: log }) = stored_log else {
             return LogStep::Done(Err(LogError::NotFound));
         };
+
         let Some(index) = log.segment_of(self.position) else { return done(Outcome::Trimmed) };
         let segment = log.segments[index];
         if self.epoch > log.epoch {
@@ -76,6 +79,7 @@ impl Lookup {
         if log.segments.get(index + 1).is_some_and(|next| !next.gap) {
             return done(Outcome::InLog);
         }
+
         // A recovery of the metastore may find more records in the last segment of a restored log.
         let is_provisional = log.restored.is_some() && index + 1 == log.segments.len();
         let absent = if is_provisional { Outcome::Undecided } else { Outcome::NotInLog };
@@ -99,12 +103,13 @@ impl LogOperation for Lookup {
             {
                 done(outcome)
             }
-            (Phase::ReadingLog | Phase::Verifying(..), LogResponse::Log(found)) => {
-                self.on_log(found)
-            }
-            (Phase::ReadingLedger(version, segment, absent), LogResponse::Ledgers(mut found)) => {
+            (Phase::ReadingLog | Phase::Verifying(..), LogResponse::Log(log)) => self.on_log(log),
+            (
+                Phase::ReadingLedger(version, segment, outcome_if_absent),
+                LogResponse::Ledgers(mut ledgers),
+            ) => {
                 let entry = self.position - segment.first;
-                let outcome = if let Some(ledger) = found.pop() {
+                let outcome = if let Some(ledger) = ledgers.pop() {
                     match ledger.value.entry_count() {
                         // The ledger is not closed, so only its bookies can tell.
                         None => {
@@ -112,11 +117,15 @@ impl LogOperation for Lookup {
                             return LogStep::Done(Ok(undecided));
                         }
                         Some(count) if entry < count => return done(Outcome::InLog),
-                        Some(_) => absent,
+                        Some(_) => outcome_if_absent,
                     }
                 } else {
+                    // The ledger has been deleted.
                     Outcome::Trimmed
                 };
+
+                // A roll may have moved the record to the next ledger meanwhile. So the outcome holds only if the log
+                // still has the same version.
                 self.phase = Phase::Verifying(version, outcome);
                 LogStep::Request(LogRequest::ReadLog)
             }

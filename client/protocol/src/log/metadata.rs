@@ -73,7 +73,7 @@ impl Segment {
 }
 
 impl LogMetadata {
-    /// Returns a new log with its first ledger.
+    /// Returns a new log with its first ledger, whose id is also the log's id and its first epoch.
     pub fn new(ledger: &LedgerMetadata) -> Self {
         let first = Segment {
             ledger: ledger.ledger,
@@ -90,6 +90,7 @@ impl LogMetadata {
             restoring: None,
             sealed: false,
             segments: vec![first],
+            // Only a seal needs the newer format, so earlier releases may modify the log until then.
             modifiable_from: UNSEALED_VERSION,
         }
     }
@@ -156,6 +157,10 @@ impl LogMetadata {
 
     /// Returns the log with a new segment appended. `closed` is the ledger of the previous segment, or `None`
     /// if that ledger was deleted directly.
+    ///
+    /// If the last segment starts at 100 and has 20 records, the new one starts at 120, or at 120 + `GAP` if records
+    /// may be missing. An empty last segment with a certain end is replaced, and the new one inherits the gap before
+    /// it.
     pub(super) fn with_next(
         &self,
         closed: Option<&LedgerMetadata>,
@@ -171,6 +176,7 @@ impl LogMetadata {
             gap: false,
             created_at_ms: next.created_at_ms,
         };
+
         if self.leaves_gap(closed) {
             // Skip a gap, so that no new record gets the position of a record that may have been lost.
             segment.first += GAP;
@@ -182,6 +188,7 @@ impl LogMetadata {
         }
         log.segments.push(segment);
         log.epoch = epoch;
+
         // A new segment clears the marks of a restore, unless a restore from an archive still has the log locked.
         log.restoring = self.restoring.filter(|state| state.is_locked);
         log.restored = log.restoring.map(|_| RestoreCause::Archive);
@@ -210,7 +217,9 @@ impl LogMetadata {
         if self.segments.len() > SEGMENTS_MAX {
             return Err(format!("the log has more than {SEGMENTS_MAX} segments: trim it"));
         }
-        if !self.segments.is_sorted_by(|a, b| a.first <= b.first && a.ledger < b.ledger) {
+        if !self.segments.is_sorted_by(|earlier, later| {
+            earlier.first <= later.first && earlier.ledger < later.ledger
+        }) {
             return Err("the segments of the log are out of order".to_owned());
         }
         Ok(())

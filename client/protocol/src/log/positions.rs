@@ -16,18 +16,21 @@ pub struct Positions {
 }
 
 impl LogMetadata {
-    /// Returns the positions of the log if it ends at `end`. `count` returns the number of records of the segment with an
-    /// index, or `None` if its ledger was deleted.
-    pub fn positions(&self, end: u64, count: impl Fn(usize) -> Option<u64>) -> Positions {
+    /// Returns the positions of the log if it ends at `end`. `record_count` returns the number of records of the
+    /// segment with an index, or `None` if its ledger was deleted.
+    pub fn positions(&self, end: u64, record_count: impl Fn(usize) -> Option<u64>) -> Positions {
         let mut gaps = Vec::<Range<u64>>::new();
         for (index, next) in self.segments[1..].iter().enumerate() {
             let segment = &self.segments[index];
-            let gap_start = match count(index) {
+            let gap_start = match record_count(index) {
+                // The flag says that positions were skipped between this segment's last record and `next`.
                 Some(records) if next.gap => segment.first.saturating_add(records),
                 Some(_) => continue,
                 // The ledger was deleted, so the whole segment is a gap.
                 None => segment.first,
             };
+
+            // Adjacent gaps are merged, and empty ones are left out.
             if let Some(previous_gap) = gaps.last_mut()
                 && previous_gap.end == gap_start
             {

@@ -53,22 +53,22 @@ impl LogMetadata {
     }
 }
 
-/// Extends a log, as it was `known` at a revision, by the links that the bookies have for its name. If several logs
+/// Extends a log, known as of `revision`, by the links that the bookies have for its name. If several logs
 /// have had that name, only the one with the newest segment counts.
 ///
 /// Removes the oldest segments as far as they are deleted, but never the last one, which keeps the next position.
 ///
-/// Returns `None` if there is neither a state nor a link.
+/// Returns `None` if there is neither a known log nor a link.
 pub fn relink(
-    (known, revision): (Option<LogMetadata>, u64),
+    (known_log, revision): (Option<LogMetadata>, u64),
     mut links: Vec<Link>,
     is_deleted: impl Fn(LedgerId) -> bool,
 ) -> Option<Relinked> {
-    let known_link = known.as_ref().map(|log| Link { revision, ..log.link() });
-    let all = links.iter().copied().chain(known_link);
+    let known_link = known_log.as_ref().map(|log| Link { revision, ..log.link() });
+    let all_links = links.iter().copied().chain(known_link);
     // Compare by revision. A higher ledger id does not prove a newer segment, because a client may stall between
     // allocating the id and committing it. Ids are only the fallback if a revision is unknown (0).
-    let newest = all.max_by(|one, other| {
+    let newest = all_links.max_by(|one, other| {
         if one.revision == 0 || other.revision == 0 {
             one.segment.ledger.cmp(&other.segment.ledger)
         } else {
@@ -76,7 +76,9 @@ pub fn relink(
         }
     });
     let id = newest?.log;
-    let log = known.filter(|log| log.id == id).unwrap_or(LogMetadata {
+
+    // If the newest log is not the known one, it is built from its links alone.
+    let log = known_log.filter(|log| log.id == id).unwrap_or(LogMetadata {
         id,
         epoch: id,
         deleting: false,
@@ -86,8 +88,10 @@ pub fn relink(
         segments: Vec::new(),
         modifiable_from: UNSEALED_VERSION,
     });
+    // If a restore from an archive was in progress, the log's bounds are noted, to tell below whether it has ended.
     let unfinished_restore = log.restoring.map(|state| (state, log.first(), log.last().ledger));
 
+    // A log that is being deleted gets no more segments.
     links.retain(|link| link.log == id && !log.deleting);
     links.sort_by_key(|link| link.segment.ledger);
     let mut relinked =
@@ -97,8 +101,8 @@ pub fn relink(
     }
 
     let segments = &mut relinked.log.segments;
-    let trimmed = segments.iter().take_while(|segment| is_deleted(segment.ledger)).count();
-    segments.drain(..trimmed.min(segments.len() - 1));
+    let deleted_count = segments.iter().take_while(|segment| is_deleted(segment.ledger)).count();
+    segments.drain(..deleted_count.min(segments.len() - 1));
 
     if let Some((state, known_first, known_last_ledger)) = unfinished_restore {
         let log = &mut relinked.log;
@@ -140,10 +144,11 @@ impl Relinked {
             segments.clear();
         }
 
-        let is_lacking = previous.is_some_and(|previous| !is_deleted(previous));
+        let should_have_previous = previous.is_some_and(|previous| !is_deleted(previous));
         match segments.last() {
             // The segment directly follows the last one, so their distance gives the exact length of that one.
             Some(last) if Some(last.ledger) == previous => {
+                // A gap adds a multiple of `GAP` to the distance, which the remainder removes.
                 let distance = segment.first - last.first;
                 let count = if segment.gap { distance % GAP } else { distance };
                 self.ends.insert(last.ledger, End::Exactly(count));
@@ -155,11 +160,12 @@ impl Relinked {
                 self.lacks_segment = true;
             }
             // The log has no earlier segment, or its last one was deleted.
-            _ => self.lacks_segment |= is_lacking,
+            _ => self.lacks_segment |= should_have_previous,
         }
 
         segments.push(segment);
         self.log.epoch = segment.epoch;
+        // A new segment clears the mark of a restore, as it did when the writer appended it.
         self.log.restored = None;
     }
 }

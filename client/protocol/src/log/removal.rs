@@ -25,26 +25,28 @@ pub(super) fn transaction(
 ) -> LogTransaction {
     let VersionedLog { version, value: mut log } = log.clone();
     let mut ledgers = ledgers.into_iter().peekable();
-    let mut bookies = 0;
-    let mut fragments = 0;
+    let mut bookie_count = 0;
+    let mut fragment_count = 0;
     let mut changes = Vec::new();
-    let mut removed = 0;
+    let mut removed_segments = 0;
     for segment in log.segments.iter().take(count) {
         // A ledger may be missing because another client has changed the log. Removing its segment is still safe: the
         // transaction is conditional on the log's version, and then has no effect.
-        let found = ledgers.next_if(|next| next.value.ledger == segment.ledger);
-        if let Some(Versioned { version, value: ledger }) = found {
-            bookies += ledger.bookies().len();
-            fragments += ledger.fragments.len();
-            if !changes.is_empty() && (bookies > BOOKIES_MAX || fragments > FRAGMENTS_MAX) {
+        let stored_ledger = ledgers.next_if(|next| next.value.ledger == segment.ledger);
+        if let Some(Versioned { version, value: ledger }) = stored_ledger {
+            bookie_count += ledger.bookies().len();
+            fragment_count += ledger.fragments.len();
+            // The metastore limits the size of a transaction. The first ledger is always included, to make progress.
+            if !changes.is_empty() && (bookie_count > BOOKIES_MAX || fragment_count > FRAGMENTS_MAX)
+            {
                 break;
             }
             changes.push(LedgerChange::Delete(version, ledger));
         }
-        removed += 1;
+        removed_segments += 1;
     }
 
-    log.segments.drain(..removed);
+    log.segments.drain(..removed_segments);
     // Drop the restore state, because an interrupted restore cannot be continued once segments are removed.
     log.restoring = None;
     let log = if log.segments.is_empty() { None } else { Some(log) };

@@ -77,18 +77,23 @@ impl LogMetadata {
     ) -> (Self, Vec<LedgerChange>) {
         assert!(self.restoring.is_some(), "only a restore chooses the positions of a log");
         assert_eq!(self.last().ledger, last.value.ledger, "the ledger is not the last one");
-        let count = last.value.entry_count().expect("the last ledger is closed");
-        let end = self.copied_end(count);
+        let last_count = last.value.entry_count().expect("the last ledger is closed");
+        let records_end = self.copied_end(last_count);
+
         // Only multiples of `GAP` may be skipped, because a recovery of the metastore computes the length of a segment
         // as the distance to the next segment, modulo `GAP`.
-        let skipped = position.checked_sub(end).filter(|skipped| skipped.is_multiple_of(GAP));
+        let skipped =
+            position.checked_sub(records_end).filter(|skipped| skipped.is_multiple_of(GAP));
         let gap = skipped.expect("a restore skips only whole gaps") > 0;
+
+        // The times in a log must not decrease, even if this client's clock is behind.
         let created_at_ms = time_ms.max(self.last().created_at_ms);
         let mut changes =
             vec![LedgerChange::Create(last.value.empty_successor(next, created_at_ms))];
+
         let mut log = self.clone();
         // An empty last segment is replaced, unless it is the log's first: readers report a gap only after a segment.
-        if count == 0 && log.segments.len() > 1 {
+        if last_count == 0 && log.segments.len() > 1 {
             log.segments.pop();
             changes.push(LedgerChange::Delete(last.version, last.value.clone()));
         }
@@ -108,6 +113,7 @@ impl LedgerMetadata {
             owner: self.owner.clone(),
             log: self.log.clone(),
             created_at_ms,
+            // Of the custom metadata, only the placement rule is inherited.
             custom: self.placement().to_custom(),
             ..Self::new(id, self.writer, self.replication, ensemble)
         }

@@ -49,7 +49,8 @@ impl Roll {
         let log = &self.log.value;
         let Versioned { version, value: closed } = self.closed.clone();
         let next_log = log.with_next(Some(&closed), &self.next, log.epoch);
-        let last = if log.replaces_last(Some(&closed)) {
+        let closing_change = if log.replaces_last(Some(&closed)) {
+            // The writer's ledger is empty.
             LedgerChange::Delete(version, closed)
         } else {
             LedgerChange::Close(version, closed)
@@ -57,7 +58,7 @@ impl Roll {
         LogTransaction {
             version: Some(self.log.version),
             log: Some(next_log),
-            ledgers: vec![last, LedgerChange::Create(self.next.clone())],
+            ledgers: vec![closing_change, LedgerChange::Create(self.next.clone())],
         }
     }
 
@@ -68,14 +69,16 @@ impl Roll {
 
     /// Handles the log after a conflict. If it ends with the new ledger, an earlier attempt has succeeded. If it still
     /// ends with the writer's ledger, the roll may be retried. Otherwise the writer is fenced.
-    fn on_log(&mut self, found: VersionedLog) -> Step {
-        let last = found.value.last().ledger;
-        let is_ours = found.value.epoch == self.log.value.epoch && may_continue(&found.value);
-        self.log = found;
-        if last == self.next.ledger {
-            self.request(Phase::Confirming, LogRequest::ReadLedgers(vec![last]))
-        } else if last == self.closed.value.ledger && is_ours {
-            self.request(Phase::RereadingLedger, LogRequest::ReadLedgers(vec![last]))
+    fn on_log(&mut self, current_log: VersionedLog) -> Step {
+        let last_ledger = current_log.value.last().ledger;
+        let is_still_writer =
+            current_log.value.epoch == self.log.value.epoch && may_continue(&current_log.value);
+        self.log = current_log;
+
+        if last_ledger == self.next.ledger {
+            self.request(Phase::Confirming, LogRequest::ReadLedgers(vec![last_ledger]))
+        } else if last_ledger == self.closed.value.ledger && is_still_writer {
+            self.request(Phase::RereadingLedger, LogRequest::ReadLedgers(vec![last_ledger]))
         } else {
             LogStep::Done(Err(LogError::Fenced))
         }
@@ -93,6 +96,7 @@ impl LogOperation for Roll {
         if self.log.value.restoring.is_some() && !may_continue(&self.log.value) {
             return LogStep::Done(Err(LogError::Fenced));
         }
+
         self.phase = Phase::Committing;
         commit(&self.transaction())
     }
@@ -108,6 +112,7 @@ impl LogOperation for Roll {
                     LogStep::Done(Ok(OpenSegment { log, ledger }))
                 }
                 CasOutcome::Unknown => self.begin(),
+                // The conflict may be with another client, or with an earlier attempt whose response was lost.
                 CasOutcome::Lost => self.request(Phase::RereadingLog, LogRequest::ReadLog),
             },
             (Phase::RereadingLog, LogResponse::Log(Some(found))) => self.on_log(found),
@@ -122,6 +127,8 @@ impl LogOperation for Roll {
                 }
                 _ => LogStep::Done(Err(LogError::Fenced)),
             },
+            // An earlier attempt has created the new ledger. The writer may use it unless another client has begun to
+            // recover it, or has deleted it.
             (Phase::Confirming, LogResponse::Ledgers(mut ledgers)) => match ledgers.pop() {
                 Some(ledger) if ledger.value.state == LedgerState::Open => {
                     LogStep::Done(Ok(OpenSegment { log: self.log.clone(), ledger }))

@@ -43,12 +43,14 @@ impl Seal {
 
     /// Checks that the log may be sealed, and recovers its last ledger, unless that was found deleted.
     fn on_log(&mut self, log: VersionedLog) -> Step {
-        if self.after.is_some_and(|after| after != log.value.epoch) {
+        if self.after.is_some_and(|expected_epoch| expected_epoch != log.value.epoch) {
             return LogStep::Done(Err(LogError::Fenced));
         }
         if log.value.deleting {
             return LogStep::Done(Err(LogError::NotFound));
         }
+
+        // The seal applies to the first log that it sees, and not to a later one with the same name.
         let target_id = *self.log.get_or_insert(log.value.id);
         if log.value.id != target_id {
             return LogStep::Done(Err(LogError::NotFound));
@@ -56,8 +58,10 @@ impl Seal {
         if log.value.is_locked() {
             return LogStep::Done(Err(LogError::Restoring));
         }
+
         let last = log.value.last().ledger;
         if self.deleted == Some(last) {
+            // The ledger was deleted directly, so there is no closed ledger to pass on.
             return self.on_closed(&log, None);
         }
         self.phase = Phase::Recovering(log);
@@ -116,6 +120,7 @@ impl LogOperation for Seal {
             {
                 CasOutcome::Won(_) => LogStep::Done(Ok(end)),
                 CasOutcome::Unknown => self.commit(transaction, end),
+                // The log has changed, perhaps by an earlier attempt of this seal. Rereading it shows that.
                 CasOutcome::Lost => self.begin(),
             },
             (_, response) => unexpected(&response),

@@ -62,6 +62,8 @@ impl Settlement {
 
     /// Finds the end of the writer's last segment. If another segment follows without a gap, its start is that end.
     /// Otherwise the segment's ledger is recovered.
+    ///
+    /// Nothing is known if the writer's log is being deleted, or another log has its name.
     fn on_log(&mut self, log: &LogMetadata) -> LogStep<Fates> {
         if log.id != self.log || log.deleting {
             return LogStep::Done(Fates::UNKNOWN);
@@ -70,17 +72,20 @@ impl Settlement {
         if log.restored.is_some() || log.last().ledger < self.ledger {
             return LogStep::Done(Fates::UNKNOWN);
         }
-        let ours = log.segments.iter().rposition(|segment| segment.epoch == self.epoch);
-        let Some(ours) = ours else {
+
+        let writers_last_index =
+            log.segments.iter().rposition(|segment| segment.epoch == self.epoch);
+        let Some(writers_last_index) = writers_last_index else {
             // All of the writer's segments were trimmed, or had no records and were replaced.
             return LogStep::Done(Fates { unknown_below: log.first(), end: log.first() });
         };
-        match log.segments.get(ours + 1) {
+
+        match log.segments.get(writers_last_index + 1) {
             Some(next) if !next.gap => {
                 LogStep::Done(Fates { unknown_below: log.first(), end: next.first })
             }
             _ => {
-                let segment = log.segments[ours];
+                let segment = log.segments[writers_last_index];
                 if self.deleted == Some(segment.ledger) {
                     // The ledger was deleted directly.
                     return LogStep::Done(Fates::UNKNOWN);
@@ -110,6 +115,7 @@ impl LogOperation for Settlement {
             (Phase::Recovering(segment, unknown_below), LogResponse::Ledgers(mut closed)) => {
                 match closed.pop().and_then(|closed| closed.value.entry_count()) {
                     Some(count) => {
+                        // The ledger is closed, so the writer's records in the log end with its last entry.
                         LogStep::Done(Fates { unknown_below, end: segment.first + count })
                     }
                     // The ledger was trimmed, replaced or deleted directly. Reread the log to find out which.

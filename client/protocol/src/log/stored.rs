@@ -17,6 +17,8 @@ pub(super) fn encode(log: &LogMetadata) -> Vec<u8> {
     });
     let stored =
         proto::LogMetadata {
+            // Releases that do not know seals can still read a sealed log. `modifiable_from` keeps them from changing
+            // it.
             readable_from: UNSEALED_VERSION,
             id: log.id.get(),
             epoch: log.epoch.get(),
@@ -33,12 +35,14 @@ pub(super) fn encode(log: &LogMetadata) -> Vec<u8> {
     stored.encode_to_vec()
 }
 
+/// Decodes a log's metadata, unless its format is too new. The caller validates the list of segments.
 pub(super) fn decode(bytes: &[u8]) -> Result<LogMetadata, MetadataError> {
     let stored = proto::LogMetadata::decode(bytes)
         .map_err(|error| MetadataError::Invalid(error.to_string()))?;
     if stored.readable_from > LOG_FORMAT_VERSION {
         return Err(MetadataError::TooNew { found: stored.readable_from });
     }
+
     let segments = stored.segments.iter().map(|segment| {
         Ok(Segment {
             ledger: ledger_id(segment.ledger)?,
@@ -56,6 +60,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LogMetadata, MetadataError> {
             1 => RestoreCause::BackupAlone,
             2 => RestoreCause::UncertainEnd,
             3 => RestoreCause::Archive,
+            // Earlier releases store no cause, which decodes as 0.
             _ => RestoreCause::Unknown,
         }),
         restoring: stored.restoring.map(|proto::Restoring { end, records, is_locked }| Restoring {

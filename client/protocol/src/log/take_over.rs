@@ -73,6 +73,7 @@ impl TakeOver {
             let error = if is_locked { LogError::Restoring } else { LogError::Fenced };
             return LogStep::Done(Err(error));
         }
+
         let Some(log) = found else { return self.prepare(None) };
         if log.value.deleting {
             let mut deletion = Deletion::rest_of(log.value.id);
@@ -85,6 +86,7 @@ impl TakeOver {
         if log.value.segments.len() >= SEGMENTS_MAX {
             return LogStep::Done(Err(LogError::Full));
         }
+
         let last = log.value.last().ledger;
         if self.deleted == Some(last) {
             // The ledger was deleted directly, and cannot be recovered.
@@ -94,19 +96,23 @@ impl TakeOver {
         LogStep::Request(LogRequest::Recover(last))
     }
 
-    /// Continues once the last ledger is closed or deleted. For a restored log, the bookies are checked first.
-    fn on_closed(&mut self, last: ClosedLog) -> Step {
-        let (log, _) = &last;
+    /// Continues once the last ledger is closed or deleted. For a restored log, it first makes sure that no bookie
+    /// accepts writers from before the restore.
+    fn on_closed(&mut self, closed_log: ClosedLog) -> Step {
+        let (log, _) = &closed_log;
         if log.value.restored.is_some() {
-            self.phase = Phase::Checking(last);
+            self.phase = Phase::Checking(closed_log);
             return LogStep::Request(LogRequest::CheckBookies);
         }
+
         // Allocate the ledger id only after the last ledger is closed. The id becomes the new epoch, and must be higher
         // than the id of every ledger in the log.
-        self.prepare(Some(last))
+        self.prepare(Some(closed_log))
     }
 
     /// Finishes the deletion that another client has begun. Then the takeover begins again.
+    ///
+    /// `step` is the latest step of `deletion`, whose requests the takeover passes on as its own.
     fn continue_deletion(
         &mut self,
         deletion: Deletion,
@@ -117,6 +123,7 @@ impl TakeOver {
                 self.phase = Phase::Deleting(deletion);
                 LogStep::Request(request)
             }
+            // The result is not needed, because the takeover rereads the log.
             LogStep::Done(_) => self.begin(),
         }
     }
@@ -148,16 +155,17 @@ impl LogOperation for TakeOver {
 
     fn on_response(&mut self, response: LogResponse) -> Step {
         match (mem::replace(&mut self.phase, Phase::Beginning), response) {
-            (Phase::Beginning, LogResponse::Log(found)) => {
-                self.epoch = found.as_ref().map(|log| log.value.epoch);
-                let exists = found.as_ref().is_some_and(|log| !log.value.deleting);
+            (Phase::Beginning, LogResponse::Log(stored_log)) => {
+                self.epoch = stored_log.as_ref().map(|log| log.value.epoch);
+                let exists = stored_log.as_ref().is_some_and(|log| !log.value.deleting);
                 let live_epoch = if exists { self.epoch } else { None };
+                // A conditional takeover expects an epoch or, with `None`, that the log does not exist.
                 if let Some(expected_epoch) = self.after
                     && expected_epoch != live_epoch
                 {
                     return LogStep::Done(Err(LogError::Fenced));
                 }
-                self.on_log(found)
+                self.on_log(stored_log)
             }
             (Phase::Deleting(mut deletion), response) => {
                 let step = deletion.on_response(response);
@@ -171,9 +179,11 @@ impl LogOperation for TakeOver {
                     self.reread(None)
                 }
             },
-            (Phase::Checking(last), LogResponse::BookiesRegistered) => self.prepare(Some(last)),
-            (Phase::Preparing(last), LogResponse::Prepared(next)) => {
-                self.commit(Box::new(transaction(last, &next)), next)
+            (Phase::Checking(closed_log), LogResponse::BookiesRegistered) => {
+                self.prepare(Some(closed_log))
+            }
+            (Phase::Preparing(closed_log), LogResponse::Prepared(next)) => {
+                self.commit(Box::new(transaction(closed_log, &next)), next)
             }
             (Phase::Committing(transaction, next), LogResponse::Committed(outcome)) => {
                 match (outcome, &transaction.log) {
@@ -182,22 +192,27 @@ impl LogOperation for TakeOver {
                         ledger: Versioned { version, value: next },
                     })),
                     (CasOutcome::Unknown, _) => self.commit(transaction, next),
+                    // The conflict may be with another client, or with an earlier attempt whose response was lost.
                     _ => self.reread(Some(next.ledger)),
                 }
             }
-            (Phase::Rereading(tried), LogResponse::Log(found)) => match found {
-                // An earlier attempt has succeeded, but its response was lost.
-                Some(log) if Some(log.value.last().ledger) == tried => {
-                    let ledger = log.value.last().ledger;
-                    self.phase = Phase::Confirming(log);
-                    LogStep::Request(LogRequest::ReadLedgers(vec![ledger]))
+            (Phase::Rereading(attempted_ledger), LogResponse::Log(stored_log)) => {
+                match stored_log {
+                    // An earlier attempt has succeeded, but its response was lost.
+                    Some(log) if Some(log.value.last().ledger) == attempted_ledger => {
+                        let ledger = log.value.last().ledger;
+                        self.phase = Phase::Confirming(log);
+                        LogStep::Request(LogRequest::ReadLedgers(vec![ledger]))
+                    }
+                    // The epoch is unchanged, so a roll or a trim caused the conflict, and not another takeover.
+                    // Try again.
+                    stored_log if stored_log.as_ref().map(|log| log.value.epoch) == self.epoch => {
+                        self.on_log(stored_log)
+                    }
+                    _ => LogStep::Done(Err(LogError::Fenced)),
                 }
-                // The epoch is unchanged, so a roll or a trim caused the conflict, and not another takeover. Try again.
-                found if found.as_ref().map(|log| log.value.epoch) == self.epoch => {
-                    self.on_log(found)
-                }
-                _ => LogStep::Done(Err(LogError::Fenced)),
-            },
+            }
+            // The new ledger is usable unless another client has begun to recover it, or has deleted it.
             (Phase::Confirming(log), LogResponse::Ledgers(mut ledgers)) => match ledgers.pop() {
                 Some(ledger) if ledger.value.state == LedgerState::Open => {
                     LogStep::Done(Ok(OpenSegment { log, ledger }))
@@ -210,14 +225,18 @@ impl LogOperation for TakeOver {
 }
 
 /// Returns the transaction that adds the next ledger behind the last one, which is closed.
-fn transaction(last: Option<ClosedLog>, next: &LedgerMetadata) -> LogTransaction {
+///
+/// Without `closed_log`, the transaction creates the log.
+fn transaction(closed_log: Option<ClosedLog>, next: &LedgerMetadata) -> LogTransaction {
     let mut ledgers = vec![LedgerChange::Create(next.clone())];
-    let Some((Versioned { version, value: log }, closed)) = last else {
+    let Some((Versioned { version, value: log }, closed)) = closed_log else {
         return LogTransaction { version: None, log: Some(LogMetadata::new(next)), ledgers };
     };
-    let ledger = closed.as_ref().map(|closed| &closed.value);
-    let next_log = log.with_next(ledger, next, next.ledger);
-    if log.replaces_last(ledger)
+
+    let last_ledger = closed.as_ref().map(|closed| &closed.value);
+    let new_epoch = next.ledger;
+    let next_log = log.with_next(last_ledger, next, new_epoch);
+    if log.replaces_last(last_ledger)
         && let Some(replaced) = closed
     {
         ledgers.push(LedgerChange::Delete(replaced.version, replaced.value));

@@ -46,6 +46,7 @@ impl Trim {
         if *self.log.get_or_insert(log.value.id) != log.value.id {
             return LogStep::Done(Err(LogError::NotFound));
         }
+
         // A segment is no longer needed if the next one begins at or before the position.
         let next = log.value.segments.iter().skip(1);
         let count = next.take_while(|next| next.first <= self.before).count();
@@ -55,6 +56,8 @@ impl Trim {
         if log.value.is_locked() {
             return LogStep::Done(Err(LogError::Restoring));
         }
+
+        // One transaction may take fewer than `count` segments. The others follow in later rounds.
         let ledgers = removal::candidates(&log.value, count);
         self.phase = Phase::ReadingLedgers(log, ledgers.len());
         LogStep::Request(LogRequest::ReadLedgers(ledgers))
@@ -78,14 +81,15 @@ impl LogOperation for Trim {
 
     fn on_response(&mut self, response: LogResponse) -> Step {
         match (mem::replace(&mut self.phase, Phase::ReadingLog), response) {
-            (Phase::ReadingLog, LogResponse::Log(found)) => match found {
+            (Phase::ReadingLog, LogResponse::Log(stored_log)) => match stored_log {
                 Some(log) if !log.value.deleting => self.on_log(log),
                 _ => LogStep::Done(Err(LogError::NotFound)),
             },
-            (Phase::ReadingLedgers(log, count), LogResponse::Ledgers(ledgers)) => {
-                self.commit(Box::new(removal::transaction(&log, count, ledgers)))
+            (Phase::ReadingLedgers(log, segment_count), LogResponse::Ledgers(ledgers)) => {
+                self.commit(Box::new(removal::transaction(&log, segment_count, ledgers)))
             }
             (Phase::Committing(transaction), LogResponse::Committed(outcome)) => match outcome {
+                // A repetition is safe, because the transaction is conditional on the log's version.
                 CasOutcome::Unknown => self.commit(transaction),
                 // Reread the log even after a success, because one transaction removes only a limited number of
                 // segments.

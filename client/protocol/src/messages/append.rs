@@ -24,6 +24,8 @@ impl OpenSession {
 
     /// Returns the ledger, or a refusal if the request is invalid.
     pub fn parse(&self) -> Result<LedgerIdentity, Refusal> {
+        // A writer's session names its `writer`, and a recovery's may name the `original_writer`. An absent id is
+        // passed on as empty bytes, so an id that is present must not be empty.
         match self.writer.as_ref().or(self.original_writer.as_ref()) {
             Some(writer) if writer.is_empty() => Err(bad("the writer id is not a UUID")),
             writer => LedgerIdentity::parse(self.ledger, writer.map_or(&[], Vec::as_slice)),
@@ -34,11 +36,11 @@ impl OpenSession {
 impl FragmentDescriptor {
     /// Creates the descriptor of a fragment.
     pub fn new(replication: Replication, fragment: &Fragment) -> Self {
-        let number = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+        let to_u32 = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         Self {
-            ensemble_size: number(replication.ensemble()),
-            write_quorum: number(replication.write_quorum()),
-            ack_quorum: number(replication.ack_quorum()),
+            ensemble_size: to_u32(replication.ensemble()),
+            write_quorum: to_u32(replication.write_quorum()),
+            ack_quorum: to_u32(replication.ack_quorum()),
             first: fragment.first.get(),
             length_before: fragment.length_before,
             ensemble: fragment.ensemble.iter().map(|bookie| bookie.0.as_bytes().to_vec()).collect(),

@@ -7,6 +7,7 @@ use crate::{LedgerId, LedgerMetadata, Placement};
 impl LedgerLabel {
     /// Creates the label of a ledger. A segment of a log has a `link`.
     pub fn new(metadata: &LedgerMetadata, link: Option<Link>) -> Self {
+        // The label describes a segment only if both the log's name and the link are known.
         let segment = metadata.log.clone().zip(link).map(|(name, link)| SegmentLabel {
             name,
             log: link.log.get(),
@@ -16,6 +17,7 @@ impl LedgerLabel {
             gap: link.segment.gap,
             revision: link.revision,
         });
+
         let Placement { strict_racks, survive_rack_loss, group } = metadata.placement();
         Self {
             namespace: metadata.namespace.clone(),

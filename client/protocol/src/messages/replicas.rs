@@ -7,17 +7,18 @@ use crate::{EntryId, LedgerId, LedgerIdentity, Refusal, Replication, WriterId};
 impl ReplicaSpans {
     /// Creates the message for a replica of a writer's ledger.
     pub fn new(replica: &Replica, writer: WriterId) -> Self {
-        let number = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-        let span = |span: &Span| ReplicaSpan {
+        let to_u32 = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+        let encode_span = |span: &Span| ReplicaSpan {
             first: span.first.get(),
             end: span.end.get(),
-            place: number(span.place),
+            place: to_u32(span.place),
         };
         Self {
             ledger: replica.ledger.get(),
-            ensemble_size: number(replica.replication.ensemble()),
-            write_quorum: number(replica.replication.write_quorum()),
-            spans: replica.spans.iter().map(span).collect(),
+            ensemble_size: to_u32(replica.replication.ensemble()),
+            write_quorum: to_u32(replica.replication.write_quorum()),
+            spans: replica.spans.iter().map(encode_span).collect(),
+            // The writer's id tells this ledger from another one that was created with the same ledger id.
             creation: writer.0.as_bytes().to_vec(),
         }
     }

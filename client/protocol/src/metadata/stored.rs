@@ -15,14 +15,15 @@ use crate::proto::{self, ledger_metadata::State};
 use crate::{BookieId, EntryId, LedgerId, Replication, WriterId};
 
 pub(super) fn encode(metadata: &LedgerMetadata) -> Bytes {
-    let number = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+    let to_u32 = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     let bookies = metadata.bookies();
-    let indices: BTreeMap<_, _> = bookies.iter().zip(0_u32..).collect();
+    let bookie_indices: BTreeMap<_, _> = bookies.iter().zip(0_u32..).collect();
     let fragments = metadata.fragments.iter().map(|fragment| proto::Fragment {
         first: fragment.first.get(),
         length_before: fragment.length_before,
-        ensemble: fragment.ensemble.iter().map(|bookie| indices[bookie]).collect(),
+        ensemble: fragment.ensemble.iter().map(|bookie| bookie_indices[bookie]).collect(),
     });
+
     let state = match metadata.state {
         LedgerState::Open => State::Open(()),
         LedgerState::InRecovery => State::InRecovery(()),
@@ -30,7 +31,8 @@ pub(super) fn encode(metadata: &LedgerMetadata) -> Bytes {
             State::Closed(proto::End { last: last.map(EntryId::get), length })
         }
     };
-    let store_end = |ForcedEnd { by, at_ms, doubt }| proto::ForcedEnd { by, at_ms, doubt };
+    let encode_forced_end = |ForcedEnd { by, at_ms, doubt }| proto::ForcedEnd { by, at_ms, doubt };
+
     let stored = proto::LedgerMetadata {
         readable_from: FORMAT_VERSION,
         modifiable_from: metadata.modifiable_from,
@@ -38,21 +40,22 @@ pub(super) fn encode(metadata: &LedgerMetadata) -> Bytes {
         namespace: metadata.namespace.clone(),
         owner: metadata.owner.clone(),
         writer: metadata.writer.0.as_bytes().to_vec(),
-        ensemble: number(metadata.replication.ensemble()),
-        write_quorum: number(metadata.replication.write_quorum()),
-        ack_quorum: number(metadata.replication.ack_quorum()),
+        ensemble: to_u32(metadata.replication.ensemble()),
+        write_quorum: to_u32(metadata.replication.write_quorum()),
+        ack_quorum: to_u32(metadata.replication.ack_quorum()),
         fragments: fragments.collect(),
         created_at_ms: metadata.created_at_ms,
-        custom: metadata.custom.iter().map(|(k, v)| (k.clone(), v.to_vec())).collect(),
+        custom: metadata.custom.iter().map(|(key, value)| (key.clone(), value.to_vec())).collect(),
         state: Some(state),
         request: metadata.request.map(|request| request.as_bytes().to_vec()),
         bookies: bookies.iter().map(|bookie| bookie.0.as_bytes().to_vec()).collect(),
-        forced_end: metadata.forced_end.as_deref().cloned().map(store_end),
+        forced_end: metadata.forced_end.as_deref().cloned().map(encode_forced_end),
         log: metadata.log.clone(),
     };
     stored.encode_to_vec().into()
 }
 
+/// Decodes a ledger's metadata, unless its format is too new. The caller validates the names and the fragments.
 pub(super) fn decode(bytes: &[u8]) -> Result<LedgerMetadata, MetadataError> {
     let invalid = |why: &str| MetadataError::Invalid(why.to_owned());
     let stored = proto::LedgerMetadata::decode(bytes)
@@ -60,6 +63,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LedgerMetadata, MetadataError> {
     if stored.readable_from > FORMAT_VERSION {
         return Err(MetadataError::TooNew { found: stored.readable_from });
     }
+
     let state = match stored.state.ok_or_else(|| invalid("the ledger state is missing"))? {
         State::Open(_) => LedgerState::Open,
         State::InRecovery(_) => LedgerState::InRecovery,
@@ -67,25 +71,30 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LedgerMetadata, MetadataError> {
             LedgerState::Closed { last: end.last.map(EntryId::new), length: end.length }
         }
     };
+
     let bookies = stored.bookies.iter().map(|bookie| uuid(bookie).map(BookieId));
     let bookies: Vec<_> = bookies.collect::<Result<_, _>>()?;
     let fragments = stored.fragments.iter().map(|stored| fragment(stored, &bookies));
-    let ensemble = usize::try_from(stored.ensemble).unwrap_or(usize::MAX);
-    let write = usize::try_from(stored.write_quorum).unwrap_or(usize::MAX);
-    let ack = usize::try_from(stored.ack_quorum).unwrap_or(usize::MAX);
-    let load_end = |proto::ForcedEnd { by, at_ms, doubt }| Box::new(ForcedEnd { by, at_ms, doubt });
+
+    // A number that does not fit becomes `usize::MAX`, which `Replication::new` rejects.
+    let ensemble_size = usize::try_from(stored.ensemble).unwrap_or(usize::MAX);
+    let write_quorum = usize::try_from(stored.write_quorum).unwrap_or(usize::MAX);
+    let ack_quorum = usize::try_from(stored.ack_quorum).unwrap_or(usize::MAX);
+    let decode_forced_end =
+        |proto::ForcedEnd { by, at_ms, doubt }| Box::new(ForcedEnd { by, at_ms, doubt });
     Ok(LedgerMetadata {
         ledger: LedgerId::new(stored.ledger).ok_or_else(|| invalid("ledger id out of range"))?,
         namespace: stored.namespace,
         owner: stored.owner,
         writer: WriterId(uuid(&stored.writer)?),
-        replication: Replication::new(ensemble, write, ack).map_err(MetadataError::Invalid)?,
+        replication: Replication::new(ensemble_size, write_quorum, ack_quorum)
+            .map_err(MetadataError::Invalid)?,
         state,
         fragments: fragments.collect::<Result<_, _>>()?,
         created_at_ms: stored.created_at_ms,
         request: stored.request.as_deref().map(uuid).transpose()?,
-        custom: stored.custom.into_iter().map(|(k, v)| (k, v.into())).collect(),
-        forced_end: stored.forced_end.map(load_end),
+        custom: stored.custom.into_iter().map(|(key, value)| (key, value.into())).collect(),
+        forced_end: stored.forced_end.map(decode_forced_end),
         log: stored.log,
         modifiable_from: stored.modifiable_from,
     })
@@ -93,7 +102,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LedgerMetadata, MetadataError> {
 
 /// Decodes a fragment, whose stored ensemble consists of indices into `bookies`.
 fn fragment(stored: &proto::Fragment, bookies: &[BookieId]) -> Result<Fragment, MetadataError> {
-    let named = |index: &u32| {
+    let bookie_at = |index: &u32| {
         let bookie = usize::try_from(*index).ok().and_then(|index| bookies.get(index));
         bookie.copied().ok_or_else(|| {
             MetadataError::Invalid(format!(
@@ -106,7 +115,7 @@ fn fragment(stored: &proto::Fragment, bookies: &[BookieId]) -> Result<Fragment, 
     Ok(Fragment {
         first: EntryId::new(stored.first),
         length_before: stored.length_before,
-        ensemble: stored.ensemble.iter().map(named).collect::<Result<_, _>>()?,
+        ensemble: stored.ensemble.iter().map(bookie_at).collect::<Result<_, _>>()?,
     })
 }
 

@@ -58,6 +58,9 @@ pub(super) struct Span {
 }
 
 /// Returns the stripes of a range, which share a window. With a place, they have only the entries of its replica.
+///
+/// With an ensemble of 3 and a write quorum of 2, the entries 4 to 9 form the stripes {4, 7}, {5, 8} and {6, 9}.
+/// Without striping, there is one stripe.
 pub(super) fn divide(
     metadata: &LedgerMetadata,
     entries: &RangeInclusive<EntryId>,
@@ -70,14 +73,14 @@ pub(super) fn divide(
     let last = entries.end().get();
 
     // Each of the first `step` entries begins a stripe.
-    let mut firsts = Vec::new();
+    let mut stripe_starts = Vec::new();
     for first in (start..=last).take_while(|entry| entry - start < step) {
         let is_due = match place {
             Some(place) => replication.write_set(first).any(|due| due == place),
             None => true,
         };
         if is_due {
-            firsts.push(first);
+            stripe_starts.push(first);
         }
     }
 
@@ -89,18 +92,21 @@ pub(super) fn divide(
         }
         _ => Sample::default(),
     };
-    let stripe = |first: &u64| Stripe {
+    let skips_lost = place.is_some();
+    let new_stripe = |first: &u64| Stripe {
         number: first % step,
         step,
-        spans: spans(metadata, *first..=last, step, place.is_some()),
-        window_bytes: window_bytes / firsts.len() as u64,
+        spans: spans(metadata, *first..=last, step, skips_lost),
+        window_bytes: window_bytes / stripe_starts.len() as u64,
         untaken_bytes: 0,
         sample,
     };
-    firsts.iter().map(stripe).collect()
+    stripe_starts.iter().map(new_stripe).collect()
 }
 
 /// Returns the entries of a stripe, divided at the ends of fragments and at the lost entries that are skipped.
+///
+/// With a step of 3 and a new fragment at entry 8, the range `1..=13` gives the spans {1, 4, 7} and {10, 13}.
 fn spans(
     metadata: &LedgerMetadata,
     entries: RangeInclusive<u64>,
@@ -117,7 +123,7 @@ fn spans(
         }
 
         let limit = match metadata.next_fragment_after(EntryId::new(next)) {
-            Some(fragment_end) => (fragment_end.get() - 1).min(*entries.end()),
+            Some(next_fragment_first) => (next_fragment_first.get() - 1).min(*entries.end()),
             None => *entries.end(),
         };
         // If no entry is lost, jump to the stripe's last entry within the limit. Otherwise check each entry on the way.
@@ -142,18 +148,23 @@ impl Stripe {
         Some(span.held.front().map_or(span.next, |held| held.ids().start.get()))
     }
 
-    /// Returns a span that has to be requested now, after cutting it to the size of a request.
+    /// Returns the index of a span that has to be requested now, after cutting it to the size of a request. Returns
+    /// `None` if no span needs a request, or if the window is full.
     pub(super) fn plan(&mut self) -> Option<usize> {
+        // A span with refusals is not planned, because the reader itself passes it on to the next bookie.
         let is_idle = |span: &Span| span.requests.is_empty() && span.refusals.is_empty();
         let index = self.spans.iter().position(|span| span.next <= span.last && is_idle(span))?;
         if !self.has_room_for(index) {
             return None;
         }
-        let count = (self.request_bytes() / self.entry_bytes()).max(1);
+
+        // A request is for at least one entry, however large that is.
+        let entries_per_request = (self.request_bytes() / self.entry_bytes()).max(1);
         let Span { next, last, .. } = self.spans[index];
         // A short remainder is not worth a request of its own.
-        if self.remaining(index) > count + count / 8 {
-            let rest = Span { next: next + count * self.step, last, ..Span::default() };
+        if self.remaining(index) > entries_per_request + entries_per_request / 8 {
+            let rest =
+                Span { next: next + entries_per_request * self.step, last, ..Span::default() };
             self.spans[index].last = rest.next - self.step;
             self.spans.insert(index + 1, rest);
         }
@@ -186,6 +197,7 @@ impl Stripe {
         for slice in entries {
             let first = slice.ids().start.get();
             let end = slice.ids().end.get();
+            // A slice has consecutive ids, so with striping its second entry would belong to another stripe.
             let is_in_stripe = self.step == 1 || slice.count() == 1;
             if first != expected || end - 1 > last || !is_in_stripe {
                 return false;
@@ -200,17 +212,22 @@ impl Stripe {
     pub(super) fn receive(&mut self, index: usize, slices: Vec<RunSlice>) {
         let span = &mut self.spans[index];
         for entries in slices {
-            span.next = entries.ids().end.get() - 1 + self.step;
+            let last_received = entries.ids().end.get() - 1;
+            span.next = last_received + self.step;
             span.held_bytes += memory_bytes(&entries);
             self.sample.bytes += entries.encoded_bytes() as u64;
             self.sample.entries += entries.count() as u64;
             span.held.push_back(entries);
         }
+
+        // The refusals were about an entry that has now arrived.
         span.refusals.clear();
         if span.next > span.last {
+            // The span is complete.
             span.requests.clear();
         }
-        // Older entries count less and less.
+
+        // The sample estimates the size of an entry. Halving both of its sums gives later entries more weight.
         if self.sample.bytes > self.window_bytes && self.sample.entries > 1 {
             self.sample.bytes /= 2;
             self.sample.entries /= 2;

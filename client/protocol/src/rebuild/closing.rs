@@ -27,36 +27,43 @@ pub struct Closing {
     end: End,
     /// All entries below this one were confirmed.
     confirmed_end: EntryId,
-    from: EntryId,
+    /// From this entry on, the fragments may not name the bookies that store the entries.
+    uncertain_from: EntryId,
 }
 
 impl Closing {
-    /// Begins to close a ledger with [rolled forward](super::roll_forward) metadata. The fragments are certain up to
-    /// the one that begins at `known_from`.
+    /// Begins to close a ledger with [rolled forward](super::roll_forward) metadata. `last_known_start` is the first
+    /// entry of the last fragment before that roll forward. Ensemble changes may be missing from there on.
     pub fn new(
         metadata: LedgerMetadata,
-        known_from: EntryId,
+        last_known_start: EntryId,
         end: End,
         holdings: &BTreeMap<BookieId, Holding>,
     ) -> Self {
-        let confirmed = holdings.values().filter_map(|holding| holding.last_add_confirmed).max();
-        let confirmed_end =
-            EntryId::after(confirmed.map(EntryId::new)).max(metadata.last_fragment().first);
+        let last_add_confirmed =
+            holdings.values().filter_map(|holding| holding.last_add_confirmed).max();
+        // A writer begins a fragment at its first unconfirmed entry. So the entries before the last fragment are
+        // confirmed too, even if no bookie was told.
+        let confirmed_end = EntryId::after(last_add_confirmed.map(EntryId::new))
+            .max(metadata.last_fragment().first);
+
         // A bookie stores only the first fragment that it was in. If it has left the ensemble and returned, the only
         // trace of that change is that it has entries in or after a fragment that does not name it.
         let has_outsider = |fragment: &&Fragment| {
-            let mut others = holdings.iter().filter(|(it, _)| !fragment.ensemble.contains(it));
-            others.any(|(_, holding)| holding.last >= Some(fragment.first.get()))
+            let mut outsiders =
+                holdings.iter().filter(|(bookie, _)| !fragment.ensemble.contains(bookie));
+            // A bookie without entries has `None`, which is below every `Some`.
+            outsiders.any(|(_, holding)| holding.last >= Some(fragment.first.get()))
         };
-        let uncertain =
-            metadata.fragments.iter().filter(|it| it.first >= known_from).find(has_outsider);
-        let from = uncertain.map_or(confirmed_end, |fragment| fragment.first);
-        Self { metadata, end, confirmed_end, from }
+        let first_uncertain =
+            metadata.fragments.iter().filter(|it| it.first >= last_known_start).find(has_outsider);
+        let uncertain_from = first_uncertain.map_or(confirmed_end, |fragment| fragment.first);
+        Self { metadata, end, confirmed_end, uncertain_from }
     }
 
     /// Returns the entry from which [`close`](Self::close) needs to know what each bookie stores.
     pub const fn from(&self) -> EntryId {
-        self.from
+        self.uncertain_from
     }
 
     /// Closes the ledger. `stored` has the ascending entries of each bookie.
@@ -66,9 +73,10 @@ impl Closing {
         self,
         stored: &BTreeMap<BookieId, Vec<EntryId>>,
     ) -> (LedgerMetadata, Vec<EntryId>) {
-        let Self { mut metadata, end, confirmed_end, from } = self;
+        let Self { mut metadata, end, confirmed_end, uncertain_from } = self;
         let holders = |entry: EntryId| {
-            let stored = stored.iter().filter(move |(_, it)| it.binary_search(&entry).is_ok());
+            let stored =
+                stored.iter().filter(move |(_, entries)| entries.binary_search(&entry).is_ok());
             stored.map(|(bookie, _)| *bookie)
         };
         let ack_quorum = metadata.replication.ack_quorum();
@@ -82,30 +90,40 @@ impl Closing {
             End::AtMost(count) => possible_end(ack_quorum).min(EntryId::new(count)),
             End::Open => possible_end(1),
         };
+
+        // Fragments without entries are dropped, but even an empty ledger keeps its first one.
         metadata
             .fragments
             .retain(|fragment| fragment.first < end || fragment.first == EntryId::FIRST);
-        let listed_end = EntryId::after(stored.values().filter_map(|it| it.last().copied()).max());
-        let mut unmeasured = Vec::new();
-        for entry in (from.get()..end.min(listed_end).get()).map(EntryId::new) {
+
+        // Readers look for an entry only in its write set, so fragments are added where that has no replica.
+        let stored_end =
+            EntryId::after(stored.values().filter_map(|entries| entries.last().copied()).max());
+        let mut lacking_length = Vec::new();
+        for entry in (uncertain_from.get()..end.min(stored_end).get()).map(EntryId::new) {
             let bookies: Vec<_> = holders(entry).collect();
-            let starts_fragment = lead_to(&mut metadata, entry, &bookies);
+            let starts_fragment = start_fragment_if_needed(&mut metadata, entry, &bookies);
             // A new fragment needs the ledger's length up to the entry before it.
             if starts_fragment && let Some(previous) = entry.previous() {
-                unmeasured.push(previous);
+                lacking_length.push(previous);
             }
         }
+        // The closed ledger needs its total length.
         if let Some(last) = end.previous() {
-            unmeasured.push(last);
+            lacking_length.push(last);
         }
 
+        // This is a lower bound, until the caller sets the length at the last entry.
         let length = metadata.last_fragment().length_before;
         metadata.state = LedgerState::Closed { last: end.previous(), length };
-        (metadata, unmeasured)
+        (metadata, lacking_length)
     }
 }
 
 /// Sets the total payload size of a ledger up to and including an entry.
+///
+/// That size is a lower bound for the length before each later fragment, and for that of the closed ledger. They are
+/// only ever raised, so the order of the calls does not matter.
 pub fn set_length(metadata: &mut LedgerMetadata, entry: EntryId, bytes: u64) {
     for fragment in &mut metadata.fragments {
         if fragment.first > entry {
@@ -119,22 +137,32 @@ pub fn set_length(metadata: &mut LedgerMetadata, entry: EntryId, bytes: u64) {
 
 /// If none of the bookies that store an entry is in its write set, starts a fragment at that entry which has them
 /// there. Returns whether the metadata has changed.
-fn lead_to(metadata: &mut LedgerMetadata, entry: EntryId, holders: &[BookieId]) -> bool {
+///
+/// For example, the ensemble is [A, B, C], entry 6 has the write set [A, B], and only D stores it. Then a fragment with
+/// [D, B, C] starts at entry 6.
+fn start_fragment_if_needed(
+    metadata: &mut LedgerMetadata,
+    entry: EntryId,
+    holders: &[BookieId],
+) -> bool {
     let fragment = metadata.fragment_of(entry);
     let write_set = || metadata.replication.write_set(entry.get());
     if holders.is_empty() || write_set().any(|place| holders.contains(&fragment.ensemble[place])) {
         return false;
     }
-    let mut next = Fragment { first: entry, ..fragment.clone() };
+
+    let mut new_fragment = Fragment { first: entry, ..fragment.clone() };
     for (place, holder) in write_set().zip(holders) {
-        match next.ensemble.iter().position(|bookie| bookie == holder) {
-            Some(other) => next.ensemble.swap(place, other),
-            None => next.ensemble[place] = *holder,
+        match new_fragment.ensemble.iter().position(|bookie| bookie == holder) {
+            // A swap keeps the bookie from appearing twice in the ensemble.
+            Some(old_place) => new_fragment.ensemble.swap(place, old_place),
+            None => new_fragment.ensemble[place] = *holder,
         }
     }
+
     match metadata.fragments.binary_search_by_key(&entry, |fragment| fragment.first) {
-        Ok(index) => metadata.fragments[index] = next,
-        Err(index) => metadata.fragments.insert(index, next),
+        Ok(index) => metadata.fragments[index] = new_fragment,
+        Err(index) => metadata.fragments.insert(index, new_fragment),
     }
     true
 }

@@ -82,6 +82,7 @@ impl Events {
         if before.rebalances.is_empty() != now.rebalances.is_empty() {
             changes.push(Change::Rebalance { running: !now.rebalances.is_empty() });
         }
+        // A recovery or restore of the metastore sets a new id from which ledgers are numbered.
         if before.first_ledger != now.first_ledger {
             changes.push(Change::Recovered);
         }
@@ -113,11 +114,15 @@ fn member_changes(previous: &Survey, survey: &Survey) -> Vec<Change> {
     let now = &survey.health.members;
     let mut changes = Vec::new();
     for Member { id, address, report, .. } in &now.all {
-        let is_unchanged =
-            before.all.iter().any(|it| it.id == *id && it.report.is_ok() == report.is_ok());
+        // A member is reachable if the survey got its report.
+        let is_unchanged = before
+            .all
+            .iter()
+            .any(|earlier| earlier.id == *id && earlier.report.is_ok() == report.is_ok());
         if !is_unchanged {
             changes.push(Change::Member { address: address.clone(), reachable: report.is_ok() });
         }
+
         let had_election = before.leader != now.leader || before.term != now.term;
         if had_election && now.leader == Some(*id) {
             changes.push(Change::Election { address: address.clone(), term: now.term });

@@ -47,9 +47,11 @@ impl History {
     /// is forgotten once none of its points has a rate.
     pub(super) fn add_loads(&mut self, time_ms: u64, loads: &Loads) {
         self.latencies.push(time_ms, [loads.latency.p50_ms, loads.latency.p99_ms]);
+
         for bookie in loads.bookies.keys() {
             self.bookies.entry(*bookie).or_default();
         }
+
         self.bookies.retain(|bookie, ring| {
             let load = loads.bookies.get(bookie);
             let rates = load.map(|load| load.rates).unwrap_or_default();
@@ -66,7 +68,9 @@ impl History {
                     journal.p99_ms,
                 ],
             );
-            load.is_some()
+
+            let has_responded = load.is_some();
+            has_responded
                 || ring.0.iter().any(|(_, [entries_per_second, ..])| entries_per_second.is_some())
         });
     }

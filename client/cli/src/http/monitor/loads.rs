@@ -87,8 +87,10 @@ pub(in crate::http) async fn sample(client: &Client, bookie: BookieId) -> Option
 }
 
 /// Returns how many Raft entries each member has applied per second.
+///
+/// A member is left out if either survey lacks its applied index, or if that index has decreased.
 pub(super) fn of_members(previous: &Survey, survey: &Survey) -> MemberLoads {
-    let applied = |survey: &Survey, id| {
+    let applied_index = |survey: &Survey, id| {
         let member = survey.health.members.all.iter().find(|member| member.id == id)?;
         member.report.as_ref().ok()?.status.applied
     };
@@ -96,8 +98,8 @@ pub(super) fn of_members(previous: &Survey, survey: &Survey) -> MemberLoads {
 
     let mut loads = MemberLoads::new();
     for member in &survey.health.members.all {
-        if let Some(before) = applied(previous, member.id)
-            && let Some(now) = applied(survey, member.id)
+        if let Some(before) = applied_index(previous, member.id)
+            && let Some(now) = applied_index(survey, member.id)
             && now >= before
         {
             loads.insert(member.id, (now - before) as f64 / seconds);
@@ -107,13 +109,14 @@ pub(super) fn of_members(previous: &Survey, survey: &Survey) -> MemberLoads {
 }
 
 impl LoadReader {
+    /// Samples the counters of all running bookies, and returns their loads since the previous call.
     pub(super) async fn read(&mut self, client: &Client) -> Loads {
         // If the metastore does not respond, ask the bookies of the last round, because writes continue without it.
         if let Ok(Ok(running)) = timeout(DEADLINE, client.catalog().registrations()).await {
             self.bookies = running.into_iter().map(|(bookie, _)| bookie).collect();
         }
-        let asking: Vec<_> = self.bookies.iter().map(|bookie| sample(client, *bookie)).collect();
-        let responses = join_all(asking).await;
+        let requests: Vec<_> = self.bookies.iter().map(|bookie| sample(client, *bookie)).collect();
+        let responses = join_all(requests).await;
 
         let mut samples = BTreeMap::new();
         let mut unresponsive = BTreeSet::new();
@@ -128,44 +131,48 @@ impl LoadReader {
     }
 
     /// Returns the loads between the previous samples and these, which it keeps for the next call.
+    ///
+    /// The caller fills in `unresponsive`.
     fn compare(&mut self, samples: BTreeMap<BookieId, Sample>) -> Loads {
         let mut bookies = BTreeMap::new();
-        let mut all = Histogram::default();
+        let mut cluster_writes = Histogram::default();
         for (bookie, now) in &samples {
             // The counters begin at zero in a new process.
-            let is_same_process = |it: &&Sample| {
-                it.load.adds <= now.load.adds && it.load.read_bytes <= now.load.read_bytes
+            let is_same_process = |earlier: &&Sample| {
+                earlier.load.adds <= now.load.adds && earlier.load.read_bytes <= now.load.read_bytes
             };
             let before = self.previous.get(bookie).filter(is_same_process);
-            bookies.insert(*bookie, BookieLoad::between(before, now, &mut all));
+            bookies.insert(*bookie, BookieLoad::between(before, now, &mut cluster_writes));
         }
+
         self.previous = samples;
-        Loads { bookies, latency: all.latency(), unresponsive: BTreeSet::new() }
+        Loads { bookies, latency: cluster_writes.latency(), unresponsive: BTreeSet::new() }
     }
 }
 
 impl BookieLoad {
     /// Returns a bookie's load between two samples. Without `before`, the rates and latencies are unknown. Also adds
-    /// the bookie's write latencies to `all`.
-    fn between(before: Option<&Sample>, now: &Sample, all: &mut Histogram) -> Self {
+    /// the bookie's write latencies to `cluster_writes`.
+    fn between(before: Option<&Sample>, now: &Sample, cluster_writes: &mut Histogram) -> Self {
         let rate = |counter: fn(&Load) -> u64| {
             let before = before?;
             let growth = counter(&now.load).checked_sub(counter(&before.load))?;
             Some(growth as f64 / (now.at - before.at).as_secs_f64())
         };
 
-        let mut writes = Histogram::default();
-        let mut journals = Histogram::default();
-        let directory = |current: &DirectoryLoad| {
-            let mut journal = Histogram::default();
+        // A bookie reports latencies per directory. Measuring a directory also adds them to these sums.
+        let mut bookie_writes = Histogram::default();
+        let mut bookie_journals = Histogram::default();
+        let measure_directory = |current: &DirectoryLoad| {
+            let mut directory_journal = Histogram::default();
             if let Some(before) = before
                 && let Some(earlier) =
                     before.load.directories.iter().find(|it| it.path == current.path)
             {
-                for sum in [&mut writes, &mut *all] {
+                for sum in [&mut bookie_writes, &mut *cluster_writes] {
                     sum.add_growth(&earlier.add_histogram, &current.add_histogram);
                 }
-                for sum in [&mut journal, &mut journals] {
+                for sum in [&mut directory_journal, &mut bookie_journals] {
                     sum.add_growth(&earlier.journal_histogram, &current.journal_histogram);
                 }
             }
@@ -174,16 +181,17 @@ impl BookieLoad {
                 capacity_bytes: current.capacity_bytes,
                 free_bytes: current.free_bytes,
                 writable: current.is_writable,
-                journal_latency: journal.latency(),
+                journal_latency: directory_journal.latency(),
             }
         };
-        let directories: Vec<_> = now.load.directories.iter().map(directory).collect();
+        let directories: Vec<_> = now.load.directories.iter().map(measure_directory).collect();
+
         let rates = Rates {
             entries_per_second: rate(|load| load.added_entries),
             bytes_per_second: rate(|load| load.added_bytes),
             read_bytes_per_second: rate(|load| load.read_bytes),
-            write_latency: writes.latency(),
-            journal_latency: journals.latency(),
+            write_latency: bookie_writes.latency(),
+            journal_latency: bookie_journals.latency(),
             response_ms: now.response_time.as_secs_f64() * 1000.0,
         };
         Self { rates, directories, clients: now.load.clients.clone() }
@@ -204,14 +212,17 @@ impl Histogram {
 
     /// Finds the bucket of a quantile, and interpolates within it. The scale is logarithmic: the position `p` stands
     /// for `2^(p / BUCKETS_PER_DOUBLING)` microseconds. Returns `None` if the histogram is empty.
+    ///
+    /// With the counts `[6, 4]`, the quantile 0.8 is the 8th of 10 values. That is the 2nd of the 4 in bucket 1, so its
+    /// position is 1.5.
     fn quantile_ms(&self, quantile: f64) -> Option<f64> {
-        let mut rank = self.0.iter().sum::<u64>() as f64 * quantile;
+        let mut remaining_rank = self.0.iter().sum::<u64>() as f64 * quantile;
         for (bucket, count) in self.0.iter().enumerate().filter(|(_, count)| **count > 0) {
-            if rank <= *count as f64 {
-                let position = bucket as f64 + rank / *count as f64;
+            if remaining_rank <= *count as f64 {
+                let position = bucket as f64 + remaining_rank / *count as f64;
                 return Some((position / BUCKETS_PER_DOUBLING).exp2() / 1000.0);
             }
-            rank -= *count as f64;
+            remaining_rank -= *count as f64;
         }
         None
     }

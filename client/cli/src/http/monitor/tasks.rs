@@ -63,13 +63,16 @@ pub(in crate::http) struct TaskView {
 impl Tasks {
     /// Updates the tasks from a new survey, and drops those without remaining work.
     pub(super) fn update(&mut self, previous: Option<&Survey>, survey: &Survey) {
-        let mut known = std::mem::take(&mut self.0);
+        let mut previous_tasks = std::mem::take(&mut self.0);
         // Compute the earlier work without the ledgers that were deleted since, so that a deletion is not progress.
-        let before = previous.map(|it| remaining(it, |id| survey.ledgers.contains_key(id)));
-        let before: BTreeMap<_, _> = before.into_iter().flatten().collect();
+        let earlier_work =
+            previous.map(|previous| remaining(previous, |id| survey.ledgers.contains_key(id)));
+        let earlier_work: BTreeMap<_, _> = earlier_work.into_iter().flatten().collect();
+
         for (kind, work) in remaining(survey, |_| true) {
-            let mut task = known.remove(&kind).unwrap_or_default();
-            task.remaining = before.get(&kind).copied().unwrap_or_default();
+            let mut task = previous_tasks.remove(&kind).unwrap_or_default();
+            // The update measures progress as the decrease from this value.
+            task.remaining = earlier_work.get(&kind).copied().unwrap_or_default();
             task.update(survey.taken_at, work);
             self.0.insert(kind, task);
         }
@@ -100,26 +103,31 @@ impl Tasks {
 fn remaining(survey: &Survey, is_included: impl Fn(&LedgerId) -> bool) -> Vec<(Kind, Work)> {
     let Survey { health, ledgers, .. } = survey;
     let rebalances = &health.rebalances;
-    let find = |id: &LedgerId| if is_included(id) { ledgers.get(id) } else { None };
-    let missing = health.under_replicated.iter().filter_map(|(id, bookies)| {
-        find(id).map(|ledger| bookies.iter().map(|bookie| ledger.bytes_on(*bookie)).sum())
+    let included_ledger = |id: &LedgerId| if is_included(id) { ledgers.get(id) } else { None };
+
+    let missing_bytes = health.under_replicated.iter().filter_map(|(id, bookies)| {
+        included_ledger(id)
+            .map(|ledger| bookies.iter().map(|bookie| ledger.bytes_on(*bookie)).sum())
     });
-    let mut all = vec![(Kind::Repair, Work::of_ledgers(missing))];
+    let mut tasks = vec![(Kind::Repair, Work::of_ledgers(missing_bytes))];
 
     for bookie in health.bookies.iter().filter(|bookie| bookie.entry.is_drained) {
-        let stored = bookie.ledgers.iter().filter_map(find).map(|it| it.bytes_on(bookie.id));
-        all.push((Kind::Drain(bookie.id), Work::of_ledgers(stored)));
+        let stored_bytes =
+            bookie.ledgers.iter().filter_map(included_ledger).map(|it| it.bytes_on(bookie.id));
+        tasks.push((Kind::Drain(bookie.id), Work::of_ledgers(stored_bytes)));
     }
 
-    let misplaced = health.misplaced.keys().filter_map(find).map(|ledger| ledger.bytes_min());
-    all.push((Kind::Placement, Work::of_ledgers(misplaced)));
+    let misplaced_bytes =
+        health.misplaced.keys().filter_map(included_ledger).map(|ledger| ledger.bytes_min());
+    tasks.push((Kind::Placement, Work::of_ledgers(misplaced_bytes)));
 
     let bytes =
         rebalances.iter().map(|it| it.planned_bytes.saturating_sub(it.finished_bytes)).sum();
     let done = Some(rebalances.iter().map(|it| it.finished_bytes).sum());
-    all.push((Kind::Rebalance, Work { bytes, ledgers: None, done }));
-    all.retain(|(_, work)| work.total() > 0);
-    all
+    tasks.push((Kind::Rebalance, Work { bytes, ledgers: None, done }));
+
+    tasks.retain(|(_, work)| work.total() > 0);
+    tasks
 }
 
 impl Work {
@@ -139,9 +147,12 @@ impl Work {
 }
 
 impl Task {
+    /// Records the work done up to `now`. Unless the task reports that itself, it grows by the decrease of the
+    /// remaining work.
     fn update(&mut self, now: Instant, remaining: Work) {
         let decrease = self.remaining.total().saturating_sub(remaining.total());
         let done = remaining.done.unwrap_or_else(|| self.done().saturating_add(decrease));
+
         // Until there is progress, keep only the newest point, so that the wait does not lower the measured speed.
         self.done.retain(|(at, _)| done > 0 && now - *at <= WINDOW);
         self.done.push_back((now, done));
@@ -156,10 +167,12 @@ impl Task {
         self.done() as f64 / (self.done() as f64 + self.remaining.total() as f64)
     }
 
+    /// Estimates the time left from the speed between the oldest and the newest point. Returns `None` if there was no
+    /// progress between them, or if it is too early for an estimate.
     fn seconds_left(&self) -> Option<f64> {
-        let (since, done_before) = *self.done.front()?;
-        let (now, done_now) = *self.done.back()?;
-        let elapsed = now - since;
+        let (oldest_at, done_before) = *self.done.front()?;
+        let (newest_at, done_now) = *self.done.back()?;
+        let elapsed = newest_at - oldest_at;
         let is_reliable = self.progress() >= ESTIMATE_PROGRESS_MIN || elapsed >= ESTIMATE_TIME_MIN;
         if done_now <= done_before || !is_reliable {
             return None;

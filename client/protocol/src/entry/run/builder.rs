@@ -29,7 +29,8 @@ impl RunBuilder {
 
     /// Adds an entry. If it cannot extend the open run, that is finished first. Panics as [`Entry::encode`] does.
     #[inline]
-    pub fn push(&mut self, header: EntryHeader, payload: &[u8], mut finished: impl FnMut(Run)) {
+    pub fn push(&mut self, header: EntryHeader, payload: &[u8], mut on_finished: impl FnMut(Run)) {
+        // In a run, each payload follows its size. `None` means that the payload is too large for a run.
         let packed_size = if payload.len() <= PACKED_PAYLOAD_BYTES_MAX {
             u16::try_from(payload.len()).ok()
         } else {
@@ -37,11 +38,11 @@ impl RunBuilder {
         };
         let extends_run = packed_size.is_some() && self.continues(&header, payload.len());
         if !extends_run && let Some(run) = self.finish() {
-            finished(run);
+            on_finished(run);
         }
         let Some(size) = packed_size else {
             // The payload is too large to share a run.
-            finished(Entry::encode(header, payload).into());
+            on_finished(Entry::encode(header, payload).into());
             return;
         };
 
@@ -56,31 +57,35 @@ impl RunBuilder {
 
     /// Adds an entry that is encoded already. If it is large, or has header fields of a later version, it becomes a run
     /// of its own.
-    pub fn push_entry(&mut self, entry: Entry, mut finished: impl FnMut(Run)) {
+    pub fn push_entry(&mut self, entry: Entry, mut on_finished: impl FnMut(Run)) {
         let payload = &entry.bytes[entry.header_bytes..];
         if entry.header_bytes == ENTRY_HEADER_BYTES && payload.len() <= PACKED_PAYLOAD_BYTES_MAX {
-            return self.push(entry.header, payload, finished);
+            return self.push(entry.header, payload, on_finished);
         }
+
+        // The open run has the earlier entries, so it is passed on first.
         if let Some(run) = self.finish() {
-            finished(run);
+            on_finished(run);
         }
-        finished(entry.into());
+        on_finished(entry.into());
     }
 
-    /// Takes the open run, if there is one.
+    /// Writes the header and the checksum of the open run, and returns the run. Returns `None` if no run is open.
     pub fn finish(&mut self) -> Option<Run> {
-        let (first, _) = self.open.take()?;
+        let (first_header, _) = self.open.take()?;
         self.expected_bytes = self.buffer.len();
         let mut bytes = self.buffer.split();
+
         let version = if self.count > 1 { RUN_VERSION } else { VERSION };
         if version == VERSION {
             // A single entry has no size before its payload. Move the start forward, so that the header overwrites it.
             bytes.advance(SIZE_BYTES);
         }
-        let header = first.encode(version, bytes.len() - ENTRY_HEADER_BYTES);
-        bytes[..ENTRY_HEADER_BYTES].copy_from_slice(&header);
+
+        let encoded_header = first_header.encode(version, bytes.len() - ENTRY_HEADER_BYTES);
+        bytes[..ENTRY_HEADER_BYTES].copy_from_slice(&encoded_header);
         set_checksum(&mut bytes);
-        Some(Run::new(&first, self.count, bytes.freeze()))
+        Some(Run::new(&first_header, self.count, bytes.freeze()))
     }
 
     /// Opens a run for its first entry, and leaves room for the header, which `finish` writes.
@@ -89,11 +94,15 @@ impl RunBuilder {
             header.last_add_confirmed < Some(header.entry),
             "the last add confirmed is not below the entry"
         );
-        let bytes = self.expected_bytes.max(ENTRY_HEADER_BYTES + SIZE_BYTES + payload_bytes);
-        if !self.buffer.try_reclaim(bytes) {
-            self.buffer = BytesMut::with_capacity(bytes);
+
+        // The run is probably as large as the previous one, and must at least hold this entry.
+        let capacity = self.expected_bytes.max(ENTRY_HEADER_BYTES + SIZE_BYTES + payload_bytes);
+        if !self.buffer.try_reclaim(capacity) {
+            self.buffer = BytesMut::with_capacity(capacity);
         }
+
         self.buffer.put_bytes(0, ENTRY_HEADER_BYTES);
+        // The entry is both the first and the last of the run. The caller adds its payload, and counts it.
         self.open = Some((header, header));
         self.count = 0;
     }

@@ -68,9 +68,11 @@ impl RunSlice {
         // The body of a single entry is its payload. That of a longer run has a size before each payload.
         let (single, packed) =
             if self.run.count == 1 { (Some(body), &[][..]) } else { (None, body) };
-        let all = single.into_iter().chain(Payloads(packed));
-        let wanted = all.skip(distance(self.run.first(), self.ids.start)).take(self.count());
-        (header.written_at_ms, wanted.map(|payload| self.run.bytes.slice_ref(payload)))
+        let run_payloads = single.into_iter().chain(Payloads(packed));
+
+        let entries_before = distance(self.run.first(), self.ids.start);
+        let slice_payloads = run_payloads.skip(entries_before).take(self.count());
+        (header.written_at_ms, slice_payloads.map(|payload| self.run.bytes.slice_ref(payload)))
     }
 
     /// Unpacks the entries, in ascending order.
