@@ -15,8 +15,6 @@ pub const ENSEMBLE_MAX: usize = 64;
 /// ```
 /// use inkfast_protocol::Replication;
 ///
-/// // Five bookies, three replicas per entry, and two durable replicas to confirm it.
-///
 /// assert!(Replication::new(3, 2, 3).is_err());
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
