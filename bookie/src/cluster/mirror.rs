@@ -44,6 +44,7 @@ async fn write_mirror(
     check: &HistoryCheck,
     directories: &LedgerDirectories,
 ) -> Result<(), String> {
+    // We keep the old mirror until the metastore has passed the check, however long that takes.
     let retry_any_error = |_: &Error| true;
     let initial_history = verify(check, retry_any_error).await?;
 
@@ -57,14 +58,16 @@ async fn write_mirror(
     let mut writer = directory.on_disk(MirrorWriter::create).await.map_err(write_error)?;
 
     let mut feed = catalog.mirror();
+    // This history covers only the batches so far, so it lags behind that of the metastore.
     let mut mirrored_history = History::default();
     while !writer.is_bloated()
         && let Some(batch) = feed.next().await.map_err(|error| error.to_string())?
     {
         // We verify the history for every batch, because the watch may have reconnected to a rolled-back or restored
-        // metastore.
-        let history = verify(check, Error::is_metastore_unavailable).await?;
-        let was_restored = history.point().first_ledger != initial_history.point().first_ledger;
+        // metastore. Only an outage is retried here: after a rollback, this batch must not be written.
+        let current_history = verify(check, Error::is_metastore_unavailable).await?;
+        let was_restored =
+            current_history.point().first_ledger != initial_history.point().first_ledger;
         if was_restored {
             break;
         }

@@ -46,26 +46,27 @@ pub(super) async fn claim_directories(
     let executor = disks.executor();
 
     // We check the directories before we wait for the metastore, so that configuration errors are reported at once.
-    let rejoined = config.rejoin_empty;
+    let named_by_operator = config.rejoin_empty;
     let check = move || {
         let given = ownership::open(&disks, &dirs)?;
-        // `rejoined` is the bookie whose lost directories the empty ones replace. With `rejoins_in_place`, the
-        // remaining directories can name it instead of the operator.
-        let rejoined = if rejoined.is_none() && options.rejoins_in_place {
+        // Empty directories may replace the lost ones of a bookie. With `rejoins_in_place`, the remaining directories
+        // can name that bookie instead of the operator.
+        let rejoining_bookie = if named_by_operator.is_none() && options.rejoins_in_place {
             ownership::partly_lost(&given)
         } else {
-            rejoined
+            named_by_operator
         };
-        let checked = ownership::check(given, rejoined)?;
+        let checked = ownership::check(given, rejoining_bookie)?;
         Ok::<_, Error>((checked.generation(), checked))
     };
     let (generation, mut checked) = executor.run(check).await?;
 
     let usable_disks = checked.usable().into_iter().map(|(directory, _)| directory.disk).collect();
     let history = HistoryCheck::load(Arc::clone(metastore) as _, usable_disks, executor).await;
-    let search = Search { config, options, endpoint, metastore, history: &history, generation };
+    let search =
+        MetastoreSearch { config, options, endpoint, metastore, history: &history, generation };
     let cluster = loop {
-        search.stand_by(&checked).await?;
+        search.serve_restores_until_found(&checked).await?;
         let admitted = async {
             let cluster = metastore.cluster().await.map_err(inkfast::Error::from)?;
             admit(config, options, endpoint, catalog, &mut checked).await?;
@@ -103,8 +104,9 @@ pub(super) async fn claim_directories(
             Err(error) if error.is_metastore_unavailable() && !predecessor.was_running => {
                 let opened = claimed.usable.iter().map(|(it, _)| it.clone()).collect();
                 let given = GivenDirectories { opened, unavailable: Vec::new() };
+                // The claim has consumed the first check, and may have formatted directories since.
                 let checked = executor.run(move || ownership::check(given, None)).await?;
-                search.stand_by(&checked).await?;
+                search.serve_restores_until_found(&checked).await?;
             }
             Err(error) => wait_if_unavailable(metastore, error).await?,
         }
@@ -112,7 +114,7 @@ pub(super) async fn claim_directories(
 }
 
 /// The search of a starting bookie for its metastore.
-struct Search<'a> {
+struct MetastoreSearch<'a> {
     config: &'a Config,
     options: Options,
     endpoint: &'a Endpoint,
@@ -122,9 +124,9 @@ struct Search<'a> {
     generation: u64,
 }
 
-impl Search<'_> {
+impl MetastoreSearch<'_> {
     /// Waits for a metastore that was not rolled back, and responds to `metastore recover` in the meantime.
-    async fn stand_by(&self, checked: &CheckedDirectories) -> Result<(), Error> {
+    async fn serve_restores_until_found(&self, checked: &CheckedDirectories) -> Result<(), Error> {
         let Self { config, options, endpoint, history, .. } = *self;
         let until_verified = async {
             loop {
