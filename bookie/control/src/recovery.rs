@@ -133,6 +133,7 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
 
     apply::complete(&mut prepared.plan, &gatherer.connections).await?;
     prepared.plan.check_segments()?;
+    // This does nothing in a dry run, or if the plan risks a loss that the operator has not accepted.
     prepared.plan.permit_writing(&request, prepared.first_number);
     Ok(prepared)
 }

@@ -1,5 +1,10 @@
 //! The last step of a recovery: locates the replicas that have moved, and closes each open ledger at the last entry
 //! that may have been confirmed.
+//!
+//! # Terms
+//! - A *holding* is what one bookie stores of one ledger: entries, or a tombstone.
+//! - A *relocation* corrects a ledger's ensembles, so that they name the bookies which store its entries.
+//! - A *closing* finds the end of an unclosed ledger.
 
 use std::collections::BTreeMap;
 
@@ -77,7 +82,8 @@ impl Inspector<'_> {
         memory: &Semaphore,
     ) -> Result<LedgerMetadata, Error> {
         let ledger = relocation.ledger();
-        let _reserved = memory.acquire_many(self.estimate_listed_entries(ledger)).await;
+        // The permits are held until we return, which limits the memory of all concurrent relocations.
+        let _permits = memory.acquire_many(self.estimate_listed_entries(ledger)).await;
 
         let stored = self.list_entries(ledger, EntryId::FIRST).await?;
         Ok(relocation.relocate(&stored))
@@ -95,7 +101,8 @@ impl Inspector<'_> {
 
     /// Lists the last entries of a ledger, and returns its metadata as closed.
     async fn close(self, ledger: LedgerId, closing: Closing) -> Result<LedgerMetadata, Error> {
-        let stored = self.list_entries(ledger, closing.from()).await?;
+        let first_needed_entry = closing.from();
+        let stored = self.list_entries(ledger, first_needed_entry).await?;
         let (mut closed, unmeasured_entries) = closing.close(&stored);
 
         // The metadata also records lengths in bytes, which a list of entries does not tell.

@@ -1,4 +1,10 @@
 //! The requests of a recovery to one bookie.
+//!
+//! # Terms
+//! - A *survey* asks a bookie for its state, and can also make it fence writers.
+//! - A *holding* is what one bookie stores of one ledger: entries, or a tombstone. Its *sample* has the ids of some of
+//!   these entries.
+//! - A mirror is *set aside* if its bookie has kept it when an older backup was restored.
 
 use std::time::Duration;
 
@@ -31,7 +37,8 @@ impl Connection {
     pub(super) async fn open(endpoint: &Endpoint, target: facts::Target) -> Result<Self, Error> {
         let began = Instant::now();
         let facts::Target { id, addresses } = target;
-        let address = addresses.join(", ");
+        let address_text = addresses.join(", ");
+        // The id is `None` if the operator has given the address. We then learn it from the connection.
         let instance = id.map(|BookieId(uuid)| uuid);
         let remote = Remote::new(endpoint, Target { role: Role::Bookie, instance, addresses });
 
@@ -46,15 +53,21 @@ impl Connection {
         };
 
         let identity = connection.peer();
-        let peer =
-            Peer { id: BookieId(identity.instance), name: identity.name.name.clone(), address };
+        let peer = Peer {
+            id: BookieId(identity.instance),
+            name: identity.name.name.clone(),
+            address: address_text,
+        };
         Ok(Self { peer, remote })
     }
 
-    /// Asks the bookie for its state. If `below` is set, the bookie also fences the writers of all ledgers with a lower
-    /// id. Returns `None` if this process is not an admin.
-    pub(super) async fn survey(&self, below: Option<u64>) -> Result<Option<SurveyResult>, Error> {
-        let request = Frame::message(kind::SURVEY, &Survey { fence_below: below });
+    /// Asks the bookie for its state. If `fence_below` is set, the bookie also fences the writers of all ledgers with a
+    /// lower id. Returns `None` if this process is not an admin.
+    pub(super) async fn survey(
+        &self,
+        fence_below: Option<u64>,
+    ) -> Result<Option<SurveyResult>, Error> {
+        let request = Frame::message(kind::SURVEY, &Survey { fence_below });
         let response = self.remote.request(request, RESPONSE_TIMEOUT).await?;
         // A bookie refuses the survey of anyone but an admin as a bad request.
         let is_denied =
@@ -107,8 +120,9 @@ impl Connection {
         loop {
             let request = Frame::message(kind::LIST_HOLDINGS, &ListHoldings { after });
             let Holdings { ledgers } = self.request(request, kind::HOLDINGS).await?;
-            let Some(last) = ledgers.last() else { return Ok(holdings) };
-            after = Some(last.ledger);
+            // The bookie responds in pages, and an empty page ends the list.
+            let Some(last_of_page) = ledgers.last() else { return Ok(holdings) };
+            after = Some(last_of_page.ledger);
 
             for mut holding in ledgers {
                 let Some(ledger) = LedgerId::new(holding.ledger) else { continue };
@@ -137,10 +151,12 @@ impl Connection {
     ) -> Result<Vec<EntryId>, Error> {
         let mut entries = Vec::new();
         loop {
+            // `measure` would ask for a length in bytes, which we do not need here.
             let request = Inspect { ledger: ledger.get(), from: Some(from.get()), measure: None };
             let page = self.inspect(request).await?;
-            let Some(last) = page.entries.last() else { return Ok(entries) };
-            from = EntryId::new(*last).next();
+            // An empty page ends the list.
+            let Some(last_of_page) = page.entries.last() else { return Ok(entries) };
+            from = EntryId::new(*last_of_page).next();
             entries.extend(page.entries.into_iter().map(EntryId::new));
         }
     }

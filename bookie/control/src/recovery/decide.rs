@@ -1,4 +1,14 @@
 //! The second step of a recovery: decides from the facts alone.
+//!
+//! # Terms
+//! - A *snapshot* is the catalog at one revision: a backup, or a bookie's mirror.
+//! - A *listing* is what all responding bookies store of each ledger: their *holdings*.
+//! - A bookie's *survey* is what it has reported about its state.
+//! - A *complete* bookie still has every entry that it has acknowledged.
+//! - A rollback of the metastore can split the catalog's *history* in two. A *foreign* bookie has followed the one that
+//!   is not recovered.
+//! - An *undo* brings back what an earlier restore from a backup alone has left out.
+//! - A mirror is *set aside* if its bookie has kept it when an older backup was restored.
 
 use std::collections::BTreeSet;
 
@@ -26,6 +36,9 @@ pub(super) enum Step {
 ///
 /// A plan that [risks a loss](super::Report::risks_loss) is returned for its report, and cannot be written unless the
 /// operator accepts that.
+///
+/// `listing` is `None` unless the previous step has asked for one. The *first number* is the lowest ledger id and
+/// revision that the new metastore may issue, so a fence below it stops every earlier writer.
 pub(super) fn decide(
     request: &Request,
     facts: &Facts,
@@ -76,14 +89,15 @@ pub(super) fn decide(
 
 /// Refuses a recovery if no bookie has responded, or if all have failed during the listing.
 fn check_a_bookie_responds(facts: &Facts, listing: Option<&Listing>) -> Result<(), Error> {
-    let responding = match listing {
+    let responding_count = match listing {
         Some(listing) => listing.bookies().count(),
         None => facts.responses.len(),
     };
-    if responding > 0 {
+    if responding_count > 0 {
         return Ok(());
     }
 
+    // With neither a response nor a failure, no bookie was asked.
     if facts.failures.is_empty() {
         let message = "no source has the address of a bookie: pass --bookies";
         return Err(Error::NotEnoughBookies(message.to_owned()));
@@ -134,6 +148,7 @@ fn should_fence_at_once(
     if request.is_dry_run {
         return false;
     }
+    // The refusals that we expect below are all for a possible loss.
     if request.accepts_loss {
         return true;
     }

@@ -8,6 +8,12 @@
 //! - bookies of another group;
 //! - bookies that were not registered at the time of any mirror that is used, and that store nothing or were replaced
 //!   at their address. In an undo, or without a mirror, they do count.
+//!
+//! # Terms
+//! - An *unsure* bookie may have acknowledged entries that it has not reported, for example because it is down. Such
+//!   bookies are *in doubt*.
+//! - A writer's *rule* is its quorums, and its constraints on racks and groups.
+//! - An *undo* brings back what an earlier restore from a backup alone has left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,6 +67,7 @@ impl Doubt {
         }
 
         // With `survive_rack_loss`, the bookies of a single rack cannot confirm an entry, however many they are.
+        // `unknown` counts the bookies of which we have only an address. These may be in any rack.
         let is_one_rack = self.unknown == 0 && are_in_one_rack(&possible_holders);
         if rule.placement.survive_rack_loss && is_one_rack {
             return false;

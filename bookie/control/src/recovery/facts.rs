@@ -1,4 +1,9 @@
 //! What a recovery has gathered, as plain data.
+//!
+//! # Terms
+//! - A *listing* is what all responding bookies store of each ledger: their *holdings*.
+//! - A bookie's *survey* is what it has reported about its state.
+//! - A mirror is *set aside* if its bookie has kept it when an older backup was restored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -184,7 +189,8 @@ impl Response {
         !journals.is_empty() && journals.iter().all(|journal| *journal == Journal::Intact)
     }
 
-    /// Compares each of the bookie's journals with what the catalog records for it.
+    /// Compares each of the bookie's journals with what the catalog records for it. A journal is written in
+    /// numbered batches: if the catalog records batch 90 as durable, a journal that ends at batch 80 has lost writes.
     fn compare_journals(&self, catalog: &Snapshot) -> Vec<Journal> {
         let mut journals = Vec::new();
         for (journal_id, &last_batch) in &self.survey.durable_batches {

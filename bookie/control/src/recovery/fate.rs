@@ -1,4 +1,7 @@
 //! Decides whether a recovery keeps a ledger that its snapshot lists.
+//!
+//! # Terms
+//! - A *snapshot* is the catalog at one revision: a backup, or a bookie's mirror.
 
 /// What the snapshot and the bookies say about a ledger.
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,7 +41,7 @@ pub(crate) const fn decide(evidence: Evidence) -> Fate {
     }
 
     // If a ledger of a backup has vanished, it was probably deleted after the backup, and its tombstones were lost when
-    // disks were replaced.
+    // disks were replaced. That is no proof, so we only omit the ledger, and tell no bookie to delete it.
     let is_backup = !evidence.is_mirror;
     if is_backup && evidence.has_vanished {
         return Fate::Forget;

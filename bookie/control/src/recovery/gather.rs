@@ -1,4 +1,10 @@
 //! The first step of a recovery: collects the facts that the decision asks for, and judges none of them.
+//!
+//! # Terms
+//! - A *survey* asks a bookie for its state, and can also make it fence writers.
+//! - A *listing* is what all responding bookies store of each ledger: their *holdings*.
+//! - A *complete* bookie still has every entry that it has acknowledged.
+//! - A mirror is *set aside* if its bookie has kept it when an older backup was restored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -109,7 +115,8 @@ async fn connect_and_survey(
 }
 
 /// Asks one bookie for its ledgers, and adds them to the listing. `survey` is `None` if this process is not an admin.
-/// The bookie then counts as complete.
+/// The bookie then counts as complete, because every unsealed log gets a gap anyway. `needs_samples` keeps each
+/// holding's full sample of entry ids.
 async fn add_to_listing(
     listing: &mut Listing,
     connection: &Connection,

@@ -2,6 +2,19 @@
 //!
 //! A recovery destroys nothing. It completes only deletions that a tombstone or a later segment proves. It revises
 //! an earlier restore only if that has not asked the bookies.
+//!
+//! # Terms
+//! - A *snapshot* is the catalog at one revision: a backup, or a bookie's mirror.
+//! - A *holding* is what one bookie stores of one ledger: entries, or a tombstone.
+//! - A *label* is the description of a ledger that its writer sends to the bookies. That of a segment has a *link*,
+//!   which names its log, its first position and the previous segment.
+//! - An *unsure* bookie may have acknowledged entries that it has not reported, for example because it is down.
+//! - A rollback of the metastore can split the catalog's *history* in two. A *foreign* bookie has followed the one that
+//!   is not recovered.
+//! - An *undo* brings back what an earlier restore from a backup alone has left out.
+//! - An *orphan* is a ledger that the recovery puts in the namespace `lost+found`, outside any log.
+//! - A *relocation* corrects a ledger's ensembles, so that they name the bookies which store its entries.
+//! - A *closing* finds the end of an unclosed ledger.
 
 use std::collections::BTreeMap;
 
@@ -66,6 +79,7 @@ impl Plan {
     ) -> Result<Self, CatalogError> {
         let foreign_bookies = bookies.foreign_addresses();
         let report = Report {
+            // The bookies have followed two histories, and nothing proves that ours is the original one.
             is_contested: !foreign_bookies.is_empty() && !bookies.is_original,
             foreign_bookies,
             changed_acls: undo.changed_acls.clone(),
@@ -179,13 +193,17 @@ impl Plan {
     fn find_relocations(&self, other_catalogs: &[&Snapshot]) -> Vec<Relocation> {
         let mut relocations = Vec::new();
         for (&ledger, metadata) in &self.ledgers {
-            let versions =
+            let metadata_in_other_catalogs =
                 other_catalogs.iter().filter_map(|catalog| read_ledger(catalog, ledger)).collect();
             let end = self.end_of_entries(metadata);
             let holdings = self.holdings(ledger);
-            if let Some(relocation) =
-                Relocation::if_needed(metadata, versions, end, holdings, &self.bookies)
-            {
+            if let Some(relocation) = Relocation::if_needed(
+                metadata,
+                metadata_in_other_catalogs,
+                end,
+                holdings,
+                &self.bookies,
+            ) {
                 relocations.push(relocation);
             }
         }
@@ -194,9 +212,11 @@ impl Plan {
 
     /// Returns the id after the last entry of a ledger. If its end is not known yet, the last stored entry counts.
     fn end_of_entries(&self, metadata: &LedgerMetadata) -> EntryId {
+        // Only a closed ledger has a count. Ids start at 0, so with 5 entries the id after the last one is 5.
         if let Some(count) = metadata.entry_count() {
             return EntryId::new(count);
         }
+        // The next segment of its log may tell where an unclosed ledger ends.
         if let Some(End::Exactly(count)) = self.ends.get(&metadata.ledger) {
             return EntryId::new(*count);
         }

@@ -1,4 +1,9 @@
 //! The checks of a finished plan, and its writing.
+//!
+//! # Terms
+//! - The plan's *snapshot* has the keys of the new catalog, except those of the ledgers in `Plan::ledgers`.
+//! - A *holding* is what one bookie stores of one ledger: entries, or a tombstone.
+//! - An *undo* brings back what an earlier restore from a backup alone has left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,6 +54,7 @@ impl Plan {
                 Some(value) => Cookie::decode(&value[..]).is_ok_and(|cookie| !cookie.has_name()),
             };
             if needs_cookie {
+                // We do not know when the bookie was formatted.
                 let cookie = Cookie { name, formatted_at_ms: 0 };
                 self.snapshot.keys.insert(key.into(), cookie.encode_to_vec().into());
             }
@@ -68,6 +74,7 @@ impl Plan {
         for bookie in mentioned {
             names.insert(bookie, Cookie::UNKNOWN_NAME.to_owned());
         }
+        // The real name replaces the placeholder wherever we know it.
         for respondent in self.bookies.respondents() {
             names.insert(respondent.peer.id, respondent.peer.name.clone());
         }

@@ -1,5 +1,14 @@
 //! Decides which logs may have confirmed records after the end that the recovery has found. Such a log gets a gap, so
 //! that no position is used twice.
+//!
+//! # Terms
+//! - An *unsure* bookie may have acknowledged entries that it has not reported, for example because it is down. The
+//!   *doubt* is the set of these bookies.
+//! - A writer's *rule* is its quorums, and its constraints on racks and groups.
+//! - A *label* is the description of a ledger that its writer sends to the bookies.
+//! - A *forked* log has a segment in another history of the catalog, which a rollback of the metastore can cause.
+//! - An *undo* brings back what an earlier restore from a backup alone has left out.
+//! - An *orphan* is a ledger that the recovery puts in the namespace `lost+found`, outside any log.
 
 use std::collections::BTreeSet;
 
@@ -60,6 +69,7 @@ impl Plan {
                 self.report.unsure_bookies.insert(id, self.snapshot.address_of(id));
             }
         }
+        // `unknown` counts the further bookies of which we have only an address.
         self.report.unsure_count = self.report.unsure_bookies.len() + doubt.unknown;
 
         if self.bookies.can_close {
@@ -88,6 +98,7 @@ impl Plan {
     /// a mirror knows the log, and the bookies, their disks and their replicas are as before the restore.
     pub(super) fn inexactly_undone_logs(&self, undo: &Undo<'_>) -> BTreeSet<LedgerId> {
         let has_replica_moved = self.relocations.iter().any(|relocation| relocation.has_moved);
+        // `emptied` has the bookies that no longer have the same disks as before the restore.
         let is_cluster_unchanged =
             undo.has_same_bookies && undo.emptied.is_empty() && !has_replica_moved;
 

@@ -1,4 +1,15 @@
 //! Decides which ledgers a plan has: those of the snapshot that still exist, and those that only the bookies know.
+//!
+//! # Terms
+//! - A *snapshot* is the catalog at one revision: a backup, or a bookie's mirror.
+//! - A *holding* is what one bookie stores of one ledger: entries, or a tombstone. That bookie is a *holder*.
+//! - A *label* is the description of a ledger that its writer sends to the bookies. That of a segment has a *link*,
+//!   which names its log, its first position and the previous segment.
+//! - An *unsure* bookie may have acknowledged entries that it has not reported, for example because it is down.
+//! - A rollback of the metastore can split the catalog's *history* in two. A *foreign* bookie has followed the one that
+//!   is not recovered.
+//! - An *undo* brings back what an earlier restore from a backup alone has left out.
+//! - An *orphan* is a ledger that the recovery puts in the namespace `lost+found`, outside any log.
 
 use std::collections::BTreeSet;
 
@@ -86,6 +97,7 @@ impl Plan {
     pub(super) fn move_ledgers_out_of_snapshot(&mut self) {
         let mut modifiable = Vec::new();
         for (_, value) in self.snapshot.of_kind(Kind::Ledger) {
+            // We can modify only the metadata that we can also write back.
             if let Ok(metadata) = LedgerMetadata::decode(value)
                 && metadata.encode().is_ok()
             {
@@ -136,7 +148,7 @@ impl Plan {
         // With neither a backup nor a mirror, the snapshot is empty and has revision 0.
         let has_snapshot = self.snapshot.revision > 0;
 
-        let mut found = NewLedgers::default();
+        let mut new_ledgers = NewLedgers::default();
         for ledger in new_ids_ascending {
             let purpose = self.purpose(ledger);
             if self.is_abandoned(ledger, &purpose, undo) {
@@ -146,12 +158,12 @@ impl Plan {
 
             match purpose {
                 Purpose::Segment { name, link } => {
-                    found.links.entry(name).or_default().push(link);
+                    new_ledgers.links.entry(name).or_default().push(link);
                     self.add_rebuilt(ledger);
                 }
                 Purpose::Plain => self.add_rebuilt(ledger),
                 Purpose::Unlabelled => {
-                    found.highest_unlabelled = Some(ledger);
+                    new_ledgers.highest_unlabelled = Some(ledger);
                     // The ledger may be a segment of a log that the snapshot's ACLs protect. In the default namespace,
                     // the wrong clients could read it.
                     if has_snapshot {
@@ -162,7 +174,7 @@ impl Plan {
                 }
             }
         }
-        found
+        new_ledgers
     }
 
     /// Returns whether the bookies have entries of a ledger that the snapshot lacks, and that was not deleted.
@@ -181,7 +193,9 @@ impl Plan {
         }
     }
 
-    /// Returns whether a ledger that only the bookies know must go to lost+found, whatever its label says.
+    /// Returns whether a ledger that only the bookies know must go to lost+found, whatever its label says. That is so
+    /// if an earlier restore has left it out of the catalog and the undo does not bring it back, if only foreign
+    /// bookies have it, or if its deletion may have gone unnoticed.
     fn is_abandoned(&self, ledger: LedgerId, purpose: &Purpose, undo: &Undo<'_>) -> bool {
         if self.stays_left_out(ledger, purpose, undo) {
             return true;
@@ -192,13 +206,14 @@ impl Plan {
             return true;
         }
 
-        // The ledger was created after the restore, and only bookies that were decommissioned since then have it. They
+        // `Followed::Partly` marks a bookie that was decommissioned since the restore, and has followed our history
+        // only until then. A ledger from after the restore is abandoned if only such bookies have it, because they
         // may have missed its deletion.
         !self.precedes_restore(ledger) && self.have_all_holders_followed(ledger, Followed::Partly)
     }
 
-    /// Returns whether an earlier restore has left out a ledger that only the bookies know, and the undo does not bring
-    /// it back. Its log may have continued without it.
+    /// Returns whether an earlier restore has left a ledger out of the catalog, and the undo does not bring it back.
+    /// Its log may have continued without it.
     fn stays_left_out(&self, ledger: LedgerId, purpose: &Purpose, undo: &Undo<'_>) -> bool {
         if let Purpose::Segment { link, .. } = purpose
             && let Some(undone_log) = undo.logs.get(&link.log)
@@ -319,6 +334,7 @@ impl Plan {
             return true;
         }
 
+        // An unsure bookie of its ensembles may have a replica, unless it has reported that it has deleted the ledger.
         metadata.bookies().into_iter().any(|bookie| {
             let is_unsure = !self.bookies.standing(bookie).is_sure();
             let has_tombstone = holdings.get(&bookie).is_some_and(|holding| holding.deleted);
@@ -331,6 +347,7 @@ impl Plan {
 fn log_names(ledger: LedgerId, replicas: &Holdings) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for replica in replicas.values() {
+        // A bookie stores the label with the description of a fragment. Only a segment's label has a link.
         if let Some(fragment) = &replica.fragment
             && let Some(label) = &fragment.label
             && let Some((name, _)) = label.link(ledger)
