@@ -3,6 +3,12 @@
 //! A *place* is an index in an ensemble. An entry is *due* at the places of its write set, and readers look for it only
 //! there. For example, with the ensemble `[b1, b2]` and a write quorum of 1, the even entries are due at place 0. If b1
 //! stores nothing and b3 stores the even entries, the ensemble becomes `[b3, b2]`.
+//!
+//! # Terms
+//! - *Our* metadata is the ledger's metadata in the recovered catalog. Its ensembles and bookies are the *known* ones.
+//! - Another *version* is the same ledger's metadata in another catalog, such as an older mirror. It is not a revision.
+//! - A *holding* is a bookie's summary of what it stores of the ledger. A bookie *lists* entries by sending their ids.
+//! - An *unsure* bookie may have entries that it has not reported, for example because it is down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -59,6 +65,7 @@ impl Relocation {
         holdings: &Holdings,
         bookies: &Bookies,
     ) -> Option<Self> {
+        // After a rollback, another catalog may use the same id for a different ledger.
         versions.retain(|version| {
             let is_same_ledger =
                 version.writer == metadata.writer && version.replication == metadata.replication;
@@ -71,12 +78,14 @@ impl Relocation {
             return None;
         }
 
-        let mut named = metadata.bookies();
+        let mut named_bookies = metadata.bookies();
         for version in &versions {
-            named.extend(version.bookies());
+            named_bookies.extend(version.bookies());
         }
-        let unsure =
-            named.into_iter().filter(|bookie| !bookies.standing(*bookie).is_sure()).collect();
+        let unsure = named_bookies
+            .into_iter()
+            .filter(|bookie| !bookies.standing(*bookie).is_sure())
+            .collect();
         Some(Self { metadata: metadata.clone(), versions, end, unsure, has_moved })
     }
 
@@ -95,20 +104,21 @@ impl Relocation {
                 Some(next) => next.first.min(self.end),
                 None => self.end,
             };
-            let own_fragment = self.metadata.fragment_of(first);
+
+            let our_fragment = self.metadata.fragment_of(first);
             let choice = Choice {
                 relocation: self,
-                known: &own_fragment.ensemble,
+                known: &our_fragment.ensemble,
                 range: first..end,
                 stored,
             };
             let ensemble = choice.best_ensemble();
 
             // Our own fragments all stay. The boundary of another version is needed only if the ensemble changes there.
-            let is_own_boundary = own_fragment.first == first;
+            let is_our_boundary = our_fragment.first == first;
             let changes_ensemble =
                 fragments.last().is_none_or(|previous| previous.ensemble != ensemble);
-            if is_own_boundary || changes_ensemble {
+            if is_our_boundary || changes_ensemble {
                 fragments.push(Fragment { first, length_before: boundary.length_before, ensemble });
             }
         }
@@ -157,6 +167,7 @@ fn do_entries_show_move(
             Some(next_first) => next_first.min(ledger_end),
             None => ledger_end,
         };
+        // A fragment without entries shows nothing about its bookies.
         let Some(last) = end.previous() else { continue };
         let entries = fragment.first..=last;
         if entries.is_empty() {
@@ -187,8 +198,8 @@ fn does_version_show_move(
         // and not b3. So a bookie that is missing from the ensemble that it stores has got the replica by a move.
         if let Some(holding) = holdings.get(bookie)
             && let Some(descriptor) = &holding.fragment
-            && let Some((_, described)) = descriptor.parse()
-            && !described.ensemble.contains(bookie)
+            && let Some((_, stored_fragment)) = descriptor.parse()
+            && !stored_fragment.ensemble.contains(bookie)
         {
             return true;
         }
@@ -199,6 +210,7 @@ fn does_version_show_move(
 impl Choice<'_> {
     /// Chooses the ensemble for the range. At least as many entries are readable from it as from the known ensemble.
     fn best_ensemble(&self) -> Vec<BookieId> {
+        // Without entries, nothing can show that a replica has moved.
         if self.range.is_empty() {
             return self.known.to_vec();
         }
@@ -237,6 +249,8 @@ impl Choice<'_> {
     /// Counts the entries of the range for each place: those that are due, and those that each candidate stores.
     fn count_entries(&self) -> Counts {
         let replication = self.relocation.metadata.replication;
+
+        // A candidate is a bookie that could get a place. Unsure and known bookies can, even if they listed nothing.
         let mut candidates = self.relocation.unsure.clone();
         candidates.extend(self.known);
         candidates.extend(self.stored.keys());
@@ -249,10 +263,12 @@ impl Choice<'_> {
         Counts { due: due_by_place(replication, &self.range), stored }
     }
 
-    /// Returns how well a bookie fits a place. If 10 entries are due at the place, the scores are:
+    /// Returns how well a bookie fits a place. An unsure bookie may store more than it has listed, so it gets nearly
+    /// the full score at a place where some catalog has it. If 10 entries are due at the place, the scores are:
     /// - 30 for a bookie that has listed all 10;
     /// - 29 for an unsure bookie that our metadata names for the place, so that only a full replica displaces it;
-    /// - 28 for an unsure bookie that another version names for the place, unless the known bookie still holds it;
+    /// - 28 for an unsure bookie that another catalog names for the place, unless the bookie in our metadata still
+    ///   stores that place's entries;
     /// - 27 for a bookie that has listed 9 entries, and so on.
     fn score(&self, bookie: BookieId, place: usize, counts: &Counts) -> i64 {
         let listed_score = ENTRY_SCORE * counts.stored[&bookie][place];
@@ -265,6 +281,7 @@ impl Choice<'_> {
         if bookie == known_bookie {
             return listed_score.max(full_score - 1);
         }
+
         let may_have_taken_place = self.is_named_by_other_version(bookie, place)
             && !counts.holds_place(known_bookie, place);
         if may_have_taken_place {

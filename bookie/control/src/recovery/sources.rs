@@ -1,5 +1,14 @@
 //! Chooses the catalog that a recovery starts from: the newest mirror, unless the backup continues its history.
 //!
+//! # Terms
+//! - A *point* names one state of the catalog. An *outline* is a catalog's point, and its bookies with their addresses.
+//! - A *survey* is what a bookie reports about itself, such as the revision of its mirror.
+//! - A *foreign* bookie has followed another history than the recovered one, which is *our* history.
+//! - A bookie *sets aside* its mirror, in a separate file, when an older backup is restored without the bookies.
+//!
+//! This module does no I/O. A function that lacks a response or a mirror returns a `Need` as its error. The recovery
+//! then fetches that fact, and chooses again.
+//!
 //! # Example
 //! Each leader of the metastore begins an *era*, and an era and a revision together name one state of the catalog.
 //!
@@ -143,6 +152,7 @@ fn all_outlines(request: &Request, facts: &Facts) -> Vec<Outline> {
 fn next_bookies_to_ask(request: &Request, facts: &Facts, outlines: &[Outline]) -> Vec<Target> {
     let mut unasked = BTreeSet::new();
     for address in &request.bookies {
+        // The operator gives only an address, so the id is unknown until the bookie responds.
         let target = Target { id: None, addresses: vec![address.clone()] };
         if !facts.asked.contains(&target) {
             unasked.insert(target);
@@ -212,19 +222,21 @@ fn take_mirror_unless_superseded<'a>(
 /// Returns whether a bookie's mirror continues the `best` history so far, or is the original from which that history
 /// was rolled back.
 fn do_eras_prove_mirror_better(bookie: &Response, best: &History) -> Result<bool, Need> {
-    // We read the mirror only if the bookie's response shows a state that the best history lacks.
-    let Some(announced) = bookie.point() else { return Ok(false) };
-    if best.includes(announced) {
+    // We read the mirror only if the bookie's response shows a state that the best history lacks. A response
+    // without an era has no point, and proves nothing.
+    let Some(announced_point) = bookie.point() else { return Ok(false) };
+    if best.includes(announced_point) {
         return Ok(false);
     }
 
-    let mirrored = bookie.mirror(WhichMirror::Current)?.history();
-    let continues_best = mirrored.includes(best.point());
-    let is_original = best.was_rolled_back_from(mirrored.point());
+    let mirror_history = bookie.mirror(WhichMirror::Current)?.history();
+    let continues_best = mirror_history.includes(best.point());
+    let is_original = best.was_rolled_back_from(mirror_history.point());
     Ok(continues_best || is_original)
 }
 
-/// Returns the responding bookies whose mirror has a state that our history lacks.
+/// Returns the responding bookies whose mirror has a state that our history lacks. A bookie that reports no era has no
+/// point, and does not count: a revision alone does not tell the history.
 fn foreign_bookies(our_history: &History, facts: &Facts) -> BTreeSet<BookieId> {
     let mut foreign = BTreeSet::new();
     for response in facts.responses.values() {
@@ -250,7 +262,7 @@ fn named_by_other_history(our_history: &History, outlines: &[Outline]) -> BTreeS
 
 /// Returns the newest mirror from before each restore from a backup alone, beginning with the latest restore.
 ///
-/// Suppose that `catalog` was restored from a backup of revision 100, and continued at number 1000. Then the restore
+/// Suppose that `catalog` was restored from a backup of revision 100, and continued at revision 1000. Then the restore
 /// has lost the revisions 101 to 999, and we take the newest mirror among these. That mirror may itself descend from
 /// such a restore, so the search continues with its history.
 fn mirrors_before_restores<'a>(
@@ -278,7 +290,7 @@ fn was_lost_by_restore(revision: u64, history: &History) -> bool {
     backup_revision < revision && revision < first_number
 }
 
-/// Returns one offer for each revision of which a bookie has a mirror.
+/// Returns one *offer* for each mirrored revision: a bookie that has it, and which of that bookie's mirrors to read.
 ///
 /// After a restore from a backup alone, a bookie keeps its newer mirror in a separate file: it *sets it aside*. A
 /// bookie that has been down since the restore has not done that yet, so its current mirror is offered too.

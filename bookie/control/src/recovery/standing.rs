@@ -8,6 +8,13 @@
 //! One bookie that was running when the metastore was lost must respond, with its disks intact, and an undo needs one
 //! for each loss. Older mirrors do not show the bookies that started later, so these are not known to be missing, and
 //! the positions of their records are confirmed again. So are those of a log that only missing bookies know.
+//!
+//! # Terms
+//! - A bookie first *responds* with its own state, and later *lists* its ledgers. The *listing* has all these lists.
+//! - An *unsure* bookie may have acknowledged entries that it has not reported, for example because it is down.
+//! - A rollback of the metastore leaves two *histories*. A *foreign* bookie has followed the one that is not recovered.
+//! - An *undo* brings back what an earlier restore from a backup has left out.
+//! - A *silent* address is one that the operator has given, and at which no bookie has responded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,6 +93,7 @@ impl Classifier<'_> {
         if self.snapshot.is_decommissioned(bookie) {
             return Standing::Decommissioned;
         }
+
         let Some(response) = self.facts.responses.get(&bookie) else {
             // A bookie that was stopped in our history may still have run in another one.
             let is_in_other_history = self.sources.named_by_other_history.contains(&bookie);
@@ -94,6 +102,8 @@ impl Classifier<'_> {
             }
             return Standing::Missing;
         };
+
+        // A bookie that has responded but has not listed its ledgers has failed in between.
         if !self.listing.has_bookie(bookie) {
             return Standing::Failed;
         }
@@ -129,7 +139,8 @@ impl Classifier<'_> {
         if self.sources.foreign.contains(&bookie) {
             Followed::Other
         } else if self.sources.catalog.is_decommissioned(bookie) {
-            // The bookie was decommissioned until the undo readmitted it.
+            // `sources.catalog` is the catalog before the undo, so the undo has readmitted this bookie. The bookie has
+            // missed the deletions since its decommission.
             Followed::Partly
         } else {
             Followed::This
@@ -175,6 +186,7 @@ impl Bookies {
             assert!(facts.responses.contains_key(&bookie), "bookie {bookie} has not responded");
         }
 
+        // The catalog may lack a bookie that is newer, or that has joined only another history.
         let mut ids = known_bookies(snapshot);
         ids.extend(facts.responses.keys());
         ids.extend(&sources.named_by_other_history);
@@ -218,6 +230,7 @@ impl Bookies {
         in_any_ledger: &BTreeSet<BookieId>,
         in_open_ledger: &BTreeSet<BookieId>,
     ) -> Doubt {
+        // An open ledger may name a bookie that was not classified. Such a bookie counts as missing.
         let mut ids = in_open_ledger.clone();
         ids.extend(self.standings.keys());
 
@@ -237,8 +250,8 @@ impl Bookies {
             }
         }
 
-        let unknown = self.count_unknown_bookies(&unsure, snapshot);
-        Doubt { bookies: unsure, unknown }
+        let unknown_count = self.count_unknown_bookies(&unsure, snapshot);
+        Doubt { bookies: unsure, unknown: unknown_count }
     }
 
     /// Collects the facts that tell whether a writer may have chosen an unsure bookie for a new ensemble.
@@ -256,8 +269,10 @@ impl Bookies {
                 Unsure { site, has_ledgers, was_registered: true, is_replaced: false }
             }
             Standing::Stopped => {
+                // Another bookie that responds at the same address has replaced this one.
                 let address = last_addresses(snapshot, id).join(", ");
-                let is_replaced = self.respondents().any(|other| other.peer.address == address);
+                let is_replaced =
+                    self.respondents().any(|respondent| respondent.peer.address == address);
                 Unsure { site, has_ledgers, was_registered: false, is_replaced }
             }
             // A decommissioned bookie gets no new ledgers. We describe it as replaced, so that `Unsure::may_have_run`
@@ -294,6 +309,8 @@ impl Bookies {
                 explained_addresses += 1;
             }
         }
+
+        // The operator need not give every address, so more bookies may be down than addresses are silent.
         self.silent_addresses.len().saturating_sub(explained_addresses)
     }
 }

@@ -1,5 +1,12 @@
 //! Undoes a restore from a backup alone, with the mirrors that the bookies have set aside.
 //!
+//! # Terms
+//! - The *snapshot* is the catalog that the recovery builds. The *listing* is what the responding bookies store, and a
+//!   *holding* is what one of them stores of one ledger.
+//! - A *label* is the description of a ledger that its writer sends to the bookies. The label of a segment contains a
+//!   *link*, which names its log and the previous segment.
+//! - A segment that the restore has left out either *returns* to its log, or is *abandoned*: it stays out of the log.
+//!
 //! # Example
 //! 1. A backup is taken at revision 100. The log `orders` consists of ledger 5.
 //! 2. `orders` continues in ledger 7, and the bookies mirror that at revision 150. Just before the metastore is lost,
@@ -159,13 +166,15 @@ impl<'a> Undo<'a> {
     }
 
     /// Adds to `self.logs` the *provisional* logs: those that were restored from a backup alone and not taken over
-    /// since. The segments after their last known one may return. A log that a mirror has brought back keeps its entry.
+    /// since. Suppose that such a log ends with ledger 5, and only the bookies know its segments 3 and 7. Ledger 3 is
+    /// abandoned, because it is older than the log's last segment. Ledger 7 may return.
     fn note_logs_of_backup(&mut self, snapshot: &Snapshot, history: &History) {
         for (_, value) in snapshot.of_kind(Kind::Log) {
             let Ok(log) = LogMetadata::decode(value) else { continue };
             if history.is_provisional(&log) {
                 let undone =
                     UndoneLog { abandoned_below: Some(log.last().ledger), is_mirrored: false };
+                // If a mirror has brought the log back, the limit that was noted then still applies.
                 self.logs.entry(log.id).or_insert(undone);
             }
         }
@@ -223,6 +232,7 @@ impl<'a> Undo<'a> {
 }
 
 /// Decides whether a log of a mirror returns, by comparing it with the current log of the same name in the snapshot.
+/// `key` is the log's key in both catalogs.
 fn action_for_log(
     key: &Key,
     mirrored: &LogMetadata,
@@ -344,6 +354,7 @@ fn has_unclosed_old_ledger(snapshot: &Snapshot, history: &History) -> bool {
 }
 
 /// Returns the responding bookies that were in service in one of the mirrors, and no longer have the same disks.
+/// A new disk was refilled only with the ledgers that the restored catalog knew, so it may lack returning records.
 fn emptied_bookies(mirrors: &[&Snapshot], facts: &Facts) -> BTreeSet<BookieId> {
     let mut emptied = BTreeSet::new();
     for mirror in mirrors {

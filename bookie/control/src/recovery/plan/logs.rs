@@ -1,4 +1,8 @@
 //! Adds the segments that only the bookies know to their logs.
+//!
+//! The *snapshot* is the catalog that the recovery starts from. The bookies store a *link* with each segment, which
+//! names its log, its first position and the previous segment. An *undo* brings back what an earlier restore from a
+//! backup has left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,39 +22,40 @@ impl Plan {
         mut links: Links,
         undo: &Undo<'_>,
     ) -> Result<Logs, CatalogError> {
-        let mut known_logs = Logs::new();
+        let mut snapshot_logs = Logs::new();
         for (key, value) in self.snapshot.of_kind(Kind::Log) {
             if let Key::Log(name) = key {
-                known_logs.insert(name, LogMetadata::decode(value)?);
+                snapshot_logs.insert(name, LogMetadata::decode(value)?);
             }
         }
-        let names: BTreeSet<String> = known_logs.keys().chain(links.keys()).cloned().collect();
+        let names: BTreeSet<String> = snapshot_logs.keys().chain(links.keys()).cloned().collect();
 
         let mut logs = Logs::new();
         for name in names {
-            let known = known_logs.remove(&name);
+            let snapshot_log = snapshot_logs.remove(&name);
             let new_links = links.remove(&name).unwrap_or_default();
-            if let Some(log) = self.relink_log(&name, known.clone(), new_links) {
-                self.report_change(&name, known.as_ref(), &log, undo);
+            if let Some(log) = self.relink_log(&name, snapshot_log.clone(), new_links) {
+                self.report_change(&name, snapshot_log.as_ref(), &log, undo);
                 logs.insert(name, log);
             }
         }
         Ok(logs)
     }
 
-    /// Returns a log with its new segments, and records where the ledgers before these end. `known` is the
-    /// snapshot's log of this name, if it has one.
+    /// Returns a log with its new segments, and records where the ledgers before these end. Returns `None` if the
+    /// snapshot has no log of this name, and there is no link either.
     fn relink_log(
         &mut self,
         name: &str,
-        known: Option<LogMetadata>,
+        snapshot_log: Option<LogMetadata>,
         new_links: Vec<Link>,
     ) -> Option<LogMetadata> {
         let is_gone =
             |ledger| self.is_deleted(ledger) || self.report.vanished_ledgers.contains(&ledger);
         let Relinked { log, ends, replaced, lacks_segment } =
-            relink((known, self.snapshot.revision), new_links, is_gone)?;
+            relink((snapshot_log, self.snapshot.revision), new_links, is_gone)?;
 
+        // A missing segment may have had confirmed records.
         if lacks_segment {
             self.report.gaps.insert(name.to_owned());
         }
@@ -62,17 +67,18 @@ impl Plan {
         Some(log)
     }
 
-    /// Reports a log as new or as rolled forward, if it is. `known` is the snapshot's log of this name, if it has one.
+    /// Reports a log as new if the snapshot lacks it. Reports it as *rolled forward* if it has gained a segment, or if
+    /// the undo has copied it from a mirror. `snapshot_log` is the snapshot's log of this name, if it has one.
     fn report_change(
         &mut self,
         name: &str,
-        known: Option<&LogMetadata>,
+        snapshot_log: Option<&LogMetadata>,
         log: &LogMetadata,
         undo: &Undo<'_>,
     ) {
-        match known {
-            Some(known) if known.id == log.id => {
-                let has_new_segment = known.last().ledger != log.last().ledger;
+        match snapshot_log {
+            Some(snapshot_log) if snapshot_log.id == log.id => {
+                let has_new_segment = snapshot_log.last().ledger != log.last().ledger;
                 let was_brought_back =
                     undo.logs.get(&log.id).is_some_and(|undone| undone.is_mirrored);
                 if has_new_segment || was_brought_back {
@@ -94,6 +100,7 @@ impl Plan {
         for metadata in self.ledgers.values_mut() {
             let is_segment = metadata.log.is_some();
             if is_segment && !in_a_log.contains(&metadata.ledger) {
+                // The ledger must no longer be listed in its old namespace.
                 self.snapshot.keys.remove(&Key::namespace_of(metadata).to_string());
                 metadata.log = None;
                 metadata.namespace = LOST_AND_FOUND.to_owned();
