@@ -1,5 +1,8 @@
 //! The background task of a log's writer: rolls the log to a new ledger when needed, and determines the outcome
 //! of unconfirmed records after the writer has failed.
+//!
+//! *Directives* reach the writer through the metastore: a request to roll, and the limits that a retention policy puts
+//! on a segment.
 
 use std::sync::{Arc, Weak};
 
@@ -114,6 +117,7 @@ impl LogTask {
                     // The timer restarts even if no roll follows, or it would fire again at once.
                     self.rolled_at = Instant::now();
                     let Some(driver) = self.driver.upgrade() else { return };
+                    // An empty segment never rolls. `end_segment` also does nothing while there are too many segments.
                     if !driver.lock().is_empty() {
                         Box::pin(self.refresh(&driver)).await;
                         self.end_segment(&mut driver.lock(), "segment age limit reached");

@@ -265,11 +265,13 @@ impl Bookies {
         let has_ledgers = in_any_ledger.contains(&id);
 
         match self.standing(id) {
+            // Nothing shows that these bookies had stopped before the loss, so we assume that they were registered.
             Standing::Incomplete(_) | Standing::Failed | Standing::Missing => {
                 Unsure { site, has_ledgers, was_registered: true, is_replaced: false }
             }
             Standing::Stopped => {
-                // Another bookie that responds at the same address has replaced this one.
+                // Another bookie that responds at the same addresses has replaced this one. A peer's `address` is a
+                // list that is joined in the same way.
                 let address = last_addresses(snapshot, id).join(", ");
                 let is_replaced =
                     self.respondents().any(|respondent| respondent.peer.address == address);

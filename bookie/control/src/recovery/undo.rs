@@ -217,7 +217,7 @@ impl<'a> Undo<'a> {
         for &bookie in bookies {
             let was_decommissioned_since =
                 snapshot.is_decommissioned(bookie) && sources.may_have_run_before_restore(bookie);
-            // If no record can return, a bookie that does not respond stays decommissioned.
+            // We readmit the bookie if the undo can bring records back, or if the bookie has listed its ledgers.
             let is_needed = self.has_effect || listing.has_bookie(bookie);
 
             if was_decommissioned_since && is_needed {

@@ -132,8 +132,8 @@ impl Plan {
         log.restored = match log.restored {
             None if is_end_uncertain => Some(RestoreCause::UncertainEnd),
             None => None,
-            // `BackupAlone` means that a recovery may still close the log's gap. This one has not, and no later one
-            // will, so the gap becomes permanent.
+            // `BackupAlone` marks a gap that an undo may still remove. The current recovery was the only chance for
+            // that, so the gap becomes permanent.
             Some(RestoreCause::BackupAlone) => Some(RestoreCause::UncertainEnd),
             Some(earlier_cause) => Some(earlier_cause),
         };

@@ -42,8 +42,10 @@ impl Plan {
         Ok(logs)
     }
 
-    /// Returns a log with its new segments, and records where the ledgers before these end. Returns `None` if the
-    /// snapshot has no log of this name, and there is no link either.
+    /// Returns a log with its new segments, or `None` if neither the snapshot nor a link has a log of this name.
+    ///
+    /// A new segment also shows where its predecessor ends. If segments begin at the positions 100 and 130, the first
+    /// has 30 entries. Such ends are added to `self.ends`.
     fn relink_log(
         &mut self,
         name: &str,
