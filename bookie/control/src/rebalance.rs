@@ -25,7 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const TRIES_MAX: usize = 16;
 
 /// Plans a rebalance between the bookies that respond, and returns it with all bookies. Under-replicated ledgers are
-/// left to the repairs. Ledgers that are moving already count for their targets.
+/// left to the repairs. If a ledger is being moved, it counts as if it had arrived.
 pub async fn prepare(client: &Client) -> Result<(Plan, Bookies), Error> {
     let mut bookies = Bookies::read(client.catalog()).await?;
     let intents = client.catalog().intents().await?;
@@ -38,8 +38,10 @@ pub async fn prepare(client: &Client) -> Result<(Plan, Bookies), Error> {
 
         // Pruning drops the moves that are no longer possible.
         intent.prune(ledger);
+        // Every remaining move counts as ready.
         ledgers.push(intent.apply(ledger, |_| true));
     };
+    // The audit shows us every ledger, and notes the incomplete replicas in `bookies`.
     audit::run(client, &mut bookies, &mut observe).await?;
 
     // Pinned ledgers count towards the usage of their bookies, but the plan does not move them.

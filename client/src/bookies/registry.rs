@@ -205,8 +205,8 @@ impl Registry {
         true
     }
 
-    /// Notes that a bookie responds again, or is no longer running. Returns when its rest ends. The
-    /// caller is to [`notify`](Self::notify) the writers then.
+    /// Notes that a bookie responds again, or is no longer running. Returns the time at which its rest ends. The
+    /// writers are notified now, and the caller is to [`notify`](Self::notify) them again at that time.
     ///
     /// A rest is the time for which writers avoid a bookie that was too slow. The failure counts as recent for
     /// `FAILED_LATELY` from now or from the end of the rest, whichever is later.

@@ -108,7 +108,8 @@ impl<'a> Undo<'a> {
         }
 
         // 2. Note the logs whose lost segments only the bookies know.
-        // The mirrors are sorted from the newest to the oldest.
+        // Each restore may have lost logs that were created just after its mirror. So we look back to the oldest
+        // mirror, which is the last one in the list.
         let known_revision = match mirrors.last() {
             Some(oldest_mirror) => oldest_mirror.revision,
             None => backup_revision,
@@ -116,7 +117,8 @@ impl<'a> Undo<'a> {
         undo.note_logs_of_backup(snapshot, &history);
         undo.note_logs_created_after(known_revision, snapshot, &history, listing);
 
-        // 3. Find out what has changed since the restore. Only a mirror from before it can tell.
+        // 3. Find out what has changed since the restore. Only a mirror from before it can tell. Without one, the logs
+        // of step 2 keep their gaps, and no bookie can be brought back.
         let Some(newest_mirror) = mirrors.first() else { return undo };
         let bookies = all_bookies(snapshot, mirrors, listing);
         undo.has_effect = !undo.logs.is_empty() || has_unclosed_old_ledger(snapshot, &history);
