@@ -96,13 +96,15 @@ pub fn open(
 
     // The number of a missing segment is not used again: its file may come back.
     let next_number = replay.segments.last_key_value().map_or(last, |(highest, _)| *highest).next();
-    // This becomes the last segment, to which the writer may append, unless its header is corrupt.
+    // This becomes the last segment, to which the writer may append, unless its header is corrupt. `settle` first cuts
+    // off its torn tail.
     let mut growing = None;
     for &number in present.range(first_replayed..) {
         if !replay.segments.contains_key(&number) {
             // The segment was dropped, but its file has not been removed yet.
             continue;
         }
+        // The newest header says where this segment ends, if it was written after this segment.
         let later_segment = newest.as_ref().filter(|newest| number < newest.number);
         let known_end = later_segment.and_then(|later| later.earlier.get(&number).copied());
         let Some(segment) = Segment::open(&*disk, settings.journal, number)? else {

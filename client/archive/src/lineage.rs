@@ -135,7 +135,7 @@ impl Lineage {
     /// Lists the folder of a log, unless that was done before. The newest usable object of the listing supplies the
     /// log's origin and time.
     async fn read_folder(&mut self, archive: &Archive, log: &LogIdentity) -> Result<(), Error> {
-        // A folder that could not be listed as an origin has only an empty placeholder in `folders`.
+        // An earlier refusal counts first, because it has left an empty placeholder in `folders`.
         if let Some(refusal) = self.unlisted.get(log) {
             return Err(refusal.clone());
         }
@@ -143,6 +143,7 @@ impl Lineage {
             return Ok(());
         }
 
+        // The outline summarizes the listing, and has the names of its last objects.
         let mut outline = if self.is_skimmed {
             Listing::open(archive, log).await?.into_outline()
         } else {

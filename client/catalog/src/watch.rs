@@ -40,13 +40,18 @@ impl Catalog {
         };
 
         self.subscribe(vec![Kind::Registration.prefix().to_owned()], read, |changes| {
-            let parse = |Change { key, now, .. }: Change| {
-                // `now` is `None` if the key was deleted, which means that the bookie has stopped.
-                let registration = now.as_ref().map(Registration::of).transpose();
-                Some((bookie_in(&key).ok()?, registration.ok()?))
-            };
-            // If any change cannot be decoded, `None` makes the subscription read again.
-            changes.into_iter().map(parse).collect::<Option<_>>().map(Update::Changes)
+            // If a change cannot be decoded, we return `None`, which makes the subscription read everything again.
+            let mut updates = Vec::new();
+            for Change { key, now, .. } in changes {
+                let bookie = bookie_in(&key).ok()?;
+                let registration = match now {
+                    Some(entry) => Some(Registration::of(&entry).ok()?),
+                    // The key was deleted, so the bookie has stopped.
+                    None => None,
+                };
+                updates.push((bookie, registration));
+            }
+            Some(Update::Changes(updates))
         })
     }
 

@@ -432,8 +432,10 @@ impl Gate {
         remainder
     }
 
-    /// Queues an add for the journal. The writer's record is queued too if there is none yet, or if this add has the
-    /// fragment that the stored record lacks.
+    /// Queues an add for the journal.
+    ///
+    /// The journal also stores who writes the ledger, with a description of its fragment for a recovery of the
+    /// metastore. That is queued with the first add, and again if only a later add brings the description.
     fn admit(&mut self, request: RequestId, source: &AddSource, batch: EntryBatch) {
         if let AddSource::Writer { id, fragment } | AddSource::Replica { id, fragment } = source
             && (self.writer.is_none() || (self.lacks_fragment && !fragment.is_empty()))

@@ -261,7 +261,8 @@ impl<'a> Ensemble<'a> {
         chosen
     }
 
-    /// Returns the index of the best candidate for a place. The first of equals wins, which is the random choice.
+    /// Returns the index of the best candidate for a place. The candidates arrive in a random order, and the first of
+    /// equals wins.
     ///
     /// Returns `None` if no candidate is allowed there.
     fn best_for(
@@ -281,6 +282,7 @@ impl<'a> Ensemble<'a> {
             let cost = *cost_by_site
                 .entry(&candidate.site)
                 .or_insert_with(|| self.rule.cost_around(&sites, place));
+            // Violations matter most, then a recent failure, and then the rest of the cost: the spread over racks.
             let rank = (cost.violations, candidate.failed_lately, cost);
             // Only a repair may add a violation, because a misplaced replica is better than none.
             let is_allowed =

@@ -39,6 +39,10 @@ pub(super) enum Step {
 ///
 /// `listing` is `None` unless the previous step has asked for one. The *first number* is the lowest ledger id and
 /// revision that the new metastore may issue, so a fence below it stops every earlier writer.
+///
+/// Suppose that the first call proposes 1000, and asks for a listing with a fence below that. The listing reveals ledger
+/// 1200, so the second call raises the number beyond 1200, and asks for another fenced listing. The third call finds no
+/// higher ledger. Its number thus equals the fence, and it returns the plan.
 pub(super) fn decide(
     request: &Request,
     facts: &Facts,
@@ -83,6 +87,7 @@ pub(super) fn decide(
         mirror: sources.mirror_bookie.map(|bookie| bookie.address.clone()),
         has_foreign_source: has_foreign_source(request, &sources),
         failures: facts.failures.clone(),
+        // Only an admin can fence and close ledgers, and so find their exact ends.
         is_exact: facts.can_close(),
     })))
 }

@@ -114,9 +114,12 @@ async fn connect_and_survey(
     Ok((connection, response))
 }
 
-/// Asks one bookie for its ledgers, and adds them to the listing. `survey` is `None` if this process is not an admin.
-/// The bookie then counts as complete, because every unsealed log gets a gap anyway. `needs_samples` keeps each
-/// holding's full sample of entry ids.
+/// Asks one bookie for its ledgers, and adds them to the listing.
+///
+/// Only an admin gets a `survey`, which says whether the bookie has lost entries. Without one, the recovery assumes the
+/// worst elsewhere: it gives every unsealed log a gap. So the bookie need not be marked as incomplete too.
+///
+/// A bookie reports some of the entry ids of each ledger, as a *sample*. `needs_samples` keeps all of these.
 async fn add_to_listing(
     listing: &mut Listing,
     connection: &Connection,

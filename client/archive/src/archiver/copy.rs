@@ -253,7 +253,9 @@ impl LogCopy<'_> {
         // The archive should have the record just before the cursor, so list the objects around that.
         let listing = Listing::open(&self.archiver.archive, log).await?;
         let (index, _) = listing.window(progress.position.saturating_sub(1)).await?;
+        // The listing also shows whether the folder has objects beyond the cursor.
         progress.has_later = progress.position < index.positions().end;
+
         // An empty folder need not mean a rollback: a lifecycle rule may have expired all objects of a quiet log. So go
         // back no further than the log's first record, and do not report the trimmed records as skipped.
         let end = if index.is_empty() { progress.log.value.first() } else { index.positions().end };

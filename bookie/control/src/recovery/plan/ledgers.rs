@@ -61,7 +61,8 @@ impl Plan {
             } else if self.have_all_holders_followed(ledger, Followed::Other)
                 && !self.has(Key::Deleted(ledger))
             {
-                // Only the other history has this ledger. Its replicas stay, and later go to lost+found.
+                // Our history neither has this ledger nor has deleted it, so only the other has issued the id. Nothing
+                // can be mixed up, so the replicas stay, and later go to lost+found.
                 forked_logs.extend(log_names(ledger, self.holdings(ledger)));
             }
         }
@@ -112,8 +113,11 @@ impl Plan {
     }
 
     /// Adds a ledger of the snapshot, and applies what has happened to it since: new fragments, moves or a deletion.
+    ///
+    /// The bookies delete the replicas of a deleted ledger, but keep those of a *forgotten* one.
     fn add_known_ledger(&mut self, mut metadata: LedgerMetadata) {
         let ledger = metadata.ledger;
+        // `roll_forward` may add fragments, so we first note the last one that the snapshot has.
         let last_known_fragment_start = metadata.last_fragment().first;
 
         let holdings = self.holdings(ledger);
