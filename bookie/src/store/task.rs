@@ -206,6 +206,7 @@ impl StoreTask {
             Command::Fence { ledger, reply } => self.on_fence(ledger, Reply::Fence(reply)).await,
             Command::Status { ledger, reply } => {
                 let status = self.ledgers.get(ledger).map(Ledger::status);
+                // An `Err` is no failure here: it sends the caller to the index.
                 let _ = reply.send(status.ok_or_else(|| self.index.handle()));
             }
             Command::Ends { ledgers, reply } => {
@@ -219,6 +220,7 @@ impl StoreTask {
                     _ if self.status.limbo.contains(ledger) => Presence::Lost,
                     _ => Presence::Absent,
                 };
+                // A reply without a lookup means that the ledger is present.
                 let index_lookup = if is_present {
                     None
                 } else {
@@ -227,7 +229,7 @@ impl StoreTask {
                 let _ = reply.send(index_lookup);
             }
             Command::Locate { ledger, entries, is_read, reply } => {
-                // After a recent read, the store caches even long batches of the journal.
+                // We note the time, because the store caches even long batches of the journal while it has readers.
                 if is_read {
                     self.read_at = Some(Instant::now());
                 }

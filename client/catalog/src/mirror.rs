@@ -159,7 +159,8 @@ impl Snapshot {
             Some(key) if SKIPPED.contains(&key.kind()) => false,
             _ => entry.lease.is_none(),
         };
-        // A row has no version, so `with_start` copies the version of the eras' key into its value.
+        // One key lists the eras, and its version is the revision at which the last era started. A row has no version,
+        // so `with_start` copies that revision into the value.
         let rows = entries.into_iter().filter(is_kept).map(with_start);
         let rows =
             rows.map(|entry| MirrorRow { key: entry.key, value: Some(entry.value) }).collect();

@@ -260,11 +260,12 @@ fn named_by_other_history(our_history: &History, outlines: &[Outline]) -> BTreeS
     bookies
 }
 
-/// Returns the newest mirror from before each restore from a backup alone, beginning with the latest restore.
+/// Returns one mirror for each restore that has used only a backup: the newest one that precedes it. The latest restore
+/// comes first.
 ///
 /// Suppose that `catalog` was restored from a backup of revision 100, and continued at revision 1000. Then the restore
 /// has lost the revisions 101 to 999, and we take the newest mirror among these. That mirror may itself descend from
-/// such a restore, so the search continues with its history.
+/// such a restore, so the search continues with its history. That skips the other mirrors of the revisions 101 to 999.
 fn mirrors_before_restores<'a>(
     catalog: &'a Snapshot,
     facts: &'a Facts,

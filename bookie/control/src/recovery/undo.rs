@@ -185,6 +185,9 @@ impl<'a> Undo<'a> {
     /// Adds to `self.logs` the logs that were created after `known_revision` and before the restore, unless the
     /// snapshot has a log with the same name. We find each by the label of its first segment. All its segments may
     /// return.
+    ///
+    /// `known_revision` is that of a mirror or the backup, which has the earlier logs. The ids leap at a restore, so the
+    /// id of a log shows whether it was created before that.
     fn note_logs_created_after(
         &mut self,
         known_revision: u64,

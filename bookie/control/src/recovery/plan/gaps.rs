@@ -75,8 +75,8 @@ impl Plan {
         if self.bookies.can_close {
             self.report.uncertain_ledgers = self.uncertain_ledgers(doubt);
         } else {
-            // The bookies list no entries for us, so we cannot tell which ledgers need a bookie that is down. We
-            // therefore need all bookies. `doubt` may also name decommissioned ones, which `is_sure` leaves out here.
+            // We are not an admin, so the bookies list no entries, and we cannot tell which ledgers need a bookie. If any
+            // is down, the report asks for all. A decommissioned bookie can be in `doubt` too, but need not be started.
             let is_known_bookie_down =
                 doubt.bookies.keys().any(|id| !self.bookies.standing(*id).is_sure());
             self.report.needs_all_bookies = is_known_bookie_down || doubt.unknown > 0;

@@ -217,7 +217,10 @@ impl Plan {
     }
 
     /// Returns whether an earlier restore has left a ledger out of the catalog, and the undo does not bring it back.
-    /// Its log may have continued without it.
+    /// Its log may have continued without it. The ledger must be one that only the bookies know.
+    ///
+    /// An undone log can have a limit, `abandoned_below`. Its unlisted segments below that were dropped before the
+    /// restore that is being undone, so they stay out.
     fn stays_left_out(&self, ledger: LedgerId, purpose: &Purpose, undo: &Undo<'_>) -> bool {
         if let Purpose::Segment { link, .. } = purpose
             && let Some(undone_log) = undo.logs.get(&link.log)

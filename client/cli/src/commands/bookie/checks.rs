@@ -83,6 +83,7 @@ pub(super) async fn check_read_only(
     }
 
     if io::stdin().is_terminal() && is_up(catalog, bookie, config).await? {
+        // The command is not forced, so this fails.
         force.refuse(Some(&blocked))?;
     }
     warn(blocked);
