@@ -81,6 +81,7 @@ pub(super) fn decide(
         return Ok(Step::Gather(Need::Listing { bookies, fence_below: Some(first_number) }));
     }
 
+    // A plan that may not proceed is returned too, but only for its report.
     Ok(Step::Apply(Box::new(Prepared {
         plan,
         first_number,

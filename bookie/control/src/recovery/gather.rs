@@ -116,10 +116,10 @@ async fn connect_and_survey(
 
 /// Asks one bookie for its ledgers, and adds them to the listing.
 ///
-/// Only an admin gets a `survey`, which says whether the bookie has lost entries. Without one, the recovery assumes the
-/// worst elsewhere: it gives every unsealed log a gap. So the bookie need not be marked as incomplete too.
+/// A bookie is noted as incomplete only if its `survey` says that it has lost entries. Without an admin's certificate
+/// there is no survey. That is safe, because such a recovery gives every unsealed log a gap.
 ///
-/// A bookie reports some of the entry ids of each ledger, as a *sample*. `needs_samples` keeps all of these.
+/// A bookie reports a *sample* of each ledger's entry ids. Unless `needs_samples` is set, most samples are cut to one id.
 async fn add_to_listing(
     listing: &mut Listing,
     connection: &Connection,

@@ -103,7 +103,8 @@ impl StoreIndex {
         self.index.clone()
     }
 
-    /// Loads those of some ledgers that are not in memory. After an error, none that needed a lookup is loaded.
+    /// Loads each ledger in `ids` that is not yet in memory. If the index fails, only the ledgers that it cannot have
+    /// are loaded.
     pub(crate) async fn load(
         &self,
         ledgers: &mut Ledgers,
