@@ -378,12 +378,12 @@ mod tests {
         let all = ClientAccess { needs_grants: true, ..ClientAccess::default() };
         let rules = AccessRules { clients: [("shop".into(), shop), ("*".into(), all)].into() };
         for (log, arguments) in [
-            ("orders", "'orders' --write --delete"),
-            ("it's", r"'it'\''s' --delete"),
-            ("-x", "--delete -- '-x'"),
+            ("orders", "shop 'orders' --write --delete"),
+            ("it's", r"shop 'it'\''s' --delete"),
+            ("-x", "--delete -- shop '-x'"),
         ] {
             let why = rules.check("shop", Right::Delete, &Subject::Log(log.into())).unwrap_err();
-            assert!(why.ends_with(&format!("`inkfast access grant shop {arguments}`")), "{why}");
+            assert!(why.ends_with(&format!("`inkfast access grant {arguments}`")), "{why}");
         }
         let why = rules.check("shop", Right::Read, &Subject::Log("*".into())).unwrap_err();
         assert!(why.ends_with("a grant for all names with this prefix"), "{why}");
