@@ -17,6 +17,7 @@ use uuid::Uuid;
 
 use super::{Operator, retry};
 use crate::cluster::Cluster;
+use crate::invariants::denials_are_intended;
 use crate::workloads::RETRY_PAUSE;
 use crate::workloads::restored_logs::{EXPIRING, Told};
 use crate::world::elapsed;
@@ -29,6 +30,10 @@ const STALL_TIME: Duration = Duration::from_secs(30);
 
 /// Repeats the procedure until the plan ends.
 pub(super) async fn run(operator: &mut Operator, told: Told) {
+    // A client may get a ledger id before a restore, and use it afterwards. The new metastore must refuse that.
+    denials_are_intended::intend(|denial| {
+        denial.contains("an id from before the metastore's restore")
+    });
     let mut backups = vec![Snapshot::default()];
     while elapsed() < operator.plan.end {
         operator.wait_until_healthy().await;
