@@ -27,7 +27,7 @@ use crate::journal::{BATCH_BYTES_MAX, JournalError, Reader, ReplayReport};
 use crate::memory_budget::MemoryBudget;
 use crate::metrics::DirectoryMetrics;
 
-use commands::{Command, REOPENING, StatusSender};
+use commands::{Command, PresenceLookup, REOPENING, StatusLookup, StatusSender};
 use inventory::Prefixes;
 use limbo::Limbo;
 use maintenance::scrub::CorruptSegments;
@@ -276,9 +276,8 @@ impl Store {
     /// Returns the status of a ledger. Refuses a deleted one.
     pub(crate) async fn status(&self, ledger: LedgerId) -> Result<LedgerStatus, Refusal> {
         let status = match self.ask(|reply| Command::Status { ledger, reply }).await? {
-            Ok(status) => status,
-            // The ledger is not in memory.
-            Err(index) => LedgerStatus::of(self.indexed(index, ledger).await?),
+            StatusLookup::InMemory(status) => status,
+            StatusLookup::AskIndex(index) => LedgerStatus::of(self.indexed(index, ledger).await?),
         };
         if status.deleted { Err(Refusal::Deleted) } else { Ok(status) }
     }
@@ -298,10 +297,13 @@ impl Store {
     /// Returns whether the store has records of a ledger. If the journal failed while it was writing the ledger's first
     /// record, the ledger counts as present, because that record may be on disk.
     pub(crate) async fn presence(&self, ledger: LedgerId) -> Result<Presence, Refusal> {
-        let unsure = self.ask(|reply| Command::Presence { ledger, reply }).await?;
-        let Some((index, unindexed)) = unsure else { return Ok(Presence::Present) };
-        let is_indexed = self.indexed(index, ledger).await?.is_some();
-        Ok(if is_indexed { Presence::Present } else { unindexed })
+        match self.ask(|reply| Command::Presence { ledger, reply }).await? {
+            PresenceLookup::InMemory => Ok(Presence::Present),
+            PresenceLookup::AskIndex { index, if_unindexed } => {
+                let is_indexed = self.indexed(index, ledger).await?.is_some();
+                Ok(if is_indexed { Presence::Present } else { if_unindexed })
+            }
+        }
     }
 
     /// Returns the state of a ledger in the index. A ledger that is newer than all indexed ones needs no query.

@@ -37,8 +37,7 @@ pub(super) enum Command {
     },
     Status {
         ledger: LedgerId,
-        /// Gets the index instead if the ledger is not in memory.
-        reply: oneshot::Sender<Result<LedgerStatus, Index>>,
+        reply: oneshot::Sender<StatusLookup>,
     },
     Ends {
         ledgers: Vec<LedgerId>,
@@ -46,9 +45,7 @@ pub(super) enum Command {
     },
     Presence {
         ledger: LedgerId,
-        /// Gets `None` if the ledger is present in memory. If not, gets the index to search, and the result to use if
-        /// the index lacks the ledger too.
-        reply: oneshot::Sender<Option<(Index, Presence)>>,
+        reply: oneshot::Sender<PresenceLookup>,
     },
     Locate {
         ledger: LedgerId,
@@ -196,6 +193,22 @@ impl StatusSender {
         let refuses_all = omission.is_some_and(|omission| omission.concerns_all());
         self.read_only.send_replace(has_failed || refuses_all);
     }
+}
+
+/// The status of a ledger, or where to look it up.
+pub(super) enum StatusLookup {
+    InMemory(LedgerStatus),
+    AskIndex(Index),
+}
+
+/// Whether a ledger is present in memory, or else where to look for it.
+pub(super) enum PresenceLookup {
+    InMemory,
+    AskIndex {
+        index: Index,
+        /// The result if the index lacks the ledger too.
+        if_unindexed: Presence,
+    },
 }
 
 /// Where entries are that the index may lack.

@@ -12,20 +12,23 @@ use inkfast_disk::Executor;
 use inkfast_protocol::gate::{Gate, RequestId, Response};
 use inkfast_protocol::prefetch::LOOKAHEAD;
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Duration, Instant};
 
-use super::commands::{Command, Located, Presence, REOPENING, StatusSender};
+use super::commands::{
+    Command, Located, Presence, PresenceLookup, REOPENING, StatusLookup, StatusSender,
+};
 use super::gate_actions::{PendingRequests, Reply, carry_out};
 use super::index_unreadable;
-use super::ledgers::{Ledger, Ledgers};
+use super::ledgers::{End, Ledger, Ledgers};
+use super::located::RangeSearch;
 use super::maintenance::checkpoint::{Checkpointed, RECENT_ENTRIES_MAX, StoreIndex};
-use super::maintenance::commands::Maintenance;
+use super::maintenance::commands::{Maintenance, MaintenanceCommand};
 use super::maintenance::rebuild::{Rebuild, SegmentPart};
 use super::pending_write::PendingWrite;
-use super::progress::Followers;
+use super::progress::{Followers, Progress};
 use super::replay::OpenedStore;
-use crate::index::{IndexError, IndexOmission};
+use crate::index::{Index, IndexError, IndexOmission};
 use crate::journal::{Append, Appender, Completions, DurableAppend, DurableBatch, Reader};
 
 use comparisons::{Comparisons, Queued};
@@ -197,86 +200,110 @@ impl StoreTask {
         }
     }
 
-    /// Carries out a command. A query is served from memory, and its reply has a handle to the index, in which the
-    /// caller looks up the rest.
+    /// Carries out a command. A query is served from memory, and the caller looks up the rest in the index.
     async fn on_command(&mut self, command: Command) {
-        // Callers may have given up meanwhile, so errors of their channels are ignored.
         match command {
             Command::Add { adds, outcomes, budget } => self.on_adds(adds, &outcomes, &budget).await,
             Command::Fence { ledger, reply } => self.on_fence(ledger, Reply::Fence(reply)).await,
-            Command::Status { ledger, reply } => {
-                let status = self.ledgers.get(ledger).map(Ledger::status);
-                // An `Err` is no failure here: it sends the caller to the index.
-                let _ = reply.send(status.ok_or_else(|| self.index.handle()));
-            }
-            Command::Ends { ledgers, reply } => {
-                let ends = ledgers.into_iter().map(|id| self.ledgers.get(id).map(Ledger::end));
-                let _ = reply.send((ends.collect(), self.index.handle()));
-            }
-            Command::Presence { ledger, reply } => {
-                let is_present = self.ledgers.get(ledger).is_some_and(Ledger::is_present);
-                let presence_if_unindexed = match self.index.omission() {
-                    Some(omission) if omission.concerns(ledger) => Presence::Unknown,
-                    _ if self.status.limbo.contains(ledger) => Presence::Lost,
-                    _ => Presence::Absent,
-                };
-                // A reply without a lookup means that the ledger is present.
-                let index_lookup = if is_present {
-                    None
-                } else {
-                    Some((self.index.handle(), presence_if_unindexed))
-                };
-                let _ = reply.send(index_lookup);
-            }
+            Command::Status { ledger, reply } => respond(reply, self.ledger_status(ledger)),
+            Command::Ends { ledgers, reply } => respond(reply, self.ends(ledgers)),
+            Command::Presence { ledger, reply } => respond(reply, self.presence(ledger)),
             Command::Locate { ledger, entries, is_read, reply } => {
-                // We note the time, because the store caches even long batches of the journal while it has readers.
                 if is_read {
-                    self.read_at = Some(Instant::now());
+                    self.note_read();
                 }
-                let _ = reply.send(self.locate(ledger, entries));
+                respond(reply, self.locate(ledger, entries));
             }
-            Command::LocateRange { ledger, mut search, reply } => {
-                self.read_at = Some(Instant::now());
-                if let Some(in_memory) = self.ledgers.get(ledger) {
-                    search.in_memory(in_memory);
-                }
-                let _ = reply.send((search, self.missing_entry(ledger), self.index.handle()));
+            Command::LocateRange { ledger, search, reply } => {
+                self.note_read();
+                respond(reply, self.locate_range(ledger, search));
             }
-            Command::Follow { ledger, reply } => {
-                let loaded = self.load(ledger).await;
-                let _ = reply.send(loaded.map(|()| self.followers.follow(ledger, &self.ledgers)));
-            }
+            Command::Follow { ledger, reply } => respond(reply, self.follow(ledger).await),
+
             // A failed store ignores the commands below. That drops the reply channel, so the caller gets an error.
             _ if self.failed.is_some() => {}
-            Command::Delete { ledger, reply } => match self.load(ledger).await {
-                Ok(()) => self.ask_gate(ledger, Reply::Delete(reply), Gate::on_delete),
-                Err(refusal) => {
-                    let _ = reply.send(Err(refusal));
-                }
-            },
+            Command::Delete { ledger, reply } => self.on_delete(ledger, reply).await,
             Command::Refilled { ledger, confirmed } => self.on_refilled(ledger, confirmed).await,
             Command::Fail { reason } => self.fail(&reason),
-            Command::Maintain(command) => {
-                let Self { maintenance, ledgers, index, journal, .. } = self;
-                maintenance.on_command(command, ledgers, index, journal).await;
-                self.checkpoint_if_due();
-            }
+            Command::Maintain(command) => self.on_maintain(command).await,
         }
     }
 
-    async fn on_refilled(&mut self, ledger: LedgerId, confirmed: EntryId) {
-        if self.load(ledger).await.is_ok()
-            && let Some(found) = self.ledgers.get_mut(ledger).filter(|it| it.is_live())
-        {
-            found.gate.on_refilled(confirmed);
-            self.followers.notify(ledger, &self.ledgers);
+    fn ledger_status(&self, ledger: LedgerId) -> StatusLookup {
+        match self.ledgers.get(ledger) {
+            Some(in_memory) => StatusLookup::InMemory(in_memory.status()),
+            None => StatusLookup::AskIndex(self.index.handle()),
         }
+    }
+
+    /// Returns the end of each ledger that is in memory, and the index for the others.
+    fn ends(&self, ledgers: Vec<LedgerId>) -> (Vec<Option<End>>, Index) {
+        let ends = ledgers.into_iter().map(|id| self.ledgers.get(id).map(Ledger::end)).collect();
+        (ends, self.index.handle())
+    }
+
+    fn presence(&self, ledger: LedgerId) -> PresenceLookup {
+        if self.ledgers.get(ledger).is_some_and(Ledger::is_present) {
+            return PresenceLookup::InMemory;
+        }
+
+        let may_be_omitted =
+            self.index.omission().is_some_and(|omission| omission.concerns(ledger));
+        let if_unindexed = if may_be_omitted {
+            Presence::Unknown
+        } else if self.status.limbo.contains(ledger) {
+            Presence::Lost
+        } else {
+            Presence::Absent
+        };
+        PresenceLookup::AskIndex { index: self.index.handle(), if_unindexed }
     }
 
     fn locate(&self, ledger: LedgerId, entries: Vec<EntryId>) -> Located {
         let known = self.ledgers.get(ledger);
         let locations = entries.into_iter().map(|entry| known?.find(entry)).collect();
         Located { locations, missing: self.missing_entry(ledger), index: self.index.handle() }
+    }
+
+    /// Continues a search in memory. Returns it with the refusal for an entry that the index lacks too, and the index.
+    fn locate_range(
+        &self,
+        ledger: LedgerId,
+        mut search: Box<RangeSearch>,
+    ) -> (Box<RangeSearch>, Refusal, Index) {
+        if let Some(in_memory) = self.ledgers.get(ledger) {
+            search.in_memory(in_memory);
+        }
+        (search, self.missing_entry(ledger), self.index.handle())
+    }
+
+    async fn follow(&mut self, ledger: LedgerId) -> Result<watch::Receiver<Progress>, Refusal> {
+        self.load(ledger).await?;
+        Ok(self.followers.follow(ledger, &self.ledgers))
+    }
+
+    /// Passes a deletion to the gate of its ledger, which decides on the response.
+    async fn on_delete(&mut self, ledger: LedgerId, reply: oneshot::Sender<Result<(), Refusal>>) {
+        match self.load(ledger).await {
+            Ok(()) => self.ask_gate(ledger, Reply::Delete(reply), Gate::on_delete),
+            Err(refusal) => respond(reply, Err(refusal)),
+        }
+    }
+
+    async fn on_refilled(&mut self, ledger: LedgerId, confirmed: EntryId) {
+        if self.load(ledger).await.is_ok()
+            && let Some(in_memory) = self.ledgers.get_mut(ledger)
+            && in_memory.is_live()
+        {
+            in_memory.gate.on_refilled(confirmed);
+            self.followers.notify(ledger, &self.ledgers);
+        }
+    }
+
+    async fn on_maintain(&mut self, command: MaintenanceCommand) {
+        let Self { maintenance, ledgers, index, journal, .. } = self;
+        maintenance.on_command(command, ledgers, index, journal).await;
+        self.checkpoint_if_due();
     }
 
     /// Passes a fence to the gate of its ledger. A failed store refuses it, unless the ledger is fenced already.
@@ -355,10 +382,7 @@ impl StoreTask {
                     self.index.on_dropped(segment);
                     self.reader.close_segment(segment);
                 }
-                PendingWrite::Barrier(done) => {
-                    // The caller may have given up meanwhile.
-                    let _ = done.send(());
-                }
+                PendingWrite::Barrier(done) => respond(done, ()),
             }
         }
 
@@ -463,6 +487,10 @@ impl StoreTask {
         self.publish_status();
     }
 
+    fn note_read(&mut self) {
+        self.read_at = Some(Instant::now());
+    }
+
     fn has_readers(&self) -> bool {
         !self.followers.is_empty() || self.read_at.is_some_and(|at| at.elapsed() < READING)
     }
@@ -482,13 +510,22 @@ impl StoreTask {
 
         // A recovery takes `Absent` as proof that the entry was never stored. We cannot claim that if a failed write
         // may be on disk, or if the index or the disk may lack records.
-        match (&self.failed, self.index.omission()) {
-            (Some(why), _) => Refusal::Unknown(why.clone()),
-            (None, Some(omission)) if omission.concerns(ledger) => {
-                Refusal::Unknown(omission.to_string())
-            }
-            (None, _) if self.status.limbo.contains(ledger) => Refusal::in_limbo(),
-            (None, _) => Refusal::Absent,
+        if let Some(why) = &self.failed {
+            return Refusal::Unknown(why.clone());
         }
+        if let Some(omission) = self.index.omission()
+            && omission.concerns(ledger)
+        {
+            return Refusal::Unknown(omission.to_string());
+        }
+        if self.status.limbo.contains(ledger) {
+            return Refusal::in_limbo();
+        }
+        Refusal::Absent
     }
+}
+
+/// Sends a response to the caller of a command, unless that has stopped waiting.
+fn respond<T>(caller: oneshot::Sender<T>, response: T) {
+    let _ = caller.send(response);
 }
