@@ -22,10 +22,12 @@ const FULL_BYTES: usize = 64 << 10;
 const UNCONFIRMED_MAX: usize = 2;
 /// How many bytes of commands may wait to be sent. Appends wait then.
 const WAITING_BYTES_MAX: usize = 8 << 20;
-/// The least that a command takes of them, and the most that it takes beside its bytes in a record.
+/// The least room that a command takes in the queue. Also an upper bound on its overhead in a record.
 const COMMAND_BYTES: usize = 64;
-/// What a flush takes of them until it has its outcome, even if it was cancelled.
+/// The room that a flush takes in the queue until it has its outcome, so that cancelled flushes cannot pile up.
 const FLUSH_BYTES: u32 = 256;
+/// The error if the batcher is gone. While it has or can get requests, its task ends only with its runtime.
+const BATCHER_ENDED: Error = Error::RuntimeEnded { begun: true };
 
 /// Batches small commands into records. Under load this gives higher throughput than one record per command,
 /// and a lone command is sent without delay.
@@ -60,8 +62,15 @@ const FLUSH_BYTES: u32 = 256;
 /// ```
 pub struct BatchWriter {
     writer: Arc<LogWriter>,
+    queue: Queue,
+}
+
+/// A handle to the batcher's queue. The queue closes when the last handle is dropped.
+#[derive(Clone)]
+struct Queue {
     requests: mpsc::UnboundedSender<Request>,
-    waiting: Arc<Semaphore>,
+    /// One permit for each free byte. Every request holds some, which bounds the channel.
+    room: Arc<Semaphore>,
 }
 
 /// The location of a command in the log.
@@ -89,8 +98,8 @@ enum Request {
 struct Command {
     bytes: Bytes,
     confirmed: oneshot::Sender<Result<CommandPosition, Error>>,
-    /// Its part of the bytes that may wait.
-    _waiting: OwnedSemaphorePermit,
+    /// The room that the command takes in the queue.
+    _room: OwnedSemaphorePermit,
 }
 
 /// The task that collects commands into records.
@@ -107,15 +116,17 @@ impl BatchWriter {
     /// Wraps a log's writer. Do not append to that writer directly while the `BatchWriter` exists.
     pub fn new(writer: LogWriter) -> Self {
         let writer = Arc::new(writer);
-        let waiting = Arc::new(Semaphore::new(WAITING_BYTES_MAX));
-        // The channel needs no bound, because each request holds a part of `waiting`.
         let (requests, receiver) = mpsc::unbounded_channel();
+        let queue = Queue { requests, room: Arc::new(Semaphore::new(WAITING_BYTES_MAX)) };
 
         // Closing or sealing the underlying writer must flush the waiting commands first.
         // The sender is weak, so that the batcher still stops when the `BatchWriter` is dropped.
-        let weak_requests = requests.downgrade();
-        let budget = Arc::clone(&waiting);
-        let flush_commands = move || flush(weak_requests.upgrade(), Arc::clone(&budget)).boxed();
+        let weak_requests = queue.requests.downgrade();
+        let room = Arc::clone(&queue.room);
+        let flush_commands = move || match weak_requests.upgrade() {
+            Some(requests) => Queue { requests, room: Arc::clone(&room) }.flush().boxed(),
+            None => std::future::ready(Err(BATCHER_ENDED)).boxed(),
+        };
         writer.before_close.get_or_init(|| Box::new(flush_commands));
 
         let batcher = Batcher {
@@ -126,7 +137,7 @@ impl BatchWriter {
             refusal: None,
         };
         writer.log().client.runtime().spawn(batcher.run(receiver));
-        Self { writer, requests, waiting }
+        Self { writer, queue }
     }
 
     /// Returns the underlying log writer.
@@ -136,7 +147,8 @@ impl BatchWriter {
 
     /// Appends a command after all earlier ones. Returns a future that resolves when the command is confirmed.
     ///
-    /// A command may have 64 bytes less than [`PAYLOAD_BYTES_MAX`]. The call waits while the send queue is full. If it is dropped before it returns, nothing is appended.
+    /// A command may have 64 bytes less than [`PAYLOAD_BYTES_MAX`]. The call waits while the send queue is full.
+    /// If it is dropped before it returns, nothing is appended.
     pub async fn append(&self, command: impl Into<Bytes>) -> Result<CommandAppend, Error> {
         let bytes = command.into();
         if bytes.len() > PAYLOAD_BYTES_MAX - COMMAND_BYTES {
@@ -149,19 +161,19 @@ impl BatchWriter {
         let permits =
             u32::try_from(bytes.len().clamp(COMMAND_BYTES, WAITING_BYTES_MAX)).unwrap_or(u32::MAX);
         let closed = || Error::Closed(format!("log {}", self.writer.log().name()));
-        let _waiting =
-            Arc::clone(&self.waiting).acquire_many_owned(permits).await.map_err(|_| closed())?;
+        let room =
+            Arc::clone(&self.queue.room).acquire_many_owned(permits).await.map_err(|_| closed())?;
 
         let (confirmed, confirmation) = oneshot::channel();
-        let command = Command { bytes, confirmed, _waiting };
-        self.requests.send(Request::Append(command)).map_err(|_| closed())?;
+        let command = Command { bytes, confirmed, _room: room };
+        self.queue.requests.send(Request::Append(command)).map_err(|_| closed())?;
         Ok(CommandAppend(confirmation))
     }
 
     /// Waits until every command appended so far is confirmed. Returns the position of the next record, or fails
     /// like the first command that fails.
     pub async fn flush(&self) -> Result<u64, Error> {
-        flush(Some(self.requests.clone()), Arc::clone(&self.waiting)).await
+        self.queue.clone().flush().await
     }
 
     /// Waits until every command appended so far is confirmed, and verifies that this is still the log's
@@ -178,24 +190,20 @@ impl BatchWriter {
     }
 }
 
-/// Asks the batcher to send the commands that it has collected, and waits for their outcome. `requests` is none if the
-/// batcher's queue is closed.
-async fn flush(
-    requests: Option<mpsc::UnboundedSender<Request>>,
-    waiting: Arc<Semaphore>,
-) -> Result<u64, Error> {
-    // While requests can be sent, the batcher's task ends only with its runtime.
-    const ENDED: Error = Error::RuntimeEnded { begun: true };
+impl Queue {
+    /// Asks the batcher to send the commands that it has collected, and waits for their outcome.
+    async fn flush(self) -> Result<u64, Error> {
+        let outcome = self.request_flush().await?;
+        outcome.await.unwrap_or(Err(BATCHER_ENDED))
+    }
 
-    // A flush takes room in the send queue too, so that cancelled flushes cannot pile up without bound.
-    let Ok(permit) = waiting.acquire_many_owned(FLUSH_BYTES).await else { return Err(ENDED) };
-    let Some(requests) = requests else { return Err(ENDED) };
-    let (flushed, outcome) = oneshot::channel();
-    // A failed send drops `flushed`, which ends the wait below.
-    let _ = requests.send(Request::Flush(flushed, permit));
-    // The wait must not keep the batcher's queue open.
-    drop(requests);
-    outcome.await.unwrap_or(Err(ENDED))
+    /// Queues a flush. Consumes this handle, so that waiting for the outcome does not keep the queue open.
+    async fn request_flush(self) -> Result<oneshot::Receiver<Result<u64, Error>>, Error> {
+        let room = self.room.acquire_many_owned(FLUSH_BYTES).await.map_err(|_| BATCHER_ENDED)?;
+        let (flushed, outcome) = oneshot::channel();
+        self.requests.send(Request::Flush(flushed, room)).map_err(|_| BATCHER_ENDED)?;
+        Ok(outcome)
+    }
 }
 
 impl Future for CommandAppend {
@@ -203,8 +211,7 @@ impl Future for CommandAppend {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let confirmed = ready!(self.0.poll_unpin(context));
-        // The task that sends the commands ends before them only with its runtime.
-        Poll::Ready(confirmed.unwrap_or(Err(Error::RuntimeEnded { begun: true })))
+        Poll::Ready(confirmed.unwrap_or(Err(BATCHER_ENDED)))
     }
 }
 
@@ -260,37 +267,45 @@ impl Batcher {
         }
     }
 
-    /// Adds a command to the next record. For a flush, sends that record, and responds once all records sent so far
-    /// have an outcome.
     async fn on_request(&mut self, request: Request) {
         match request {
-            Request::Append(command) => {
-                // `COMMAND_BYTES` is an upper bound on a command's overhead in the record.
-                let bytes = command.bytes.len() + COMMAND_BYTES;
-                if self.next_bytes + bytes > PAYLOAD_BYTES_MAX {
-                    self.send().await;
-                }
-                self.next_bytes += bytes;
-                self.next.push(command);
-            }
-            Request::Flush(flushed, permit) => {
-                self.send().await;
-                let writer = Arc::clone(&self.writer.writer);
-                let refusal = self.refusal.clone();
-                let next_position = writer.driver().lock().next();
-                self.unconfirmed.push(Box::pin(async move {
-                    let outcome = match (writer.outcome(0..next_position).await, refusal) {
-                        (Err(error), _) => Err(error),
-                        // A record that the writer has refused has no position, so the range does not cover it.
-                        (Ok(()), Some(refusal)) => Err(refusal),
-                        (Ok(()), None) => Ok(next_position),
-                    };
-                    // The caller may have cancelled the flush.
-                    let _ = flushed.send(outcome);
-                    drop(permit);
-                }));
-            }
+            Request::Append(command) => self.on_append(command).await,
+            Request::Flush(flushed, room) => self.on_flush(flushed, room).await,
         }
+    }
+
+    /// Adds a command to the next record. If it does not fit, sends the earlier commands first.
+    async fn on_append(&mut self, command: Command) {
+        let bytes_in_record = command.bytes.len() + COMMAND_BYTES;
+        if self.next_bytes + bytes_in_record > PAYLOAD_BYTES_MAX {
+            self.send().await;
+        }
+        self.next_bytes += bytes_in_record;
+        self.next.push(command);
+    }
+
+    /// Sends the collected commands, and responds once all records sent so far have an outcome.
+    async fn on_flush(
+        &mut self,
+        flushed: oneshot::Sender<Result<u64, Error>>,
+        room: OwnedSemaphorePermit,
+    ) {
+        self.send().await;
+
+        let writer = Arc::clone(&self.writer.writer);
+        let refusal = self.refusal.clone();
+        let next_position = writer.driver().lock().next();
+        self.unconfirmed.push(Box::pin(async move {
+            let outcome = match (writer.outcome(0..next_position).await, refusal) {
+                (Err(error), _) => Err(error),
+                // A record that the writer has refused has no position, so the range does not cover it.
+                (Ok(()), Some(refusal)) => Err(refusal),
+                (Ok(()), None) => Ok(next_position),
+            };
+            // The caller may have cancelled the flush.
+            let _ = flushed.send(outcome);
+            drop(room);
+        }));
     }
 
     /// Appends the collected commands as a record, and later tells each its outcome.
