@@ -7,7 +7,7 @@ use inkfast_protocol::Group;
 use inkfast_wire::shell::CommandLine;
 
 use super::finding::Finding;
-use crate::bookies::{Bookie, Bookies};
+use crate::bookies::Bookies;
 use crate::failover::{Failover, Obstacle, Takeover, reinstate, restart};
 use crate::logs::Logs;
 use crate::text::{Sample, subject};
@@ -35,42 +35,69 @@ pub(super) struct Affected {
     groups: BTreeSet<Option<String>>,
 }
 
+/// What keeps a takeover from succeeding.
+enum Cause {
+    /// Bookies are down.
+    Outage,
+    /// An operator drains bookies, or has made them read-only.
+    Withdrawal,
+    Other,
+}
+
+/// The cluster as it would be after each remedy.
+struct Remedies {
+    all_up: Failover,
+    all_up_and_none_withdrawn: Failover,
+}
+
+impl Remedies {
+    fn new(roster: &Roster) -> Self {
+        Self {
+            all_up: Failover::new(roster.with(restart)),
+            all_up_and_none_withdrawn: Failover::new(roster.with(reinstate)),
+        }
+    }
+
+    /// Returns why a takeover is blocked, judging by the first remedy that would let it succeed.
+    fn cause_of(&mut self, blocked: Takeover<'_>) -> Cause {
+        if self.all_up.obstacle(blocked).is_none() {
+            Cause::Outage
+        } else if self.all_up_and_none_withdrawn.obstacle(blocked).is_none() {
+            Cause::Withdrawal
+        } else {
+            Cause::Other
+        }
+    }
+}
+
 impl Blocked {
-    /// Judges each takeover with the roster as it is. If it fails, tries it with all bookies up, and then also with
-    /// none withdrawn, to find the cause. A bookie is withdrawn if an operator drains it, or has made it read-only.
+    /// Finds the logs that could not be taken over now, and whether a new log could be created.
     pub(super) fn find(bookies: &Bookies, roster: &Roster, logs: &Logs) -> Self {
-        let mut now = Failover::new(roster.clone());
-        let mut all_up = Failover::new(roster.with(restart));
-        let mut none_withdrawn = Failover::new(roster.with(reinstate));
-
-        // The creation of a new log is judged last, as a takeover without a name. It has the default options, so
-        // only the bookies without a group count for it.
-        let ungrouped = bookies.in_use().filter(|it| it.entry.registration.group.is_none());
-        let new_log = Takeover::of_new_log(ungrouped.count()).map(|takeover| (None, takeover));
+        let mut failover = Failover::new(roster.clone());
+        let mut remedies = Remedies::new(roster);
         let mut blocked = Self::default();
-        let existing_logs = logs.takeovers().map(|(name, takeover)| (Some(name), takeover));
-        for (name, takeover) in existing_logs.chain(new_log) {
-            let Some(obstacle) = now.obstacle(takeover) else { continue };
-            if let Some(name) = name {
-                blocked.logs.insert(name.to_owned(), obstacle.clone());
-            }
 
-            let affected = if all_up.obstacle(takeover).is_none() {
-                &mut blocked.by_outage
-            } else if none_withdrawn.obstacle(takeover).is_none() {
-                &mut blocked.by_withdrawal
-            } else if name.is_some() {
-                blocked.others.entry(obstacle).or_default()
-            } else {
-                // For a new log, only faults of bookies are left as a cause. They have findings of their own.
-                continue;
-            };
-
-            match name {
-                Some(name) => affected.logs.add_log(name),
-                None => affected.includes_new_logs = true,
+        for (name, takeover) in logs.takeovers() {
+            let Some(obstacle) = failover.obstacle(takeover) else { continue };
+            blocked.logs.insert(name.to_owned(), obstacle.clone());
+            match remedies.cause_of(takeover) {
+                Cause::Outage => blocked.by_outage.add_log(name, takeover),
+                Cause::Withdrawal => blocked.by_withdrawal.add_log(name, takeover),
+                Cause::Other => blocked.others.entry(obstacle).or_default().add_log(name, takeover),
             }
-            affected.groups.insert(takeover.rule.placement.group.as_ref().map(Group::to_string));
+        }
+
+        // A new log has the default options, so only the bookies without a group count for it.
+        let ungrouped = bookies.in_use().filter(|bookie| bookie.entry.registration.group.is_none());
+        if let Some(creation) = Takeover::of_new_log(ungrouped.count())
+            && failover.obstacle(creation).is_some()
+        {
+            match remedies.cause_of(creation) {
+                Cause::Outage => blocked.by_outage.add_new_logs(creation),
+                Cause::Withdrawal => blocked.by_withdrawal.add_new_logs(creation),
+                // Only faults of bookies are left as a cause. They have findings of their own.
+                Cause::Other => {}
+            }
         }
         blocked
     }
@@ -97,17 +124,18 @@ impl Blocked {
     fn of_withdrawal(&self, bookies: &Bookies) -> Option<Finding> {
         let affected = &self.by_withdrawal;
         let effects = affected.describe()?;
-        let in_needed_groups = || {
-            bookies
-                .iter()
-                .filter(|bookie| affected.groups.contains(&bookie.entry.registration.group))
-        };
-        let drained = Vec::from_iter(
-            in_needed_groups().filter(|bookie| bookie.entry.is_drained).map(Bookie::name),
-        );
-        let read_only = Vec::from_iter(
-            in_needed_groups().filter(|bookie| bookie.entry.is_read_only).map(Bookie::name),
-        );
+
+        let mut drained = Vec::new();
+        let mut read_only = Vec::new();
+        for bookie in bookies.iter() {
+            let is_needed = affected.groups.contains(&bookie.entry.registration.group);
+            if is_needed && bookie.entry.is_drained {
+                drained.push(bookie.name());
+            }
+            if is_needed && bookie.entry.is_read_only {
+                read_only.push(bookie.name());
+            }
+        }
 
         // A cause is about all such bookies, but its remedy shows the command only for the first.
         let mut causes = Vec::new();
@@ -133,6 +161,20 @@ impl Blocked {
 }
 
 impl Affected {
+    fn add_log(&mut self, name: &str, takeover: Takeover<'_>) {
+        self.logs.add_log(name);
+        self.add_group_of(takeover);
+    }
+
+    fn add_new_logs(&mut self, creation: Takeover<'_>) {
+        self.includes_new_logs = true;
+        self.add_group_of(creation);
+    }
+
+    fn add_group_of(&mut self, takeover: Takeover<'_>) {
+        self.groups.insert(takeover.rule.placement.group.as_ref().map(Group::to_string));
+    }
+
     /// Describes what cannot be done, unless there is nothing.
     pub(super) fn describe(&self) -> Option<String> {
         let mut effects = Vec::new();
