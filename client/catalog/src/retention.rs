@@ -27,6 +27,21 @@ mod limits;
 /// The names of logs whose policy, close times or roll request may need attention. A snapshot stands for all logs.
 pub type LogChanges = Update<(), String>;
 
+/// How often a write of close times is tried while the log keeps changing. Without a limit, one busy log could delay
+/// the retention of all others.
+const CLOSE_TIMES_TRIES_MAX: usize = 16;
+
+/// The outcome of [`Catalog::set_close_times`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CloseTimesOutcome {
+    /// The close times were stored.
+    Stored,
+    /// Nothing was stored, because the log was deleted or is being deleted.
+    LogDeleted,
+    /// Nothing was stored, because the log changed during every try.
+    LogBusy,
+}
+
 /// A retention policy as it was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredPolicy {
@@ -165,15 +180,46 @@ impl Catalog {
 
     /// Replaces the close times of a log. Fails with a conflict unless they have `expected_version`, where `None`
     /// expects that none are stored.
+    ///
+    /// The guard denies close times for a deleted log, so the write is conditional on the log's version. If the log has
+    /// changed in another way, such as by a roll, the write is retried with its new version.
     pub async fn set_close_times(
         &self,
-        log: LedgerId,
+        log: &VersionedLog,
         expected_version: Option<Version>,
         times: &CloseTimes,
-    ) -> Result<(), CatalogError> {
-        let transaction = provided([at(Key::CloseTimes(log), expected_version)]);
-        let transaction = transaction.put(Key::CloseTimes(log), times.encode_to_vec());
-        Ok(self.group_commit.commit(transaction).await.map(drop)?)
+    ) -> Result<CloseTimesOutcome, CatalogError> {
+        if log.value.deleting {
+            return Ok(CloseTimesOutcome::LogDeleted);
+        }
+        let name = &times.log;
+        let key = Key::CloseTimes(log.value.id);
+
+        let mut log_unchanged = unchanged(name, log);
+        for tries in 1..=CLOSE_TIMES_TRIES_MAX {
+            // A deletion can fail both conditions. The log's comes first, so that the conflict names the log.
+            let transaction = provided([log_unchanged, at(key.clone(), expected_version)]);
+            let transaction = transaction.put(key.clone(), times.encode_to_vec());
+            // A retry does not wait for a group, because that would give a busy log more time to change again.
+            let committed = if tries == 1 {
+                self.group_commit.commit(transaction).await.map_err(CatalogError::from)
+            } else {
+                self.commit(transaction).await
+            };
+            let Err(error) = committed else { return Ok(CloseTimesOutcome::Stored) };
+            let has_log_changed = matches!(error.conflict(), Some(Key::Log(_)));
+            if !has_log_changed {
+                return Err(error);
+            }
+
+            match self.log(name).await? {
+                Some(current) if current.value.id == log.value.id && !current.value.deleting => {
+                    log_unchanged = unchanged(name, &current);
+                }
+                _ => return Ok(CloseTimesOutcome::LogDeleted),
+            }
+        }
+        Ok(CloseTimesOutcome::LogBusy)
     }
 
     /// Returns the first ledger id since bookies have recorded close times; none if they have not begun.

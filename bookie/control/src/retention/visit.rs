@@ -6,7 +6,7 @@ use inkfast::internal::Segments;
 use inkfast::{Client, Error, Log};
 use inkfast_catalog::cursors::is_archive_cursor;
 use inkfast_catalog::retention::expiry::Clocks;
-use inkfast_catalog::retention::{CloseTimes, StoredPolicy};
+use inkfast_catalog::retention::{CloseTimes, CloseTimesOutcome, StoredPolicy};
 use inkfast_catalog::rolls::RollRequest;
 use inkfast_catalog::roster::Roster;
 use inkfast_metastore::Version;
@@ -91,7 +91,8 @@ impl Visit {
             Some(clocks) if is_active && self.segments.needs_times() => {
                 self.record_close_times(clocks).await
             }
-            _ => Ok(()),
+            // There is nothing to record.
+            _ => Ok(CloseTimesOutcome::Stored),
         };
 
         let mut tries = 1;
@@ -104,23 +105,27 @@ impl Visit {
             // A trim is conditional on the policy's version, so the next try needs the current one.
             self.policy = self.client.catalog().retention(self.log.name(), log_id).await?;
         };
-        recording_result?;
+        let is_too_busy = recording_result? == CloseTimesOutcome::LogBusy;
 
         // An unfinished log is visited again in the next sweep, even if it has no policy.
-        findings.is_unfinished = is_active && (self.segments.needs_times() || self.roll.is_some());
+        findings.is_unfinished =
+            is_active && (is_too_busy || self.segments.needs_times() || self.roll.is_some());
         if let Some(obstacle) = obstacle {
             findings.obstacle = Some(obstacle.to_owned());
+        } else if is_too_busy && self.has_age_limit() {
+            let why = "the log changes too often to record its close times; use larger segments";
+            findings.obstacle = Some(why.to_owned());
         }
         Ok(findings)
     }
 
-    async fn record_close_times(&mut self, clocks: Clocks) -> Result<(), Error> {
+    async fn record_close_times(&mut self, clocks: Clocks) -> Result<CloseTimesOutcome, Error> {
         let catalog = self.client.catalog();
         let segments = &mut self.segments;
         let from = catalog.begin_close_times().await?;
         segments.times = segments.closed().with_times(&segments.times, from, clocks);
         let times = CloseTimes { log: self.log.name().to_owned(), times: segments.times.clone() };
-        Ok(catalog.set_close_times(segments.log.value.id, segments.times_version, &times).await?)
+        Ok(catalog.set_close_times(&segments.log, segments.times_version, &times).await?)
     }
 
     /// Determines which records have expired, and makes one attempt at the actions that follow from that.

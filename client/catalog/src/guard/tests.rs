@@ -18,6 +18,7 @@ mod fixture;
 mod forgeries;
 mod keys;
 mod operations;
+mod races;
 mod restoring;
 mod rollback;
 

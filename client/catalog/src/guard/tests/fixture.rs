@@ -96,6 +96,11 @@ impl Cluster {
         requests
     }
 
+    /// Returns a catalog whose transactions are not recorded, and may fail without a panic.
+    pub(super) fn unrecorded_catalog(&self) -> Catalog {
+        Catalog::new(Arc::clone(&self.store.inner) as Arc<dyn Metastore>)
+    }
+
     pub(super) async fn keys(&self) -> Keys {
         self.store.keys().await
     }
@@ -149,7 +154,7 @@ impl Cluster {
     pub(super) async fn record_close_times(&self) {
         let (version, times) = self.catalog.close_times(self.id).await.unwrap();
         let times = CloseTimes { log: self.name.clone(), times };
-        self.catalog.set_close_times(self.id, version, &times).await.unwrap();
+        self.catalog.set_close_times(&self.log().await, version, &times).await.unwrap();
     }
 
     pub(super) async fn change_cursor(&self, cursor: &str, position: Option<u64>) {
