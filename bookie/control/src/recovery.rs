@@ -13,6 +13,7 @@
 //!
 //! # Terms
 //! - A *snapshot* is the catalog at one revision. It is either a backup or a bookie's *mirror*.
+//! - The *first number* is the lowest ledger id and revision that a recovered or restored metastore may issue.
 //! - A *holding* is what one bookie stores of one ledger: entries, or a *tombstone* if it has deleted the ledger.
 //! - A *listing* is the holdings of all responding bookies, collected in one round of requests.
 //! - A *label* is the description of a ledger that its writer sends to the bookies. The label of a segment contains a
@@ -127,7 +128,7 @@ async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
             Step::Gather(Need::Listing { bookies, fence_below }) => {
                 listing = Some(gatherer.list(&bookies, fence_below).await);
             }
-            Step::Apply(prepared) => break *prepared,
+            Step::Done(prepared) => break *prepared,
         }
     };
 

@@ -10,7 +10,7 @@ use inkfast_protocol::log::RestoreCause;
 use super::finding::Finding;
 use crate::bookies::{Bookie, Bookies};
 use crate::logs::Logs;
-use crate::recovery::doubt::{Doubt, Unsure};
+use crate::recovery::doubt::{Doubt, Presence, Unsure};
 use crate::text::{Sample, subject};
 
 /// The advice has no addresses, because an outdated metastore lacks the bookies that may have the newest records.
@@ -72,19 +72,29 @@ pub(super) fn of_backup(bookies: &Bookies, logs: &Logs) -> Option<Finding> {
     Some(Finding::warning(text).about(&awaiting_takeover))
 }
 
+/// Returns how a recovery would see a bookie if the metastore were lost now.
+const fn presence(bookie: &Bookie) -> Presence {
+    if bookie.entry.is_running {
+        Presence::Registered
+    } else if bookie.entry.is_replaced {
+        Presence::Replaced
+    } else {
+        Presence::Stopped
+    }
+}
+
 /// Warns of the logs that would get a gap if the metastore were lost now.
 pub(super) fn of_doubt(bookies: &Bookies, logs: &Logs) -> Option<Finding> {
     // A bookie that is down or refilling could not tell a recovery all that it has stored.
     let unsure_bookies = || bookies.iter().filter(|bookie| bookie.is_down() || bookie.is_refilling);
     let to_unsure = |bookie: &Bookie| Unsure {
         site: Some(Site::of(&bookie.entry.registration)),
-        was_registered: bookie.entry.is_running,
+        presence: presence(bookie),
         has_ledgers: !bookie.ledgers.is_empty(),
-        is_replaced: bookie.entry.is_replaced,
     };
     let doubt = Doubt {
         bookies: unsure_bookies().map(|bookie| (bookie.id, to_unsure(bookie))).collect(),
-        unknown: 0,
+        unknown_count: 0,
     };
 
     // These bookies may hide records of a log's open segment, or a whole new segment. The ensemble of a new segment is

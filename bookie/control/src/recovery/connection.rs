@@ -26,6 +26,14 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a bookie that has just started, and finds no metastore, may take to accept connections.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Which samples a listing keeps in full. They take much memory, so the others are cut to their first id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Samples {
+    KeepAll,
+    /// Only the samples of replicas that may have been moved to their bookie are kept.
+    KeepIfMoved,
+}
+
 /// The connection to a bookie that has responded.
 pub(super) struct Connection {
     pub(super) peer: Peer,
@@ -109,11 +117,10 @@ impl Connection {
         Ok(mirror)
     }
 
-    /// Lists the bookie's ledgers. The samples of their entries take much memory, so a full sample is kept only if
-    /// `needs_samples` is set, or if the replica may have been moved to this bookie.
+    /// Lists the bookie's ledgers.
     pub(super) async fn holdings(
         &self,
-        needs_samples: bool,
+        samples: Samples,
     ) -> Result<Vec<(LedgerId, Holding)>, Error> {
         let mut holdings = Vec::new();
         let mut after = None;
@@ -126,8 +133,8 @@ impl Connection {
 
             for mut holding in ledgers {
                 let Some(ledger) = LedgerId::new(holding.ledger) else { continue };
-                if !needs_samples && self.is_original_replica(&holding) {
-                    // Keep only the first entry of the sample. Unlike `truncate`, a new vector frees the memory.
+                if samples == Samples::KeepIfMoved && self.is_in_stored_ensemble(&holding) {
+                    // The replica was not moved, so one id is enough. Unlike `truncate`, a new vector frees the memory.
                     holding.sample = holding.sample.iter().take(1).copied().collect();
                 }
                 holdings.push((ledger, holding));
@@ -137,7 +144,7 @@ impl Connection {
 
     /// Returns whether the ensemble that is stored with a replica names this bookie. If not, the replica may have been
     /// moved here.
-    fn is_original_replica(&self, holding: &Holding) -> bool {
+    fn is_in_stored_ensemble(&self, holding: &Holding) -> bool {
         let Some(descriptor) = &holding.fragment else { return false };
         let Some((_, fragment)) = descriptor.parse() else { return false };
         fragment.ensemble.contains(&self.peer.id)

@@ -4,6 +4,8 @@
 //! - A *snapshot* is the catalog at one revision: a backup, or a bookie's mirror.
 //! - A *listing* is what all responding bookies store of each ledger: their *holdings*.
 //! - A bookie's *survey* is what it has reported about its state.
+//! - The *first number* is the lowest ledger id and revision that the new metastore may issue. Fencing all ledgers
+//!   below it stops every earlier writer.
 //! - A *complete* bookie still has every entry that it has acknowledged.
 //! - A rollback of the metastore can split the catalog's *history* in two. A *foreign* bookie has followed the one that
 //!   is not recovered.
@@ -28,8 +30,8 @@ use super::{Prepared, Request};
 pub(super) enum Step {
     /// Fetch another fact, and decide again.
     Gather(Need),
-    /// The decision is final.
-    Apply(Box<Prepared>),
+    /// The decision is final. The plan of a dry run, or one with an unaccepted risk of loss, serves only as a report.
+    Done(Box<Prepared>),
 }
 
 /// Returns the next step, or a refusal. The caller repeats the call with each fact that a step has asked for.
@@ -37,12 +39,7 @@ pub(super) enum Step {
 /// A plan that [risks a loss](super::Report::risks_loss) is returned for its report, and cannot be written unless the
 /// operator accepts that.
 ///
-/// `listing` is `None` unless the previous step has asked for one. The *first number* is the lowest ledger id and
-/// revision that the new metastore may issue, so a fence below it stops every earlier writer.
-///
-/// Suppose that the first call proposes 1000, and asks for a listing with a fence below that. The listing reveals ledger
-/// 1200, so the second call raises the number beyond 1200, and asks for another fenced listing. The third call finds no
-/// higher ledger. Its number thus equals the fence, and it returns the plan.
+/// `listing` is `None` unless the previous step has asked for one.
 pub(super) fn decide(
     request: &Request,
     facts: &Facts,
@@ -58,38 +55,66 @@ pub(super) fn decide(
         check_no_metastore_runs(facts)?;
     }
 
-    // 2. Ask the bookies what they store.
-    let bookies = participants(&sources, facts);
-    let proposed_number = raise_above(request.first_number, highest_number_seen(&sources, facts))?;
-    let Some(listing) = listing else {
-        let should_fence = should_fence_at_once(request, &sources, facts, &bookies);
-        let fence_below = if should_fence { Some(proposed_number) } else { None };
-        return Ok(Step::Gather(Need::Listing { bookies, fence_below }));
-    };
-    let fenced_below = listing.fenced_below;
-    assert!(!request.is_dry_run || fenced_below.is_none(), "a dry run has fenced the writers");
+    // 2. Ask the bookies what they store. Once they have answered, plan the new catalog.
+    let proposed_first_number =
+        raise_above(request.first_number, highest_number_seen(&sources, facts))?;
+    match listing {
+        None => Ok(ask_for_first_listing(request, &sources, facts, proposed_first_number)),
+        Some(listing) => {
+            decide_from_listing(request, &sources, facts, listing, proposed_first_number)
+        }
+    }
+}
 
-    // 3. Plan the new catalog. Its first number must also be above all ledger ids that the listing has revealed.
-    let plan = make_plan(request, &sources, facts, listing)?;
-    // If the bookies have already fenced below a number, we continue from that one.
-    let number_so_far = fenced_below.unwrap_or(proposed_number);
-    let first_number = raise_above(number_so_far, plan.highest_ledger())?;
+/// Returns the step that makes the bookies list their ledgers for the first time.
+fn ask_for_first_listing(
+    request: &Request,
+    sources: &Sources<'_>,
+    facts: &Facts,
+    proposed_first_number: u64,
+) -> Step {
+    let bookies = participants(sources, facts);
+    let should_fence = should_fence_at_once(request, sources, facts, &bookies);
+    let fence_below = if should_fence { Some(proposed_first_number) } else { None };
+    Step::Gather(Need::Listing { bookies, fence_below })
+}
 
-    // 4. A writer that was not fenced may have confirmed entries since the listing. So fence all, and plan again.
-    let are_all_writers_fenced = fenced_below == Some(first_number);
+/// Plans the new catalog. If the plan is to be written, but some writer was not fenced before the listing, asks for a
+/// fenced listing instead: that writer may have confirmed more entries since.
+///
+/// For example, the bookies have fenced the ledgers below 1000, and then list ledger 1200. We raise the first number
+/// above 1200, and have them fence and list again. If that reveals no higher ledger, the next call returns the plan.
+fn decide_from_listing(
+    request: &Request,
+    sources: &Sources<'_>,
+    facts: &Facts,
+    listing: Listing,
+    proposed_first_number: u64,
+) -> Result<Step, Error> {
+    let existing_fence = listing.fenced_below;
+    if request.is_dry_run {
+        assert!(existing_fence.is_none(), "a dry run has fenced the writers");
+    }
+    let plan = make_plan(request, sources, facts, listing)?;
+
+    // An existing fence is at the first number that the previous step has chosen.
+    let first_number_so_far = existing_fence.unwrap_or(proposed_first_number);
+    let first_number = raise_above(first_number_so_far, plan.highest_ledger())?;
+
+    let needed_fence = Some(first_number);
+    let are_all_writers_fenced = existing_fence == needed_fence;
     if plan.may_proceed(request) && !are_all_writers_fenced {
-        return Ok(Step::Gather(Need::Listing { bookies, fence_below: Some(first_number) }));
+        let bookies = participants(sources, facts);
+        return Ok(Step::Gather(Need::Listing { bookies, fence_below: needed_fence }));
     }
 
-    // A plan that may not proceed is returned too, but only for its report.
-    Ok(Step::Apply(Box::new(Prepared {
+    Ok(Step::Done(Box::new(Prepared {
         plan,
         first_number,
         mirror: sources.mirror_bookie.map(|bookie| bookie.address.clone()),
-        has_foreign_source: has_foreign_source(request, &sources),
+        has_foreign_source: has_foreign_source(request, sources),
         failures: facts.failures.clone(),
-        // Only an admin can fence and close ledgers, and so find their exact ends.
-        is_exact: facts.can_close(),
+        is_exact: facts.is_admin(),
     })))
 }
 
@@ -160,8 +185,9 @@ fn should_fence_at_once(
     }
 
     // A failed bookie can lead to a refusal. So can any undo, because it may also need decommissioned bookies.
-    let is_undo = !sources.set_aside.is_empty();
-    if is_undo || !facts.failures.is_empty() {
+    let is_undo = !sources.mirrors_before_restores.is_empty();
+    let has_bookie_failed = !facts.failures.is_empty();
+    if is_undo || has_bookie_failed {
         return false;
     }
 

@@ -25,27 +25,41 @@ use inkfast_protocol::BookieId;
 pub(crate) struct Doubt {
     pub(crate) bookies: BTreeMap<BookieId, Unsure>,
     /// The number of further bookies in doubt, of which only an address is known.
-    pub(crate) unknown: usize,
+    pub(crate) unknown_count: usize,
 }
 
 /// A bookie that may have acknowledged entries which it has not reported.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Unsure {
     /// Its rack and group, if they are known.
     pub(crate) site: Option<Site>,
-    /// Whether it may have been registered when the catalog was last mirrored.
-    pub(crate) was_registered: bool,
+    pub(crate) presence: Presence,
     /// Whether any ledger names it.
     pub(crate) has_ledgers: bool,
-    /// Whether another bookie runs at its address, or it was decommissioned.
-    pub(crate) is_replaced: bool,
+}
+
+/// Whether a bookie was in the cluster when the catalog was last mirrored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Presence {
+    /// It was registered, or we must assume so.
+    Registered,
+    /// It was not registered, but could start again.
+    Stopped,
+    /// It was not registered, and another bookie runs at its address.
+    Replaced,
+    /// An admin has given it up.
+    Decommissioned,
 }
 
 impl Unsure {
-    /// Returns whether the bookie may have run since the catalog was mirrored. An unregistered bookie that has ledgers
-    /// counts too, because it may have been restarting at that moment.
+    /// Returns whether the bookie may have run since the catalog was mirrored.
     pub(crate) const fn may_have_run(&self) -> bool {
-        self.was_registered || (self.has_ledgers && !self.is_replaced)
+        match self.presence {
+            Presence::Registered => true,
+            // A bookie with ledgers may only have been restarting at that moment.
+            Presence::Stopped => self.has_ledgers,
+            Presence::Replaced | Presence::Decommissioned => false,
+        }
     }
 
     /// Returns whether a writer with this rule may have chosen the bookie for an ensemble that we do not know.
@@ -67,12 +81,12 @@ impl Doubt {
         }
 
         // With `survive_rack_loss`, the bookies of a single rack cannot confirm an entry, however many they are.
-        // `unknown` counts the bookies of which we have only an address. These may be in any rack.
-        let is_one_rack = self.unknown == 0 && are_in_one_rack(&possible_holders);
+        // An unknown bookie, of which we have only an address, may be in any rack.
+        let is_one_rack = self.unknown_count == 0 && are_in_one_rack(&possible_holders);
         if rule.placement.survive_rack_loss && is_one_rack {
             return false;
         }
-        possible_holders.len() + self.unknown >= rule.replication.ack_quorum()
+        possible_holders.len() + self.unknown_count >= rule.replication.ack_quorum()
     }
 }
 
@@ -99,10 +113,11 @@ mod tests {
         let site = |rack: &str, group: Option<&str>| {
             Some(Site { rack: Some(rack.to_owned()), group: group.map(str::to_owned) })
         };
-        let idle = Unsure { site: site("a", None), ..Unsure::default() };
-        let running = Unsure { was_registered: true, ..idle.clone() };
+        let idle =
+            Unsure { site: site("a", None), presence: Presence::Stopped, has_ledgers: false };
+        let running = Unsure { presence: Presence::Registered, ..idle.clone() };
         let down = Unsure { has_ledgers: true, ..idle.clone() };
-        let replaced = Unsure { is_replaced: true, ..down.clone() };
+        let replaced = Unsure { presence: Presence::Replaced, ..down.clone() };
         let at = |site| Unsure { site, ..running.clone() };
         for (second, survive_rack_loss, ensemble, may_hide) in [
             (running.clone(), false, &[][..], true),
@@ -118,7 +133,7 @@ mod tests {
             let placement = Placement { survive_rack_loss, ..Placement::default() };
             let rule = Rule { replication: Replication::DEFAULT, placement };
             let bookies = ids.into_iter().zip([running.clone(), second]).collect();
-            let doubt = Doubt { bookies, unknown: 0 };
+            let doubt = Doubt { bookies, unknown_count: 0 };
             assert_eq!(doubt.may_hide(rule, ensemble), may_hide, "{doubt:?} {rule:?}");
         }
     }

@@ -50,9 +50,9 @@ pub(super) struct Peer {
 #[derive(Debug)]
 pub(super) struct Response {
     pub(super) peer: Peer,
-    /// Whether the bookie fences writers and lists entries for us, which it does only for an admin. If not, `survey` is
+    /// Whether the bookie accepts us as an admin, and so fences writers and lists entries for us. If not, `survey` is
     /// empty, open ledgers are left for clients to recover, and every log gets a gap.
-    pub(super) can_close: bool,
+    pub(super) is_admin: bool,
     pub(super) survey: SurveyResult,
     /// The mirrors that were read so far.
     pub(super) mirrors: BTreeMap<WhichMirror, Snapshot>,
@@ -89,6 +89,13 @@ pub(super) enum Need {
     Listing { bookies: BTreeSet<BookieId>, fence_below: Option<u64> },
 }
 
+/// What one bookie stores.
+pub(super) struct Inventory {
+    /// Whether the bookie has every entry that it has acknowledged.
+    pub(super) is_complete: bool,
+    pub(super) holdings: Vec<(LedgerId, Holding)>,
+}
+
 /// What the bookies store.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
@@ -122,9 +129,9 @@ impl Facts {
         given.flat_map(|target| target.addresses.clone()).collect()
     }
 
-    /// Returns whether all responding bookies fence writers and list entries for us, so that we can close ledgers.
-    pub(super) fn can_close(&self) -> bool {
-        self.responses.values().all(|response| response.can_close)
+    /// Returns whether all responding bookies accept us as an admin. Only then can we fence writers and close ledgers.
+    pub(super) fn is_admin(&self) -> bool {
+        self.responses.values().all(|response| response.is_admin)
     }
 
     /// Returns whether a bookie has a mirror, which knows where the replicas are.
@@ -134,6 +141,14 @@ impl Facts {
 }
 
 impl Listing {
+    /// Adds what one bookie has listed.
+    pub(super) fn add(&mut self, bookie: BookieId, inventory: Inventory) {
+        self.is_complete.insert(bookie, inventory.is_complete);
+        for (ledger, holding) in inventory.holdings {
+            self.ledgers.entry(ledger).or_default().insert(bookie, holding);
+        }
+    }
+
     /// Returns the bookies that have listed their ledgers.
     pub(super) fn bookies(&self) -> impl Iterator<Item = BookieId> {
         self.is_complete.keys().copied()
@@ -211,4 +226,9 @@ impl Response {
         let directory = DirectoryState::decode(&value[..]).ok()?;
         Some(directory.durable_batch)
     }
+}
+
+/// Returns whether `ledger` was created before `other`. The metastore issues ledger ids in ascending order.
+pub(super) fn is_older(ledger: LedgerId, other: LedgerId) -> bool {
+    ledger < other
 }

@@ -3,6 +3,7 @@
 //! # Terms
 //! - A *survey* asks a bookie for its state, and can also make it fence writers.
 //! - A *listing* is what all responding bookies store of each ledger: their *holdings*.
+//! - A holding's *sample* has the ids of some of its entries.
 //! - A *complete* bookie still has every entry that it has acknowledged.
 //! - A mirror is *set aside* if its bookie has kept it when an older backup was restored.
 
@@ -14,8 +15,8 @@ use inkfast_protocol::BookieId;
 use inkfast_protocol::messages::SurveyResult;
 use inkfast_wire::Endpoint;
 
-use super::connection::Connection;
-use super::facts::{Facts, Listing, Response, Target, WhichMirror};
+use super::connection::{Connection, Samples};
+use super::facts::{Facts, Inventory, Listing, Response, Target, WhichMirror};
 
 /// The connections of a recovery, and the facts that have arrived on them.
 #[derive(Default)]
@@ -79,15 +80,18 @@ impl Gatherer {
         let surveys = join_all(fences).await;
 
         // Without a mirror, only the samples of the stored entries tell where replicas have moved.
-        let needs_samples = !self.facts.has_mirror();
+        let samples = if self.facts.has_mirror() { Samples::KeepIfMoved } else { Samples::KeepAll };
         let mut listing = Listing { fenced_below: fence_below, ..Listing::default() };
         for (connection, survey) in self.connections.values().zip(surveys) {
-            let listed = match survey {
-                Ok(survey) => add_to_listing(&mut listing, connection, survey, needs_samples).await,
+            let inventory = match survey {
+                Ok(survey) => read_inventory(connection, survey, samples).await,
                 Err(error) => Err(error),
             };
-            if let Err(error) = listed {
-                self.facts.failures.insert(connection.peer.address.clone(), error.to_string());
+            match inventory {
+                Ok(inventory) => listing.add(connection.peer.id, inventory),
+                Err(error) => {
+                    self.facts.failures.insert(connection.peer.address.clone(), error.to_string());
+                }
             }
         }
 
@@ -106,33 +110,25 @@ async fn connect_and_survey(
     let survey = connection.survey(fence_below).await?;
     let response = Response {
         peer: connection.peer.clone(),
-        // A bookie answers the survey only for an admin, and only an admin can close ledgers.
-        can_close: survey.is_some(),
+        // A bookie answers the survey only for an admin.
+        is_admin: survey.is_some(),
         survey: survey.unwrap_or_default(),
         mirrors: BTreeMap::new(),
     };
     Ok((connection, response))
 }
 
-/// Asks one bookie for its ledgers, and adds them to the listing.
-///
-/// A bookie is noted as incomplete only if its `survey` says that it has lost entries. Without an admin's certificate
-/// there is no survey. That is safe, because such a recovery gives every unsealed log a gap.
-///
-/// A bookie reports a *sample* of each ledger's entry ids. Unless `needs_samples` is set, most samples are cut to one id.
-async fn add_to_listing(
-    listing: &mut Listing,
+/// Asks one bookie what it stores. `survey` is its state, which it reports only to an admin.
+async fn read_inventory(
     connection: &Connection,
     survey: Option<SurveyResult>,
-    needs_samples: bool,
-) -> Result<(), Error> {
-    let bookie = connection.peer.id;
-    let holdings = connection.holdings(needs_samples).await?;
-
-    let is_complete = survey.is_none_or(|survey| survey.is_complete);
-    listing.is_complete.insert(bookie, is_complete);
-    for (ledger, holding) in holdings {
-        listing.ledgers.entry(ledger).or_default().insert(bookie, holding);
-    }
-    Ok(())
+    samples: Samples,
+) -> Result<Inventory, Error> {
+    let holdings = connection.holdings(samples).await?;
+    let is_complete = match survey {
+        Some(survey) => survey.is_complete,
+        // This assumption is safe, because a recovery without an admin gives every unsealed log a gap.
+        None => true,
+    };
+    Ok(Inventory { is_complete, holdings })
 }

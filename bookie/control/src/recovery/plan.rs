@@ -139,7 +139,7 @@ impl Plan {
                 // The next segment of its log tells where the ledger ends.
                 Some(end) => *end,
                 // Otherwise the stored entries must tell, and the bookies list them only for an admin.
-                None if self.bookies.can_close => End::Open,
+                None if self.bookies.is_admin => End::Open,
                 None => continue,
             };
             let metadata = self.ledgers[&ledger].clone();
@@ -159,7 +159,7 @@ impl Plan {
     /// Returns the bookies to ask for the entries of a ledger: those that store `entry` or a later entry. Returns none
     /// if this process is not an admin, because the bookies then list no entries for us.
     pub(super) fn holders(&self, ledger: LedgerId, entry: EntryId) -> Vec<BookieId> {
-        if !self.bookies.can_close {
+        if !self.bookies.is_admin {
             return Vec::new();
         }
 

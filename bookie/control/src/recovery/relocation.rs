@@ -52,6 +52,10 @@ struct Choice<'a> {
 /// The score of a bookie for each entry that it stores of a place. It leaves room for two ranks between a bookie with
 /// all entries and a bookie that lacks one.
 const ENTRY_SCORE: i64 = 3;
+/// How far below the full score an unsure bookie ranks at the place that our metadata gives it.
+const UNSURE_KNOWN_PENALTY: i64 = 1;
+/// How far below the full score an unsure bookie ranks at a place that only another version gives it.
+const UNSURE_SUCCESSOR_PENALTY: i64 = 2;
 /// The factor from a score to a weight. Each bookie in its known place adds 1 to the weight, which only breaks ties.
 const SCORE_WEIGHT: i64 = 256;
 
@@ -84,7 +88,7 @@ impl Relocation {
         }
         let unsure = named_bookies
             .into_iter()
-            .filter(|bookie| !bookies.standing(*bookie).is_sure())
+            .filter(|bookie| bookies.standing(*bookie).is_unsure())
             .collect();
         Some(Self { metadata: metadata.clone(), versions, end, unsure, has_moved })
     }
@@ -175,7 +179,9 @@ fn do_entries_show_move(
         }
 
         let has_empty_member = fragment.ensemble.iter().any(|&member| {
-            bookies.standing(member).is_sure() && !has_any(holdings, member, &entries)
+            let may_have_entries =
+                bookies.standing(member).is_unsure() || has_any(holdings, member, &entries);
+            !may_have_entries
         });
         let has_outside_holder = holdings.keys().any(|&holder| {
             !fragment.ensemble.contains(&holder) && has_any(holdings, holder, &entries)
@@ -279,13 +285,13 @@ impl Choice<'_> {
         let full_score = ENTRY_SCORE * counts.due[place];
         let known_bookie = self.known[place];
         if bookie == known_bookie {
-            return listed_score.max(full_score - 1);
+            return listed_score.max(full_score - UNSURE_KNOWN_PENALTY);
         }
 
         let may_have_taken_place = self.is_named_by_other_version(bookie, place)
             && !counts.holds_place(known_bookie, place);
         if may_have_taken_place {
-            return listed_score.max(full_score - 2);
+            return listed_score.max(full_score - UNSURE_SUCCESSOR_PENALTY);
         }
         listed_score
     }

@@ -69,7 +69,7 @@ pub(super) struct Sources<'a> {
     /// The bookie whose mirror is `catalog`, or `None` if `catalog` is the backup.
     pub(super) mirror_bookie: Option<&'a Peer>,
     /// For each earlier restore from a backup alone, the newest mirror from before it. The latest restore comes first.
-    pub(super) set_aside: Vec<&'a Snapshot>,
+    pub(super) mirrors_before_restores: Vec<&'a Snapshot>,
     /// The responding bookies that have followed another history.
     pub(super) foreign: BTreeSet<BookieId>,
     /// The bookies that another history knows. They may have confirmed records in it, even if they were idle.
@@ -84,8 +84,8 @@ struct Candidate<'a> {
     bookie: Option<&'a Peer>,
 }
 
-/// A mirror that a bookie has announced. It may not have been read yet.
-struct Offer<'a> {
+/// Where a mirror can be read: a bookie, and one of the mirrors that it has announced.
+struct MirrorLocation<'a> {
     bookie: &'a Response,
     which: WhichMirror,
 }
@@ -103,17 +103,16 @@ impl<'a> Sources<'a> {
         Ok(Self {
             catalog: chosen.catalog,
             mirror_bookie: chosen.bookie,
-            set_aside: mirrors_before_restores(chosen.catalog, facts)?,
+            mirrors_before_restores: mirrors_before_restores(chosen.catalog, facts)?,
             foreign: foreign_bookies(&chosen.history, facts),
             named_by_other_history: named_by_other_history(&chosen.history, &outlines),
         })
     }
 
-    /// Returns whether a bookie may have run before one of the restores that are undone. Only a bookie that is
-    /// decommissioned in every mirror from before them cannot have. One mirror is not enough, because a restore brings
-    /// back the bookies that were decommissioned after its backup.
+    /// Returns whether any mirror from before an undone restore allows that a bookie was in service. We check them all,
+    /// because a restore brings back the bookies that were decommissioned after its backup.
     pub(super) fn may_have_run_before_restore(&self, bookie: BookieId) -> bool {
-        self.set_aside.iter().any(|mirror| !mirror.is_decommissioned(bookie))
+        self.mirrors_before_restores.iter().any(|mirror| !mirror.is_decommissioned(bookie))
     }
 }
 
@@ -194,7 +193,7 @@ fn choose_catalog<'a>(backup: &'a Snapshot, facts: &'a Facts) -> Result<Candidat
 
     // Any other mirror needs proof: it must continue the best history, or be the original from before its rollback.
     for bookie in newest_first {
-        if do_eras_prove_mirror_better(bookie, &best.history)? {
+        if is_mirror_proven_better(bookie, &best.history)? {
             best = Candidate::of_mirror(bookie)?;
         }
     }
@@ -221,7 +220,7 @@ fn take_mirror_unless_superseded<'a>(
 
 /// Returns whether a bookie's mirror continues the `best` history so far, or is the original from which that history
 /// was rolled back.
-fn do_eras_prove_mirror_better(bookie: &Response, best: &History) -> Result<bool, Need> {
+fn is_mirror_proven_better(bookie: &Response, best: &History) -> Result<bool, Need> {
     // We read the mirror only if the bookie's response shows a state that the best history lacks. A response
     // without an era has no point, and proves nothing.
     let Some(announced_point) = bookie.point() else { return Ok(false) };
@@ -272,9 +271,10 @@ fn mirrors_before_restores<'a>(
 ) -> Result<Vec<&'a Snapshot>, Need> {
     let mut mirrors = Vec::new();
     let mut history = catalog.history();
-    for (revision, offer) in offers_by_revision(facts).into_iter().rev() {
+    let newest_first = mirror_locations_by_revision(facts).into_iter().rev();
+    for (revision, location) in newest_first {
         if was_lost_by_restore(revision, &history) {
-            let mirror = offer.bookie.mirror(offer.which)?;
+            let mirror = location.bookie.mirror(location.which)?;
             mirrors.push(mirror);
             history = mirror.history();
         }
@@ -287,21 +287,27 @@ fn mirrors_before_restores<'a>(
 fn was_lost_by_restore(revision: u64, history: &History) -> bool {
     let Some(backup_revision) = history.backup_revision else { return false };
     // A restored metastore continues its revisions and its ledger ids at the same number.
-    let first_number = history.point().first_ledger;
-    backup_revision < revision && revision < first_number
+    let restore_revision = history.point().first_ledger;
+    backup_revision < revision && revision < restore_revision
 }
 
-/// Returns one *offer* for each mirrored revision: a bookie that has it, and which of that bookie's mirrors to read.
+/// Returns for each mirrored revision one place from which it can be read.
 ///
 /// After a restore from a backup alone, a bookie keeps its newer mirror in a separate file: it *sets it aside*. A
-/// bookie that has been down since the restore has not done that yet, so its current mirror is offered too.
-fn offers_by_revision(facts: &Facts) -> BTreeMap<u64, Offer<'_>> {
-    let mut offers = BTreeMap::new();
+/// bookie that has been down since the restore has not done that yet, so its current mirror counts too.
+fn mirror_locations_by_revision(facts: &Facts) -> BTreeMap<u64, MirrorLocation<'_>> {
+    let mut locations = BTreeMap::new();
     for bookie in facts.responses.values() {
         for &revision in &bookie.survey.set_aside {
-            offers.insert(revision, Offer { bookie, which: WhichMirror::SetAside { revision } });
+            locations.insert(
+                revision,
+                MirrorLocation { bookie, which: WhichMirror::SetAside { revision } },
+            );
         }
-        offers.insert(bookie.survey.mirror_revision, Offer { bookie, which: WhichMirror::Current });
+        locations.insert(
+            bookie.survey.mirror_revision,
+            MirrorLocation { bookie, which: WhichMirror::Current },
+        );
     }
-    offers
+    locations
 }

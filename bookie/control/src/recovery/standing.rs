@@ -11,6 +11,7 @@
 //!
 //! # Terms
 //! - A bookie first *responds* with its own state, and later *lists* its ledgers. The *listing* has all these lists.
+//! - A *respondent* is a bookie that has both responded and listed its ledgers.
 //! - An *unsure* bookie may have acknowledged entries that it has not reported, for example because it is down.
 //! - A rollback of the metastore leaves two *histories*. A *foreign* bookie has followed the one that is not recovered.
 //! - An *undo* brings back what an earlier restore from a backup has left out.
@@ -22,7 +23,7 @@ use inkfast::placement::Site;
 use inkfast_catalog::mirror::Snapshot;
 use inkfast_protocol::BookieId;
 
-use super::doubt::{Doubt, Unsure};
+use super::doubt::{Doubt, Presence, Unsure};
 use super::facts::{Facts, Listing, Peer, Response};
 use super::sources::Sources;
 use super::undo::{Undo, known_bookies};
@@ -56,11 +57,11 @@ pub(super) struct Respondent {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Followed {
     /// It has followed the recovered history.
-    This,
+    OurHistory,
     /// It was decommissioned since the restore that is undone, and has missed the deletions since then.
-    Partly,
+    OursUntilDecommission,
     /// It has followed another history, in which the same ids may name other ledgers.
-    Other,
+    OtherHistory,
 }
 
 /// All bookies of a recovery.
@@ -69,8 +70,8 @@ pub(super) struct Bookies {
     pub(super) standings: BTreeMap<BookieId, Standing>,
     /// The given addresses that have not responded.
     silent_addresses: BTreeSet<String>,
-    /// Whether all responding bookies fence writers and list entries for us, so that we can close ledgers.
-    pub(super) can_close: bool,
+    /// Whether all responding bookies accept us as an admin. Only then can we fence writers and close ledgers.
+    pub(super) is_admin: bool,
     /// Whether any responding bookie has a mirror.
     pub(super) has_mirror: bool,
     /// Whether a bookie of the recovered history has refused a rolled-back metastore, and no other bookie has.
@@ -124,7 +125,7 @@ impl Classifier<'_> {
             return false;
         }
         // An undo brings back records from before a restore, and a bookie that is stopped now may have run then.
-        if self.undo.has_effect && self.sources.may_have_run_before_restore(bookie) {
+        if self.undo.can_return_records && self.sources.may_have_run_before_restore(bookie) {
             return false;
         }
 
@@ -137,13 +138,13 @@ impl Classifier<'_> {
     fn followed(&self, bookie: BookieId) -> Followed {
         assert!(!self.snapshot.is_decommissioned(bookie), "bookie {bookie} takes no part");
         if self.sources.foreign.contains(&bookie) {
-            Followed::Other
+            Followed::OtherHistory
         } else if self.sources.catalog.is_decommissioned(bookie) {
             // `sources.catalog` is the catalog before the undo, so the undo has readmitted this bookie. The bookie has
             // missed the deletions since its decommission.
-            Followed::Partly
+            Followed::OursUntilDecommission
         } else {
-            Followed::This
+            Followed::OurHistory
         }
     }
 
@@ -152,7 +153,8 @@ impl Classifier<'_> {
         let bookie = response.peer.id;
         let is_listed_as_complete = self.listing.is_complete[&bookie];
         // A new disk was refilled only with the ledgers that the restored catalog knew, not with those that return.
-        let lacks_returning_records = self.undo.has_effect && self.undo.emptied.contains(&bookie);
+        let lacks_returning_records =
+            self.undo.can_return_records && self.undo.bookies_with_changed_disks.contains(&bookie);
         let is_truncated = response.has_truncated_journal(self.sources.catalog);
 
         is_listed_as_complete && !lacks_returning_records && !is_truncated
@@ -195,7 +197,7 @@ impl Bookies {
         Self {
             standings: ids.into_iter().map(|id| (id, classifier.standing(id))).collect(),
             silent_addresses: facts.silent_given_addresses(),
-            can_close: facts.can_close(),
+            is_admin: facts.is_admin(),
             has_mirror: facts.has_mirror(),
             is_original: classifier.is_our_history_original(),
         }
@@ -213,7 +215,7 @@ impl Bookies {
 
     /// Returns the addresses of the respondents that have followed another history.
     pub(super) fn foreign_addresses(&self) -> Vec<String> {
-        let foreign = self.respondents().filter(|bookie| bookie.followed == Followed::Other);
+        let foreign = self.respondents().filter(|bookie| bookie.followed == Followed::OtherHistory);
         foreign.map(|bookie| bookie.peer.address.clone()).collect()
     }
 
@@ -246,44 +248,36 @@ impl Bookies {
                 | Standing::Stopped => true,
             };
             if is_unsure {
-                unsure.insert(id, self.describe_unsure(id, snapshot, in_any_ledger));
+                let bookie = Unsure {
+                    site: snapshot.last_registration(id).as_ref().map(Site::of),
+                    presence: self.presence(id, snapshot),
+                    has_ledgers: in_any_ledger.contains(&id),
+                };
+                unsure.insert(id, bookie);
             }
         }
 
         let unknown_count = self.count_unknown_bookies(&unsure, snapshot);
-        Doubt { bookies: unsure, unknown: unknown_count }
+        Doubt { bookies: unsure, unknown_count }
     }
 
-    /// Collects the facts that tell whether a writer may have chosen an unsure bookie for a new ensemble.
-    fn describe_unsure(
-        &self,
-        id: BookieId,
-        snapshot: &Snapshot,
-        in_any_ledger: &BTreeSet<BookieId>,
-    ) -> Unsure {
-        let site = snapshot.last_registration(id).as_ref().map(Site::of);
-        let has_ledgers = in_any_ledger.contains(&id);
-
+    /// Returns whether an unsure bookie was in the cluster when the catalog was last mirrored.
+    fn presence(&self, id: BookieId, snapshot: &Snapshot) -> Presence {
         match self.standing(id) {
             // Nothing shows that these bookies had stopped before the loss, so we assume that they were registered.
-            Standing::Incomplete(_) | Standing::Failed | Standing::Missing => {
-                Unsure { site, has_ledgers, was_registered: true, is_replaced: false }
-            }
-            Standing::Stopped => {
-                // Another bookie that responds at the same addresses has replaced this one. A peer's `address` is a
-                // list that is joined in the same way.
-                let address = last_addresses(snapshot, id).join(", ");
-                let is_replaced =
-                    self.respondents().any(|respondent| respondent.peer.address == address);
-                Unsure { site, has_ledgers, was_registered: false, is_replaced }
-            }
-            // A decommissioned bookie gets no new ledgers. We describe it as replaced, so that `Unsure::may_have_run`
-            // is false even if ledgers still name it.
-            Standing::Decommissioned => {
-                Unsure { site, has_ledgers, was_registered: false, is_replaced: true }
-            }
+            Standing::Incomplete(_) | Standing::Failed | Standing::Missing => Presence::Registered,
+            Standing::Stopped if self.is_replaced(id, snapshot) => Presence::Replaced,
+            Standing::Stopped => Presence::Stopped,
+            Standing::Decommissioned => Presence::Decommissioned,
             Standing::Complete(_) => unreachable!("a complete bookie is never unsure"),
         }
+    }
+
+    /// Returns whether another bookie responds at the addresses of a stopped one.
+    fn is_replaced(&self, stopped: BookieId, snapshot: &Snapshot) -> bool {
+        // A peer's `address` is a list that is joined in the same way.
+        let address = last_addresses(snapshot, stopped).join(", ");
+        self.respondents().any(|respondent| respondent.peer.address == address)
     }
 
     /// Counts the bookies that may be too new for the catalog.
@@ -333,8 +327,11 @@ impl Standing {
         }
     }
 
-    /// Returns whether the bookie has no entry besides those that it has reported.
-    pub(super) const fn is_sure(&self) -> bool {
-        matches!(self, Self::Complete(..) | Self::Decommissioned)
+    /// Returns whether the bookie may have entries besides those that it has reported.
+    pub(super) const fn is_unsure(&self) -> bool {
+        match self {
+            Self::Incomplete(_) | Self::Failed | Self::Missing | Self::Stopped => true,
+            Self::Complete(_) | Self::Decommissioned => false,
+        }
     }
 }

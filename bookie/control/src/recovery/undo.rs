@@ -5,6 +5,7 @@
 //!   *holding* is what one of them stores of one ledger.
 //! - A *label* is the description of a ledger that its writer sends to the bookies. The label of a segment contains a
 //!   *link*, which names its log and the previous segment.
+//! - A bookie's *cookie* is the key by which the catalog knows that the bookie belongs to the cluster.
 //! - A segment that the restore has left out either *returns* to its log, or is *abandoned*: it stays out of the log.
 //!
 //! # Example
@@ -41,7 +42,7 @@ use inkfast_protocol::rebuild::label;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use prost::Message;
 
-use super::facts::{Facts, Listing};
+use super::facts::{Facts, Listing, is_older};
 use super::sources::Sources;
 
 /// What an undo has done to the catalog. It is empty if the last restore has asked the bookies.
@@ -51,12 +52,12 @@ pub(super) struct Undo<'a> {
     pub(super) logs: BTreeMap<LedgerId, UndoneLog>,
     /// Whether a mirror was set aside, and records can return: to a log, or to an unclosed ledger from before the
     /// restore.
-    pub(super) has_effect: bool,
+    pub(super) can_return_records: bool,
     /// Whether the cluster still has exactly the bookies that the mirrors know.
     pub(super) has_same_bookies: bool,
     /// The responding bookies whose journals are not the ones that a mirror records, for example after a disk
     /// replacement.
-    pub(super) emptied: BTreeSet<BookieId>,
+    pub(super) bookies_with_changed_disks: BTreeSet<BookieId>,
     /// The mirrors, and the catalog before the undo. Each may know where a replica has moved.
     pub(super) catalogs: Vec<&'a Snapshot>,
     /// The clients whose ACL differs from that in the newest of the mirrors.
@@ -66,10 +67,28 @@ pub(super) struct Undo<'a> {
 /// A log that gets back its segments from before the restore.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct UndoneLog {
-    /// Segments that only the bookies know do not return if their ledger id is lower. With `None`, all return.
-    pub(super) abandoned_below: Option<LedgerId>,
+    pub(super) returning: ReturningSegments,
     /// Whether the log comes from a mirror that was set aside. If not, it always keeps a gap.
     pub(super) is_mirrored: bool,
+}
+
+/// Which of the segments that only the bookies know return to a log. The others are abandoned.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum ReturningSegments {
+    #[default]
+    All,
+    /// This ledger and newer ones return. Older ones were out of the log even before the restore that is undone.
+    Since(LedgerId),
+}
+
+impl UndoneLog {
+    /// Returns whether a segment that only the bookies know stays out of this log.
+    pub(super) fn abandons(&self, segment: LedgerId) -> bool {
+        match self.returning {
+            ReturningSegments::All => false,
+            ReturningSegments::Since(oldest_returning) => is_older(segment, oldest_returning),
+        }
+    }
 }
 
 /// What an undo does with a log of a mirror that was set aside.
@@ -94,7 +113,7 @@ impl<'a> Undo<'a> {
     ) -> Self {
         let mut undo = Self::default();
         let history = snapshot.history();
-        let mirrors = &sources.set_aside;
+        let mirrors = &sources.mirrors_before_restores;
         let Some(backup_revision) = history.backup_revision else {
             assert!(mirrors.is_empty(), "mirrors were chosen although there is no restore to undo");
             return undo;
@@ -108,8 +127,7 @@ impl<'a> Undo<'a> {
         }
 
         // 2. Note the logs whose lost segments only the bookies know.
-        // Each restore may have lost logs that were created just after its mirror. So we look back to the oldest
-        // mirror, which is the last one in the list.
+        // Each restore may have lost logs that were created just after its mirror, so we look back to the oldest one.
         let known_revision = match mirrors.last() {
             Some(oldest_mirror) => oldest_mirror.revision,
             None => backup_revision,
@@ -121,9 +139,10 @@ impl<'a> Undo<'a> {
         // of step 2 keep their gaps, and no bookie can be brought back.
         let Some(newest_mirror) = mirrors.first() else { return undo };
         let bookies = all_bookies(snapshot, mirrors, listing);
-        undo.has_effect = !undo.logs.is_empty() || has_unclosed_old_ledger(snapshot, &history);
+        undo.can_return_records =
+            !undo.logs.is_empty() || has_unclosed_old_ledger(snapshot, &history);
         undo.has_same_bookies = mirrors.iter().all(|mirror| known_bookies(mirror) == bookies);
-        undo.emptied = emptied_bookies(mirrors, facts);
+        undo.bookies_with_changed_disks = bookies_with_changed_disks(mirrors, facts);
         undo.changed_acls = clients_with_changed_acl(newest_mirror, snapshot);
         undo.catalogs = mirrors.clone();
         undo.catalogs.push(sources.catalog);
@@ -149,19 +168,18 @@ impl<'a> Undo<'a> {
             }
 
             copy_key(snapshot, mirror, key);
-            for segment in &log.segments {
-                if !is_deleted(segment.ledger, snapshot, listing) {
-                    copy_key(snapshot, mirror, Key::Ledger(segment.ledger));
-                }
-            }
+            bring_back_segments(snapshot, mirror, &log, listing);
             if action == LogAction::CopySegmentsAndSettings {
                 logs_needing_settings.insert(log.id);
             }
 
             // The mirror's own metastore may have begun with an earlier restore. The segments which that restore has
             // left out stay abandoned.
-            let abandoned_below = mirror.first_ledger_since_restore();
-            self.logs.insert(log.id, UndoneLog { abandoned_below, is_mirrored: true });
+            let returning = match mirror.first_ledger_since_restore() {
+                Some(first_ledger) => ReturningSegments::Since(first_ledger),
+                None => ReturningSegments::All,
+            };
+            self.logs.insert(log.id, UndoneLog { returning, is_mirrored: true });
         }
 
         bring_back_settings(snapshot, mirror, &logs_needing_settings);
@@ -174,9 +192,11 @@ impl<'a> Undo<'a> {
         for (_, value) in snapshot.of_kind(Kind::Log) {
             let Ok(log) = LogMetadata::decode(value) else { continue };
             if history.is_provisional(&log) {
-                let undone =
-                    UndoneLog { abandoned_below: Some(log.last().ledger), is_mirrored: false };
-                // If a mirror has brought the log back, the limit that was noted then still applies.
+                let undone = UndoneLog {
+                    returning: ReturningSegments::Since(log.last().ledger),
+                    is_mirrored: false,
+                };
+                // If a mirror has brought the log back, we keep what was noted then.
                 self.logs.entry(log.id).or_insert(undone);
             }
         }
@@ -200,12 +220,12 @@ impl<'a> Undo<'a> {
             let Some((name, link)) = label.link(ledger) else { continue };
 
             let is_first_segment = link.previous.is_none();
-            let was_lost = link.revision > known_revision && precedes_restore(link.log, history);
+            let is_newer_than_known = link.revision > known_revision;
+            let was_lost = is_newer_than_known && precedes_restore(link.log, history);
             let is_name_free = snapshot.get(&Key::Log(name.to_owned())).is_none();
             if is_first_segment && was_lost && is_name_free {
                 let undone = self.logs.entry(link.log).or_default();
-                // If the log was already noted, this lifts its limit on the segments that return.
-                undone.abandoned_below = None;
+                undone.returning = ReturningSegments::All;
             }
         }
     }
@@ -222,8 +242,7 @@ impl<'a> Undo<'a> {
         for &bookie in bookies {
             let was_decommissioned_since =
                 snapshot.is_decommissioned(bookie) && sources.may_have_run_before_restore(bookie);
-            // We readmit the bookie if the undo can bring records back, or if the bookie has listed its ledgers.
-            let is_needed = self.has_effect || listing.has_bookie(bookie);
+            let is_needed = self.can_return_records || listing.has_bookie(bookie);
 
             if was_decommissioned_since && is_needed {
                 self.has_same_bookies = false;
@@ -255,11 +274,15 @@ fn action_for_log(
         return if was_deleted { LogAction::Skip } else { LogAction::CopySegmentsAndSettings };
     };
     let Ok(current) = LogMetadata::decode(value) else { return LogAction::Skip };
+    action_for_existing_log(&current, mirrored)
+}
 
+/// Decides whether a log of a mirror replaces the `current` log of the same name.
+fn action_for_existing_log(current: &LogMetadata, mirrored: &LogMetadata) -> LogAction {
     // A restore marks each unsealed log as `restored`, and the next takeover removes that mark. A log without the mark
     // thus either was sealed and has lost no record, or has had a new writer since the restore.
     let is_sealed_or_taken_over = current.restored.is_none();
-    let has_newer_segment = current.last().ledger > mirrored.last().ledger;
+    let has_newer_segment = is_older(mirrored.last().ledger, current.last().ledger);
     if is_sealed_or_taken_over || has_newer_segment || current.deleting {
         return LogAction::Skip;
     }
@@ -269,6 +292,20 @@ fn action_for_log(
     } else {
         // The backup's log was deleted before the restore, and the mirror's log was created with the same name.
         LogAction::CopySegmentsAndSettings
+    }
+}
+
+/// Copies the ledgers of a mirror's log, except those that were deleted.
+fn bring_back_segments(
+    snapshot: &mut Snapshot,
+    mirror: &Snapshot,
+    log: &LogMetadata,
+    listing: &Listing,
+) {
+    for segment in &log.segments {
+        if !is_deleted(segment.ledger, snapshot, listing) {
+            copy_key(snapshot, mirror, Key::Ledger(segment.ledger));
+        }
     }
 }
 
@@ -343,7 +380,8 @@ fn is_deleted(ledger: LedgerId, snapshot: &Snapshot, listing: &Listing) -> bool 
 
 /// Returns whether the id of a ledger or log was issued before the last restore.
 fn precedes_restore(id: LedgerId, history: &History) -> bool {
-    id.get() < history.point().first_ledger
+    let first_id_since_restore = history.point().first_ledger;
+    id.get() < first_id_since_restore
 }
 
 /// Returns whether the snapshot has a ledger from before the last restore that is not closed.
@@ -360,18 +398,18 @@ fn has_unclosed_old_ledger(snapshot: &Snapshot, history: &History) -> bool {
 
 /// Returns the responding bookies that were in service in one of the mirrors, and no longer have the same disks.
 /// A new disk was refilled only with the ledgers that the restored catalog knew, so it may lack returning records.
-fn emptied_bookies(mirrors: &[&Snapshot], facts: &Facts) -> BTreeSet<BookieId> {
-    let mut emptied = BTreeSet::new();
+fn bookies_with_changed_disks(mirrors: &[&Snapshot], facts: &Facts) -> BTreeSet<BookieId> {
+    let mut changed = BTreeSet::new();
     for mirror in mirrors {
         for bookie in known_bookies(mirror) {
             let Some(response) = facts.responses.get(&bookie) else { continue };
             let was_in_service = !mirror.is_decommissioned(bookie);
             if was_in_service && !response.has_same_disks(mirror) {
-                emptied.insert(bookie);
+                changed.insert(bookie);
             }
         }
     }
-    emptied
+    changed
 }
 
 /// Returns the clients whose ACL differs between two catalogs, or exists in only one of them.

@@ -129,7 +129,7 @@ impl Plan {
         assert!(self.snapshot.revision < first_number, "a revision could be issued again");
         for (id, ledger) in &self.ledgers {
             assert!(ledger.state != LedgerState::Open, "the writer of ledger {id} could continue");
-            if self.bookies.can_close {
+            if self.bookies.is_admin {
                 assert!(
                     ledger.entry_count().is_some(),
                     "the end of ledger {id} was not determined"

@@ -4,6 +4,7 @@
 //! # Terms
 //! - An *unsure* bookie may have acknowledged entries that it has not reported, for example because it is down. The
 //!   *doubt* is the set of these bookies.
+//! - An *unknown* bookie is an unsure one of which we have only an address.
 //! - A writer's *rule* is its quorums, and its constraints on racks and groups.
 //! - A *label* is the description of a ledger that its writer sends to the bookies.
 //! - A *forked* log has a segment in another history of the catalog, which a rollback of the metastore can cause.
@@ -20,7 +21,8 @@ use inkfast_protocol::{LedgerId, LedgerMetadata};
 use prost::Message;
 
 use super::Plan;
-use crate::recovery::doubt::Doubt;
+use crate::recovery::doubt::{Doubt, Presence};
+use crate::recovery::facts::is_older;
 use crate::recovery::undo::Undo;
 
 /// The findings that can make the end of a log uncertain.
@@ -64,22 +66,21 @@ impl Plan {
     /// Adds the unsure bookies to the report, and the ledgers whose last entries may be only on them.
     pub(super) fn report_doubt(&mut self, doubt: &Doubt) {
         for (&id, bookie) in &doubt.bookies {
-            let was_in_use = bookie.was_registered || bookie.has_ledgers;
+            let was_in_use = bookie.presence == Presence::Registered || bookie.has_ledgers;
             if was_in_use {
                 self.report.unsure_bookies.insert(id, self.snapshot.address_of(id));
             }
         }
-        // `unknown` counts the further bookies of which we have only an address.
-        self.report.unsure_count = self.report.unsure_bookies.len() + doubt.unknown;
+        self.report.unsure_count = self.report.unsure_bookies.len() + doubt.unknown_count;
 
-        if self.bookies.can_close {
+        if self.bookies.is_admin {
             self.report.uncertain_ledgers = self.uncertain_ledgers(doubt);
         } else {
             // We are not an admin, so the bookies list no entries, and we cannot tell which ledgers need a bookie. If any
             // is down, the report asks for all. A decommissioned bookie can be in `doubt` too, but need not be started.
             let is_known_bookie_down =
-                doubt.bookies.keys().any(|id| !self.bookies.standing(*id).is_sure());
-            self.report.needs_all_bookies = is_known_bookie_down || doubt.unknown > 0;
+                doubt.bookies.keys().any(|id| self.bookies.standing(*id).is_unsure());
+            self.report.needs_all_bookies = is_known_bookie_down || doubt.unknown_count > 0;
         }
     }
 
@@ -98,9 +99,9 @@ impl Plan {
     /// a mirror knows the log, and the bookies, their disks and their replicas are as before the restore.
     pub(super) fn inexactly_undone_logs(&self, undo: &Undo<'_>) -> BTreeSet<LedgerId> {
         let has_replica_moved = self.relocations.iter().any(|relocation| relocation.has_moved);
-        // `emptied` has the bookies that no longer have the same disks as before the restore.
-        let is_cluster_unchanged =
-            undo.has_same_bookies && undo.emptied.is_empty() && !has_replica_moved;
+        let is_cluster_unchanged = undo.has_same_bookies
+            && undo.bookies_with_changed_disks.is_empty()
+            && !has_replica_moved;
 
         let mut inexact = BTreeSet::new();
         for (&id, log) in &undo.logs {
@@ -121,22 +122,15 @@ impl Plan {
         causes: &GapCauses,
     ) -> Result<(), CatalogError> {
         // If the log's last records may be only on unsure bookies, the report names it, so that the operator can start
-        // these. If we cannot close ledgers, the report asks for all bookies instead.
+        // these. If we are not an admin, the report asks for all bookies instead.
         let depends_on_unsure_bookies = self.may_continue_on_unsure_bookies(&log, &causes.doubt);
-        if depends_on_unsure_bookies && self.bookies.can_close && !log.deleting {
+        if depends_on_unsure_bookies && self.bookies.is_admin && !log.deleting {
             self.report.uncertain_logs.push(name.clone());
         }
 
         let is_end_uncertain =
             depends_on_unsure_bookies || self.may_continue_elsewhere(&name, &log, causes);
-        log.restored = match log.restored {
-            None if is_end_uncertain => Some(RestoreCause::UncertainEnd),
-            None => None,
-            // `BackupAlone` marks a gap that an undo may still remove. The current recovery was the only chance for
-            // that, so the gap becomes permanent.
-            Some(RestoreCause::BackupAlone) => Some(RestoreCause::UncertainEnd),
-            Some(earlier_cause) => Some(earlier_cause),
-        };
+        log.restored = cause_of_gap(log.restored, is_end_uncertain);
 
         let lacks_last_segment = !self.ledgers.contains_key(&log.last().ledger);
         let has_gap = log.restored.is_some() || lacks_last_segment;
@@ -181,13 +175,29 @@ impl Plan {
         }
 
         // Without an admin's certificate, we can neither close ledgers nor fence their writers.
-        let is_writer_unfenced = !self.bookies.can_close;
+        let is_writer_unfenced = !self.bookies.is_admin;
         let is_forked = causes.forked_logs.contains(name);
         let is_undone_inexactly = causes.inexactly_undone_logs.contains(&log.id);
         // A ledger without a label may be the next segment of any log whose last segment is older.
-        let may_have_unlabelled_segment =
-            causes.highest_unlabelled.is_some_and(|unlabelled| unlabelled > log.last().ledger);
+        let may_have_unlabelled_segment = causes
+            .highest_unlabelled
+            .is_some_and(|unlabelled| is_older(log.last().ledger, unlabelled));
 
         is_writer_unfenced || is_forked || is_undone_inexactly || may_have_unlabelled_segment
+    }
+}
+
+/// Returns why a log's next writer must leave a gap, if it must. `earlier_cause` comes from an earlier restore.
+const fn cause_of_gap(
+    earlier_cause: Option<RestoreCause>,
+    is_end_uncertain: bool,
+) -> Option<RestoreCause> {
+    match earlier_cause {
+        // `BackupAlone` marks a gap that an undo may still remove. The current recovery was the only chance for that,
+        // so the gap becomes permanent.
+        Some(RestoreCause::BackupAlone) => Some(RestoreCause::UncertainEnd),
+        Some(cause) => Some(cause),
+        None if is_end_uncertain => Some(RestoreCause::UncertainEnd),
+        None => None,
     }
 }

@@ -20,7 +20,7 @@ use inkfast_protocol::rebuild::{follow_moves, label, rebuild, roll_forward};
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
 
 use super::{LOST_AND_FOUND, Links, Plan, read_ledger};
-use crate::recovery::facts::Holdings;
+use crate::recovery::facts::{Holdings, is_older};
 use crate::recovery::fate::{self, Evidence, Fate};
 use crate::recovery::standing::{Followed, Standing};
 use crate::recovery::undo::Undo;
@@ -58,15 +58,19 @@ impl Plan {
                 // Both histories may have issued this id, but to different writers.
                 let dropped = self.drop_replicas_of_other_writers(ledger, &our_writer);
                 forked_logs.extend(log_names(ledger, &dropped));
-            } else if self.have_all_holders_followed(ledger, Followed::Other)
-                && !self.has(Key::Deleted(ledger))
-            {
-                // Our history neither has this ledger nor has deleted it, so only the other has issued the id. Nothing
-                // can be mixed up, so the replicas stay, and later go to lost+found.
+            } else if self.is_only_in_other_history(ledger) {
+                // No replicas can be mixed up, so they stay, and later go to lost+found.
                 forked_logs.extend(log_names(ledger, self.holdings(ledger)));
             }
         }
         forked_logs
+    }
+
+    /// Returns whether only foreign bookies know a ledger that the snapshot lacks. If the snapshot records the ledger's
+    /// deletion, our history has had it too.
+    fn is_only_in_other_history(&self, ledger: LedgerId) -> bool {
+        self.have_all_holders_followed(ledger, Followed::OtherHistory)
+            && !self.has(Key::Deleted(ledger))
     }
 
     /// Returns the id of the writer that a ledger has in the recovered history, if anyone knows it.
@@ -77,7 +81,7 @@ impl Plan {
 
         // The snapshot may be too old to know the ledger. Then the bookies of our history tell us its writer.
         for (&bookie, holding) in self.holdings(ledger) {
-            let is_foreign = self.bookies.has_followed(bookie, Followed::Other);
+            let is_foreign = self.bookies.has_followed(bookie, Followed::OtherHistory);
             if !is_foreign && holding.writer.is_some() {
                 return holding.writer.clone();
             }
@@ -206,27 +210,23 @@ impl Plan {
         }
 
         // The ledger belongs to another history.
-        if self.have_all_holders_followed(ledger, Followed::Other) {
+        if self.have_all_holders_followed(ledger, Followed::OtherHistory) {
             return true;
         }
 
-        // `Followed::Partly` marks a bookie that was decommissioned since the restore, and has followed our history
-        // only until then. A ledger from after the restore is abandoned if only such bookies have it, because they
-        // may have missed its deletion.
-        !self.precedes_restore(ledger) && self.have_all_holders_followed(ledger, Followed::Partly)
+        // A bookie that was decommissioned since the restore may have missed the deletion of a ledger from that time.
+        let is_newer_than_restore = !self.precedes_restore(ledger);
+        is_newer_than_restore
+            && self.have_all_holders_followed(ledger, Followed::OursUntilDecommission)
     }
 
     /// Returns whether an earlier restore has left a ledger out of the catalog, and the undo does not bring it back.
     /// Its log may have continued without it. The ledger must be one that only the bookies know.
-    ///
-    /// An undone log can have a limit, `abandoned_below`. Its unlisted segments below that were dropped before the
-    /// restore that is being undone, so they stay out.
     fn stays_left_out(&self, ledger: LedgerId, purpose: &Purpose, undo: &Undo<'_>) -> bool {
         if let Purpose::Segment { link, .. } = purpose
             && let Some(undone_log) = undo.logs.get(&link.log)
         {
-            // The undo brings back the segments of this log, except those below its limit.
-            return undone_log.abandoned_below.is_some_and(|limit| ledger < limit);
+            return undone_log.abandons(ledger);
         }
 
         // The undo does not cover this ledger. If it is older than the restore, that restore has left it out.
@@ -316,7 +316,7 @@ impl Plan {
 
     /// Returns whether there was an earlier restore, and the ledger is older.
     fn precedes_restore(&self, ledger: LedgerId) -> bool {
-        self.first_since_restore.is_some_and(|first| ledger < first)
+        self.first_since_restore.is_some_and(|first| is_older(ledger, first))
     }
 
     /// Returns whether every bookie that has listed a ledger has followed `history`.
@@ -329,7 +329,7 @@ impl Plan {
         let had_entries = metadata.entry_count().is_some_and(|count| count > 0);
         had_entries
             && self.holdings(metadata.ledger).is_empty()
-            && self.bookies.standings.values().all(Standing::is_sure)
+            && !self.bookies.standings.values().any(Standing::is_unsure)
     }
 
     /// Returns whether a bookie has entries of a ledger, or may have some that it has not reported.
@@ -343,7 +343,7 @@ impl Plan {
 
         // An unsure bookie of its ensembles may have a replica, unless it has reported that it has deleted the ledger.
         metadata.bookies().into_iter().any(|bookie| {
-            let is_unsure = !self.bookies.standing(bookie).is_sure();
+            let is_unsure = self.bookies.standing(bookie).is_unsure();
             let has_tombstone = holdings.get(&bookie).is_some_and(|holding| holding.deleted);
             is_unsure && !has_tombstone
         })

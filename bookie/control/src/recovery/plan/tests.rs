@@ -88,7 +88,7 @@ fn plan_with(mirrors: &[Snapshot], holdings: Vec<(BookieId, Holding)>) -> Plan {
             (Default::default(), keys.into_iter().zip(mirrors.to_vec()).collect());
         facts.responses.insert(
             id,
-            Response { peer: Peer { id, name, address }, can_close: true, survey, mirrors },
+            Response { peer: Peer { id, name, address }, is_admin: true, survey, mirrors },
         );
         listing.is_complete.insert(id, true);
     }
@@ -100,7 +100,7 @@ fn plan_with(mirrors: &[Snapshot], holdings: Vec<(BookieId, Holding)>) -> Plan {
         listing.ledgers.entry(ledger).or_default().insert(bookie, holding);
     }
     match decide(&Request { is_dry_run: true, ..Request::default() }, &facts, Some(listing)) {
-        Ok(Step::Apply(prepared)) => prepared.plan,
+        Ok(Step::Done(prepared)) => prepared.plan,
         _ => panic!("there is no plan"),
     }
 }

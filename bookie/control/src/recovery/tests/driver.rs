@@ -54,7 +54,7 @@ impl Cluster {
                         .copied()
                         .collect();
                 }
-                Step::Apply(mut prepared) => {
+                Step::Done(mut prepared) => {
                     self.complete(&mut prepared.plan);
                     prepared.plan.check_segments().ok()?;
                     prepared.plan.permit_writing(request, prepared.first_number);
@@ -147,7 +147,7 @@ impl Bookie {
         };
         Response {
             peer: Peer { id: self.id, name: "bookie".to_owned(), address: self.address() },
-            can_close: true,
+            is_admin: true,
             survey,
             mirrors: BTreeMap::new(),
         }
