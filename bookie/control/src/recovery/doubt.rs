@@ -70,7 +70,8 @@ impl Unsure {
 }
 
 impl Doubt {
-    /// Returns whether a writer with this rule may have confirmed an entry that only the bookies in doubt have.
+    /// Returns whether a writer may have confirmed an entry that only the bookies in doubt have: those that are down,
+    /// or may have lost entries. `rule` is the writer's quorums, and its constraints on racks and groups.
     /// `ensemble` is the last ensemble of the writer's open ledger, or empty if no such ledger is known.
     pub(crate) fn may_hide(&self, rule: Rule, ensemble: &[BookieId]) -> bool {
         let mut possible_holders = Vec::new();

@@ -28,7 +28,7 @@ pub(crate) enum Fate {
     Forget,
 }
 
-/// Returns the fate of a ledger that the snapshot lists.
+/// Decides whether a recovery of the metastore keeps a ledger that is in the backup or mirror from which it starts.
 pub(crate) const fn decide(evidence: Evidence) -> Fate {
     if evidence.has_tombstone {
         // A bookie mirrors a deletion before it writes the tombstone. So if a mirror still lists the ledger, an earlier

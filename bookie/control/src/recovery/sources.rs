@@ -172,37 +172,50 @@ fn next_bookies_to_ask(request: &Request, facts: &Facts, outlines: &[Outline]) -
     unasked.into_iter().collect()
 }
 
-/// Chooses between the backup and the bookies' current mirrors, and so between two histories if there was a rollback.
-/// The module's comment goes through an example.
+/// Chooses the catalog to recover from: the backup, or a bookie's current mirror. An error names a mirror that must be
+/// read first.
+///
+/// Normally the highest revision wins. But suppose that the metastore reached revision 150, was rolled back to 100, and
+/// then continued to 180. A mirror of revision 150 has the original history, and wins over a mirror of revision 180.
 fn choose_catalog<'a>(backup: &'a Snapshot, facts: &'a Facts) -> Result<Candidate<'a>, Need> {
+    let winner = challenge_with_mirrors(Candidate::of_backup(backup), facts)?;
+
+    // The backup may have dropped out before it was compared with the winner. In the example, a backup taken at the
+    // original revision 150 loses to the mirror of 180, which may in turn lose to an original mirror of only 140.
+    let backup_candidate = Candidate::of_backup(backup);
+    if backup_candidate.supersedes(&winner) {
+        return Ok(backup_candidate);
+    }
+    Ok(winner)
+}
+
+/// Compares the bookies' current mirrors in turn with the `best` catalog so far, and returns the last winner. After a
+/// rollback of the metastore, a mirror of the original history wins even over a higher revision. An error names a
+/// mirror that must be read first.
+fn challenge_with_mirrors<'a>(
+    mut best: Candidate<'a>,
+    facts: &'a Facts,
+) -> Result<Candidate<'a>, Need> {
     let mut newest_first: Vec<&Response> =
         facts.responses.values().filter(|bookie| bookie.has_mirror()).collect();
     newest_first.sort_by_key(|bookie| Reverse(bookie.survey.mirror_revision));
-    let mut best = Candidate::of_backup(backup);
 
     // Normally the mirror with the highest revision wins.
     if let Some(newest) = newest_first.first() {
         best = take_mirror_unless_superseded(best, newest)?;
     }
 
-    // That mirror may come from a rolled-back metastore. A bookie that has refused one has the original history.
+    // A bookie refuses a metastore that lacks changes which the bookie has seen. Its mirror has the original history.
     let refuser = newest_first.iter().find(|bookie| bookie.survey.has_refused_rollback);
     if let Some(refuser) = refuser {
         best = take_mirror_unless_superseded(best, refuser)?;
     }
 
-    // Any other mirror needs proof: it must continue the best history, or be the original from before its rollback.
+    // Any other mirror wins only if it continues `best`, or has the history from which `best` was rolled back.
     for bookie in newest_first {
         if is_mirror_proven_better(bookie, &best.history)? {
             best = Candidate::of_mirror(bookie)?;
         }
-    }
-
-    // The backup gets a second chance. Suppose that it has revision 160 of the original history. Above, it has lost to
-    // a rolled-back mirror of revision 180, and that to an original mirror of revision 150, which the backup includes.
-    let backup_candidate = Candidate::of_backup(backup);
-    if backup_candidate.supersedes(&best) {
-        return Ok(backup_candidate);
     }
     Ok(best)
 }
@@ -219,12 +232,11 @@ fn take_mirror_unless_superseded<'a>(
 }
 
 /// Returns whether a bookie's mirror continues the `best` history so far, or is the original from which that history
-/// was rolled back.
+/// was rolled back. An error means that the mirror must be read first.
 fn is_mirror_proven_better(bookie: &Response, best: &History) -> Result<bool, Need> {
-    // We read the mirror only if the bookie's response shows a state that the best history lacks. A response
-    // without an era has no point, and proves nothing.
     let Some(announced_point) = bookie.point() else { return Ok(false) };
     if best.includes(announced_point) {
+        // The mirror has no change that `best` lacks, so it need not be read.
         return Ok(false);
     }
 
@@ -234,8 +246,8 @@ fn is_mirror_proven_better(bookie: &Response, best: &History) -> Result<bool, Ne
     Ok(continues_best || is_original)
 }
 
-/// Returns the responding bookies whose mirror has a state that our history lacks. A bookie that reports no era has no
-/// point, and does not count: a revision alone does not tell the history.
+/// Returns the responding bookies whose mirror has changes that `our_history`, the one being recovered, lacks. A bookie
+/// that reports no era does not count: after a rollback, two histories can have the same revision.
 fn foreign_bookies(our_history: &History, facts: &Facts) -> BTreeSet<BookieId> {
     let mut foreign = BTreeSet::new();
     for response in facts.responses.values() {
@@ -248,7 +260,7 @@ fn foreign_bookies(our_history: &History, facts: &Facts) -> BTreeSet<BookieId> {
     foreign
 }
 
-/// Returns the bookies of all catalogs whose state our history lacks.
+/// Returns the bookies of all catalogs with changes that `our_history`, the one being recovered, lacks.
 fn named_by_other_history(our_history: &History, outlines: &[Outline]) -> BTreeSet<BookieId> {
     let mut bookies = BTreeSet::new();
     for outline in outlines {
@@ -264,7 +276,7 @@ fn named_by_other_history(our_history: &History, outlines: &[Outline]) -> BTreeS
 ///
 /// Suppose that `catalog` was restored from a backup of revision 100, and continued at revision 1000. Then the restore
 /// has lost the revisions 101 to 999, and we take the newest mirror among these. That mirror may itself descend from
-/// such a restore, so the search continues with its history. That skips the other mirrors of the revisions 101 to 999.
+/// an earlier restore, so the search continues among the revisions that the earlier restore has lost.
 fn mirrors_before_restores<'a>(
     catalog: &'a Snapshot,
     facts: &'a Facts,
@@ -291,7 +303,7 @@ fn was_lost_by_restore(revision: u64, history: &History) -> bool {
     backup_revision < revision && revision < restore_revision
 }
 
-/// Returns for each mirrored revision one place from which it can be read.
+/// Returns for each mirrored revision one bookie from which the mirror can be read.
 ///
 /// After a restore from a backup alone, a bookie keeps its newer mirror in a separate file: it *sets it aside*. A
 /// bookie that has been down since the restore has not done that yet, so its current mirror counts too.

@@ -103,8 +103,11 @@ enum LogAction {
 }
 
 impl<'a> Undo<'a> {
-    /// Changes `snapshot`, a copy of the chosen catalog, so that it has what earlier restores from backups alone have
-    /// left out. The module's comment goes through an example.
+    /// Adds to `snapshot`, the catalog being recovered, what restores from a backup alone have left out.
+    ///
+    /// Suppose that the metastore was lost at revision 155 and restored from a backup of revision 100, and that a
+    /// bookie has set aside a mirror of revision 150. The logs as of revision 150 are copied from that mirror. The
+    /// segments of the revisions 151 to 155 exist only on the bookies: the result names the logs that may get them.
     pub(super) fn apply(
         snapshot: &mut Snapshot,
         sources: &Sources<'a>,
@@ -119,15 +122,14 @@ impl<'a> Undo<'a> {
             return undo;
         };
 
-        // 1. Bring back what the mirrors know.
         for mirror in mirrors {
             undo.bring_back_logs(snapshot, mirror, listing);
             bring_back_plain_ledgers(snapshot, mirror, listing);
             bring_back_restrictions(snapshot, mirror);
         }
 
-        // 2. Note the logs whose lost segments only the bookies know.
-        // Each restore may have lost logs that were created just after its mirror, so we look back to the oldest one.
+        // There is at most one mirror per restore, newest first. Each restore may have lost logs that were created just
+        // after its mirror, so the search for lost logs starts at the oldest mirror.
         let known_revision = match mirrors.last() {
             Some(oldest_mirror) => oldest_mirror.revision,
             None => backup_revision,
@@ -135,19 +137,16 @@ impl<'a> Undo<'a> {
         undo.note_logs_of_backup(snapshot, &history);
         undo.note_logs_created_after(known_revision, snapshot, &history, listing);
 
-        // 3. Find out what has changed since the restore. Only a mirror from before it can tell. Without one, the logs
-        // of step 2 keep their gaps, and no bookie can be brought back.
-        let Some(newest_mirror) = mirrors.first() else { return undo };
+        if mirrors.is_empty() {
+            return undo;
+        }
         let bookies = all_bookies(snapshot, mirrors, listing);
         undo.can_return_records =
             !undo.logs.is_empty() || has_unclosed_old_ledger(snapshot, &history);
-        undo.has_same_bookies = mirrors.iter().all(|mirror| known_bookies(mirror) == bookies);
-        undo.bookies_with_changed_disks = bookies_with_changed_disks(mirrors, facts);
-        undo.changed_acls = clients_with_changed_acl(newest_mirror, snapshot);
+        undo.note_changes_since_mirrors(mirrors, &bookies, snapshot, facts);
         undo.catalogs = mirrors.clone();
         undo.catalogs.push(sources.catalog);
 
-        // 4. Bring back the bookies that may store the returning records.
         undo.readmit_decommissioned(&bookies, snapshot, sources, listing);
         for mirror in mirrors {
             bring_back_bookies(snapshot, mirror);
@@ -155,6 +154,20 @@ impl<'a> Undo<'a> {
 
         assert_eq!(snapshot.history(), history, "the undo has changed the catalog's history");
         undo
+    }
+
+    /// Notes whether the bookies, their disks and the ACLs differ from those in `mirrors`, which are newest first.
+    fn note_changes_since_mirrors(
+        &mut self,
+        mirrors: &[&Snapshot],
+        bookies: &BTreeSet<BookieId>,
+        snapshot: &Snapshot,
+        facts: &Facts,
+    ) {
+        let Some(newest_mirror) = mirrors.first() else { return };
+        self.has_same_bookies = mirrors.iter().all(|mirror| known_bookies(mirror) == *bookies);
+        self.bookies_with_changed_disks = bookies_with_changed_disks(mirrors, facts);
+        self.changed_acls = clients_with_changed_acl(newest_mirror, snapshot);
     }
 
     /// Copies the logs of a mirror to the snapshot, except those that were taken over or deleted since the restore.
@@ -173,8 +186,8 @@ impl<'a> Undo<'a> {
                 logs_needing_settings.insert(log.id);
             }
 
-            // The mirror's own metastore may have begun with an earlier restore. The segments which that restore has
-            // left out stay abandoned.
+            // Suppose that the mirrored metastore itself began with a restore, and issued ids from 1000. A segment
+            // below 1000 that the mirror lacks was already out of the log, and does not return.
             let returning = match mirror.first_ledger_since_restore() {
                 Some(first_ledger) => ReturningSegments::Since(first_ledger),
                 None => ReturningSegments::All,
@@ -196,18 +209,18 @@ impl<'a> Undo<'a> {
                     returning: ReturningSegments::Since(log.last().ledger),
                     is_mirrored: false,
                 };
-                // If a mirror has brought the log back, we keep what was noted then.
+                // A log that was copied from a mirror already has an entry, which takes precedence.
                 self.logs.entry(log.id).or_insert(undone);
             }
         }
     }
 
-    /// Adds to `self.logs` the logs that were created after `known_revision` and before the restore, unless the
-    /// snapshot has a log with the same name. We find each by the label of its first segment. All its segments may
-    /// return.
+    /// Adds to `self.logs` the logs that a restore has lost because they were created after `known_revision`, the
+    /// revision of a mirror or of the backup. Skips a log whose name is in use in `snapshot`.
     ///
-    /// `known_revision` is that of a mirror or the backup, which has the earlier logs. The ids leap at a restore, so the
-    /// id of a log shows whether it was created before that.
+    /// Suppose that `known_revision` is 150, and the restored metastore issues ids from 1000. A bookie stores ledger 9,
+    /// whose label says: "first segment of the log `refunds` with id 9, appended at revision 152". The log is too new
+    /// for the mirror (152 > 150) and older than the restore (9 < 1000), so it was lost. All its segments may return.
     fn note_logs_created_after(
         &mut self,
         known_revision: u64,
@@ -230,8 +243,9 @@ impl<'a> Undo<'a> {
         }
     }
 
-    /// Takes back the decommissions since the restore. Such a decommission has moved only the replicas that the
-    /// restored catalog knew, so its bookie may have the only replica of a returning record.
+    /// Readmits each bookie that was decommissioned since the restore, if the undo can return records or the bookie has
+    /// responded. The decommission has moved only the ledgers that the restored catalog knew, so the bookie may have
+    /// the only replica of a ledger that the undo brings back.
     fn readmit_decommissioned(
         &mut self,
         bookies: &BTreeSet<BookieId>,
@@ -268,7 +282,7 @@ fn action_for_log(
     }
 
     let Some(value) = snapshot.get(key) else {
-        // The log is either newer than the backup, or was deleted since. A deleted segment shows the latter.
+        // If a segment was deleted, we take the log for deleted. Otherwise it is only too new for the backup.
         let was_deleted =
             mirrored.segments.iter().any(|segment| is_deleted(segment.ledger, snapshot, listing));
         return if was_deleted { LogAction::Skip } else { LogAction::CopySegmentsAndSettings };
@@ -282,8 +296,8 @@ fn action_for_existing_log(current: &LogMetadata, mirrored: &LogMetadata) -> Log
     // A restore marks each unsealed log as `restored`, and the next takeover removes that mark. A log without the mark
     // thus either was sealed and has lost no record, or has had a new writer since the restore.
     let is_sealed_or_taken_over = current.restored.is_none();
-    let has_newer_segment = is_older(mirrored.last().ledger, current.last().ledger);
-    if is_sealed_or_taken_over || has_newer_segment || current.deleting {
+    let is_mirror_older = is_older(mirrored.last().ledger, current.last().ledger);
+    if is_sealed_or_taken_over || is_mirror_older || current.deleting {
         return LogAction::Skip;
     }
 
@@ -356,7 +370,7 @@ fn bring_back_bookies(snapshot: &mut Snapshot, mirror: &Snapshot) {
             continue;
         }
 
-        // An empty cookie is only the placeholder of a bookie that was readmitted.
+        // An empty cookie is only the placeholder that `readmit_decommissioned` inserts.
         let has_cookie =
             snapshot.get(&Key::Cookie(bookie)).is_some_and(|cookie| !cookie.is_empty());
         if !has_cookie {
