@@ -117,7 +117,7 @@ pub fn prepare(endpoint: &Endpoint, request: Request) -> BoxFuture<'_, Result<Pr
 /// Gathers each fact that `decide` asks for until it returns a plan. Then completes and checks that plan.
 async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     let mut gatherer = Gatherer::default();
-    // The listing is kept apart from the other facts, because the plan that is made from it consumes it.
+    // The ledgers that each bookie stores. This is not in `gatherer.facts`, because `decide` consumes it.
     let mut listing = None;
     let mut prepared = loop {
         match decide(&request, &gatherer.facts, listing.take())? {

@@ -99,8 +99,8 @@ impl Restore {
         Err(stalled(&log))
     }
 
-    /// Copies the remaining records, and ends the restore. Reports how many records the log has. Returns false if `stop`
-    /// has interrupted that.
+    /// Copies the remaining records, and ends the restore. Calls `report` with the number of records copied so far.
+    /// Returns false if `stop` completes before the copy does.
     ///
     /// If the future is cancelled instead, the restore may not know the log's epoch, and is then fenced.
     pub async fn run(
@@ -110,7 +110,7 @@ impl Restore {
         stop: impl Future,
     ) -> Result<bool, Error> {
         let mut stop = pin!(stop);
-        // `tries` counts the steps since the copied records last reached further.
+        // `tries` counts the consecutive iterations in which `furthest_end` has not advanced.
         let mut furthest_end = 0;
         let mut tries = 0;
         while tries < TRIES_MAX {
@@ -146,12 +146,11 @@ impl Restore {
                 continue;
             };
 
-            // Unless a writer would begin exactly at the range, under this plan's state, put an empty segment there.
-            // After a ledger whose end an admin has forced, a writer would leave a gap.
-            let is_ready = current.value.last().first + entry_count == range.start
-                && last_ledger.value.forced_end.is_none()
-                && state == self.plan.state();
-            if !is_ready {
+            // A writer begins after the last segment, but leaves a gap if an admin has forced that segment's end.
+            let writer_begins_at_range = current.value.last().first + entry_count == range.start
+                && last_ledger.value.forced_end.is_none();
+            if !writer_begins_at_range || state != self.plan.state() {
+                // Store this plan's state, and put an empty segment at the start of the range.
                 let unfinished =
                     LogMetadata { restoring: Some(self.plan.state()), ..current.value.clone() };
                 let change =
@@ -176,33 +175,18 @@ impl Restore {
         Err(stalled(&self.log))
     }
 
-    /// Lifts the lock of an unfinished log. Its next takeover then ends the restore, and leaves a gap.
+    /// Lets other writers take over a log whose restore is unfinished. Such a takeover ends the restore, and leaves a
+    /// gap.
     pub async fn unlock(&mut self) -> Result<(), Error> {
         let mut confirmed_end = 0;
         if let Some(writer) = self.writer.take() {
-            // If the close fails, `close_last_ledger` recovers the ledger below.
+            // If the close fails, `try_unlock` recovers the ledger.
             let _ = timeout(CLOSE_TIMEOUT / 2, writer.close()).await;
             confirmed_end = writer.confirmed_end();
         }
 
         for _ in 0..TRIES_MAX {
-            let current = self.read_log().await?;
-            // A restore that has ended holds no lock.
-            let Some(state) = current.value.restoring else { return Ok(()) };
-            let unlocked_state = Some(Restoring { is_locked: false, ..state });
-            let is_unlocked = match timeout(CLOSE_TIMEOUT, self.close_last_ledger(&current)).await {
-                Ok(Ok(Some((last_ledger, entry_count)))) => {
-                    let end = current.value.copied_end(entry_count);
-                    self.plan.reaches(end)
-                        && self.commit_end(&current, &last_ledger, end, unlocked_state).await?
-                }
-                // The log has changed, so read it again.
-                Ok(Ok(None)) => false,
-                // Closing the last ledger has failed or timed out.
-                Ok(Err(_)) | Err(_) => {
-                    self.unlock_without_bookies(current, confirmed_end, unlocked_state).await?
-                }
-            };
+            let is_unlocked = self.try_unlock(confirmed_end).await?;
             if is_unlocked {
                 return Ok(());
             }
@@ -215,19 +199,49 @@ impl Restore {
         self.log.name()
     }
 
-    /// Unlocks a log whose last ledger cannot be closed. Fails unless the gap of the next takeover skips all archived
-    /// positions. The link to the origin ends after the last record that is known to be confirmed.
+    /// Makes one attempt to close the log's last ledger and to admit other writers. Returns whether the log is known to
+    /// be unlocked. `confirmed_end` is the position after the last record that the restore's writer has confirmed, or 0
+    /// without a writer.
+    async fn try_unlock(&self, confirmed_end: u64) -> Result<bool, Error> {
+        let current = self.read_log().await?;
+        // A restore that has ended holds no lock.
+        let Some(state) = current.value.restoring else { return Ok(true) };
+        let unlocked_state = Some(Restoring { is_locked: false, ..state });
+
+        let close_outcome = timeout(CLOSE_TIMEOUT, self.close_last_ledger(&current)).await;
+        let Ok(Ok(closed)) = close_outcome else {
+            // The close has failed or timed out.
+            return self.unlock_without_bookies(current, confirmed_end, unlocked_state).await;
+        };
+        // `None` means that the log must be read again.
+        let Some((last_ledger, entry_count)) = closed else { return Ok(false) };
+
+        let copied_end = current.value.copied_end(entry_count);
+        // If the records end outside the plan, another process has written them.
+        if !self.plan.reaches(copied_end) {
+            return Ok(false);
+        }
+        self.commit_end(&current, &last_ledger, copied_end, unlocked_state).await
+    }
+
+    /// Admits other writers to a log whose last ledger cannot be closed, by storing the unlocked state `restoring`.
+    /// Returns whether that change is known to have succeeded. Fails unless the gap of the next takeover skips all
+    /// archived positions.
     async fn unlock_without_bookies(
         &self,
         VersionedLog { version, value: log }: VersionedLog,
-        confirmed: u64,
+        confirmed_end: u64,
         restoring: Option<Restoring>,
     ) -> Result<bool, Error> {
-        let end = confirmed.max(log.copied_end(0));
+        // The length of the last segment is unknown, so only its records before `confirmed_end` count.
+        let end_of_earlier_segments = log.copied_end(0);
+        let end = confirmed_end.max(end_of_earlier_segments);
+        // `last_segment_at` returns a position after `end` if a single gap would not skip far enough.
         if !self.plan.reaches(end) || self.plan.last_segment_at(end, Ending::Gap) != end {
             let why = "the bookies do not respond, and a writer might reuse archived positions";
             return Err(Error::NotEnoughBookies(why.to_owned()));
         }
+        // Record up to which position the log shares its origin's records.
         let origin = Some(self.plan.link(end).to_stored(self.name()));
         let log = Some(LogMetadata { restoring, ..log });
         let change = LogTransaction { version: Some(version), log, ledgers: Vec::new() };
@@ -264,6 +278,7 @@ impl Restore {
             Ending::NoGap => LogMetadata { restoring, restored: None, ..log },
             Ending::Seal { .. } => LogMetadata { restoring, restored: None, ..log }.with_seal(),
         });
+        // Record up to which position the log shares its origin's records.
         let origin = Some(self.plan.link(copied_end).to_stored(self.name()));
         self.commit(&change, ChangeDetails { origin, ..ChangeDetails::based_on(last_ledger) }).await
     }

@@ -124,7 +124,7 @@ impl Reader {
     /// Creates a reader of `source`, and returns it as the field `reader` of a call's result.
     pub(crate) fn field(source: Source, threads: Arc<Threads>) -> (&'static str, Value) {
         let source = match source {
-            // `ready` may poll the stream again after its end.
+            // Fused, because `Reader::ready` may poll the stream again after its end.
             Source::Stream(items) => Source::Stream(items.fuse().boxed()),
             consumer => consumer,
         };
@@ -195,8 +195,10 @@ impl Buffer {
         self.error.is_none() && self.size < READY_BYTES_MAX
     }
 
-    /// Returns the result of `ready`; none if it has to wait. An error that is not retryable stays, because the call
-    /// may be cancelled, and the end of the stream would then look like success.
+    /// Returns the size of the buffered items, or else the buffered error, or `None` if there is neither.
+    ///
+    /// A retryable error is returned once, and a permanent one every time. Otherwise a cancelled call could consume the
+    /// permanent error, and the next call would see a stream that has ended normally.
     fn result(&mut self) -> Option<CallResult> {
         if self.size > 0 {
             return Some(Ok(vec![("size", self.size.into())]));
@@ -209,8 +211,11 @@ impl Buffer {
     }
 }
 
-/// Returns a finished call with a reader of a log: a tail with the option `only_new` or `follow`, and otherwise a
-/// reader of a range. `client` and `options` are handles.
+/// Opens a reader of a log: a tail with the option `only_new` or `follow`, and otherwise a reader of a range. `client`
+/// and `options` are handles.
+///
+/// `Started` is a call from which the C program gets the result, here the reader. Opening waits for nothing, so the
+/// result is available immediately.
 pub(crate) fn read(client: u64, log: &str, options: u64) -> Started {
     let session = handles::get::<Session>(client)?;
     let log = session.client.log(log);
@@ -233,7 +238,7 @@ pub(crate) fn read_range(options: &mut Options) -> Result<(Bound<u64>, Bound<u64
     Ok((start, options.number("to")?.map_or(Bound::Unbounded, Bound::Excluded)))
 }
 
-/// Returns a finished call with a reader of some items.
+/// Returns a call whose result, a reader of `items`, is available immediately.
 pub(crate) fn open<T: Into<Item> + 'static>(
     items: impl Stream<Item = Result<T, Error>> + Send + 'static,
     threads: &Arc<Threads>,

@@ -35,7 +35,8 @@ struct Inspector<'a> {
     connections: &'a Connections,
 }
 
-/// Carries out the plan's relocations, and then its closings, which start from the relocated ensembles.
+/// Completes the ledger metadata in the plan. First corrects the ensembles of ledgers whose replicas have moved. Then
+/// closes the open ledgers, using the corrected ensembles.
 pub(super) async fn complete(plan: &mut Plan, connections: &Connections) -> Result<(), Error> {
     let relocated = Inspector { plan, connections }.relocate_all().await?;
     for metadata in relocated {
@@ -103,10 +104,10 @@ impl Inspector<'_> {
     async fn close(self, ledger: LedgerId, closing: Closing) -> Result<LedgerMetadata, Error> {
         let first_needed_entry = closing.from();
         let stored = self.list_entries(ledger, first_needed_entry).await?;
-        let (mut closed, unmeasured_entries) = closing.close(&stored);
+        let (mut closed, entries_needing_length) = closing.close(&stored);
 
         // The metadata also records lengths in bytes, which a list of entries does not tell.
-        for entry in unmeasured_entries {
+        for entry in entries_needing_length {
             if let Some(length) = self.bytes_up_to(ledger, entry).await? {
                 set_length(&mut closed, entry, length);
             }

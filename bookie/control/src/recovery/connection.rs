@@ -88,11 +88,12 @@ impl Connection {
         Ok(Some(survey))
     }
 
-    /// Reads one of the bookie's mirrors. Fails if the mirror ends before the revision that the bookie has announced.
+    /// Reads the bookie's current mirror, or one that it has set aside when an older backup was restored. Fails if the
+    /// mirror ends before `reported_revision`, which the bookie has reported for it earlier.
     pub(super) async fn read_mirror(
         &self,
         which: WhichMirror,
-        announced_revision: u64,
+        reported_revision: u64,
     ) -> Result<Snapshot, Error> {
         let set_aside = match which {
             WhichMirror::Current => None,
@@ -111,13 +112,14 @@ impl Connection {
             mirror.apply(batch);
         }
 
-        if mirror.revision < announced_revision {
+        if mirror.revision < reported_revision {
             return Err(self.error("its mirror is incomplete"));
         }
         Ok(mirror)
     }
 
-    /// Lists the bookie's ledgers.
+    /// Lists what the bookie stores of each ledger. Each result has a sample of the stored entry ids, which helps to
+    /// locate moved replicas. To save memory, `KeepIfMoved` cuts the samples of all other replicas to one id.
     pub(super) async fn holdings(
         &self,
         samples: Samples,

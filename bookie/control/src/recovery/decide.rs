@@ -39,7 +39,7 @@ pub(super) enum Step {
 /// A plan that [risks a loss](super::Report::risks_loss) is returned for its report, and cannot be written unless the
 /// operator accepts that.
 ///
-/// `listing` is `None` unless the previous step has asked for one.
+/// `listing` has the ledgers that each bookie stores. It is `None` unless the previous step has asked for it.
 pub(super) fn decide(
     request: &Request,
     facts: &Facts,
@@ -55,9 +55,11 @@ pub(super) fn decide(
         check_no_metastore_runs(facts)?;
     }
 
-    // 2. Ask the bookies what they store. Once they have answered, plan the new catalog.
+    // 2. Choose the lowest ledger id and revision that the new metastore may issue.
     let proposed_first_number =
         raise_above(request.first_number, highest_number_seen(&sources, facts))?;
+
+    // 3. Ask the bookies what they store. Once they have responded, plan the new catalog.
     match listing {
         None => Ok(ask_for_first_listing(request, &sources, facts, proposed_first_number)),
         Some(listing) => {
@@ -66,7 +68,8 @@ pub(super) fn decide(
     }
 }
 
-/// Returns the step that makes the bookies list their ledgers for the first time.
+/// Returns the step that makes the bookies list their ledgers for the first time. The step may also fence all ledgers
+/// below `proposed_first_number`, the lowest id that the new metastore is to issue.
 fn ask_for_first_listing(
     request: &Request,
     sources: &Sources<'_>,
@@ -79,8 +82,11 @@ fn ask_for_first_listing(
     Step::Gather(Need::Listing { bookies, fence_below })
 }
 
-/// Plans the new catalog. If the plan is to be written, but some writer was not fenced before the listing, asks for a
-/// fenced listing instead: that writer may have confirmed more entries since.
+/// Plans the new catalog from `listing`, the ledgers that each bookie stores. If the plan is to be written, but a
+/// writer was not fenced before the listing, asks the bookies to fence and list again: that writer may have confirmed
+/// more entries.
+///
+/// The *first number* is the lowest id that the new metastore may issue. All ledgers below it must be fenced.
 ///
 /// For example, the bookies have fenced the ledgers below 1000, and then list ledger 1200. We raise the first number
 /// above 1200, and have them fence and list again. If that reveals no higher ledger, the next call returns the plan.
@@ -179,7 +185,7 @@ fn should_fence_at_once(
     if request.is_dry_run {
         return false;
     }
-    // The refusals that we expect below are all for a possible loss.
+    // The checks below predict a refusal because of a possible loss, which cannot occur if a loss is accepted.
     if request.accepts_loss {
         return true;
     }
@@ -205,8 +211,8 @@ fn make_plan(
     facts: &Facts,
     mut listing: Listing,
 ) -> Result<Plan, Error> {
-    // Only the backup has the keys that programs have written to the metastore directly. `update` keeps these, and
-    // replaces all keys of the catalog.
+    // Start from the backup, because only it has the keys outside the catalog, which programs have written to the
+    // metastore directly. `update` replaces only the keys of the catalog.
     let mut snapshot = request.backup.clone();
     snapshot.update(sources.catalog.clone());
 
@@ -216,8 +222,11 @@ fn make_plan(
     Ok(Plan::new(snapshot, &undo, bookies, listing.ledgers)?)
 }
 
-/// Removes the tombstones of the bookies that have followed another history, because its deletions do not count. If
-/// such a bookie has deleted a ledger that still exists in our history, it has lost a replica, and becomes incomplete.
+/// Removes the tombstones of foreign bookies from the listing. A rollback of the metastore can split the catalog's
+/// history in two, and a bookie is *foreign* if it has followed the history that we do not recover.
+///
+/// Suppose that a foreign bookie has deleted ledger 7, which the recovered catalog still has. The deletion does not
+/// count. Instead, the bookie is marked as incomplete, because it has lost a replica.
 fn ignore_foreign_tombstones(listing: &mut Listing, sources: &Sources<'_>) {
     for &bookie in &sources.foreign {
         for (&ledger, holdings) in &mut listing.ledgers {

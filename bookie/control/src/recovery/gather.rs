@@ -55,12 +55,12 @@ impl Gatherer {
         which: WhichMirror,
     ) -> Result<(), Error> {
         let response = self.facts.responses.get_mut(&bookie).expect("the bookie has responded");
-        let announced_revision = match which {
+        let reported_revision = match which {
             WhichMirror::Current => response.survey.mirror_revision,
             WhichMirror::SetAside { revision } => revision,
         };
 
-        let mirror = self.connections[&bookie].read_mirror(which, announced_revision).await?;
+        let mirror = self.connections[&bookie].read_mirror(which, reported_revision).await?;
         response.mirrors.insert(which, mirror);
         Ok(())
     }
@@ -79,7 +79,8 @@ impl Gatherer {
         let fences = self.connections.values().map(|connection| connection.survey(fence_below));
         let surveys = join_all(fences).await;
 
-        // Without a mirror, only the samples of the stored entries tell where replicas have moved.
+        // Each replica is listed with a sample of its entry ids. If no bookie has a mirror, only these samples tell
+        // where replicas have moved, so we keep them all.
         let samples = if self.facts.has_mirror() { Samples::KeepIfMoved } else { Samples::KeepAll };
         let mut listing = Listing { fenced_below: fence_below, ..Listing::default() };
         for (connection, survey) in self.connections.values().zip(surveys) {
@@ -118,7 +119,8 @@ async fn connect_and_survey(
     Ok((connection, response))
 }
 
-/// Asks one bookie what it stores. `survey` is its state, which it reports only to an admin.
+/// Asks one bookie what it stores. The result is complete if the bookie still has every entry that it has acknowledged.
+/// `survey` is the state that the bookie has reported, or `None` if we are not an admin.
 async fn read_inventory(
     connection: &Connection,
     survey: Option<SurveyResult>,

@@ -96,7 +96,8 @@ impl Classifier<'_> {
         }
 
         let Some(response) = self.facts.responses.get(&bookie) else {
-            // A bookie that was stopped in our history may still have run in another one.
+            // A rollback of the metastore can split the catalog's history in two. A bookie that was stopped in the
+            // history that we recover may still have run in the other one.
             let is_in_other_history = self.sources.named_by_other_history.contains(&bookie);
             if self.was_stopped(bookie) && !is_in_other_history {
                 return Standing::Stopped;
@@ -120,7 +121,7 @@ impl Classifier<'_> {
 
     /// Returns whether we know that a bookie was not running when the metastore was lost.
     fn was_stopped(&self, bookie: BookieId) -> bool {
-        // Only a current mirror can tell. A backup is too old for that: any bookie may have run since.
+        // Without a mirror we have at most a backup, and any bookie may have started after the backup was made.
         if !self.facts.has_mirror() {
             return false;
         }
@@ -134,14 +135,15 @@ impl Classifier<'_> {
         !registered.contains(&bookie)
     }
 
-    /// Returns the history that a responding bookie has followed.
+    /// Returns which history of the catalog a responding bookie has followed. A rollback of the metastore can split the
+    /// history in two, and ours is the one that we recover.
     fn followed(&self, bookie: BookieId) -> Followed {
         assert!(!self.snapshot.is_decommissioned(bookie), "bookie {bookie} takes no part");
         if self.sources.foreign.contains(&bookie) {
             Followed::OtherHistory
         } else if self.sources.catalog.is_decommissioned(bookie) {
-            // `sources.catalog` is the catalog before the undo, so the undo has readmitted this bookie. The bookie has
-            // missed the deletions since its decommission.
+            // The bookie is decommissioned in `sources.catalog`, but not in `self.snapshot`, the same catalog after the
+            // undo of a restore. So the undo has readmitted the bookie.
             Followed::OursUntilDecommission
         } else {
             Followed::OurHistory
@@ -152,7 +154,8 @@ impl Classifier<'_> {
     fn has_all_entries(&self, response: &Response) -> bool {
         let bookie = response.peer.id;
         let is_listed_as_complete = self.listing.is_complete[&bookie];
-        // A new disk was refilled only with the ledgers that the restored catalog knew, not with those that return.
+        // If the bookie has got a new disk after a restore, it has refilled only the ledgers of the restored catalog.
+        // So it lacks the records that the undo of that restore brings back.
         let lacks_returning_records =
             self.undo.can_return_records && self.undo.bookies_with_changed_disks.contains(&bookie);
         let is_truncated = response.has_truncated_journal(self.sources.catalog);
@@ -160,7 +163,8 @@ impl Classifier<'_> {
         is_listed_as_complete && !lacks_returning_records && !is_truncated
     }
 
-    /// Returns whether the bookies' refusals prove that our history is the original one.
+    /// Returns whether we know that the history which we recover is the original one, and not one that a rollback of
+    /// the metastore has split off. The bookies in `sources.foreign` have followed the history that we do not recover.
     ///
     /// A bookie that has refused a rolled-back metastore has the original history. But it may still remember a refusal
     /// from an earlier rollback. So if bookies of both histories report a refusal, neither counts as the original.
@@ -176,7 +180,7 @@ impl Classifier<'_> {
 }
 
 impl Bookies {
-    /// Determines the standing of each bookie. `snapshot` is the catalog after the undo.
+    /// Determines what each bookie can contribute to the recovery. `snapshot` is the catalog with `undo` applied.
     pub(super) fn classify(
         snapshot: &Snapshot,
         sources: &Sources<'_>,
@@ -188,7 +192,8 @@ impl Bookies {
             assert!(facts.responses.contains_key(&bookie), "bookie {bookie} has not responded");
         }
 
-        // The catalog may lack a bookie that is newer, or that has joined only another history.
+        // The catalog lacks the bookies that have joined after it was copied. If a rollback has split its history, it
+        // also lacks those that have joined only in the history that we do not recover.
         let mut ids = known_bookies(snapshot);
         ids.extend(facts.responses.keys());
         ids.extend(&sources.named_by_other_history);
@@ -261,10 +266,10 @@ impl Bookies {
         Doubt { bookies: unsure, unknown_count }
     }
 
-    /// Returns whether an unsure bookie was in the cluster when the catalog was last mirrored.
+    /// Returns the state that a bookie was in when the catalog was last mirrored. The bookie must not be `Complete`.
     fn presence(&self, id: BookieId, snapshot: &Snapshot) -> Presence {
         match self.standing(id) {
-            // Nothing shows that these bookies had stopped before the loss, so we assume that they were registered.
+            // Nothing shows that these bookies had stopped before the metastore was lost, so they count as registered.
             Standing::Incomplete(_) | Standing::Failed | Standing::Missing => Presence::Registered,
             Standing::Stopped if self.is_replaced(id, snapshot) => Presence::Replaced,
             Standing::Stopped => Presence::Stopped,
@@ -280,14 +285,15 @@ impl Bookies {
         self.respondents().any(|respondent| respondent.peer.address == address)
     }
 
-    /// Counts the bookies that may be too new for the catalog.
+    /// Counts the bookies that do not respond and may be too new for the catalog. `unsure` has the known bookies that
+    /// may have acknowledged entries which they have not reported.
     ///
     /// Suppose that three of the operator's addresses do not respond, and the catalog knows two bookies that are down.
     /// These explain two of the addresses, so the third counts as an unknown bookie.
     fn count_unknown_bookies(
         &self,
         unsure: &BTreeMap<BookieId, Unsure>,
-        snapshot: &Snapshot,
+        catalog: &Snapshot,
     ) -> usize {
         let mut explained_addresses = 0;
         for (&id, bookie) in unsure {
@@ -298,7 +304,7 @@ impl Bookies {
 
             // A bookie that may have run may also have changed its address, so it can explain any silent address. One
             // that has stayed stopped explains only its own.
-            let addresses = last_addresses(snapshot, id);
+            let addresses = last_addresses(catalog, id);
             let has_silent_address =
                 addresses.iter().any(|address| self.silent_addresses.contains(address));
             if bookie.may_have_run() || has_silent_address {
