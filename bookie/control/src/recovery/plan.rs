@@ -69,8 +69,9 @@ pub struct Plan {
 type Links = BTreeMap<String, Vec<Link>>;
 
 impl Plan {
-    /// Rolls a snapshot forward. Afterwards, the [`relocations`](Self::relocations) and then the
-    /// [`closings`](Self::closings) are to be carried out.
+    /// Plans the recovered catalog: `snapshot`, a backup or mirror of the catalog, updated with what the bookies store.
+    /// The caller must then correct the ensembles of the [`relocations`](Self::relocations), and finally close the
+    /// ledgers in [`closings`](Self::closings).
     pub(super) fn new(
         snapshot: Snapshot,
         undo: &Undo<'_>,
@@ -79,7 +80,8 @@ impl Plan {
     ) -> Result<Self, CatalogError> {
         let foreign_bookies = bookies.foreign_addresses();
         let report = Report {
-            // The bookies have followed two histories, and nothing proves that ours is the original one.
+            // A rollback has split the catalog's history in two, and the foreign bookies have followed the other
+            // branch. That is a conflict unless the recovered branch is proven to be the original.
             is_contested: !foreign_bookies.is_empty() && !bookies.is_original,
             foreign_bookies,
             changed_acls: undo.changed_acls.clone(),
@@ -99,7 +101,7 @@ impl Plan {
         plan.move_orphans_to_lost_and_found(&logs);
         plan.report.logs = logs.len();
 
-        // 3. Find the replicas that may have moved. Without a mirror, step 1 has already followed the moves.
+        // 3. Find the replicas that may have moved. Without a mirror, step 1 has already corrected the ensembles.
         if plan.bookies.has_mirror {
             plan.relocations = plan.find_relocations(&undo.catalogs);
         }
@@ -130,8 +132,8 @@ impl Plan {
         self.ledgers.insert(relocated.ledger, relocated);
     }
 
-    /// Returns the ledgers to close from the entries that the bookies store. Clients recover the other unclosed ones
-    /// later.
+    /// Returns the unclosed ledgers that this recovery can close, each with a `Closing`, which finds its last entry.
+    /// Clients recover the remaining ones later.
     pub(super) fn closings(&self) -> Vec<(LedgerId, Closing)> {
         let mut closings = Vec::new();
         for (&ledger, &last_known_fragment_start) in &self.unclosed {
@@ -188,8 +190,8 @@ impl Plan {
         Report { ledgers: self.ledgers.len(), in_force, ..self.report.clone() }
     }
 
-    /// Returns a relocation for each ledger whose replicas may be on other bookies than its metadata says. After an
-    /// undo, each of the `other_catalogs` may know of a move that the plan lacks.
+    /// Returns a task to correct the ensembles of each ledger whose replicas may be on other bookies than its metadata
+    /// says. `other_catalogs` are further copies of the catalog, which may record moves that the plan lacks.
     fn find_relocations(&self, other_catalogs: &[&Snapshot]) -> Vec<Relocation> {
         let mut relocations = Vec::new();
         for (&ledger, metadata) in &self.ledgers {

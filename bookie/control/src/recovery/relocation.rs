@@ -6,7 +6,7 @@
 //!
 //! # Terms
 //! - *Our* metadata is the ledger's metadata in the recovered catalog. Its ensembles and bookies are the *known* ones.
-//! - Another *version* is the same ledger's metadata in another catalog, such as an older mirror. It is not a revision.
+//! - An *alternative* is the same ledger's metadata in another copy of the catalog, such as an older mirror.
 //! - A *holding* is a bookie's summary of what it stores of the ledger. A bookie *lists* entries by sending their ids.
 //! - An *unsure* bookie may have entries that it has not reported, for example because it is down.
 
@@ -54,76 +54,85 @@ struct Choice<'a> {
 const ENTRY_SCORE: i64 = 3;
 /// How far below the full score an unsure bookie ranks at the place that our metadata gives it.
 const UNSURE_KNOWN_PENALTY: i64 = 1;
-/// How far below the full score an unsure bookie ranks at a place that only another version gives it.
-const UNSURE_SUCCESSOR_PENALTY: i64 = 2;
+/// How far below the full score an unsure bookie ranks at a place that only an alternative gives it.
+const UNSURE_MOVE_TARGET_PENALTY: i64 = 2;
 /// The factor from a score to a weight. Each bookie in its known place adds 1 to the weight, which only breaks ties.
 const SCORE_WEIGHT: i64 = 256;
 
 impl Relocation {
-    /// Returns a relocation if a replica seems to have moved, or if one of the `versions`, the ledger's metadata in
-    /// other catalogs, has different fragments. `end` is the id after the ledger's last entry.
+    /// Returns a `Relocation`, the task of correcting a ledger's ensembles, if a replica seems to have moved or another
+    /// copy of the catalog has different fragments for the ledger.
+    ///
+    /// `alternatives` has the ledger's metadata from each other copy. `end` is the id after the ledger's last entry.
+    /// `holdings` summarizes what each bookie stores of the ledger.
     pub(super) fn if_needed(
         metadata: &LedgerMetadata,
-        mut versions: Vec<LedgerMetadata>,
+        mut alternatives: Vec<LedgerMetadata>,
         end: EntryId,
         holdings: &Holdings,
         bookies: &Bookies,
     ) -> Option<Self> {
         // After a rollback, another catalog may use the same id for a different ledger.
-        versions.retain(|version| {
-            let is_same_ledger =
-                version.writer == metadata.writer && version.replication == metadata.replication;
-            is_same_ledger && version.fragments != metadata.fragments
+        alternatives.retain(|alternative| {
+            let is_same_ledger = alternative.writer == metadata.writer
+                && alternative.replication == metadata.replication;
+            is_same_ledger && alternative.fragments != metadata.fragments
         });
 
         let has_moved = do_entries_show_move(metadata, end, holdings, bookies)
-            || versions.iter().any(|version| does_version_show_move(metadata, version, holdings));
-        if versions.is_empty() && !has_moved {
+            || alternatives
+                .iter()
+                .any(|alternative| does_alternative_show_move(metadata, alternative, holdings));
+        if alternatives.is_empty() && !has_moved {
             return None;
         }
 
         let mut named_bookies = metadata.bookies();
-        for version in &versions {
-            named_bookies.extend(version.bookies());
+        for alternative in &alternatives {
+            named_bookies.extend(alternative.bookies());
         }
         let unsure = named_bookies
             .into_iter()
             .filter(|bookie| bookies.standing(*bookie).is_unsure())
             .collect();
-        Some(Self { metadata: metadata.clone(), versions, end, unsure, has_moved })
+        Some(Self { metadata: metadata.clone(), versions: alternatives, end, unsure, has_moved })
     }
 
     pub(super) const fn ledger(&self) -> LedgerId {
         self.metadata.ledger
     }
 
-    /// Returns the ledger's metadata with new ensembles. Each range of entries between two boundaries gets the ensemble
-    /// in which readers find the most of the `stored` replicas.
+    /// Returns the ledger's metadata with ensembles that match `stored`, the ids of the entries on each bookie. The
+    /// ensemble is chosen separately for each range of entries that may have moved as a unit.
     pub(super) fn relocate(&self, stored: &Stored) -> LedgerMetadata {
-        let boundaries = self.boundaries();
+        let candidates = self.candidate_fragments();
         let mut fragments: Vec<Fragment> = Vec::new();
-        for (index, boundary) in boundaries.iter().enumerate() {
-            let first = boundary.first;
-            let end = match boundaries.get(index + 1) {
+        for (index, candidate) in candidates.iter().enumerate() {
+            let first = candidate.first;
+            let end = match candidates.get(index + 1) {
                 Some(next) => next.first.min(self.end),
                 None => self.end,
             };
 
-            let our_fragment = self.metadata.fragment_of(first);
+            let existing_fragment = self.metadata.fragment_of(first);
             let choice = Choice {
                 relocation: self,
-                known: &our_fragment.ensemble,
+                known: &existing_fragment.ensemble,
                 range: first..end,
                 stored,
             };
             let ensemble = choice.best_ensemble();
 
-            // Our own fragments all stay. The boundary of another version is needed only if the ensemble changes there.
-            let is_our_boundary = our_fragment.first == first;
+            // Existing fragments are never merged, and are split only where the ensemble changes.
+            let starts_existing_fragment = existing_fragment.first == first;
             let changes_ensemble =
                 fragments.last().is_none_or(|previous| previous.ensemble != ensemble);
-            if is_our_boundary || changes_ensemble {
-                fragments.push(Fragment { first, length_before: boundary.length_before, ensemble });
+            if starts_existing_fragment || changes_ensemble {
+                fragments.push(Fragment {
+                    first,
+                    length_before: candidate.length_before,
+                    ensemble,
+                });
             }
         }
 
@@ -132,29 +141,39 @@ impl Relocation {
         if relocated.encode().is_ok() { relocated } else { self.metadata.clone() }
     }
 
-    /// Returns the fragments at whose first entries the ensemble may change, in ascending order. Besides our own, these
-    /// are the fragments of the other versions, because each of them may have moved to different bookies.
-    fn boundaries(&self) -> Vec<&Fragment> {
-        // The last fragment of an open ledger must not be split, because all entries before the start of a fragment
-        // count as confirmed.
-        let confirmed_end = match self.metadata.entry_count() {
-            Some(count) => EntryId::new(count),
-            None => self.metadata.last_fragment().first,
-        };
+    /// Returns one fragment for each entry at which the ledger's ensemble may change, in ascending order.
+    ///
+    /// Take a closed ledger of 100 entries. If its fragments start at 0 and 50, but in another copy of the catalog at 0
+    /// and 80, the result starts at 0, 50 and 80. The fragment at 0 is taken from `self.metadata`.
+    fn candidate_fragments(&self) -> Vec<&Fragment> {
+        let split_limit = self.split_limit();
 
         let mut by_first_entry = BTreeMap::new();
-        for version in &self.versions {
-            for fragment in &version.fragments {
-                if fragment.first < confirmed_end {
-                    by_first_entry.insert(fragment.first, fragment);
-                }
+        for fragment in self.fragments_in_other_catalogs() {
+            if fragment.first < split_limit {
+                by_first_entry.insert(fragment.first, fragment);
             }
         }
-        // Our own fragments come last, so that they replace those of other versions with the same first entry.
         for fragment in &self.metadata.fragments {
             by_first_entry.insert(fragment.first, fragment);
         }
         by_first_entry.into_values().collect()
+    }
+
+    /// Returns the ledger's fragments according to the other copies of the catalog.
+    fn fragments_in_other_catalogs(&self) -> impl Iterator<Item = &Fragment> {
+        self.versions.iter().flat_map(|metadata| &metadata.fragments)
+    }
+
+    /// Returns the entry id below which an added fragment must start.
+    ///
+    /// All entries before the start of a fragment count as confirmed. If the last fragment of an unclosed ledger starts
+    /// at 50, adding one at 80 would declare entries 50 to 79 confirmed without proof. So the limit is 50.
+    fn split_limit(&self) -> EntryId {
+        match self.metadata.entry_count() {
+            Some(count_at_close) => EntryId::new(count_at_close),
+            None => self.metadata.last_fragment().first,
+        }
     }
 }
 
@@ -178,28 +197,29 @@ fn do_entries_show_move(
             continue;
         }
 
-        let has_empty_member = fragment.ensemble.iter().any(|&member| {
+        let has_empty_place = fragment.ensemble.iter().any(|&bookie| {
             let may_have_entries =
-                bookies.standing(member).is_unsure() || has_any(holdings, member, &entries);
+                bookies.standing(bookie).is_unsure() || has_any(holdings, bookie, &entries);
             !may_have_entries
         });
         let has_outside_holder = holdings.keys().any(|&holder| {
             !fragment.ensemble.contains(&holder) && has_any(holdings, holder, &entries)
         });
-        if has_empty_member && has_outside_holder {
+        if has_empty_place && has_outside_holder {
             return true;
         }
     }
     false
 }
 
-/// Returns whether another version of the metadata names an additional bookie that has got its replica by a move.
-fn does_version_show_move(
+/// Returns whether a bookie that is in `alternative` but not in `metadata` has received its replica by a move. Both
+/// describe the same ledger, in different copies of the catalog.
+fn does_alternative_show_move(
     metadata: &LedgerMetadata,
-    version: &LedgerMetadata,
+    alternative: &LedgerMetadata,
     holdings: &Holdings,
 ) -> bool {
-    for bookie in version.bookies().difference(&metadata.bookies()) {
+    for bookie in alternative.bookies().difference(&metadata.bookies()) {
         // A bookie stores an ensemble with each replica. A move from b1 to b3 copies the old ensemble, which names b1
         // and not b3. So a bookie that is missing from the ensemble that it stores has got the replica by a move.
         if let Some(holding) = holdings.get(bookie)
@@ -214,7 +234,8 @@ fn does_version_show_move(
 }
 
 impl Choice<'_> {
-    /// Chooses the ensemble for the range. At least as many entries are readable from it as from the known ensemble.
+    /// Chooses the ensemble for the entries in `self.range`. Keeps `self.known`, the ensemble in the ledger's metadata,
+    /// unless another one matches the stored entries better and lets readers find at least as many.
     fn best_ensemble(&self) -> Vec<BookieId> {
         // Without entries, nothing can show that a replica has moved.
         if self.range.is_empty() {
@@ -234,8 +255,8 @@ impl Choice<'_> {
         found
     }
 
-    /// Gives each place a different bookie, so that the sum of their [scores](Self::score) is highest. Among equally
-    /// good ensembles, the one that leaves the most bookies in their known places wins.
+    /// Gives each place a different bookie, so that the sum of their [scores](Self::score) is highest. In a tie, the
+    /// ensemble that differs least from `self.known`, the one in the ledger's metadata, wins.
     fn highest_scoring_ensemble(&self) -> Vec<BookieId> {
         let counts = self.count_entries();
         let candidates: Vec<BookieId> = counts.stored.keys().copied().collect();
@@ -252,11 +273,13 @@ impl Choice<'_> {
         column_by_place.into_iter().map(|column| candidates[column]).collect()
     }
 
-    /// Counts the entries of the range for each place: those that are due, and those that each candidate stores.
+    /// Counts, for each place of the ensemble, the entries of `self.range` that belong there (`due`), and how many of
+    /// these each bookie has reported (`stored`). An entry belongs at every place of its write set.
     fn count_entries(&self) -> Counts {
         let replication = self.relocation.metadata.replication;
 
-        // A candidate is a bookie that could get a place. Unsure and known bookies can, even if they listed nothing.
+        // A bookie can get a place if it may have unreported entries, is in the ensemble already, or has reported its
+        // entries.
         let mut candidates = self.relocation.unsure.clone();
         candidates.extend(self.known);
         candidates.extend(self.stored.keys());
@@ -269,37 +292,44 @@ impl Choice<'_> {
         Counts { due: due_by_place(replication, &self.range), stored }
     }
 
-    /// Returns how well a bookie fits a place. An unsure bookie may store more than it has listed, so it gets nearly
-    /// the full score at a place where some catalog has it. If 10 entries are due at the place, the scores are:
-    /// - 30 for a bookie that has listed all 10;
-    /// - 29 for an unsure bookie that our metadata names for the place, so that only a full replica displaces it;
-    /// - 28 for an unsure bookie that another catalog names for the place, unless the bookie in our metadata still
-    ///   stores that place's entries;
-    /// - 27 for a bookie that has listed 9 entries, and so on.
+    /// Rates a bookie for a place of the ensemble: 3 points for each entry that belongs there and that it has reported.
+    ///
+    /// An *unsure* bookie may have entries that it has not reported, for example because it is down. If it probably has
+    /// the place's replica, it ranks below a complete replica and above any incomplete one. For a place with 10
+    /// entries:
+    /// - 30: the bookie has reported all 10.
+    /// - 29: it is unsure, and has this place in the ledger's metadata.
+    /// - 28: it is unsure, and the replica seems to have moved to it.
+    /// - 27: it has reported 9.
     fn score(&self, bookie: BookieId, place: usize, counts: &Counts) -> i64 {
-        let listed_score = ENTRY_SCORE * counts.stored[&bookie][place];
+        let reported_score = ENTRY_SCORE * counts.stored[&bookie][place];
         if !self.relocation.unsure.contains(&bookie) {
-            return listed_score;
+            return reported_score;
         }
 
         let full_score = ENTRY_SCORE * counts.due[place];
         let known_bookie = self.known[place];
         if bookie == known_bookie {
-            return listed_score.max(full_score - UNSURE_KNOWN_PENALTY);
+            return reported_score.max(full_score - UNSURE_KNOWN_PENALTY);
         }
 
-        let may_have_taken_place = self.is_named_by_other_version(bookie, place)
-            && !counts.holds_place(known_bookie, place);
-        if may_have_taken_place {
-            return listed_score.max(full_score - UNSURE_SUCCESSOR_PENALTY);
+        if self.seems_moved_to(bookie, place, counts) {
+            return reported_score.max(full_score - UNSURE_MOVE_TARGET_PENALTY);
         }
-        listed_score
+        reported_score
     }
 
-    /// Returns whether another version of the metadata has this bookie at this place.
-    fn is_named_by_other_version(&self, bookie: BookieId, place: usize) -> bool {
-        self.relocation.versions.iter().any(|version| {
-            let fragment = version.fragment_of(self.range.start);
+    /// Returns whether the replica of a place seems to have moved to `target`: another copy of the catalog has `target`
+    /// there, and the bookie that the ledger's metadata has there has not reported the replica.
+    fn seems_moved_to(&self, target: BookieId, place: usize, counts: &Counts) -> bool {
+        self.has_place_in_other_catalog(target, place)
+            && !counts.holds_place(self.known[place], place)
+    }
+
+    /// Returns whether another copy of the catalog has this bookie at this place.
+    fn has_place_in_other_catalog(&self, bookie: BookieId, place: usize) -> bool {
+        self.relocation.versions.iter().any(|alternative| {
+            let fragment = alternative.fragment_of(self.range.start);
             fragment.ensemble[place] == bookie
         })
     }
@@ -351,7 +381,7 @@ impl Counts {
     }
 }
 
-/// Returns how many of these entries are due at each place.
+/// Returns, for each place of the ensemble, how many of these entries have that place in their write set.
 fn count_by_place(replication: Replication, entries: impl Iterator<Item = u64>) -> Vec<i64> {
     let mut counts = vec![0; replication.ensemble()];
     for entry in entries {
@@ -362,7 +392,7 @@ fn count_by_place(replication: Replication, entries: impl Iterator<Item = u64>) 
     counts
 }
 
-/// Returns how many entries of a range are due at each place.
+/// Returns, for each place of the ensemble, how many entries of a range have that place in their write set.
 ///
 /// A writer can declare any number of entries, so we must not iterate over the range. The write sets repeat after a
 /// *round* of as many entries as there are places. With 3 places, 11 entries are 3 full rounds and 2 remaining entries.

@@ -49,7 +49,7 @@ impl Plan {
             let key = Key::Cookie(bookie);
             let needs_cookie = match self.snapshot.get(&key) {
                 None => true,
-                // An undo leaves an empty cookie for a bookie that it readmits.
+                // Undoing a restore leaves an empty cookie for each bookie that it brings back into the cluster.
                 Some(value) if value.is_empty() => true,
                 Some(value) => Cookie::decode(&value[..]).is_ok_and(|cookie| !cookie.has_name()),
             };
@@ -119,7 +119,7 @@ impl Plan {
     /// and revision that the new metastore issues.
     ///
     /// # Panics
-    /// If a writer could continue, an id could be issued again, or a listed ledger would be deleted.
+    /// If a writer could continue, an id could be issued again, or a ledger is both kept and reported as deleted.
     pub(in crate::recovery) fn permit_writing(&mut self, request: &Request, first_number: u64) {
         if !self.may_proceed(request) {
             return;

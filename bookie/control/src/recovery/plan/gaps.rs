@@ -48,11 +48,11 @@ impl Plan {
     pub(super) fn find_doubt(&self) -> Doubt {
         let mut in_open_ledger = BTreeSet::new();
         for metadata in self.open_ledgers() {
-            let is_orphan = self.report.orphans.contains(&metadata.ledger);
+            let is_in_lost_and_found = self.report.orphans.contains(&metadata.ledger);
             for &bookie in &metadata.last_fragment().ensemble {
-                // An orphan is in no log, so a wrong end cannot make a log reuse positions. Its decommissioned bookies
-                // therefore raise no doubt.
-                if is_orphan && self.snapshot.is_decommissioned(bookie) {
+                // A ledger in lost+found is in no log, so closing it too early cannot make a log reuse positions. We
+                // can therefore ignore its decommissioned bookies.
+                if is_in_lost_and_found && self.snapshot.is_decommissioned(bookie) {
                     continue;
                 }
                 in_open_ledger.insert(bookie);
@@ -63,7 +63,8 @@ impl Plan {
         self.bookies.doubt(&self.snapshot, &in_any_ledger, &in_open_ledger)
     }
 
-    /// Adds the unsure bookies to the report, and the ledgers whose last entries may be only on them.
+    /// Reports the *unsure* bookies in `doubt`, which may have entries that they have not reported. Also reports the
+    /// ledgers whose last entries may be only on these bookies.
     pub(super) fn report_doubt(&mut self, doubt: &Doubt) {
         for (&id, bookie) in &doubt.bookies {
             let was_in_use = bookie.presence == Presence::Registered || bookie.has_ledgers;
@@ -76,8 +77,9 @@ impl Plan {
         if self.bookies.is_admin {
             self.report.uncertain_ledgers = self.uncertain_ledgers(doubt);
         } else {
-            // We are not an admin, so the bookies list no entries, and we cannot tell which ledgers need a bookie. If any
-            // is down, the report asks for all. A decommissioned bookie can be in `doubt` too, but need not be started.
+            // Bookies list their entries only for an admin, so we cannot tell which ledgers are affected. The report
+            // therefore asks the operator to start all bookies if any is down. `unknown_count` counts those of which we
+            // have only an address.
             let is_known_bookie_down =
                 doubt.bookies.keys().any(|id| self.bookies.standing(*id).is_unsure());
             self.report.needs_all_bookies = is_known_bookie_down || doubt.unknown_count > 0;
@@ -95,8 +97,8 @@ impl Plan {
         uncertain
     }
 
-    /// Returns the ids of the logs of which the undo may not have found all records. The undo of a log is exact only if
-    /// a mirror knows the log, and the bookies, their disks and their replicas are as before the restore.
+    /// Returns the ids of the logs that may still lack records after an earlier restore is undone. A log is certainly
+    /// complete only if a mirror has it, and no bookie, disk or location of a replica has changed since that restore.
     pub(super) fn inexactly_undone_logs(&self, undo: &Undo<'_>) -> BTreeSet<LedgerId> {
         let has_replica_moved = self.relocations.iter().any(|relocation| relocation.has_moved);
         let is_cluster_unchanged = undo.has_same_bookies
@@ -113,17 +115,18 @@ impl Plan {
         inexact
     }
 
-    /// Stores a log in the snapshot. If its last records may be missing, it is marked as `restored`, which makes its
+    /// Stores a log in the planned catalog. If its last records may be missing, sets `log.restored`, which makes its
     /// next writer leave a gap.
+    ///
+    /// An *unsure* bookie may have entries that it has not reported, for example because it is down.
     pub(super) fn put_log(
         &mut self,
         name: String,
         mut log: LogMetadata,
         causes: &GapCauses,
     ) -> Result<(), CatalogError> {
-        // If the log's last records may be only on unsure bookies, the report names it, so that the operator can start
-        // these. If we are not an admin, the report asks for all bookies instead.
         let depends_on_unsure_bookies = self.may_continue_on_unsure_bookies(&log, &causes.doubt);
+        // For a non-admin, the report names no logs: it asks the operator to start all bookies.
         if depends_on_unsure_bookies && self.bookies.is_admin && !log.deleting {
             self.report.uncertain_logs.push(name.clone());
         }
@@ -142,7 +145,8 @@ impl Plan {
         Ok(())
     }
 
-    /// Returns whether a log may have later records that only unsure bookies store.
+    /// Returns whether a log may have records beyond its recovered end that only the *unsure* bookies in `doubt` store.
+    /// These may have entries that they have not reported, for example because they are down.
     fn may_continue_on_unsure_bookies(&self, log: &LogMetadata, doubt: &Doubt) -> bool {
         if log.sealed {
             return false;
@@ -152,8 +156,8 @@ impl Plan {
             return true;
         }
 
-        // Even after a closed segment, there may be another one that only the unsure bookies know. We assume that its
-        // writer has used either the rule of the last segment, or that of the log's stored options.
+        // A whole later segment may be only on unsure bookies. Whether they could have confirmed its entries depends on
+        // its `Rule`: its quorums, racks and group. We try the rule of the last segment and that of the log's options.
         let unknown_ensemble = &[];
         let may_hide_segment = |rule: Rule| doubt.may_hide(rule, unknown_ensemble);
         let last_rule = self.ledgers.get(&last_ledger).map(Rule::of);
@@ -168,7 +172,7 @@ impl Plan {
         Rule::of_stored(&options)
     }
 
-    /// Returns whether a log may have later records for another reason than unsure bookies.
+    /// Returns whether a log may have records beyond its recovered end, even if every bookie has reported all entries.
     fn may_continue_elsewhere(&self, name: &str, log: &LogMetadata, causes: &GapCauses) -> bool {
         if log.sealed {
             return false;
@@ -176,9 +180,12 @@ impl Plan {
 
         // Without an admin's certificate, we can neither close ledgers nor fence their writers.
         let is_writer_unfenced = !self.bookies.is_admin;
+        // A rollback has split the catalog's history, and the log has a segment in the branch that is not recovered.
         let is_forked = causes.forked_logs.contains(name);
+        // Undoing an earlier restore may not have brought back all records.
         let is_undone_inexactly = causes.inexactly_undone_logs.contains(&log.id);
-        // A ledger without a label may be the next segment of any log whose last segment is older.
+        // The writer of an unlabelled ledger has not told the bookies which log it is in. If ledger 9 is unlabelled, it
+        // may continue any log whose last segment is ledger 8 or lower.
         let may_have_unlabelled_segment = causes
             .highest_unlabelled
             .is_some_and(|unlabelled| is_older(log.last().ledger, unlabelled));
@@ -193,8 +200,8 @@ const fn cause_of_gap(
     is_end_uncertain: bool,
 ) -> Option<RestoreCause> {
     match earlier_cause {
-        // `BackupAlone` marks a gap that an undo may still remove. The current recovery was the only chance for that,
-        // so the gap becomes permanent.
+        // The earlier restore did not ask the bookies. Only the current recovery could have removed its gap, by undoing
+        // that restore. The gap is still there, so it becomes permanent.
         Some(RestoreCause::BackupAlone) => Some(RestoreCause::UncertainEnd),
         Some(cause) => Some(cause),
         None if is_end_uncertain => Some(RestoreCause::UncertainEnd),

@@ -44,10 +44,11 @@ enum Purpose {
 }
 
 impl Plan {
-    /// Drops the replicas that have the id of one of our ledgers, but were written in another history.
+    /// A rollback of the metastore can split the catalog's history in two: *our* history, which is recovered, and
+    /// another. Makes the plan ignore the other history's replicas wherever both have used the same ledger id.
     ///
-    /// Returns the names of the *forked* logs: they have a segment in another history, where their next positions may
-    /// already have been confirmed.
+    /// Returns the names of the *forked* logs, which have a segment in the other history. Records may have been
+    /// confirmed there at positions that are unused in ours.
     pub(super) fn forget_other_histories(&mut self) -> BTreeSet<String> {
         assert!(self.ledgers.is_empty(), "the ledgers must still be in the snapshot");
 
@@ -59,7 +60,7 @@ impl Plan {
                 let dropped = self.drop_replicas_of_other_writers(ledger, &our_writer);
                 forked_logs.extend(log_names(ledger, &dropped));
             } else if self.is_only_in_other_history(ledger) {
-                // No replicas can be mixed up, so they stay, and later go to lost+found.
+                // Our history has no ledger with this id, so the replicas stay. They later go to lost+found.
                 forked_logs.extend(log_names(ledger, self.holdings(ledger)));
             }
         }
@@ -73,13 +74,14 @@ impl Plan {
             && !self.has(Key::Deleted(ledger))
     }
 
-    /// Returns the id of the writer that a ledger has in the recovered history, if anyone knows it.
+    /// Returns the id of a ledger's writer, if it is known. A rollback of the metastore can split the catalog's history
+    /// in two, each with a different ledger of this id. Only *our* history, the one being recovered, counts.
     fn writer_in_our_history(&self, ledger: LedgerId) -> Option<Vec<u8>> {
         if let Some(metadata) = read_ledger(&self.snapshot, ledger) {
             return Some(metadata.writer.0.as_bytes().to_vec());
         }
 
-        // The snapshot may be too old to know the ledger. Then the bookies of our history tell us its writer.
+        // The ledger may be newer than the backup or mirror in `self.snapshot`, so we try the bookies' reports.
         for (&bookie, holding) in self.holdings(ledger) {
             let is_foreign = self.bookies.has_followed(bookie, Followed::OtherHistory);
             if !is_foreign && holding.writer.is_some() {
@@ -97,12 +99,11 @@ impl Plan {
         holdings.extract_if(.., |_, holding| has_other_writer(holding)).collect()
     }
 
-    /// Moves the snapshot's ledgers from its keys to `self.ledgers`. A ledger that this release cannot read or modify
-    /// stays among the keys, unchanged.
+    /// Moves the ledgers from `self.snapshot`, the encoded catalog, to `self.ledgers`, where the plan can modify them.
+    /// A ledger that this release cannot decode and encode again stays in `self.snapshot`, unchanged.
     pub(super) fn move_ledgers_out_of_snapshot(&mut self) {
         let mut modifiable = Vec::new();
         for (_, value) in self.snapshot.of_kind(Kind::Ledger) {
-            // We can modify only the metadata that we can also write back.
             if let Ok(metadata) = LedgerMetadata::decode(value)
                 && metadata.encode().is_ok()
             {
@@ -116,18 +117,17 @@ impl Plan {
         }
     }
 
-    /// Adds a ledger of the snapshot, and applies what has happened to it since: new fragments, moves or a deletion.
+    /// Adds a ledger from the backup or mirror to the plan, and applies later changes: fragments, moves or a deletion.
     ///
     /// The bookies delete the replicas of a deleted ledger, but keep those of a *forgotten* one.
     fn add_known_ledger(&mut self, mut metadata: LedgerMetadata) {
         let ledger = metadata.ledger;
-        // `roll_forward` may add fragments, so we first note the last one that the snapshot has.
+        // Read this first, because `roll_forward` appends the fragments that only the bookies know.
         let last_known_fragment_start = metadata.last_fragment().first;
 
         let holdings = self.holdings(ledger);
         roll_forward(&mut metadata, holdings);
-        // Replicas may have moved to other bookies since the snapshot. Without a mirror, we infer that here from the
-        // samples of their entries. With a mirror, `find_relocations` looks for moves later.
+        // With a mirror, `find_relocations` looks for moved replicas later instead.
         if !self.bookies.has_mirror {
             follow_moves(&mut metadata, holdings);
         }
@@ -149,18 +149,19 @@ impl Plan {
         }
     }
 
-    /// Adds the ledgers that only the bookies know, and returns what they mean for the logs.
+    /// Adds the ledgers that only the bookies know to the plan. Returns each new segment's *link* (its log, first
+    /// position and predecessor), and the highest *unlabelled* ledger, whose writer has not told the bookies whether it
+    /// is a segment.
     pub(super) fn add_new_ledgers(&mut self, undo: &Undo<'_>) -> NewLedgers {
         let new_ids_ascending: Vec<LedgerId> =
             self.stored.keys().copied().filter(|ledger| self.is_new(*ledger)).collect();
-        // With neither a backup nor a mirror, the snapshot is empty and has revision 0.
-        let has_snapshot = self.snapshot.revision > 0;
+        let has_backup_or_mirror = self.snapshot.revision > 0;
 
         let mut new_ledgers = NewLedgers::default();
         for ledger in new_ids_ascending {
             let purpose = self.purpose(ledger);
             if self.is_abandoned(ledger, &purpose, undo) {
-                self.add_as_orphan(ledger);
+                self.add_to_lost_and_found(ledger);
                 continue;
             }
 
@@ -172,10 +173,10 @@ impl Plan {
                 Purpose::Plain => self.add_rebuilt(ledger),
                 Purpose::Unlabelled => {
                     new_ledgers.highest_unlabelled = Some(ledger);
-                    // The ledger may be a segment of a log that the snapshot's ACLs protect. In the default namespace,
+                    // The ledger may be a segment of a log that the catalog's ACLs protect. In the default namespace,
                     // the wrong clients could read it.
-                    if has_snapshot {
-                        self.add_as_orphan(ledger);
+                    if has_backup_or_mirror {
+                        self.add_to_lost_and_found(ledger);
                     } else {
                         self.add_rebuilt(ledger);
                     }
@@ -201,27 +202,27 @@ impl Plan {
         }
     }
 
-    /// Returns whether a ledger that only the bookies know must go to lost+found, whatever its label says. That is so
-    /// if an earlier restore has left it out of the catalog and the undo does not bring it back, if only foreign
-    /// bookies have it, or if its deletion may have gone unnoticed.
+    /// Returns whether a ledger that only the bookies know must go to lost+found instead of its log or namespace.
     fn is_abandoned(&self, ledger: LedgerId, purpose: &Purpose, undo: &Undo<'_>) -> bool {
         if self.stays_left_out(ledger, purpose, undo) {
             return true;
         }
 
-        // The ledger belongs to another history.
+        // A rollback has split the catalog's history, and the ledger is only in the branch that is not recovered.
         if self.have_all_holders_followed(ledger, Followed::OtherHistory) {
             return true;
         }
 
-        // A bookie that was decommissioned since the restore may have missed the deletion of a ledger from that time.
+        // Suppose that the ledger was created on b1 after the last restore, and b1 was then decommissioned. If the
+        // ledger was deleted later, b1 was not told. So replicas on such bookies do not prove that the ledger still
+        // exists.
         let is_newer_than_restore = !self.precedes_restore(ledger);
         is_newer_than_restore
             && self.have_all_holders_followed(ledger, Followed::OursUntilDecommission)
     }
 
-    /// Returns whether an earlier restore has left a ledger out of the catalog, and the undo does not bring it back.
-    /// Its log may have continued without it. The ledger must be one that only the bookies know.
+    /// Returns whether an earlier restore has left a ledger out of the catalog, and `undo` does not bring the ledger
+    /// back. Call this only for a ledger that the bookies have and the catalog lacks.
     fn stays_left_out(&self, ledger: LedgerId, purpose: &Purpose, undo: &Undo<'_>) -> bool {
         if let Purpose::Segment { link, .. } = purpose
             && let Some(undone_log) = undo.logs.get(&link.log)
@@ -241,7 +242,7 @@ impl Plan {
     }
 
     /// Adds a new ledger to lost+found, outside any log.
-    fn add_as_orphan(&mut self, ledger: LedgerId) {
+    fn add_to_lost_and_found(&mut self, ledger: LedgerId) {
         if let Some(mut metadata) = self.rebuild_or_report(ledger) {
             metadata.log = None;
             metadata.namespace = LOST_AND_FOUND.to_owned();
@@ -341,7 +342,7 @@ impl Plan {
             return true;
         }
 
-        // An unsure bookie of its ensembles may have a replica, unless it has reported that it has deleted the ledger.
+        // A bookie whose report is missing or incomplete is *unsure*. Only a tombstone rules out a replica there.
         metadata.bookies().into_iter().any(|bookie| {
             let is_unsure = self.bookies.standing(bookie).is_unsure();
             let has_tombstone = holdings.get(&bookie).is_some_and(|holding| holding.deleted);
@@ -350,11 +351,11 @@ impl Plan {
     }
 }
 
-/// Returns the names of the logs that these replicas of a ledger belong to, according to their labels.
+/// Returns the names of the logs of which a ledger is a segment, according to these replicas.
 fn log_names(ledger: LedgerId, replicas: &Holdings) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for replica in replicas.values() {
-        // A bookie stores the label with the description of a fragment. Only a segment's label has a link.
+        // The label is the writer's description of the ledger. `link` returns `None` unless it describes a segment.
         if let Some(fragment) = &replica.fragment
             && let Some(label) = &fragment.label
             && let Some((name, _)) = label.link(ledger)

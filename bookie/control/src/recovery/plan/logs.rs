@@ -16,7 +16,8 @@ use crate::recovery::undo::Undo;
 type Logs = BTreeMap<String, LogMetadata>;
 
 impl Plan {
-    /// Returns all logs with all their segments: the logs of the snapshot, and those that only `links` name.
+    /// Returns all logs with all their segments. Merges the logs in `self.snapshot`, the backup or mirror, with
+    /// `links`, which describes the segments that only the bookies know, by the name of their log.
     pub(super) fn relink_logs(
         &mut self,
         mut links: Links,
@@ -42,7 +43,8 @@ impl Plan {
         Ok(logs)
     }
 
-    /// Returns a log with its new segments, or `None` if neither the snapshot nor a link has a log of this name.
+    /// Extends `snapshot_log`, the log in the backup or mirror, by `new_links`, the segments that only the bookies
+    /// know. Returns `None` if neither yields a log.
     ///
     /// A new segment also shows where its predecessor ends. If segments begin at the positions 100 and 130, the first
     /// has 30 entries. Such ends are added to `self.ends`.
@@ -61,7 +63,7 @@ impl Plan {
         if lacks_segment {
             self.report.gaps.insert(name.to_owned());
         }
-        // A new segment replaces the previous one if that was closed without a record. Deleting it thus loses nothing.
+        // A replaced segment was closed without a record, so deleting its ledger loses nothing.
         for ledger in replaced {
             self.delete(ledger);
         }
@@ -69,8 +71,8 @@ impl Plan {
         Some(log)
     }
 
-    /// Reports a log as new if the snapshot lacks it. Reports it as *rolled forward* if it has gained a segment, or if
-    /// the undo has copied it from a mirror. `snapshot_log` is the snapshot's log of this name, if it has one.
+    /// Reports how the recovered `log` differs from `snapshot_log`, the log of that name in the backup or mirror. The
+    /// log is *rolled forward* if it has gained a segment, or if undoing a restore has copied it from a mirror.
     fn report_change(
         &mut self,
         name: &str,
