@@ -74,13 +74,13 @@ impl Gatherer {
     ) -> Listing {
         self.connections.retain(|id, _| bookies.contains(id));
 
-        // We fence on all bookies before any of them lists its ledgers. A writer could otherwise still confirm an entry
-        // on bookies that have already sent their lists, and we would miss that entry.
-        let fences = self.connections.values().map(|connection| connection.survey(fence_below));
-        let surveys = join_all(fences).await;
+        // A survey request with `fence_below` also fences. All surveys must end before any bookie lists its ledgers. A
+        // writer could otherwise still confirm an entry on bookies that have sent their lists, and we would miss it.
+        let requests = self.connections.values().map(|connection| connection.survey(fence_below));
+        let surveys = join_all(requests).await;
 
-        // Each replica is listed with a sample of its entry ids. If no bookie has a mirror, only these samples tell
-        // where replicas have moved, so we keep them all.
+        // Each replica is listed with a sample of its entry ids, which is needed only if the replica has moved. Without
+        // a mirror, any replica may have moved.
         let samples = if self.facts.has_mirror() { Samples::KeepIfMoved } else { Samples::KeepAll };
         let mut listing = Listing { fenced_below: fence_below, ..Listing::default() };
         for (connection, survey) in self.connections.values().zip(surveys) {

@@ -31,7 +31,7 @@ pub(super) type Stored = BTreeMap<BookieId, Vec<EntryId>>;
 pub(super) struct Relocation {
     metadata: LedgerMetadata,
     /// The ledger's metadata in each other mirror that has different fragments for it.
-    versions: Vec<LedgerMetadata>,
+    alternatives: Vec<LedgerMetadata>,
     /// The end of the entries to relocate, exclusive.
     end: EntryId,
     /// The named bookies that may have entries which they do not list.
@@ -95,7 +95,7 @@ impl Relocation {
             .into_iter()
             .filter(|bookie| bookies.standing(*bookie).is_unsure())
             .collect();
-        Some(Self { metadata: metadata.clone(), versions: alternatives, end, unsure, has_moved })
+        Some(Self { metadata: metadata.clone(), alternatives, end, unsure, has_moved })
     }
 
     pub(super) const fn ledger(&self) -> LedgerId {
@@ -162,7 +162,7 @@ impl Relocation {
 
     /// Returns the ledger's fragments according to the other copies of the catalog.
     fn fragments_in_other_catalogs(&self) -> impl Iterator<Item = &Fragment> {
-        self.versions.iter().flat_map(|metadata| &metadata.fragments)
+        self.alternatives.iter().flat_map(|metadata| &metadata.fragments)
     }
 
     /// Returns the entry id below which an added fragment must start.
@@ -278,18 +278,20 @@ impl Choice<'_> {
     fn count_entries(&self) -> Counts {
         let replication = self.relocation.metadata.replication;
 
-        // A bookie can get a place if it may have unreported entries, is in the ensemble already, or has reported its
-        // entries.
-        let mut candidates = self.relocation.unsure.clone();
-        candidates.extend(self.known);
-        candidates.extend(self.stored.keys());
-
         let mut stored = BTreeMap::new();
-        for bookie in candidates {
+        for bookie in self.candidates() {
             let entries = self.entries_of(bookie).iter().map(|entry| entry.get());
             stored.insert(bookie, count_by_place(replication, entries));
         }
         Counts { due: due_by_place(replication, &self.range), stored }
+    }
+
+    /// Returns the bookies from which the ensemble is chosen.
+    fn candidates(&self) -> BTreeSet<BookieId> {
+        let in_metadata = self.known.iter();
+        let with_reported_entries = self.stored.keys();
+        let unsure = &self.relocation.unsure;
+        in_metadata.chain(with_reported_entries).chain(unsure).copied().collect()
     }
 
     /// Rates a bookie for a place of the ensemble: 3 points for each entry that belongs there and that it has reported.
@@ -328,7 +330,7 @@ impl Choice<'_> {
 
     /// Returns whether another copy of the catalog has this bookie at this place.
     fn has_place_in_other_catalog(&self, bookie: BookieId, place: usize) -> bool {
-        self.relocation.versions.iter().any(|alternative| {
+        self.relocation.alternatives.iter().any(|alternative| {
             let fragment = alternative.fragment_of(self.range.start);
             fragment.ensemble[place] == bookie
         })

@@ -266,10 +266,11 @@ impl Bookies {
         Doubt { bookies: unsure, unknown_count }
     }
 
-    /// Returns the state that a bookie was in when the catalog was last mirrored. The bookie must not be `Complete`.
+    /// Returns whether an unsure bookie was in the cluster when the catalog was last mirrored. We infer that from its
+    /// standing, which says how it has responded to this recovery.
     fn presence(&self, id: BookieId, snapshot: &Snapshot) -> Presence {
         match self.standing(id) {
-            // Nothing shows that these bookies had stopped before the metastore was lost, so they count as registered.
+            // Nothing shows that these bookies had stopped by then, so they count as registered.
             Standing::Incomplete(_) | Standing::Failed | Standing::Missing => Presence::Registered,
             Standing::Stopped if self.is_replaced(id, snapshot) => Presence::Replaced,
             Standing::Stopped => Presence::Stopped,

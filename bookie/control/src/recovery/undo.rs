@@ -186,12 +186,8 @@ impl<'a> Undo<'a> {
                 logs_needing_settings.insert(log.id);
             }
 
-            // Suppose that the mirrored metastore itself began with a restore, and issued ids from 1000. A segment
-            // below 1000 that the mirror lacks was already out of the log, and does not return.
-            let returning = match mirror.first_ledger_since_restore() {
-                Some(first_ledger) => ReturningSegments::Since(first_ledger),
-                None => ReturningSegments::All,
-            };
+            // The bookies may know segments that the mirror lacks. A later step adds those that `returning` permits.
+            let returning = unmirrored_segments_that_return(mirror);
             self.logs.insert(log.id, UndoneLog { returning, is_mirrored: true });
         }
 
@@ -266,6 +262,17 @@ impl<'a> Undo<'a> {
                 snapshot.keys.entry(Key::Cookie(bookie).into()).or_default();
             }
         }
+    }
+}
+
+/// Returns which segments may return to their logs although `mirror` lacks them.
+///
+/// Suppose that the mirrored metastore itself began with an even earlier restore, and issued ids from 1000. A segment
+/// below 1000 that the mirror lacks was already out of its log, and does not return.
+fn unmirrored_segments_that_return(mirror: &Snapshot) -> ReturningSegments {
+    match mirror.first_ledger_since_restore() {
+        Some(first_ledger) => ReturningSegments::Since(first_ledger),
+        None => ReturningSegments::All,
     }
 }
 

@@ -44,23 +44,28 @@ impl Plan {
         open.map(|ledger| &self.ledgers[ledger])
     }
 
-    /// Finds the bookies that may have entries which they have not reported.
+    /// Finds the unsure bookies, which may have entries that they have not reported.
     pub(super) fn find_doubt(&self) -> Doubt {
+        let in_any_ledger = self.ledgers.values().flat_map(LedgerMetadata::bookies).collect();
+        let in_open_ledger = self.bookies_of_open_ledgers();
+        self.bookies.doubt(&self.snapshot, &in_any_ledger, &in_open_ledger)
+    }
+
+    /// Returns the bookies in the last ensembles of open ledgers. The recovery needs them to find the last entries.
+    fn bookies_of_open_ledgers(&self) -> BTreeSet<BookieId> {
         let mut in_open_ledger = BTreeSet::new();
         for metadata in self.open_ledgers() {
             let is_in_lost_and_found = self.report.orphans.contains(&metadata.ledger);
             for &bookie in &metadata.last_fragment().ensemble {
-                // A ledger in lost+found is in no log, so closing it too early cannot make a log reuse positions. We
-                // can therefore ignore its decommissioned bookies.
+                // A decommissioned bookie will never respond, so the ledger's last entries may be missed. A log needs
+                // a gap for that, but a ledger in lost+found is in no log.
                 if is_in_lost_and_found && self.snapshot.is_decommissioned(bookie) {
                     continue;
                 }
                 in_open_ledger.insert(bookie);
             }
         }
-
-        let in_any_ledger = self.ledgers.values().flat_map(LedgerMetadata::bookies).collect();
-        self.bookies.doubt(&self.snapshot, &in_any_ledger, &in_open_ledger)
+        in_open_ledger
     }
 
     /// Reports the *unsure* bookies in `doubt`, which may have entries that they have not reported. Also reports the

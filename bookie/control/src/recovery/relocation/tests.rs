@@ -49,9 +49,9 @@ fn relocate(
     unsure: &[u128],
     stored: &Stored,
 ) -> LedgerMetadata {
-    let (metadata, versions) = (known.clone(), vec![other.clone()]);
+    let (metadata, alternatives) = (known.clone(), vec![other.clone()]);
     let unsure = unsure.iter().copied().map(bookie).collect();
-    Relocation { has_moved: true, metadata, versions, end: EntryId::new(COUNT), unsure }
+    Relocation { has_moved: true, metadata, alternatives, end: EntryId::new(COUNT), unsure }
         .relocate(stored)
 }
 
@@ -118,9 +118,9 @@ fn targets_that_are_down_do_not_yield_to_their_neighbours() {
 #[test]
 fn entries_that_are_only_declared_take_no_time() {
     let (known, moved) = (ledger(1, &[(0, &[1, 2])]), ledger(1, &[(0, &[3, 2])]));
-    let (versions, unsure) = (Vec::new(), [bookie(2)].into());
+    let (alternatives, unsure) = (Vec::new(), [bookie(2)].into());
     let relocation =
-        Relocation { has_moved: true, metadata: known, versions, end: EntryId::MAX, unsure };
+        Relocation { has_moved: true, metadata: known, alternatives, end: EntryId::MAX, unsure };
     assert_eq!(relocation.relocate(&stored(replicas(&moved))), moved);
 }
 

@@ -218,14 +218,12 @@ async fn name_taken_error(client: &Client, name: &str) -> Result<CommandError, E
 async fn unlock(restore: &mut Restore) -> String {
     let unlocked = timeout(ABANDON_TIMEOUT, restore.unlock()).await;
     let timed_out = |_| Err(Error::TimedOut { what: "unlocking it".to_owned() });
-    let effect_on_writers = match unlocked.unwrap_or_else(timed_out) {
-        Ok(()) => "a takeover ends the restore, and leaves a gap".to_owned(),
-        Err(error) => format!("it may accept no writer until then ({error})"),
-    };
-    format!(
-        "log {} is incomplete: repeat the command to continue, or delete it; {effect_on_writers}",
-        restore.name()
-    )
+    let log = restore.name();
+    let advice = format!("log {log} is incomplete: repeat the command to continue, or delete it");
+    match unlocked.unwrap_or_else(timed_out) {
+        Ok(()) => format!("{advice}; a takeover ends the restore, and leaves a gap"),
+        Err(error) => format!("{advice}; it may accept no writer until then ({error})"),
+    }
 }
 
 /// Warns if the restore will end at a hole, and then returns the position after the last hole that ends before
