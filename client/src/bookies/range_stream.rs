@@ -99,7 +99,7 @@ impl RangeStream {
         let last_event = tokio::select! {
             biased;
             outcome = self.fetch() => outcome.unwrap_or_else(RangeEvent::Unresponsive),
-            limit = self.exhausted(patience) => RangeEvent::Unresponsive(no_response(limit)),
+            limit = self.wait_for_timeout(patience) => RangeEvent::Unresponsive(no_response(limit)),
             // `hedge` only reports that the request is late, and never returns.
             never = self.hedge() => match never {},
         };
@@ -191,6 +191,7 @@ impl RangeStream {
     ///
     /// A hedge asks a second bookie for the same entries. The budget limits this extra load.
     async fn hedge(&self) -> Infallible {
+        // The request is late if the bookie sends nothing for the hedging delay, or no whole entry for a read timeout.
         let patience = Patience {
             silent: self.hedging_delay,
             busy: self.connections.deadlines().read,
@@ -198,11 +199,12 @@ impl RangeStream {
         };
         let mut progress = self.progressed_at.subscribe();
         loop {
-            self.exhausted(patience).await;
+            self.wait_for_timeout(patience).await;
 
-            // Only a request that was sent is charged to the hedge budget. Moving a queued request adds no load.
+            // A request that was sent needs a permit from the hedge budget. Dropping the permit returns it. Moving a
+            // queued request adds no load, and so needs none.
             let is_sent = progress.borrow().is_some();
-            let price = if is_sent {
+            let permit = if is_sent {
                 Some(self.connections.read_load().reserve_hedge().await)
             } else {
                 None
@@ -221,16 +223,15 @@ impl RangeStream {
             // The request is not reported again before it has made progress.
             // `changed` cannot fail, because `self` owns the sender.
             let _ = progress.changed().await;
-            // The bookie has responded after all, so the hedge was extra load, and its price is spent. If the bookie
-            // never responds, this line is not reached, and dropping `price` refunds it.
-            if let Some(price) = price {
-                price.forget();
+            // The bookie has responded after all, so the hedge was extra load, and its permit is not returned.
+            if let Some(permit) = permit {
+                permit.forget();
             }
         }
     }
 
     /// Waits until a limit has passed, and returns that limit.
-    async fn exhausted(&self, patience: Patience) -> Duration {
+    async fn wait_for_timeout(&self, patience: Patience) -> Duration {
         loop {
             let (end, limit) = self.first_timeout(patience);
             if end <= Instant::now() {

@@ -119,21 +119,23 @@ impl Plan {
 
     /// Adds a ledger from the backup or mirror to the plan, and applies later changes: fragments, moves or a deletion.
     ///
-    /// The bookies delete the replicas of a deleted ledger, but keep those of a *forgotten* one.
+    /// A ledger whose deletion is likely but not proven is *forgotten*: the plan omits it, but no replica is deleted.
     fn add_known_ledger(&mut self, mut metadata: LedgerMetadata) {
         let ledger = metadata.ledger;
+        // If any bookie has a mirror, the snapshot is treated as a mirror.
+        let is_mirror = self.bookies.has_mirror;
         // Read this first, because `roll_forward` appends the fragments that only the bookies know.
         let last_known_fragment_start = metadata.last_fragment().first;
 
         let holdings = self.holdings(ledger);
         roll_forward(&mut metadata, holdings);
         // With a mirror, `find_relocations` looks for moved replicas later instead.
-        if !self.bookies.has_mirror {
+        if !is_mirror {
             follow_moves(&mut metadata, holdings);
         }
 
         let fate = fate::decide(Evidence {
-            is_mirror: self.bookies.has_mirror,
+            is_mirror,
             has_tombstone: self.has_tombstone(ledger),
             precedes_restore: self.precedes_restore(ledger),
             may_have_replica: self.may_have_replica(&metadata),
@@ -204,6 +206,7 @@ impl Plan {
 
     /// Returns whether a ledger that only the bookies know must go to lost+found instead of its log or namespace.
     fn is_abandoned(&self, ledger: LedgerId, purpose: &Purpose, undo: &Undo<'_>) -> bool {
+        // An earlier restore has dropped the ledger from the catalog, and this recovery does not undo that.
         if self.stays_left_out(ledger, purpose, undo) {
             return true;
         }
@@ -215,7 +218,7 @@ impl Plan {
 
         // Suppose that the ledger was created on b1 after the last restore, and b1 was then decommissioned. If the
         // ledger was deleted later, b1 was not told. So replicas on such bookies do not prove that the ledger still
-        // exists.
+        // exists. The first check has decided about ledgers from before a restore. Without a restore, all are newer.
         let is_newer_than_restore = !self.precedes_restore(ledger);
         is_newer_than_restore
             && self.have_all_holders_followed(ledger, Followed::OursUntilDecommission)
