@@ -17,7 +17,7 @@ use inkfast::placement::Rule;
 use inkfast_catalog::settings::StoredOptions;
 use inkfast_catalog::{CatalogError, Key};
 use inkfast_protocol::log::{LogMetadata, RestoreCause};
-use inkfast_protocol::{LedgerId, LedgerMetadata};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use prost::Message;
 
 use super::Plan;
