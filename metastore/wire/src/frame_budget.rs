@@ -1,8 +1,11 @@
 //! Limits the memory used by partially received frames.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
 
 use crate::Error;
 
@@ -11,6 +14,9 @@ const ARRIVING_BYTES_MAX: usize = 256 << 20;
 
 /// What has already arrived of the frames that wait for a part of that.
 const WAITING_BYTES_MAX: usize = 256 << 20;
+
+/// How long a message that arrives in several frames waits for its memory.
+const MESSAGE_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Shorter frames are not counted. They take no more than their streams do anyway.
 const UNCOUNTED_BYTES_MAX: usize = 4 << 10;
@@ -22,6 +28,9 @@ const UNCOUNTED_BYTES_MAX: usize = 4 << 10;
 pub(crate) struct FrameBudget {
     arriving: Arc<Semaphore>,
     waiting: Semaphore,
+    /// The messages that arrive in several frames. If they shared `arriving`, they could leave no room for their own
+    /// frames.
+    messages: Arc<Semaphore>,
 }
 
 impl Default for FrameBudget {
@@ -33,7 +42,19 @@ impl Default for FrameBudget {
 impl FrameBudget {
     fn new(arriving_bytes: usize, waiting_bytes: usize) -> Self {
         let arriving = Arc::new(Semaphore::new(arriving_bytes));
-        Self { arriving, waiting: Semaphore::new(waiting_bytes) }
+        let messages = Arc::new(Semaphore::new(arriving_bytes));
+        Self { arriving, waiting: Semaphore::new(waiting_bytes), messages }
+    }
+
+    /// Waits until there is memory for a message that arrives in several frames.
+    pub(crate) async fn reserve_message(&self, bytes: u32) -> Result<OwnedSemaphorePermit, Error> {
+        let reserving = Arc::clone(&self.messages).acquire_many_owned(bytes);
+        let Ok(permit) = timeout(MESSAGE_WAIT_MAX, reserving).await else {
+            let what =
+                "waiting for memory held by large messages from clients with this certificate";
+            return Err(Error::TimedOut { what: format!("{what} (limit {MESSAGE_WAIT_MAX:?})") });
+        };
+        Ok(permit.expect("the semaphore is never closed"))
     }
 
     /// Waits until the rest of a frame may arrive. Returns none for a frame that is not counted.
@@ -68,9 +89,7 @@ impl FrameBudget {
 
 #[cfg(test)]
 mod tests {
-    use std::{pin::pin, time::Duration};
-
-    use tokio::time::timeout;
+    use std::pin::pin;
 
     use super::*;
 

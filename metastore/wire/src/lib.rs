@@ -120,6 +120,7 @@
 //! | silence within a server's frame | 10 s |
 //! | received and unread data: a stream / a connection | 8 MiB / 32 MiB |
 //! | partially received frames per certificate, over all connections to a server | 512 MiB |
+//! | partially received messages of several frames, likewise | 256 MiB |
 //! | sent and unacknowledged data of a connection | 16 MiB |
 //! | open streams of a connection | 16,384 |
 //! | connections of clients to a server; of each other role | 1024, or as configured; 1024 |

@@ -257,6 +257,13 @@ impl FrameReceiver {
         Ok(())
     }
 
+    /// Waits until there is memory for a message of this size that arrives in several frames. Keep the permit until
+    /// the message is complete, and hold only one per stream. A client has no such budget, and gets no permit.
+    pub async fn reserve_message(&self, bytes: u32) -> Result<Option<OwnedSemaphorePermit>, Error> {
+        let Some(budget) = &self.budget else { return Ok(None) };
+        budget.reserve_message(bytes).await.map(Some)
+    }
+
     /// Returns the next frame if it has already been read from QUIC, without waiting.
     ///
     /// `None` does not mean that nothing has arrived: only [`next`](Self::next) reads from QUIC.
