@@ -20,9 +20,10 @@ use inkfast_wire::{CertificateAuthority, Identity, Role};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::audit::guard::SimulatedGuard;
-use crate::world::{LinkFaults, Machine, World, elapsed};
+use crate::world::{Machine, World, elapsed};
 
 mod moved_bookie;
+mod network;
 mod operator;
 mod refusals;
 pub(crate) mod security;
@@ -238,12 +239,6 @@ impl Cluster {
                 unconfirmed_bytes + backlog_bytes + CLIENT_BYTES_MAX
             }
         }
-    }
-
-    /// Changes the faults of the link from one machine to another.
-    pub(crate) fn change_link(&self, from: usize, to: usize, change: impl FnOnce(&mut LinkFaults)) {
-        let address = |index: usize| self.world.machines[index].address;
-        self.world.network.change_link(address(from), address(to), change);
     }
 
     /// Lets the process of a machine run from the next step on.

@@ -8,6 +8,7 @@ use fastrand::Rng;
 
 pub(crate) mod cpu;
 mod disks;
+mod link_queue;
 mod machine;
 mod memory;
 mod network;

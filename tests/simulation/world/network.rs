@@ -11,13 +11,12 @@ use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
 use quinn::udp::{RecvMeta, Transmit};
 
+use super::link_queue::LinkQueue;
 use super::memory::Owner;
 use super::system;
 
 /// The bytes that a socket holds for its process; datagrams beyond it are lost.
 const SOCKET_BYTES_MAX: usize = 4 << 20;
-/// The longest time that a datagram waits for a slow link; beyond it datagrams are lost.
-const LINK_QUEUE_MAX: Duration = Duration::from_millis(200);
 const FIRST_FREE_PORT: u16 = 40_000;
 
 /// The network. Clones share it.
@@ -33,8 +32,9 @@ struct State {
     next_port: u16,
     /// The state of each link from a sender to a receiver that is not as the others.
     links: BTreeMap<(IpAddr, IpAddr), LinkFaults>,
-    /// When each slow link has sent all that was given to it.
-    busy_until: BTreeMap<(IpAddr, IpAddr), Duration>,
+    /// The queue of each link from a sender to a receiver.
+    queues: BTreeMap<(IpAddr, IpAddr), LinkQueue>,
+    interfaces: BTreeMap<IpAddr, Interface>,
     /// Identifies everything that was ever sent: equal runs have equal ones.
     checksum: u32,
 }
@@ -53,11 +53,23 @@ pub(crate) struct LinkFaults {
     pub(crate) bytes_per_second: Option<u64>,
 }
 
+/// A machine's link to the network, which all its traffic shares.
+#[derive(Default)]
+struct Interface {
+    /// The rate of each direction, or `None` for a link that is never full.
+    bytes_per_second: Option<u64>,
+    outgoing: LinkQueue,
+    incoming: LinkQueue,
+    sent_bytes: u64,
+}
+
 #[derive(Clone)]
 struct Datagram {
     from: SocketAddr,
     to: SocketAddr,
     contents: Vec<u8>,
+    /// Whether the datagram has entered the queue of the receiver's interface.
+    is_at_receiver: bool,
 }
 
 /// What has arrived at a socket and was not received yet.
@@ -77,7 +89,8 @@ impl Network {
             sockets: BTreeMap::new(),
             next_port: FIRST_FREE_PORT,
             links: BTreeMap::new(),
-            busy_until: BTreeMap::new(),
+            queues: BTreeMap::new(),
+            interfaces: BTreeMap::new(),
             checksum: 0,
         })))
     }
@@ -92,6 +105,16 @@ impl Network {
         change(self.state().links.entry((from, to)).or_default());
     }
 
+    /// Sets the rate of a machine's interface.
+    pub(crate) fn limit_link(&self, machine: IpAddr, bytes_per_second: Option<u64>) {
+        self.state().interfaces.entry(machine).or_default().bytes_per_second = bytes_per_second;
+    }
+
+    /// Returns the bytes that have left a machine's interface.
+    pub(crate) fn sent_bytes(&self, machine: IpAddr) -> u64 {
+        self.state().interfaces.get(&machine).map_or(0, |interface| interface.sent_bytes)
+    }
+
     /// Puts all that arrives until now into the sockets. Returns the machines that get something.
     pub(crate) fn deliver(&self, now: Duration) -> BTreeSet<IpAddr> {
         let mut state = self.state();
@@ -100,7 +123,18 @@ impl Network {
         while let Some(arrival) = state.in_flight.first_entry()
             && arrival.key().0 <= now
         {
-            let datagram = arrival.remove();
+            let ((arrived_at, number), mut datagram) = arrival.remove_entry();
+            let receiver = state.interfaces.entry(datagram.to.ip()).or_default();
+            if receiver.bytes_per_second.is_some() && !datagram.is_at_receiver {
+                datagram.is_at_receiver = true;
+                let bytes = datagram.contents.len();
+                if let Some(at) =
+                    receiver.incoming.push(arrived_at, bytes, receiver.bytes_per_second)
+                {
+                    state.in_flight.insert((at, number), datagram);
+                }
+                continue;
+            }
             let Some(inbox) = state.sockets.get_mut(&datagram.to) else { continue };
             if inbox.bytes + datagram.contents.len() <= SOCKET_BYTES_MAX {
                 inbox.bytes += datagram.contents.len();
@@ -151,7 +185,12 @@ impl Network {
             let segment_bytes = transmit.segment_size.unwrap_or(transmit.contents.len());
             for contents in transmit.contents.chunks(segment_bytes.max(1)) {
                 let to = transmit.destination;
-                state.send(Datagram { from, to, contents: contents.to_vec() });
+                state.send(Datagram {
+                    from,
+                    to,
+                    contents: contents.to_vec(),
+                    is_at_receiver: false,
+                });
             }
         }
     }
@@ -165,7 +204,7 @@ impl Network {
     ) -> Option<RecvMeta> {
         let mut state = self.state();
         let inbox = state.sockets.get_mut(&address)?;
-        let Some(Datagram { from, to, contents }) = inbox.datagrams.pop_front() else {
+        let Some(Datagram { from, to, contents, .. }) = inbox.datagrams.pop_front() else {
             inbox.waker = Some(waker.clone());
             return None;
         };
@@ -188,22 +227,21 @@ impl State {
         // Without the contents: ring asks the kernel itself for its random numbers.
         let ends = format!("{} {} {}", datagram.from, datagram.to, datagram.contents.len());
         self.checksum = crc32c::crc32c_append(self.checksum, ends.as_bytes());
+
+        let bytes = datagram.contents.len();
+        let sender = self.interfaces.entry(datagram.from.ip()).or_default();
+        let Some(left_at) = sender.outgoing.push(now, bytes, sender.bytes_per_second) else {
+            return;
+        };
+        sender.sent_bytes += bytes as u64;
+
         let link = (datagram.from.ip(), datagram.to.ip());
         let faults = self.links.get(&link).copied().unwrap_or_default();
         if faults.is_cut || self.random.u16(..1000) < faults.lost_per_mille {
             return;
         }
-        let mut sent_at = now;
-        if let Some(rate) = faults.bytes_per_second {
-            let busy_until = self.busy_until.entry(link).or_default();
-            let waiting = busy_until.saturating_sub(now);
-            if waiting > LINK_QUEUE_MAX {
-                return;
-            }
-            let bytes = datagram.contents.len() as u64;
-            *busy_until = now + waiting + Duration::from_micros(bytes * 1_000_000 / rate);
-            sent_at = *busy_until;
-        }
+        let queue = self.queues.entry(link).or_default();
+        let Some(sent_at) = queue.push(left_at, bytes, faults.bytes_per_second) else { return };
         let is_duplicated = self.random.u16(..1000) < faults.duplicated_per_mille;
         for copy in 0..=u64::from(is_duplicated) {
             let delay_us = 100 + self.random.u64(..300) + copy * self.random.u64(..20_000);
