@@ -235,4 +235,5 @@ mod runtime;
 #[cfg(test)]
 mod test_ledger;
 mod turn;
+mod warnings;
 mod write;

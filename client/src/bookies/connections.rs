@@ -20,6 +20,7 @@ use crate::Deadlines;
 use crate::clock::Clock;
 use crate::metrics::{ReadMetrics, WriterMetrics};
 use crate::runtime::ClientRuntime;
+use crate::warnings::Warnings;
 
 /// The delay before the first probe of a bookie that was reachable but refused an add.
 const FIRST_PROBE_DELAY: Duration = Duration::from_millis(100);
@@ -39,6 +40,7 @@ struct Shared {
     writer_metrics: WriterMetrics,
     read_metrics: ReadMetrics,
     read_load: ReadLoad,
+    warnings: Warnings,
     runtime: ClientRuntime,
     lanes: NonZeroU8,
     remotes: Mutex<BTreeMap<(BookieId, Traffic), RegisteredBookie>>,
@@ -92,6 +94,7 @@ impl Connections {
             writer_metrics: WriterMetrics::new(),
             read_metrics: ReadMetrics::new(),
             read_load: ReadLoad::new(),
+            warnings: Warnings::default(),
             runtime: ClientRuntime::current(),
             lanes,
             remotes: Mutex::default(),
@@ -132,6 +135,10 @@ impl Connections {
 
     pub(super) fn read_load(&self) -> &ReadLoad {
         &self.0.read_load
+    }
+
+    pub(crate) fn warnings(&self) -> &Warnings {
+        &self.0.warnings
     }
 
     pub(crate) fn runtime(&self) -> &ClientRuntime {

@@ -7,6 +7,7 @@ use inkfast_protocol::LedgerId;
 
 use super::{Cursor, CursorVersion, Log, LogReader, Record, Records};
 use crate::Error;
+use crate::warnings::{Cause, warn_once};
 
 /// Where a consumer starts if its cursor does not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,7 +121,10 @@ impl Consumer {
                     return Some(Ok(record));
                 }
                 Err(error) if error.is_temporary() => {
-                    tracing::warn!(log = %self.log.name, %error, "failed to read the next record, retrying");
+                    warn_once!(
+                        self.log.client.connections(), Cause::Error(error.code()),
+                        log = %self.log.name, %error, "failed to read the next record, retrying"
+                    );
                 }
                 Err(error) => {
                     // Such an error ends the stream, so the next call has to open a new one.

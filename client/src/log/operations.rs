@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::Log;
 use crate::recover::{Goal, Terms};
+use crate::warnings::{Cause, warn_once};
 use crate::{Error, recover};
 
 /// How many ledgers are read at once.
@@ -111,7 +112,10 @@ pub(super) async fn carry_out<O: LogOperation>(
             // Repeat the request instead of failing. An earlier transaction may still be applied, and the operation
             // must run on to find out whether it was.
             Err(error) if error.is_metastore_unavailable() => {
-                tracing::warn!(log = %log.name, %error, "log operation failed, retrying");
+                warn_once!(
+                    log.client.connections(), Cause::Error(error.code()),
+                    log = %log.name, %error, "log operation failed, retrying"
+                );
                 timeout_cause = format!(": {error}");
                 None
             }

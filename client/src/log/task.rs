@@ -25,6 +25,7 @@ use super::{Log, LogOptions};
 use crate::Error;
 use crate::client::PreparedLedger;
 use crate::directives::DirectiveWatch;
+use crate::warnings::{Cause, warn_once};
 use crate::write::{LogTaskRequest, WriterDriver, continue_in};
 
 /// The least age at which a segment is ended.
@@ -198,7 +199,10 @@ impl LogTask {
         let PreparedLedger { metadata: mut next, unwritable } = match self.prepare(driver).await {
             Ok(next) => next,
             Err(error) => {
-                tracing::warn!(%log, %error, why, "failed to roll log, retrying");
+                warn_once!(
+                    self.log.client.connections(), Cause::Error(error.code()),
+                    %log, %error, why, "failed to roll log, retrying"
+                );
                 return self.retry(driver, why, error).await;
             }
         };

@@ -12,6 +12,7 @@ use inkfast_protocol::{EntryId, LedgerState};
 use super::Log;
 use super::records::open_segment;
 use crate::clock::{to_unix_ms, unix_time_ms};
+use crate::warnings::{Cause, warn_once};
 use crate::{Error, LedgerReader};
 
 /// For how many read deadlines a takeover waits for the time of the last record.
@@ -62,7 +63,10 @@ impl LastSegment {
         match read.unwrap_or_else(|| Err(timed_out())) {
             Ok(time_ms) => time_ms.unwrap_or_default().max(self.created_at_ms),
             Err(error) => {
-                tracing::warn!(log = %log.name, %error, "failed to read the time of the last record");
+                warn_once!(
+                    log.client.connections(), Cause::Error(error.code()),
+                    log = %log.name, %error, "failed to read the time of the last record"
+                );
                 self.created_at_ms.max(unix_time_ms())
             }
         }

@@ -12,6 +12,7 @@ use inkfast_protocol::{BookieId, EntryId, LedgerMetadata, Refusal, Tenure};
 
 use super::WriterDriver;
 use crate::bookies::{AddEvent, AddSession, denial, unconfirmed};
+use crate::warnings::{Cause, warn_once};
 
 impl WriterDriver {
     /// Opens the add sessions before there are entries for them. So an idle writer notices when a bookie
@@ -128,7 +129,10 @@ impl WriterDriver {
                 tracing::info!(log, %ledger, %bookie, address, %refusal, "writer is fenced");
             }
             _ => {
-                tracing::warn!(log, %ledger, %bookie, address, %refusal, "bookie stopped accepting writes");
+                warn_once!(
+                    self.bookies.connections(), Cause::refusal(bookie, refusal),
+                    log, %ledger, %bookie, address, %refusal, "bookie stopped accepting writes"
+                );
             }
         }
     }
