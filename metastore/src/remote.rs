@@ -76,7 +76,8 @@ const REFUSALS_MAX: Duration = Duration::from_secs(1);
 /// members for the new one.
 ///
 /// A request that gets no response is retried until the timeout, and a write for at most 30 s.
-/// Retries have the same request id, so the metastore applies a write only once.
+/// Retries have the same request id, so the metastore applies a write only once. The time in which a large request or
+/// response crosses the link does not count towards the timeout, but it does towards those 30 s.
 ///
 /// At most 128 requests are in flight, and further ones wait in the client. That wait counts towards their timeout
 /// only while the metastore responds to none. Reads of keys wait sooner, and then share a request.

@@ -93,7 +93,8 @@ impl Gets {
     async fn read(&self, keys: &[String]) -> Vec<Outcome> {
         let mut outcomes = Vec::with_capacity(keys.len());
         if keys.len() > 1 {
-            let read = self.leader.read(encode_gets(keys.to_vec()), self.timeout).await;
+            let read =
+                self.leader.read(&self.window, encode_gets(keys.to_vec()), self.timeout).await;
             match read.and_then(|answer| answer.page()) {
                 Ok(page) => {
                     // A success restarts the timeouts of the waiting callers.
@@ -124,7 +125,7 @@ impl Gets {
         let remaining = &keys[outcomes.len()..];
         let read_key = async |key: &String| {
             let request = encode_request(Request::Get { key: key.clone(), stale: false });
-            let found = self.leader.read(request, self.timeout).await?.value()?;
+            let found = self.leader.read(&self.window, request, self.timeout).await?.value()?;
             self.window.note_progress();
             Ok(found)
         };

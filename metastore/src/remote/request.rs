@@ -3,16 +3,19 @@
 //! A *window* limits the requests in flight: each needs one of its *slots*. A *denial* is a member's statement that
 //! this process lacks access.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use inkfast_wire::{Connection, Error as WireError, Frame, Stream, Window, denied};
+use inkfast_wire::{
+    Connection, Deadline, Error as WireError, Frame, OnTransfer, Stream, Window, denied,
+};
 use tokio::time::{Instant, timeout};
 
 use super::leader::{Leader, Refusals, is_refusal};
 use super::members::Member;
-use super::{AbortOnDrop, BACKOFF, REFUSALS_MAX};
+use super::{AbortOnDrop, BACKOFF, REFUSALS_MAX, WRITE_TIMEOUT_MAX};
 use crate::command::Answer;
 use crate::error::{BUSY, Error};
 use crate::messages::{Request, answer_from_frame, encode_request, era_in};
@@ -67,13 +70,14 @@ impl Leader {
         PendingRequest::new(request, limit).complete_in(self, window).await?.answer
     }
 
-    /// Sends a read like [`ask`](Self::ask). The caller has a slot.
+    /// Sends a read like [`ask`](Self::ask). The caller has a slot of the window.
     pub(super) async fn read(
         self: &Arc<Self>,
+        window: &Window,
         frame: Frame,
         limit: Duration,
     ) -> Result<Answer, Error> {
-        PendingRequest::of_read(frame, limit).complete(self, limit).await?.answer
+        PendingRequest::of_read(frame, limit).complete(self, Some(window), limit).await?.answer
     }
 
     /// Returns why requests get no answer.
@@ -89,7 +93,7 @@ impl Leader {
         limit: Duration,
     ) -> Result<Answer, Error> {
         let pending = PendingRequest::new(request, limit);
-        PendingRequest { is_urgent: true, ..pending }.complete(self, limit).await?.answer
+        PendingRequest { is_urgent: true, ..pending }.complete(self, None, limit).await?.answer
     }
 
     /// Sends a request like [`ask`](Self::ask), and returns the stream of the further answers.
@@ -109,25 +113,23 @@ impl Leader {
 
     /// Sends a request that any member can answer: first to the one that answered the last such
     /// request, or to the leader, then to the others. Fails with [`Error::Refused`] if all refuse our
-    /// connections.
+    /// connections. A response that is arriving when the time is up is still received.
     pub(super) async fn ask_any(
         self: &Arc<Self>,
         request: Request,
         time_limit: Duration,
     ) -> Result<Answer, Error> {
         let frame = encode_request(request);
-        match timeout(time_limit, self.try_all(&frame)).await {
-            Ok(Some(answer)) => answer,
-            Ok(None) => Err(Error::Refused { why: self.members.describe() }),
-            Err(_) => Err(Error::unavailable(self.members.describe())),
-        }
-    }
+        let called_at = Instant::now();
+        let time_left = || time_limit.saturating_sub(called_at.elapsed());
+        let timed_out = || Error::unavailable(self.members.describe());
+        let refused = || Error::Refused { why: self.members.describe() };
 
-    /// Sends a request to one member after the other. Returns none if all refuse our connections.
-    async fn try_all(self: &Arc<Self>, frame: &Frame) -> Option<Result<Answer, Error>> {
-        if !self.find_cluster().await {
+        let has_cluster =
+            timeout(time_limit, self.find_cluster()).await.map_err(|_| timed_out())?;
+        if !has_cluster {
             // No cluster could be chosen. A denial has an error of its own, and any other cause counts as a refusal.
-            return self.denial().map(Err);
+            return Err(self.denial().unwrap_or_else(refused));
         }
 
         let started_at = Instant::now();
@@ -138,7 +140,7 @@ impl Leader {
             let mut refusals = Refusals::default();
             for member in self.preferred_first() {
                 // The outer error is a failure of the transport. The inner result is the member's response.
-                match member.request(frame.clone(), deadline).await {
+                match member.request(frame.clone(), deadline.min(time_left())).await {
                     Ok(Err(Error::Unavailable { why })) => {
                         member.note(why);
                         all_refuse = false;
@@ -149,8 +151,10 @@ impl Leader {
                     }
                     Ok(answer) => {
                         *self.members.preferred.lock() = Some(member);
-                        return Some(answer);
+                        return answer;
                     }
+                    // This attempt was cut short, so the member's earlier outcome explains more.
+                    Err(_) if time_left().is_zero() => return Err(timed_out()),
                     Err(error) => {
                         member.note(error.to_string());
                         refusals.note(&member, Some(&error));
@@ -162,17 +166,17 @@ impl Leader {
             }
 
             if let Some(why) = refusals.denial(&self.members.all()) {
-                return Some(Err(Error::denied(why)));
+                return Err(Error::denied(why));
             }
             // Refusals for a short time are normal during a certificate rotation.
             if all_refuse && (started_at.elapsed() >= REFUSALS_MAX || self.members.all().is_empty())
             {
-                return None;
+                return Err(refused());
             }
 
             // The members may just be slow, so the next round gives each more time.
-            deadline *= 2;
-            backoff.wait().await;
+            deadline = deadline.saturating_mul(2);
+            timeout(time_left(), backoff.wait()).await.map_err(|_| timed_out())?;
         }
     }
 
@@ -223,7 +227,7 @@ impl PendingRequest {
             let entered = window.enter_within(limit).await;
             let (_slot, time_used) =
                 entered.ok_or_else(|| Error::unavailable(leader.describe()))?;
-            let reply = self.complete(&leader, limit - time_used).await?;
+            let reply = self.complete(&leader, Some(&window), limit - time_used).await?;
             // A reply restarts the timeouts of the requests that wait for a slot.
             window.note_progress();
             Ok(reply)
@@ -237,32 +241,53 @@ impl PendingRequest {
         }
     }
 
-    /// Retries the request until there is a reply, or the time is up.
+    /// Retries the request until there is a reply, or the time is up. The time in which the request or its response
+    /// crosses the link does not count, neither for this request nor for those that wait for its `window`.
     ///
     /// Fails with `TimedOut` only if a write may have been applied. Any other failure means that nothing was written.
     async fn complete(
         &mut self,
         leader: &Arc<Leader>,
+        window: Option<&Window>,
         time_left: Duration,
     ) -> Result<Reply, Error> {
-        let whole_timeout = self.timeout;
-        let denial = match timeout(time_left, self.retry(leader)).await {
-            Ok(Some(reply)) => return Ok(reply),
-            // The search for a leader has given up, possibly because of a denial.
-            Ok(None) => leader.denial(),
-            Err(_) => None,
+        let deadline = Deadline::after(time_left);
+        let on_transfer = |transfer_time| {
+            deadline.extend(transfer_time);
+            if let Some(window) = window {
+                window.note_progress();
+            }
         };
+        // However slow the link is, a write must end while the metastore remembers its id. Only writes that are safe to
+        // repeat have a longer timeout.
+        let total_time_max =
+            if self.changes { time_left.max(WRITE_TIMEOUT_MAX) } else { Duration::MAX };
+        let outcome = {
+            let attempts = pin!(self.retry(leader, &on_transfer));
+            timeout(total_time_max, deadline.run(attempts)).await
+        };
+
+        let mut expired_timeout = self.timeout;
+        let mut denial = None;
+        match outcome {
+            Ok(Some(Some(reply))) => return Ok(reply),
+            // The search for a leader has given up, possibly because of a denial.
+            Ok(Some(None)) => denial = leader.denial(),
+            // The deadline has expired.
+            Ok(None) => {}
+            Err(_) => expired_timeout = expired_timeout.max(total_time_max),
+        }
 
         let why = leader.describe();
         if self.may_be_applied {
-            return Err(Error::TimedOut { timeout: whole_timeout, why });
+            return Err(Error::TimedOut { timeout: expired_timeout, why });
         }
         Err(denial.unwrap_or(Error::Unavailable { why }))
     }
 
     /// Sends the request to the known leader until there is an answer. Returns none if it is useless
     /// to wait for a leader.
-    async fn retry(&mut self, leader: &Arc<Leader>) -> Option<Reply> {
+    async fn retry(&mut self, leader: &Arc<Leader>, on_transfer: OnTransfer<'_>) -> Option<Reply> {
         let mut backoff = BACKOFF;
         for attempt in 1_u32.. {
             if !self.is_urgent {
@@ -270,7 +295,10 @@ impl PendingRequest {
                 leader.overload.wait().await;
             }
             let member = leader.find().await?;
-            match leader.unless_leader_moves(&member, self.exchange(leader, &member)).await {
+            match leader
+                .unless_leader_moves(&member, self.exchange(leader, &member, on_transfer))
+                .await
+            {
                 Some(Ok(Reply {
                     answer: Err(Error::NotLeader { leader: leader_address }),
                     ..
@@ -299,6 +327,7 @@ impl PendingRequest {
         &mut self,
         leader: &Leader,
         member: &Arc<Member>,
+        on_transfer: OnTransfer<'_>,
     ) -> Result<Reply, WireError> {
         // If connecting fails, the caller must not see the connection of an earlier attempt.
         self.connection = None;
@@ -321,7 +350,7 @@ impl PendingRequest {
             let request = self.frame.clone();
             let priority = i32::from(self.is_urgent);
             let response =
-                connection.request_with_priority(request, self.timeout, priority).await?;
+                connection.request_with(request, self.timeout, priority, on_transfer).await?;
             (response, None)
         };
 

@@ -64,7 +64,7 @@ enum State {
 /// A watch that a member has registered.
 struct OpenWatch {
     opened: OpenedStream,
-    /// The deadline of the next answer; none if no request is under way.
+    /// When the next answer must have begun to arrive; none if no request is under way.
     deadline: Option<Instant>,
 }
 
@@ -246,12 +246,21 @@ impl OpenWatch {
             }
         };
 
-        let received =
-            timeout_at(deadline, stream.receiver.next()).await.map_err(|_| timed_out())?;
-        self.deadline = None;
-        let Some(frame) = received? else {
-            return Err(WireError::Lost { why: "the member closed the watch".into() });
+        let frame = loop {
+            if let Some(frame) = stream.receiver.next_buffered()? {
+                break frame;
+            }
+            let is_open = if stream.receiver.is_between_frames() {
+                timeout_at(deadline, stream.receiver.receive()).await.map_err(|_| timed_out())??
+            } else {
+                // A large batch takes as long as the link needs. The receiver fails if it stops arriving.
+                stream.receiver.receive().await?
+            };
+            if !is_open {
+                return Err(WireError::Lost { why: "the member closed the watch".into() });
+            }
         };
+        self.deadline = None;
         let answer = answer_from_frame(frame).map_err(|why| WireError::Malformed { why })?;
         Ok(answer.and_then(Answer::changes))
     }

@@ -1,12 +1,23 @@
 //! A connection that has completed the handshake.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, convert::Infallible, future::pending, pin::pin, sync::Arc, time::Duration};
 
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use crate::net::canonical;
-use crate::{Error, Frame, PeerName, Stream, cluster::Origin, congestion, error::CLOSE_DONE};
+use crate::{
+    Deadline, Error, Frame, PeerName, Stream, cluster::Origin, congestion, error::CLOSE_DONE,
+};
+
+/// A request up to this size crosses any usable link quickly, so its delivery is not observed.
+const SMALL_REQUEST_BYTES_MAX: usize = 16 << 10;
+
+/// How often the delivery of a larger request is checked for progress.
+const DELIVERY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Is called whenever a part of a large request or response has crossed the link, with the time that it has needed.
+pub type OnTransfer<'a> = &'a (dyn Fn(Duration) + Sync);
 
 /// The process at the other end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +40,8 @@ pub struct Connection {
     peer: Arc<Peer>,
     origin: Origin,
     release: Option<Arc<str>>,
+    /// Each direction of an open stream holds a weak reference to this.
+    streams: Arc<()>,
 }
 
 impl Connection {
@@ -38,7 +51,13 @@ impl Connection {
         origin: Origin,
         release: Option<String>,
     ) -> Self {
-        Self { quinn, peer: Arc::new(peer), origin, release: release.map(Arc::from) }
+        Self {
+            quinn,
+            peer: Arc::new(peer),
+            origin,
+            release: release.map(Arc::from),
+            streams: Arc::default(),
+        }
     }
 
     /// Returns the server's release, such as `0.1.3`. Earlier releases do not report it.
@@ -63,6 +82,11 @@ impl Connection {
         self.origin.generation
     }
 
+    /// Returns the server's IP address and port.
+    pub(crate) fn address(&self) -> SocketAddr {
+        canonical(self.quinn.remote_address())
+    }
+
     pub(crate) fn origin(&self) -> &Origin {
         &self.origin
     }
@@ -71,48 +95,89 @@ impl Connection {
     ///
     /// Waits while 16,384 streams of this connection are open.
     pub async fn open_stream(&self) -> Result<Stream, Error> {
-        self.quinn.open_bi().await.map(Stream::new).map_err(Error::connection_lost)
+        let stream = self.quinn.open_bi().await.map_err(Error::connection_lost)?;
+        Ok(Stream::new(stream).counted_by(&self.streams))
     }
 
-    /// Sends one frame on a new stream, and waits up to `deadline` for the response.
+    /// Returns whether this process holds a stream of the connection, or one direction of a stream.
+    pub fn has_streams(&self) -> bool {
+        Arc::weak_count(&self.streams) > 0
+    }
+
+    /// Sends one frame on a new stream, and waits up to `deadline` for the response. The time in which the request or
+    /// the response crosses the link [does not count](Deadline).
     ///
     /// If the request fails or its future is dropped, the stream is reset in both directions. The
     /// server may still have executed the request.
     pub async fn request(&self, frame: Frame, deadline: Duration) -> Result<Frame, Error> {
-        self.request_with_priority(frame, deadline, 0).await
+        self.request_with(frame, deadline, 0, &|_transfer_time| {}).await
     }
 
-    /// Like [`request`](Self::request), on a stream with a [priority](crate::FrameSender::set_priority).
-    pub async fn request_with_priority(
+    /// Like [`request`](Self::request), on a stream with a [priority](crate::FrameSender::set_priority), and for a
+    /// caller that has further deadlines to extend.
+    pub async fn request_with(
         &self,
         frame: Frame,
-        deadline: Duration,
+        limit: Duration,
         priority: i32,
+        on_transfer: OnTransfer<'_>,
     ) -> Result<Frame, Error> {
-        let exchange = async {
+        let deadline = Deadline::after(limit);
+        let on_transfer = |transfer_time| {
+            deadline.extend(transfer_time);
+            on_transfer(transfer_time);
+        };
+        let request = pin!(async {
             let mut stream = self.open_stream().await?;
             // A new stream has the priority 0 already.
             if priority != 0 {
                 stream.sender.set_priority(priority);
             }
-            stream.sender.send(&frame).await?;
+            if frame.body.len() <= SMALL_REQUEST_BYTES_MAX {
+                return exchange(&mut stream, &frame, &on_transfer).await;
+            }
 
-            // Dropping this future while it waits must still reset the stream, so that the server
-            // stops its work.
-            stream.sender.finish_or_reset_on_drop();
-            let response = stream.receiver.next().await?;
-            // The exchange is over, so dropping the stream must no longer reset it.
-            stream.sender.finish();
-            response
-                .ok_or_else(|| Error::malformed("the peer closed the stream without a response"))
-        };
-        timeout(deadline, exchange).await.map_err(|_| {
+            // This future is boxed, so that small requests do not take its memory.
+            let reports = Box::pin(self.report_delivery(stream.sender.abandoned(), &on_transfer));
+            tokio::select! {
+                biased;
+                response = exchange(&mut stream, &frame, &on_transfer) => response,
+                never = reports => match never {},
+            }
+        });
+        deadline.run(request).await.ok_or_else(|| {
             let role = self.peer.name.role;
-            let address = canonical(self.quinn.remote_address());
+            let address = self.address();
             Error::TimedOut {
-                what: format!("a request to the {role} at {address} (limit {deadline:?})"),
+                what: format!("a request to the {role} at {address} (limit {limit:?})"),
             }
         })?
+    }
+
+    /// Reports the time in which this connection delivers data, until a request has been `delivered`. The data may be
+    /// that of other streams, behind which the request waits.
+    async fn report_delivery(
+        &self,
+        delivered: impl Future<Output = ()>,
+        on_transfer: OnTransfer<'_>,
+    ) -> Infallible {
+        let mut delivered = pin!(delivered);
+        let mut progressed_at = Instant::now();
+        let mut sent_before = self.quinn.stats().frame_tx.stream;
+        let mut acknowledged_before = congestion::acknowledged_packets(&self.quinn);
+        while timeout(DELIVERY_CHECK_INTERVAL, &mut delivered).await.is_err() {
+            let sent = self.quinn.stats().frame_tx.stream;
+            let acknowledged = congestion::acknowledged_packets(&self.quinn);
+            // Neither count is enough alone. Data is also retransmitted to a peer that is down, and a peer that accepts
+            // no more data still acknowledges pings.
+            if sent > sent_before && acknowledged > acknowledged_before {
+                on_transfer(progressed_at.elapsed());
+                progressed_at = Instant::now();
+                sent_before = sent;
+                acknowledged_before = acknowledged;
+            }
+        }
+        pending().await
     }
 
     /// Closes the connection immediately, and sends the reason to the peer.
@@ -143,8 +208,37 @@ impl Connection {
         (congestion::acknowledged_packets(&self.quinn), ack_eliciting)
     }
 
+    /// Returns the shortest round-trip time so far, which is that of the idle link.
+    pub fn idle_round_trip(&self) -> Duration {
+        self.quinn.min_rtt()
+    }
+
     /// Returns the current estimate of the round-trip time.
     pub(crate) fn round_trip(&self) -> Duration {
         self.quinn.rtt()
     }
+}
+
+/// Sends the only request of a stream, and receives the response. Reports the time between the parts of the response.
+async fn exchange(
+    stream: &mut Stream,
+    request: &Frame,
+    on_transfer: OnTransfer<'_>,
+) -> Result<Frame, Error> {
+    stream.sender.send(request).await?;
+    // Dropping the stream during the wait must still reset it, so that the server stops its work.
+    stream.sender.finish_or_reset_on_drop();
+
+    let mut last_part_at: Option<Instant> = None;
+    while stream.receiver.receive().await? {
+        if let Some(response) = stream.receiver.next_buffered()? {
+            // The exchange is over, so dropping the stream must no longer reset it.
+            stream.sender.finish();
+            return Ok(response);
+        }
+        if let Some(previous_part_at) = last_part_at.replace(Instant::now()) {
+            on_transfer(previous_part_at.elapsed());
+        }
+    }
+    Err(Error::malformed("the peer closed the stream without a response"))
 }

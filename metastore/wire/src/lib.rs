@@ -95,6 +95,7 @@
 //! | 1 | |
 //! | 2 | Bookies accept entries of up to 16 MiB. In version 1, some accept only 1 MiB. |
 //! | 3 | Bookies accept runs of entries. Clients of this release offer no older version. |
+//! | 4 | Bookies send receipts on add streams, and accept entries in parts. |
 //!
 //! # Closing
 //!
@@ -116,8 +117,9 @@
 //! | subject | limit |
 //! |---|---|
 //! | frame: kind and body | 16 MiB + 64 KiB; in the first release 2 MiB |
-//! | receiving the rest of a client's frame; waiting for memory before that | 10 s; 10 s |
+//! | receiving each 16 KiB of a client's frame; waiting for memory before that | 10 s; 10 s |
 //! | silence within a server's frame | 10 s |
+//! | transfer time that a request's [`Deadline`] does not count | 10 min |
 //! | received and unread data: a stream / a connection | 8 MiB / 32 MiB |
 //! | partially received frames per certificate, over all connections to a server | 512 MiB |
 //! | partially received messages of several frames, likewise | 256 MiB |
@@ -128,6 +130,7 @@
 //! | connections in the handshake, before addresses are validated by QUIC's Retry packets | 32 |
 //! | handshake / a caller's wait for a connection | 10 s / 2 s |
 //! | backoff between handshakes with an address that does not respond | 0.1 to 3 s |
+//! | further source ports in use, for addresses that the first port fails to reach | 16 |
 //! | keep-alive packets of the client / idle timeout | 0.5 s / 6 s |
 //! | host names that are remembered or being resolved; lookups in flight per name | 1024; 1 |
 //! | UDP payload, found by path MTU discovery | 1200 to 6500 bytes |
@@ -155,6 +158,7 @@ mod connect;
 mod connection;
 mod credentials;
 mod crypto;
+mod deadline;
 mod denial;
 mod dialer;
 mod endpoint;
@@ -178,6 +182,7 @@ mod resolver;
 mod serve;
 pub mod shell;
 mod silence;
+mod source_ports;
 mod stored_certificate;
 mod stream;
 pub mod sync;
@@ -191,8 +196,9 @@ pub use backoff::Backoff;
 pub use bursts::expect_burst;
 pub use certificate_state::{CertificateState, certificate_warning};
 pub use congestion::LossLimit;
-pub use connection::{Connection, Peer};
+pub use connection::{Connection, OnTransfer, Peer};
 pub use crypto::crypto_provider;
+pub use deadline::Deadline;
 pub use denial::{AUDIT, denial, denied};
 pub use endpoint::{Endpoint, ServerConfig, check_listen_address};
 pub use error::Error;

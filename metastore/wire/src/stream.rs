@@ -1,6 +1,10 @@
 //! Streams of frames, one sender and one receiver at each end.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use quinn::{ReadError, RecvStream, SendStream, VarInt, WriteError};
@@ -14,9 +18,13 @@ use crate::{
     frame_decoder::FrameDecoder,
 };
 
-/// How long the rest of a frame may take once its beginning has arrived. Without a deadline, a
-/// peer that stalls within frames could make us hold their memory forever.
+/// How long a frame that has arrived in part may make no progress. Without a deadline, a peer that
+/// stalls within frames could make us hold their memory forever.
 const FRAME_DEADLINE: Duration = Duration::from_secs(10);
+
+/// How much of a client's frame counts as progress. A trickle of bytes does not reach it within the deadline, whereas
+/// each of 300 frames that share 5 Mbit/s does.
+const CLIENT_PROGRESS_BYTES: usize = 16 << 10;
 
 /// The most chunks that are read from QUIC at a time.
 const CHUNKS_MAX: usize = 32;
@@ -37,16 +45,29 @@ pub struct Stream {
 impl Stream {
     pub(crate) fn new((sender, receiver): (SendStream, RecvStream)) -> Self {
         Self {
-            sender: FrameSender { stream: sender, is_broken: false, is_finished: false },
+            sender: FrameSender {
+                stream: sender,
+                is_broken: false,
+                is_finished: false,
+                _count: Weak::new(),
+            },
             receiver: FrameReceiver {
                 stream: receiver,
                 decoder: FrameDecoder::default(),
-                frame_began: None,
+                progress: None,
                 budget: None,
                 reserved: None,
                 peer_address: None,
+                _count: Weak::new(),
             },
         }
+    }
+
+    /// Makes each direction hold a weak reference to `counter` until it is dropped.
+    pub(crate) fn counted_by(mut self, counter: &Arc<()>) -> Self {
+        self.sender._count = Arc::downgrade(counter);
+        self.receiver._count = Arc::downgrade(counter);
+        self
     }
 
     /// Makes incomplete frames of the peer take a part of a budget.
@@ -80,6 +101,8 @@ pub struct FrameSender {
     /// A frame was sent in part only, so the peer could not decode what would follow.
     is_broken: bool,
     is_finished: bool,
+    /// See [`Stream::counted_by`].
+    _count: Weak<()>,
 }
 
 impl FrameSender {
@@ -136,7 +159,7 @@ impl FrameSender {
         }
     }
 
-    /// Waits until the peer no longer reads this direction of the stream.
+    /// Waits until the peer no longer reads this direction of the stream, or has received it up to its end.
     pub fn abandoned(&self) -> impl Future<Output = ()> + use<> {
         let stopped = self.stream.stopped();
         // An error means that the connection is lost.
@@ -165,20 +188,29 @@ impl Drop for FrameSender {
 pub struct FrameReceiver {
     stream: RecvStream,
     decoder: FrameDecoder,
-    /// When we began to wait for the rest of a frame that has arrived in part.
-    frame_began: Option<Instant>,
+    /// The wait for more of a frame that has arrived in part.
+    progress: Option<AwaitedProgress>,
     /// The memory for incomplete frames. Clients do not limit their servers.
     budget: Option<Arc<FrameBudget>>,
     /// The part of it that the current frame has.
     reserved: Option<OwnedSemaphorePermit>,
     peer_address: Option<SocketAddr>,
+    /// See [`Stream::counted_by`].
+    _count: Weak<()>,
+}
+
+/// What has arrived of a frame since its deadline last started.
+#[derive(Debug)]
+struct AwaitedProgress {
+    since: Instant,
+    received_bytes: usize,
 }
 
 impl FrameReceiver {
     /// Waits for the next frame. Returns `None` once the peer has finished its direction.
     ///
-    /// There is no timeout for a frame to start, and one of 10 s for the rest of it, which a server's frame restarts
-    /// with each part. This method is cancel safe: dropping the future loses no data.
+    /// There is no timeout for a frame to start. After that, there is one of 10 s for each part of a server's frame,
+    /// and for each 16 KiB of a client's. This method is cancel safe: dropping the future loses no data.
     pub async fn next(&mut self) -> Result<Option<Frame>, Error> {
         loop {
             if let Some(frame) = self.next_buffered()? {
@@ -202,10 +234,15 @@ impl FrameReceiver {
         } else {
             self.reserve_frame_memory().await?;
             // The start time is kept across calls, so that a trickle of bytes from a client extends no deadline.
-            let began_at = *self.frame_began.get_or_insert_with(Instant::now);
+            let progress = self.progress.get_or_insert_with(|| AwaitedProgress {
+                since: Instant::now(),
+                received_bytes: 0,
+            });
             let read = self.stream.read_chunks(&mut chunks);
-            timeout_at(began_at + FRAME_DEADLINE, read).await.map_err(|_| Error::TimedOut {
-                what: format!("receiving the rest of a frame (limit {FRAME_DEADLINE:?})"),
+            timeout_at(progress.since + FRAME_DEADLINE, read).await.map_err(|_| {
+                Error::TimedOut {
+                    what: format!("receiving the rest of a frame (limit {FRAME_DEADLINE:?})"),
+                }
             })?
         };
 
@@ -217,18 +254,25 @@ impl FrameReceiver {
         // `None` means that the peer has finished its direction.
         match chunk_count {
             Some(chunk_count) => {
-                // A server's large frames may share a slow link, so only its silence counts.
-                // Only the streams that a server has accepted from its clients have a budget.
-                let is_from_server = self.budget.is_none();
-                if is_from_server {
-                    self.frame_began = None;
-                }
+                self.note_received(chunks[..chunk_count].iter().map(Bytes::len).sum());
                 self.decoder.push(chunks.into_iter().take(chunk_count));
             }
             None if self.is_between_frames() => return Ok(false),
             None => return Err(Error::malformed("the stream ended in the middle of a frame")),
         }
         Ok(true)
+    }
+
+    /// Restarts the deadline of the current frame if it has made progress.
+    fn note_received(&mut self, bytes: usize) {
+        let Some(progress) = &mut self.progress else { return };
+        progress.received_bytes += bytes;
+        // Any number of a server's frames may share a slow link, so only its silence counts.
+        // Only the streams that a server has accepted from its clients have a budget.
+        let is_from_server = self.budget.is_none();
+        if is_from_server || progress.received_bytes >= CLIENT_PROGRESS_BYTES {
+            self.progress = None;
+        }
     }
 
     /// Returns whether no frame has arrived in part. It is valid after [`next_buffered`](Self::next_buffered) has
@@ -270,7 +314,7 @@ impl FrameReceiver {
     pub fn next_buffered(&mut self) -> Result<Option<Frame>, Error> {
         let frame = self.decoder.next()?;
         if frame.is_some() {
-            self.frame_began = None;
+            self.progress = None;
             self.reserved = None;
         }
         Ok(frame)

@@ -38,7 +38,7 @@ use crate::storage::snapshot::{SnapshotData, SnapshotView};
 
 /// The most bytes of entries in one request. A larger entry is sent alone.
 const APPEND_BYTES_MAX: usize = 1 << 20;
-/// How long a chunk of a snapshot may take.
+/// How long a chunk of a snapshot may take, apart from its transfer.
 const CHUNK_DEADLINE: Duration = Duration::from_secs(10);
 /// How long the installation of a complete snapshot may take.
 const INSTALL_DEADLINE: Duration = Duration::from_secs(60);

@@ -56,8 +56,8 @@ impl Timing {
         self.election_timeout().1 * 4
     }
 
-    /// Returns how long a request with entries may take. A new connection needs many round trips for
-    /// the first megabyte.
+    /// Returns how long a request with entries may take, apart from its transfer. That includes the round trips of a
+    /// new connection.
     pub(crate) fn append_deadline(self) -> Duration {
         self.at_least(APPEND_DEADLINE, 20)
     }

@@ -81,6 +81,10 @@ impl MetastoreService {
                         Err(error) => into_answer_frame(Err(error)),
                     },
                     request => {
+                        if matches!(request, Ok(Request::KeepAlive(_))) {
+                            // The next renewal waits for this response, so it overtakes large ones on a full link.
+                            stream.sender.set_priority(1);
+                        }
                         // `request` may also be a decoding error, which becomes the response.
                         let may_drop = request.as_ref().is_ok_and(is_droppable);
                         tokio::select! {
