@@ -1,4 +1,4 @@
-//! A process's UDP socket, shared by all of its connections.
+//! A process's access to the network, shared by all of its connections.
 
 use std::{
     fmt, io,
@@ -14,15 +14,17 @@ use std::{
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use crate::sync::RwLock;
+use crate::sync::Mutex;
 use crate::{
     Backoff, Connection, Error, Identity, LossLimit, Net, PROTOCOL_VERSIONS, PeerName, Role,
     cluster::{KnownCluster, Origin, OwnGeneration},
     error::CLOSE_DONE,
     handshake,
     names::role_name,
+    net::canonical,
     quic_config::{client_transport, endpoint_config, server_transport},
     resolver::Resolver,
+    source_ports::SourcePorts,
 };
 
 /// How long closing waits, first for the peers to acknowledge it, then for the socket to close.
@@ -41,6 +43,8 @@ const BIND_BACKOFF: Backoff = Backoff::from_millis(10, 50);
 ///
 /// An endpoint made by [`server`](Self::server) also accepts connections, see
 /// [`serve`](crate::serve). One endpoint is enough for a process. Clones share it.
+///
+/// If handshakes with an address keep failing, the endpoint also tries from other ports.
 #[derive(Clone)]
 pub struct Endpoint {
     inner: Arc<Inner>,
@@ -52,7 +56,7 @@ pub struct Endpoint {
 
 struct Inner {
     /// `None` after the endpoint was closed.
-    quinn: RwLock<Option<quinn::Endpoint>>,
+    ports: Mutex<Option<SourcePorts>>,
     /// Shows when quinn has dropped the socket, which frees the address.
     socket: Weak<dyn quinn::AsyncUdpSocket>,
     address: SocketAddr,
@@ -72,7 +76,7 @@ struct Inner {
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
     /// The address to listen on, `host:port`; port 0 selects a free port. Outgoing connections use
-    /// this address too, so a loopback address reaches only this machine.
+    /// its IP address too, so a loopback address reaches only this machine.
     pub listen: String,
     /// The instance id, which identifies this process's data: it is generated when the data is
     /// created, and lost with it. Clients that expect another instance are rejected.
@@ -198,7 +202,7 @@ impl Endpoint {
         let quinn = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)?;
 
         let inner = Arc::new(Inner {
-            quinn: RwLock::new(Some(quinn)),
+            ports: Mutex::new(Some(SourcePorts::new(net, quinn))),
             socket: weak_socket,
             address,
             net: net.clone(),
@@ -300,21 +304,30 @@ impl Endpoint {
     /// address stays in use as long as the caller keeps a [`Connection`] or a stream of this
     /// endpoint.
     pub async fn close(&self, reason: &str) {
-        let quinn = self.inner.quinn.write().take();
+        let ports = self.inner.ports.lock().take();
         // `None` means that another call has closed the endpoint.
-        let Some(quinn) = quinn else { return };
-        quinn.close(CLOSE_DONE, reason.as_bytes());
-        if timeout(CLOSE_DEADLINE, quinn.wait_idle()).await.is_err() {
+        let Some(ports) = ports else { return };
+        let main = ports.main();
+        let sockets = ports.into_sockets();
+        for socket in &sockets {
+            socket.close(CLOSE_DONE, reason.as_bytes());
+        }
+        let acknowledged = async move {
+            for socket in sockets {
+                socket.wait_idle().await;
+            }
+        };
+        if timeout(CLOSE_DEADLINE, acknowledged).await.is_err() {
             tracing::debug!("endpoint closed before all peers acknowledged it");
             // A cancelled handshake keeps its connection, and so the socket, for seconds. Other
             // sockets take its place to free the address: two, since quinn keeps the previous one.
             let replacements = [self.inner.net.bind_any(), self.inner.net.bind_any()];
             for socket in replacements.into_iter().flatten() {
                 // After a failure, the address merely stays in use for longer.
-                let _ = quinn.rebind_abstract(socket);
+                let _ = main.rebind_abstract(socket);
             }
         }
-        drop(quinn);
+        drop(main);
 
         // Quinn's tasks end by themselves now, but there is no way to wait for them.
         let socket_closed = async {
@@ -338,7 +351,10 @@ impl Endpoint {
         // TLS verifies this name, and so the server's role and the name of its cluster.
         let server_name = role_name(&self.name().cluster, role);
         let unreachable = |why| Error::Unreachable { address: address.to_string(), why };
-        let quinn = self.quinn().ok_or_else(|| unreachable("this endpoint is closed".into()))?;
+        let quinn = match &mut *self.inner.ports.lock() {
+            Some(ports) => ports.for_handshake(canonical(address)),
+            None => return Err(unreachable("this endpoint is closed".into())),
+        };
 
         let mut config = self.inner.identity.credentials().client.clone();
         config.transport_config(client_transport(self.loss_limit));
@@ -348,12 +364,26 @@ impl Endpoint {
         // A handle would keep the socket open while the endpoint closes.
         drop(quinn);
 
-        handshake::connect(self, connecting, instance).await
+        let connection = handshake::connect(self, connecting, instance).await?;
+        if let Some(ports) = &mut *self.inner.ports.lock() {
+            ports.note_success(canonical(address));
+        }
+        Ok(connection)
+    }
+
+    /// Closes a connection that has led to the wrong server. The next handshake with its address is sent from another
+    /// port, in case a stale NAT entry is the cause.
+    pub fn close_misdirected(&self, connection: &Connection) {
+        if let Some(ports) = &mut *self.inner.ports.lock() {
+            ports.use_spare_next(connection.address());
+        }
+        connection.close("another server was expected at this address");
     }
 
     /// Waits for the next connection attempt. Returns `None` once the endpoint is closed.
     pub(crate) async fn accept(&self) -> Option<quinn::Incoming> {
-        self.quinn()?.accept().await
+        let main = self.inner.ports.lock().as_ref()?.main();
+        main.accept().await
     }
 
     /// Returns the configuration of the next connection that is accepted.
@@ -361,11 +391,6 @@ impl Endpoint {
         let mut config = (*self.inner.identity.credentials().server).clone();
         config.transport_config(server_transport(self.loss_limit));
         Arc::new(config)
-    }
-
-    /// Returns quinn's endpoint, unless this endpoint is closed. The handle keeps the socket open.
-    fn quinn(&self) -> Option<quinn::Endpoint> {
-        self.inner.quinn.read().clone()
     }
 
     /// Resolves `host:port` to at least one address.

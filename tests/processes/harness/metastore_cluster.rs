@@ -185,7 +185,11 @@ impl MetastoreCluster {
 impl Member {
     /// Reserves a port for a member.
     pub(crate) fn new(home: &Path, index: usize, proxy: Option<&UdpProxy>) -> Self {
-        let (listen, reservation) = reserve_address();
+        let (mut listen, reservation) = reserve_address();
+        if proxy.is_some() {
+            // The proxy tells the members apart by their IP addresses.
+            listen.set_ip([127, 0, 0, 10 + u8::try_from(index).unwrap()].into());
+        }
         Self {
             home: home.into(),
             dir: format!("metastore-{index}"),

@@ -2,12 +2,12 @@
 //! by itself, or between clients and bookies.
 //!
 //! Every member advertises a socket of the proxy, receives its requests through it, and answers
-//! through it. A member sends its own requests from the socket that it listens on, so the proxy
+//! through it. A member sends its own requests from the IP address that it listens on, so the proxy
 //! knows the sender by its address. The traffic from member A to member B is thus A's requests,
 //! which pass the socket of B, and A's answers, which pass the socket of A. A partition drops both.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -108,9 +108,15 @@ impl UdpProxy {
 }
 
 impl Rules {
-    /// Returns the member that listens at an address, or `None` for a client.
+    /// Returns the member that sends from an address, or `None` for a client. A member that is cut off also tries
+    /// other ports, where it is recognized only if it has an IP address of its own.
     fn member_at(&self, address: SocketAddr) -> Option<usize> {
-        self.members.lock().unwrap().iter().position(|&member| member == address)
+        let members = self.members.lock().unwrap();
+        if address.ip() == Ipv4Addr::LOCALHOST {
+            members.iter().position(|&member| member == address)
+        } else {
+            members.iter().position(|member| member.ip() == address.ip())
+        }
     }
 
     fn allow(&self, from: Option<usize>, to: Option<usize>) -> bool {

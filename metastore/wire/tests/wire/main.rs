@@ -10,5 +10,6 @@ mod limits;
 mod remote;
 mod renewal;
 mod resolver;
+mod source_ports;
 mod streams;
 mod support;
