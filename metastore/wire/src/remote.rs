@@ -259,6 +259,11 @@ async fn replace_when_silent(shared: Weak<Shared>, current: watch::Sender<Option
         let outcome = tokio::select! {
             outcome = connect(&shared.endpoint, &shared.target, &dialer) => outcome,
             _ = connection.closed() => return,
+            // On a full link, a handshake takes long. The peer must not count as silent for all that time.
+            () = silence_ended(&mut detector, &connection) => {
+                shared.is_silent.store(false, Ordering::Relaxed);
+                continue;
+            }
         };
         // The old connection may have recovered in the meantime: it is kept then, with all of its
         // requests.
@@ -268,6 +273,14 @@ async fn replace_when_silent(shared: Weak<Shared>, current: watch::Sender<Option
             tracing::info!(peer = %connection.peer().name, "unresponsive connection replaced");
             current.send_replace(Some(Ok(replacement)));
             connection.close("unresponsive, replaced by a new connection");
+            detector = SilenceDetector::default();
         }
+    }
+}
+
+/// Waits until a silent peer acknowledges packets again.
+async fn silence_ended(detector: &mut SilenceDetector, connection: &Connection) {
+    while detector.is_silent(connection) {
+        sleep(SILENCE_CHECK_INTERVAL).await;
     }
 }
