@@ -191,6 +191,7 @@ impl Leader {
             Some(address) => format!("not the leader, redirects to {address}").into(),
             None => std::borrow::Cow::from("not the leader, and no leader is known"),
         });
+        responder.disconnect_if_misdirected();
         let named_leader = leader_address.and_then(|address| self.members.at(address));
         // A redirect to the responder itself counts as naming no leader.
         let named_leader =
@@ -237,9 +238,11 @@ impl Leader {
 
     /// Learns members and the leader from a member's status.
     pub(super) fn on_status(&self, status: &MemberStatus) {
-        for member in &status.members {
+        for listed in &status.members {
             // Looking up an address remembers it.
-            self.members.at(&member.address);
+            if let Some(member) = self.members.at(&listed.address) {
+                member.note_listed_id(listed.id);
+            }
         }
         // A known leader would end the choice of the cluster, which may be another one.
         if !self.members.is_settled() {

@@ -12,7 +12,7 @@ use uuid::Uuid;
 use crate::command::Answer;
 use crate::error::Error;
 use crate::messages::{Request, answer_from_frame, encode_request, status_from_frame};
-use crate::status::MemberReport;
+use crate::status::{MemberReport, MemberStatus};
 use crate::validation::check_address;
 
 /// The most members that are remembered in addition to the configured ones.
@@ -20,6 +20,9 @@ const LEARNED_MAX: usize = 16;
 
 /// The shortest and the longest deadline of a member's status in a search.
 const PROBE_DEADLINE: (Duration, Duration) = (Duration::from_millis(400), Duration::from_secs(10));
+
+/// The shortest interval between two reconnections to an address that leads to the wrong member.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The known members: the configured ones, and others that they have named.
 pub(super) struct Members {
@@ -40,6 +43,10 @@ pub(super) struct Member {
     remote: Remote,
     /// The last connection, which may be closed.
     connection: Mutex<Option<Connection>>,
+    /// The id that the latest status of any member lists for this address.
+    listed_id: Mutex<Option<Uuid>>,
+    /// When a connection was last closed because it led to the wrong member.
+    misdirected_at: Mutex<Option<Instant>>,
     /// Twice the time of the last [probe](Self::probe), within [`PROBE_DEADLINE`].
     probe_deadline: Mutex<Duration>,
     /// The outcome of the last request, for error messages.
@@ -134,6 +141,8 @@ impl Member {
             endpoint: endpoint.clone(),
             remote: Remote::new(endpoint, target),
             connection: Mutex::default(),
+            listed_id: Mutex::default(),
+            misdirected_at: Mutex::default(),
             probe_deadline: Mutex::new(shortest_deadline),
             last_outcome: Mutex::new("not contacted yet".into()),
         })
@@ -148,6 +157,47 @@ impl Member {
         let connection = self.remote.connection().await?;
         *self.connection.lock() = Some(connection.clone());
         Ok(connection)
+    }
+
+    /// Notes the id that a status lists for this address.
+    pub(super) fn note_listed_id(&self, id: Uuid) {
+        *self.listed_id.lock() = Some(id);
+    }
+
+    /// Closes the connection if it leads to another member than the listed one. The next request then resolves the
+    /// address again. The list may be outdated, so call it only if the member has refused to act as the leader, or has
+    /// itself reported another address.
+    ///
+    /// For example, m0 and m1 restart, and m1 gets the IP address of m0. Until DNS has caught up, a connection to "m0"
+    /// reaches m1, and keep-alives would hold it open forever. Once m0 leads, every redirect to it would end at m1.
+    pub(super) fn disconnect_if_misdirected(&self) {
+        let Some(connection) = self.connection.lock().clone() else { return };
+        let Some(expected) = *self.listed_id.lock() else { return };
+        let found = connection.peer().instance;
+        if found == expected || connection.is_closed() {
+            return;
+        }
+
+        let mut misdirected_at = self.misdirected_at.lock();
+        if misdirected_at.is_some_and(|at| at.elapsed() < RECONNECT_INTERVAL) {
+            return;
+        }
+        *misdirected_at = Some(Instant::now());
+        drop(misdirected_at);
+        tracing::info!(address = self.address, %expected, %found, "address leads to another metastore member, reconnecting");
+        self.endpoint.close_misdirected(&connection);
+    }
+
+    /// Disconnects from a member whose own status shows that this address is another member's. Health checks would
+    /// otherwise miss that member for as long as the connection lasts.
+    fn check_responder(&self, status: &MemberStatus) {
+        if status.address == self.address {
+            return;
+        }
+        if let Some(listed) = status.members.iter().find(|member| member.address == self.address) {
+            self.note_listed_id(listed.id);
+            self.disconnect_if_misdirected();
+        }
     }
 
     pub(super) async fn await_lookups(&self) {
@@ -191,6 +241,7 @@ impl Member {
         let time_left = expires_at.saturating_duration_since(Instant::now());
         let answer = connection.request(encode_request(Request::Status), time_left).await?;
         let report = status_from_frame(answer).map_err(|why| WireError::Malformed { why })?;
+        self.check_responder(&report.status);
         // The member names its release in the handshake, not in the status.
         let release = connection.release().map(str::to_owned);
         Ok((connection, MemberReport { release, ..report }))
