@@ -98,6 +98,8 @@ struct Node {
     /// Whether a metastore with an empty disk founds a cluster. Others join the one that is there.
     is_founder: bool,
     port: u16,
+    /// Whether a server advertises the name of its machine, instead of its IP address.
+    has_host_name: bool,
     /// Asks the process to stop; `None` while it does not run.
     stop: Option<oneshot::Sender<()>>,
     /// Whether the latest process, of a bookie, has begun to serve.
@@ -329,6 +331,7 @@ impl Cluster {
             identity,
             is_founder: false,
             port: PORT,
+            has_host_name: false,
             stop: None,
             is_serving: Arc::default(),
             is_wanted: true,
@@ -348,7 +351,17 @@ impl Cluster {
         (0..self.shape.metastores).map(|index| self.address(index)).collect()
     }
 
+    /// Returns the address by which others know a server.
     pub(crate) fn address(&self, index: usize) -> String {
+        self.named_address(index).unwrap_or_else(|| self.listen_address(index))
+    }
+
+    fn named_address(&self, index: usize) -> Option<String> {
+        let node = &self.nodes[index];
+        node.has_host_name.then(|| format!("{}:{}", self.world.machines[index].name, node.port))
+    }
+
+    fn listen_address(&self, index: usize) -> String {
         format!("{}:{}", self.world.machines[index].address, self.nodes[index].port)
     }
 
@@ -370,8 +383,8 @@ impl Cluster {
         let is_founder = self.nodes[index].is_founder;
         inkfast_metastore_server::Config {
             dir: dir(0),
-            listen: self.address(index),
-            advertise: None,
+            listen: self.listen_address(index),
+            advertise: self.named_address(index),
             join: if is_founder { Vec::new() } else { self.metastore_addresses() },
             identity: self.nodes[index].identity.clone(),
             net: self.world.machines[index].net(),
@@ -390,8 +403,8 @@ impl Cluster {
             memory_bytes: Some(BOOKIE_MEMORY_BYTES as u64),
             scrub_rate: None,
             rejoin_empty: None,
-            listen: self.address(index),
-            advertise: Vec::new(),
+            listen: self.listen_address(index),
+            advertise: self.named_address(index).into_iter().collect(),
             metastore: self.metastore_addresses(),
             identity: self.nodes[index].identity.clone(),
             rack: self.nodes[index].labels.0.map(str::to_owned),

@@ -11,7 +11,7 @@ use crate::faults;
 use crate::process::{self, Outcome};
 use crate::run::Report;
 
-/// The tests that make the ten runs of a seed.
+/// The tests that make the eleven runs of a seed.
 pub(crate) const GENERAL: &str = "random_faults_break_no_promise";
 pub(crate) const RETENTION: &str = "nothing_is_deleted_by_mistake";
 pub(crate) const RESTORE: &str = "a_restore_loses_no_record";
@@ -22,8 +22,11 @@ pub(crate) const MOVES: &str = "only_an_admin_declares_a_loss";
 pub(crate) const ARCHIVE: &str = "retention_deletes_only_what_the_archive_has";
 pub(crate) const REPLAY: &str = "every_replay_ends_with_bounded_disk_work";
 pub(crate) const DISASTERS: &str = "archived_records_outlive_their_cluster";
-pub(crate) const ALL_RUNS: [&str; 10] =
-    [GENERAL, RETENTION, RESTORE, SERVICE, RACKS, FAILOVER, MOVES, ARCHIVE, REPLAY, DISASTERS];
+pub(crate) const NETWORK: &str = "work_proceeds_while_network_faults_last";
+pub(crate) const ALL_RUNS: [&str; 11] = [
+    GENERAL, RETENTION, RESTORE, SERVICE, RACKS, FAILOVER, MOVES, ARCHIVE, REPLAY, DISASTERS,
+    NETWORK,
+];
 
 /// After this many seeds, everything must have happened at least once.
 const ALL_EVENTS_SEEDS: usize = 64;
@@ -209,7 +212,9 @@ pub(crate) fn explore(tests: &[&'static str], seeds: impl Iterator<Item = u64> +
         let moves = MOVE_EVENTS.into_iter().filter(|_| tests.contains(&MOVES));
         let archive = ARCHIVE_EVENTS.into_iter().filter(|_| tests.contains(&ARCHIVE));
         let disasters = DISASTER_EVENTS.into_iter().filter(|_| tests.contains(&DISASTERS));
+        let network = faults::lasting::KINDS.into_iter().filter(|_| tests.contains(&NETWORK));
         let expected = general
+            .chain(network)
             .chain(disasters)
             .chain(archive)
             .chain(retention)
@@ -294,6 +299,8 @@ fn shorten(test: &str, seed: u64) {
         MOVES => " --moves",
         ARCHIVE => " --archive",
         DISASTERS => " --disasters",
+        REPLAY => " --replay",
+        NETWORK => " --network",
         _ => "",
     };
     println!("for its events: INKFAST_FAULTS={list} scripts/simulate {seed}{option}");

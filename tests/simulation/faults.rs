@@ -16,6 +16,7 @@ mod clock_jump;
 mod copied_disks;
 mod full_disk;
 mod kill;
+pub(crate) mod lasting;
 mod leader_transfer;
 pub(crate) mod lost_disk;
 mod lost_time;

@@ -18,6 +18,7 @@ mod one_end;
 pub(crate) mod only_holders_vouch;
 pub(crate) mod permitted_stop_is_safe;
 mod readers_agree;
+pub(crate) mod work_proceeds;
 
 type Invariant = fn(&LedgerHistory, LedgerId, &Event<'_>) -> Result<(), String>;
 

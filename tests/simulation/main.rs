@@ -36,8 +36,8 @@ mod workloads;
 mod world;
 
 use explore::{
-    ALL_RUNS, ARCHIVE, DISASTERS, FAILOVER, GENERAL, MOVES, RACKS, REPLAY, RESTORE, RETENTION,
-    SERVICE,
+    ALL_RUNS, ARCHIVE, DISASTERS, FAILOVER, GENERAL, MOVES, NETWORK, RACKS, REPLAY, RESTORE,
+    RETENTION, SERVICE,
 };
 
 #[test]
@@ -88,6 +88,11 @@ fn every_replay_ends_with_bounded_disk_work() {
 #[test]
 fn archived_records_outlive_their_cluster() {
     explore::test(DISASTERS, run::disasters::run, 0);
+}
+
+#[test]
+fn work_proceeds_while_network_faults_last() {
+    explore::test(NETWORK, run::network::run, 0);
 }
 
 #[test]

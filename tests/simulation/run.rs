@@ -24,6 +24,7 @@ pub(crate) mod disasters;
 pub(crate) mod failover;
 mod final_check;
 pub(crate) mod moves;
+pub(crate) mod network;
 pub(crate) mod racks;
 pub(crate) mod replay;
 pub(crate) mod restore;

@@ -22,6 +22,7 @@ pub(crate) mod idle_writers;
 mod late_add;
 pub(crate) mod logs;
 pub(crate) mod metastore;
+pub(crate) mod network;
 pub(crate) mod old_writers;
 mod race;
 pub(crate) mod racks;

@@ -22,6 +22,39 @@ impl Cluster {
         self.world.network.sent_bytes(self.ip(machine))
     }
 
+    /// Permanently drops what one machine sends to another between the ports that are open now, as a stale NAT entry
+    /// does. A new port on either side is not affected.
+    pub(crate) fn drop_flows(&self, from: usize, to: usize) {
+        self.world.network.drop_flows(self.ip(from), self.ip(to));
+    }
+
+    /// Gives each of some stopped machines the IP address of the next, and the last one that of the first. DNS does
+    /// not change, and the faults of links stay with the addresses.
+    pub(crate) fn rotate_addresses(&mut self, machines: &[usize]) {
+        let mut addresses: Vec<_> = machines.iter().map(|machine| self.ip(*machine)).collect();
+        addresses.rotate_left(1);
+        for (machine, address) in machines.iter().zip(addresses) {
+            assert!(!self.is_running(*machine), "machine {machine} has open sockets");
+            self.world.machines[*machine].address = address;
+        }
+    }
+
+    /// Lets a server be known by the name of its machine. To be called before any process runs.
+    pub(crate) fn use_host_name(&mut self, server: usize) {
+        self.nodes[server].has_host_name = true;
+        self.update_dns_record(server);
+    }
+
+    /// Lets the name of a machine resolve to its current address.
+    pub(crate) fn update_dns_record(&self, machine: usize) {
+        self.world.network.set_dns_record(&self.world.machines[machine].name, self.ip(machine));
+    }
+
+    /// Lets the lookups of a machine's name fail.
+    pub(crate) fn remove_dns_record(&self, machine: usize) {
+        self.world.network.remove_dns_record(&self.world.machines[machine].name);
+    }
+
     fn ip(&self, machine: usize) -> IpAddr {
         self.world.machines[machine].address
     }

@@ -35,6 +35,10 @@ struct State {
     /// The queue of each link from a sender to a receiver.
     queues: BTreeMap<(IpAddr, IpAddr), LinkQueue>,
     interfaces: BTreeMap<IpAddr, Interface>,
+    /// The pairs of a sending and a receiving socket between which nothing arrives.
+    dropped_flows: BTreeSet<(SocketAddr, SocketAddr)>,
+    /// The address of each host name.
+    dns: BTreeMap<String, IpAddr>,
     /// Identifies everything that was ever sent: equal runs have equal ones.
     checksum: u32,
 }
@@ -91,6 +95,8 @@ impl Network {
             links: BTreeMap::new(),
             queues: BTreeMap::new(),
             interfaces: BTreeMap::new(),
+            dropped_flows: BTreeSet::new(),
+            dns: BTreeMap::new(),
             checksum: 0,
         })))
     }
@@ -113,6 +119,28 @@ impl Network {
     /// Returns the bytes that have left a machine's interface.
     pub(crate) fn sent_bytes(&self, machine: IpAddr) -> u64 {
         self.state().interfaces.get(&machine).map_or(0, |interface| interface.sent_bytes)
+    }
+
+    /// Permanently drops the flows from the open sockets of one machine to those of another.
+    pub(crate) fn drop_flows(&self, from: IpAddr, to: IpAddr) {
+        let state = &mut *self.state();
+        for sender in state.sockets.keys().filter(|socket| socket.ip() == from) {
+            for receiver in state.sockets.keys().filter(|socket| socket.ip() == to) {
+                state.dropped_flows.insert((*sender, *receiver));
+            }
+        }
+    }
+
+    pub(crate) fn set_dns_record(&self, name: &str, address: IpAddr) {
+        self.state().dns.insert(name.to_owned(), address);
+    }
+
+    pub(crate) fn remove_dns_record(&self, name: &str) {
+        self.state().dns.remove(name);
+    }
+
+    pub(super) fn look_up(&self, name: &str) -> Option<IpAddr> {
+        self.state().dns.get(name).copied()
     }
 
     /// Puts all that arrives until now into the sockets. Returns the machines that get something.
@@ -235,6 +263,9 @@ impl State {
         };
         sender.sent_bytes += bytes as u64;
 
+        if self.dropped_flows.contains(&(datagram.from, datagram.to)) {
+            return;
+        }
         let link = (datagram.from.ip(), datagram.to.ip());
         let faults = self.links.get(&link).copied().unwrap_or_default();
         if faults.is_cut || self.random.u16(..1000) < faults.lost_per_mille {

@@ -42,7 +42,13 @@ impl SocketFactory for Sockets {
     }
 
     fn resolve(&self, host_port: &str) -> io::Result<Vec<SocketAddr>> {
-        host_port.parse().map(|address| vec![address]).map_err(io::Error::other)
+        if let Ok(address) = host_port.parse() {
+            return Ok(vec![address]);
+        }
+        let (name, port) = host_port.rsplit_once(':').ok_or(io::ErrorKind::InvalidInput)?;
+        let port = port.parse().map_err(io::Error::other)?;
+        let ip = self.network.look_up(name).ok_or(io::ErrorKind::NotFound)?;
+        Ok(vec![SocketAddr::new(ip, port)])
     }
 }
 
