@@ -65,7 +65,7 @@ pub(super) async fn existing(file: &Path) -> Result<Option<BackupSummary>, Comma
 pub(super) async fn run(store: &RemoteMetastore, file: &Path) -> Result<(), CommandError> {
     let mut backup = store.backup().await.map_err(request_error)?;
     let temporary_file = part_of(file);
-    let written = match receive(&mut backup, &temporary_file, Readers::Owner).await {
+    let written = match receive(&mut backup, &temporary_file, Readers::Owner, || {}).await {
         Ok(bytes) => put_in_place(&temporary_file, file).await.map(|()| bytes),
         Err(error) => Err(error),
     };
@@ -83,10 +83,11 @@ pub(crate) async fn write_scheduled(
     store: &RemoteMetastore,
     part: &Path,
     readers: Readers,
+    on_chunk: impl Fn(),
 ) -> Result<PathBuf, CommandError> {
     // Remove the file of an earlier attempt. If that fails, `receive` reports that it cannot create the file.
     let _ = fs::remove_file(part).await;
-    receive(&mut store.backup().await.map_err(request_error)?, part, readers).await?;
+    receive(&mut store.backup().await.map_err(request_error)?, part, readers, on_chunk).await?;
 
     let summary = check_backup(part).await?;
     let name = ScheduledName { cluster: summary.cluster, revision: summary.revision.get() };
@@ -103,7 +104,12 @@ pub(super) async fn of_directory(dir: &Path, file: &Path) -> Result<(), CommandE
 }
 
 /// Writes the whole backup to the new temporary file `part`, fsyncs it, and returns its size in bytes.
-async fn receive(backup: &mut Backup, part: &Path, readers: Readers) -> Result<u64, CommandError> {
+async fn receive(
+    backup: &mut Backup,
+    part: &Path,
+    readers: Readers,
+    on_chunk: impl Fn(),
+) -> Result<u64, CommandError> {
     let unwritable = |error| CommandError::unwritable(part, &error);
     let mut options = File::options();
     options.write(true).create_new(true).mode(0o600);
@@ -117,6 +123,7 @@ async fn receive(backup: &mut Backup, part: &Path, readers: Readers) -> Result<u
     while let Some(piece) = backup.next().await.map_err(request_error)? {
         file.write_all(&piece).await.map_err(unwritable)?;
         bytes += piece.len() as u64;
+        on_chunk();
     }
 
     file.flush().await.map_err(unwritable)?;

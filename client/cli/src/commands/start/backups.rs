@@ -8,6 +8,7 @@ use inkfast_metastore::{Metastore, RemoteMetastore};
 use inkfast_metastore_server::BackupState;
 use metrics::gauge;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
@@ -19,7 +20,8 @@ use crate::output::to_unix_ms;
 pub(super) const DEFAULT_INTERVAL: Duration = Duration::from_secs(3600);
 pub(super) const DEFAULT_KEPT: usize = 24;
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-const BACKUP_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a backup may go without writing a chunk. A large one takes as long as the link needs.
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes backups at an interval, and deletes the oldest ones.
@@ -31,11 +33,20 @@ pub(super) struct Schedule {
     started: SystemTime,
     /// When the newest backup was written.
     newest: Mutex<Option<SystemTime>>,
+    chunk_written: Notify,
 }
 
 impl Schedule {
     pub(super) fn new(dir: PathBuf, interval: Duration, kept: usize, readers: Readers) -> Self {
-        Self { dir, interval, kept, readers, started: SystemTime::now(), newest: Mutex::default() }
+        Self {
+            dir,
+            interval,
+            kept,
+            readers,
+            started: SystemTime::now(),
+            newest: Mutex::default(),
+            chunk_written: Notify::new(),
+        }
     }
 
     /// Writes backups and exports the age of the newest, until it is dropped. Calls `report` after each try.
@@ -60,9 +71,10 @@ impl Schedule {
         let part = self.dir.join(member_address.replace(['/', ':'], "-") + ".part");
         let write_backups = async {
             loop {
-                let written = timeout(BACKUP_TIMEOUT, self.write_if_due(&store, &part)).await;
-                let timed_out = |_| Err(CommandError::Failed("timed out".to_owned()));
-                let written = written.unwrap_or_else(timed_out);
+                let written = tokio::select! {
+                    written = self.write_if_due(&store, &part) => written,
+                    error = self.stalled() => Err(error),
+                };
 
                 let failure = written.as_ref().err().map(ToString::to_string);
                 report(BackupState { failure, newest_at_ms: self.newest.lock().map(to_unix_ms) });
@@ -78,6 +90,15 @@ impl Schedule {
             }
         };
         tokio::join!(publish_gauges, write_backups);
+    }
+
+    /// Waits until no chunk has been written for [`STALL_TIMEOUT`].
+    async fn stalled(&self) -> CommandError {
+        while timeout(STALL_TIMEOUT, self.chunk_written.notified()).await.is_ok() {}
+        CommandError::Failed(format!(
+            "timed out after {STALL_TIMEOUT:?} without progress: check the file system of {}",
+            self.dir.display()
+        ))
     }
 
     /// Writes a backup and deletes the oldest ones, unless the newest is younger than the interval. Returns the time
@@ -101,7 +122,8 @@ impl Schedule {
         }
 
         let began = Instant::now();
-        let file = write_scheduled(store, temporary_file, self.readers).await?;
+        let on_chunk = || self.chunk_written.notify_waiters();
+        let file = write_scheduled(store, temporary_file, self.readers, on_chunk).await?;
         *self.newest.lock() = Some(SystemTime::now());
         tracing::info!(file = %file.display(), "backup written");
 
