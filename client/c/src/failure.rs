@@ -9,6 +9,11 @@ pub(crate) const PENDING: i32 = 100;
 #[derive(Clone, Debug)]
 pub(crate) enum Failure {
     Library(Error),
+    /// An [`Error::Unknown`], and why its writer has terminated.
+    UnknownOutcome {
+        error: Error,
+        cause: String,
+    },
     ReaderFreed,
     BadHandle,
     Forked,
@@ -34,7 +39,7 @@ impl Failure {
             Self::Library(Error::RuntimeEnded { .. }) | Self::ReaderFreed => {
                 code_of(&Error::Closed(String::new()))
             }
-            Self::Library(error) => code_of(error),
+            Self::Library(error) | Self::UnknownOutcome { error, .. } => code_of(error),
             Self::BadHandle => 101,
             Self::Forked => 102,
             Self::Internal => 103,
@@ -47,6 +52,7 @@ impl Failure {
                 "the client is disconnected; connect a new one".to_owned()
             }
             Self::Library(error) => error.to_string(),
+            Self::UnknownOutcome { error, cause } => format!("{error}; cause: {cause}"),
             Self::ReaderFreed => "the reader is closed".to_owned(),
             Self::BadHandle => "the handle was freed, or is of another type".to_owned(),
             Self::Forked => {
@@ -61,7 +67,7 @@ impl Failure {
 
     /// Returns a numeric field of the error, or `None` if the error lacks it. A flag is 0 or 1.
     pub(crate) fn number(&self, name: &str) -> Option<u64> {
-        let Self::Library(error) = self else {
+        let (Self::Library(error) | Self::UnknownOutcome { error, .. }) = self else {
             return match name {
                 "kind" if matches!(self, Self::ReaderFreed) => Some(kind(ErrorKind::Ended)),
                 "kind" => Some(kind(ErrorKind::Invalid)),

@@ -147,10 +147,11 @@ pub(crate) fn reserve(writer: u64, length: u64) -> Started {
 }
 
 pub(crate) fn confirmed(writer: u64, position: u64) -> Started {
-    if let Some(known) = handles::get::<Writer>(writer)?.writer.confirmed(position).now_or_never() {
-        return Ok(Call::finished(end(known)));
+    let object = handles::get::<Writer>(writer)?;
+    if let Some(known) = object.writer.confirmed(position).now_or_never() {
+        return Ok(Call::finished(object.end(known)));
     }
-    let work = |it: Arc<Writer>| async move { end(it.writer.confirmed(position).await) };
+    let work = |it: Arc<Writer>| async move { it.end(it.writer.confirmed(position).await) };
     on_writer(writer, Some(position), work)
 }
 
@@ -161,11 +162,15 @@ pub(crate) fn read(writer: u64, options: u64) -> Started {
 }
 
 pub(crate) fn flush(writer: u64) -> Started {
-    on_writer(writer, first_unconfirmed(writer)?, |it| async move { end(it.writer.flush().await) })
+    on_writer(
+        writer,
+        first_unconfirmed(writer)?,
+        |it| async move { it.end(it.writer.flush().await) },
+    )
 }
 
 pub(crate) fn ensure_linearizable(writer: u64) -> Started {
-    on_writer(writer, None, |it| async move { end(it.writer.ensure_linearizable().await) })
+    on_writer(writer, None, |it| async move { it.end(it.writer.ensure_linearizable().await) })
 }
 
 pub(crate) fn closed(writer: u64) -> Started {
@@ -175,7 +180,7 @@ pub(crate) fn closed(writer: u64) -> Started {
 pub(crate) fn close(writer: u64, options: u64) -> Started {
     let seals = Options::read(options, |options| options.flag("seal"))?;
     on_writer(writer, first_unconfirmed(writer)?, move |it| async move {
-        end(if seals { it.writer.seal().await } else { it.writer.close().await })
+        it.end(if seals { it.writer.seal().await } else { it.writer.close().await })
     })
 }
 
@@ -204,10 +209,6 @@ fn first_unconfirmed(writer: u64) -> Result<Option<u64>, Failure> {
     Ok((first <= last).then_some(first))
 }
 
-fn end(end: Result<u64, Error>) -> CallResult {
-    Ok(vec![("end", end?.into())])
-}
-
 /// Starts a call that runs `work`, and fails if the writer is freed first.
 ///
 /// `awaited_position` is the first record that the call waits for, whose outcome the error then reports as unknown.
@@ -220,20 +221,34 @@ fn on_writer<F: Work>(
     let writer = handles::get::<Writer>(writer)?;
     let work = work(Arc::clone(&writer));
     Ok(Arc::clone(&writer.threads).call(async move {
-        writer
-            .freed
-            .unless(work)
-            .await
-            .unwrap_or_else(|| Err(writer.freed_error(awaited_position).into()))
+        writer.freed.unless(work).await.unwrap_or_else(|| Err(writer.freed_error(awaited_position)))
     }))
 }
 
 impl Writer {
+    /// Returns the result of a call that has waited for records. An unknown outcome gets its cause.
+    fn end(&self, outcome: Result<u64, Error>) -> CallResult {
+        let error = match outcome {
+            Ok(end) => return Ok(vec![("end", end.into())]),
+            Err(error) => error,
+        };
+        // An outcome is unknown only once the writer has terminated, so the cause is ready.
+        if matches!(error, Error::Unknown { .. })
+            && let Some(cause) = self.writer.closed().now_or_never()
+        {
+            return Err(Failure::UnknownOutcome { error, cause: Failure::from(cause).message() });
+        }
+        Err(error.into())
+    }
+
     /// Returns the error of a call that was still waiting when the writer was freed.
-    fn freed_error(&self, awaits: Option<u64>) -> Error {
+    fn freed_error(&self, awaits: Option<u64>) -> Failure {
         match awaits {
-            Some(position) => Error::Unknown { epoch: self.writer.epoch(), position },
-            None => Error::Closed(format!("log {}", self.writer.log().name())),
+            Some(position) => Failure::UnknownOutcome {
+                error: Error::Unknown { epoch: self.writer.epoch(), position },
+                cause: "the writer was aborted".to_owned(),
+            },
+            None => Error::Closed(format!("log {}", self.writer.log().name())).into(),
         }
     }
 

@@ -106,6 +106,7 @@ class ApiTest(TestCase):
             own.pause_bookie(1)
             with self.assertRaises(inkfast.UnknownOutcome) as raised:
                 writer.append(b"x")
+            self.assertRegex(str(raised.exception), "cause: the writer of .* has failed.*bookie")
             own.resume_bookie(1)
             own.start_bookie(0)
             with inkfast.connect(own.config, **PATIENT) as next_client:

@@ -100,6 +100,11 @@ impl WriteArgs {
 
         // Wait for the appends in flight, so that the counts in the message are final.
         outcomes.settle().await;
+        // The counts report unknown outcomes. Their cause is the error with which the writer has terminated.
+        let error = match error {
+            CommandError::Client(Error::Unknown { .. }) => writer.closed().await.into(),
+            error => error,
+        };
         Err(CommandError::Failed(format!("{error}; {outcomes}")))
     }
 }
