@@ -94,7 +94,7 @@ pub(super) async fn carry_out<O: LogOperation>(
 ) -> Result<O::Output, Error> {
     check_name(&log.name).map_err(Error::Invalid)?;
     let connections = log.client.connections();
-    let begun_at = Instant::now() - waited;
+    let mut begun_at = Instant::now() - waited;
     let deadline = connections.deadlines().recovery;
 
     let mut step = operation.begin();
@@ -126,6 +126,11 @@ pub(super) async fn carry_out<O: LogOperation>(
             }
             response => Some(response?),
         };
+
+        // Over a slow link, a recovery may outlast the deadline. The remaining requests still get their retries.
+        if matches!(request, LogRequest::Recover(_)) && response.is_some() {
+            begun_at = Instant::now();
+        }
 
         let is_outcome_unknown =
             matches!(response, Some(LogResponse::Committed(CasOutcome::Unknown)));
