@@ -54,6 +54,7 @@ mod next_ledger;
 mod operations;
 mod options;
 mod properties;
+mod reachability;
 mod read_ahead;
 mod reader;
 mod record;

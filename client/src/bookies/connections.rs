@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Duration, sleep, sleep_until};
 
 use super::read_load::ReadLoad;
-use super::registry::Registry;
+use super::registry::{Registry, dropped};
 use crate::Deadlines;
 use crate::clock::Clock;
 use crate::metrics::{ReadMetrics, WriterMetrics};
@@ -26,6 +26,11 @@ use crate::warnings::Warnings;
 const FIRST_PROBE_DELAY: Duration = Duration::from_millis(100);
 /// The backoff between probes of a failed bookie. Writers may be waiting for the bookie, so it does not grow.
 const PROBE_BACKOFF: Backoff = Backoff::from_millis(100, 100);
+/// How often the connections are checked for use.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// A connection is closed when this many checks in a row find it unused, which takes five minutes. Counting the checks
+/// excludes the time for which the process was suspended.
+const IDLE_CHECKS_MAX: u32 = 10;
 
 /// Reaches bookies by their id, wherever they run. Clones share the connections.
 #[derive(Clone)]
@@ -52,6 +57,8 @@ struct RegisteredBookie {
     remote: Remote,
     /// The name in its certificate, if it has registered that.
     certificate: Option<String>,
+    /// The checks since the connection was last requested, or had a stream.
+    idle_checks: u32,
 }
 
 /// The purpose of a connection. A reader that does not take its entries fills the flow control
@@ -103,6 +110,7 @@ impl Connections {
         // This task closes the connections to bookies that have moved. Its reference is weak, so that it does not keep
         // the client alive.
         tokio::spawn(leave_replaced(Arc::downgrade(&shared), shared.registry.changes()));
+        tokio::spawn(leave_idle(Arc::downgrade(&shared), shared.registry.changes()));
         Self(shared)
     }
 
@@ -273,7 +281,7 @@ impl Connections {
     /// Records that a bookie stopped accepting adds to a ledger. If the cause may concern all ledgers, no writer
     /// chooses the bookie until it responds to a probe. A bookie that failed although it was reachable is avoided for a
     /// while longer. `is_lost` means that the connection was lost.
-    pub(super) fn on_failure(&self, bookie: BookieId, refusal: &Refusal, is_lost: bool) {
+    pub(crate) fn on_failure(&self, bookie: BookieId, refusal: &Refusal, is_lost: bool) {
         // A permanent refusal, such as a fence, says nothing about the bookie's health.
         if !refusal.is_temporary() {
             return;
@@ -318,6 +326,23 @@ impl Connections {
         }
     }
 
+    /// Returns whether the first connection for adds to a bookie is open, and the bookie acknowledges its packets.
+    pub(crate) fn is_connected(&self, bookie: BookieId) -> bool {
+        let remotes = self.0.remotes.lock();
+        let known = remotes.get(&(bookie, Traffic::Adds(Lane::default())));
+        known.is_some_and(|known| known.remote.is_connected() && !known.remote.is_silent())
+    }
+
+    /// Connects to a bookie if necessary. Fails unless it [is connected](Self::is_connected) then.
+    pub(crate) async fn reach(&self, bookie: BookieId) -> Result<(), Refusal> {
+        let connecting = self.connection(bookie, Traffic::Adds(Lane::default()));
+        self.within(self.0.deadlines.add, connecting).await?;
+        if !self.is_connected(bookie) {
+            return Err(Refusal::Unknown("the connection is unresponsive".to_owned()));
+        }
+        Ok(())
+    }
+
     /// Returns the connections to a bookie that a kind of traffic has used.
     fn remotes(&self, bookie: BookieId, traffic: fn(Lane) -> Traffic) -> Vec<Remote> {
         let lanes = (bookie, traffic(Lane(0)))..=(bookie, traffic(Lane(u64::MAX)));
@@ -331,8 +356,7 @@ impl Connections {
         bookie: BookieId,
         traffic: Traffic,
     ) -> Result<Connection, Refusal> {
-        let cached = self.0.remotes.lock().get(&(bookie, traffic)).cloned();
-        let looked_up = match cached {
+        let looked_up = match self.note_use(bookie, traffic) {
             Some(cached) => tokio::select! {
                 biased;
                 connection = cached.connection() => return connection,
@@ -343,6 +367,14 @@ impl Connections {
 
         // `share` caches the result, so that concurrent callers use one connection.
         self.share(bookie, traffic, looked_up).connection().await
+    }
+
+    /// Keeps a connection from being closed as idle. Returns its bookie, if that is cached.
+    fn note_use(&self, bookie: BookieId, traffic: Traffic) -> Option<RegisteredBookie> {
+        let mut remotes = self.0.remotes.lock();
+        let cached = remotes.get_mut(&(bookie, traffic))?;
+        cached.idle_checks = 0;
+        Some(cached.clone())
     }
 
     /// Caches a bookie that was looked up, and returns the cached value. If the cache already has the same addresses
@@ -409,7 +441,11 @@ impl Connections {
     fn remote(&self, bookie: BookieId, found: Registration) -> RegisteredBookie {
         let Registration { addresses, certificate, .. } = found;
         let target = Target { role: Role::Bookie, instance: Some(bookie.0), addresses };
-        RegisteredBookie { remote: Remote::new(&self.0.endpoint, target), certificate }
+        RegisteredBookie {
+            remote: Remote::new(&self.0.endpoint, target),
+            certificate,
+            idle_checks: 0,
+        }
     }
 
     /// Closes the connections to bookies that are registered at other addresses now.
@@ -420,6 +456,28 @@ impl Connections {
         let closed: Vec<_> = self.0.remotes.lock().extract_if(.., moved).collect();
         for (_, known) in closed {
             known.remote.close("the bookie is registered at another address");
+        }
+    }
+
+    /// Checks each connection for use, and closes those that have been unused for too long. An open stream counts as use
+    /// even if it carries nothing, like that of an idle writer or of a waiting tail.
+    async fn close_idle(&self) {
+        let remotes = self.0.remotes.lock().clone();
+        for ((bookie, traffic), known) in remotes {
+            if known.remote.is_connected()
+                && let Ok(connection) = known.remote.connection().await
+                && connection.has_streams()
+            {
+                self.note_use(bookie, traffic);
+            }
+        }
+
+        let mut remotes = self.0.remotes.lock();
+        for known in remotes.values_mut() {
+            known.idle_checks += 1;
+        }
+        for (_, known) in remotes.extract_if(.., |_, known| known.idle_checks >= IDLE_CHECKS_MAX) {
+            known.remote.close("the connection is idle");
         }
     }
 }
@@ -457,6 +515,19 @@ async fn leave_replaced(connections: Weak<Shared>, mut changes: watch::Receiver<
     while changes.changed().await.is_ok() {
         let Some(connections) = connections.upgrade() else { return };
         Connections(connections).close_moved();
+    }
+}
+
+/// Closes idle connections until the client is dropped. Each new ledger has other bookies, so a client would otherwise
+/// end up with a connection slot on every bookie.
+async fn leave_idle(connections: Weak<Shared>, mut changes: watch::Receiver<()>) {
+    loop {
+        tokio::select! {
+            () = sleep(IDLE_CHECK_INTERVAL) => {}
+            () = dropped(&mut changes) => return,
+        }
+        let Some(connections) = connections.upgrade() else { return };
+        Connections(connections).close_idle().await;
     }
 }
 

@@ -321,7 +321,7 @@ async fn run(registry: Weak<Shared>, catalog: Catalog) {
 }
 
 /// Waits until the registry is dropped, and with it the sender.
-async fn dropped(changes: &mut watch::Receiver<()>) {
+pub(super) async fn dropped(changes: &mut watch::Receiver<()>) {
     while changes.changed().await.is_ok() {}
 }
 

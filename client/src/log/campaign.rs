@@ -11,6 +11,7 @@ use inkfast_catalog::access::Right;
 use inkfast_protocol::log::check_name;
 use inkfast_wire::Backoff;
 
+use super::new_writer::warn_of_failed_attempt;
 use super::take_over::Request;
 use super::{Log, LogWriter};
 use crate::Error;
@@ -22,7 +23,8 @@ const BACKOFF: Backoff = Backoff::from_millis(100, 1000);
 ///
 /// It waits, without a timeout, while the log's writer has an announcement. Then it takes over, unless another
 /// candidate is faster. A writer without an announcement counts as no leader, and is fenced at once. A writer
-/// that announces itself again before that is left alone.
+/// that announces itself again before that is left alone. A candidate also waits while its client reaches too few
+/// bookies to write.
 ///
 /// Retryable errors are logged and retried, such as too few bookies. It fails only if retrying cannot help, for
 /// example with [`Error::Sealed`] or [`Error::PermissionDenied`]. Drop it to give up.
@@ -92,7 +94,7 @@ async fn run(log: &Log, request: Request) -> Result<LogWriter, Error> {
             // Another candidate has won, or the leader has announced itself again. Wait for the next vacancy.
             Err(error) if error.is_fenced() => {}
             Err(error) if error.is_retryable() => {
-                tracing::warn!(log = %log.name, %error, "failed to take over, retrying");
+                warn_of_failed_attempt(log, &error);
                 // The wait fails only if the client was closed, or its runtime has shut down.
                 log.client.runtime().run(backoff.wait().map(Ok)).await?;
             }

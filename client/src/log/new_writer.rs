@@ -14,11 +14,13 @@ use super::announcer::Announcer;
 use super::next_ledger::{prepare_ledger, prepare_next};
 use super::operations::{Plain, Responder, recover};
 use super::options::Inherited;
+use super::reachability;
 use super::times::LastSegment;
 use super::{Log, LogOptions, LogWriter};
 use crate::client::PreparedLedger;
 use crate::recover::{Goal, Terms};
 use crate::turn::Turn;
+use crate::warnings::{Cause, warn_once};
 use crate::{Error, MetastoreError};
 
 /// A takeover in progress.
@@ -119,6 +121,28 @@ impl NewWriter {
         Ok(LogResponse::Log(stored))
     }
 
+    /// Fails a campaign's attempt if the client reaches too few bookies. Before it fails, it waits until another attempt
+    /// is worthwhile, so that the campaigns of many logs do not poll the metastore.
+    async fn check_candidate(&mut self, log: &Log) -> Result<(), Error> {
+        if !self.is_campaign {
+            return Ok(());
+        }
+        let connections = log.client.connections();
+        let rule = self.options.rule();
+        let Err(unreachable) = reachability::check_quorum(connections, rule).await else {
+            return Ok(());
+        };
+
+        // If the bookies are down or read-only, the error of this check says so, and names them.
+        let error = log.client.check_ensemble(rule).await.err().unwrap_or(unreachable);
+        if matches!(error, Error::NotEnoughBookies(_)) {
+            warn_of_failed_attempt(log, &error);
+            self.turn.leave();
+            reachability::until_quorum_is_possible(connections, rule).await;
+        }
+        Err(error)
+    }
+
     /// Recovers the ledger of the previous writer. A campaign fails instead if that writer is announced. Returns the
     /// closed ledger, or an empty list if it was deleted.
     async fn recover(
@@ -126,6 +150,7 @@ impl NewWriter {
         log: &Log,
         ledger: LedgerId,
     ) -> Result<Vec<VersionedLedger>, Error> {
+        self.check_candidate(log).await?;
         let began_at = Instant::now();
         // A campaign's recovery has a premise, which the metastore checks: that the writer is still not announced.
         let premise = if self.is_campaign
@@ -159,13 +184,19 @@ impl NewWriter {
 
     /// Prepares the new writer's ledger: the successor of the last segment, or the first ledger of a new log.
     async fn prepare(&mut self, log: &Log) -> Result<LogResponse, Error> {
-        let PreparedLedger { metadata, unwritable } = match &self.last {
+        if self.last.is_none() {
+            check_new_name(&log.name).map_err(Error::Invalid)?;
+        }
+        self.check_candidate(log).await?;
+        let prepared = match &self.last {
             Some(last) => prepare_next(log, &self.options, last).await?,
-            None => {
-                check_new_name(&log.name).map_err(Error::Invalid)?;
-                prepare_ledger(log, &self.options).await?
-            }
+            None => prepare_ledger(log, &self.options).await?,
         };
+        if self.is_campaign {
+            reachability::check_ledger(log.client.connections(), &prepared).await?;
+        }
+
+        let PreparedLedger { metadata, unwritable } = prepared;
         // The commit records which bookies of the ensemble are down or read-only.
         self.details.unwritable = unwritable;
         Ok(LogResponse::Prepared(metadata))
@@ -193,6 +224,14 @@ impl NewWriter {
             None => Ok(commit_with(None).await?),
         }
     }
+}
+
+/// Says why a campaign has not won a vacant log.
+pub(super) fn warn_of_failed_attempt(log: &Log, error: &Error) {
+    warn_once!(
+        log.client.connections(), Cause::Error(error.code()),
+        log = %log.name, %error, "failed to take over, retrying"
+    );
 }
 
 /// Fails if some bookies have not registered since the metastore was restored.
