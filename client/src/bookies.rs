@@ -25,6 +25,7 @@ use crate::{Budgets, Deadlines};
 use add_stream::AddStream;
 use backlog::Backlog;
 use connections::Lane;
+use precedence::Precedence;
 
 pub use add_stream::AddEvent;
 pub(crate) use add_stream::AddSession;
@@ -36,9 +37,11 @@ pub use send_queue::SendQueue;
 
 mod add_stream;
 mod backlog;
+mod congestion;
 mod connections;
 mod denials;
 mod in_flight;
+mod precedence;
 pub(crate) mod push_stream;
 pub(crate) mod range_stream;
 mod read_load;
@@ -68,6 +71,7 @@ struct Shared {
     in_flight: Arc<Semaphore>,
     /// The confirmed entries that wait for slow bookies.
     backlog_bytes: Arc<AtomicUsize>,
+    precedence: Arc<Precedence>,
     active_writers: AtomicU32,
 }
 
@@ -88,6 +92,7 @@ impl Bookies {
             // Each permit is one byte of that budget.
             in_flight: Arc::new(Semaphore::new(unconfirmed_bytes)),
             backlog_bytes: Arc::default(),
+            precedence: Arc::default(),
             active_writers: AtomicU32::new(0),
         }))
     }
@@ -115,7 +120,7 @@ impl Bookies {
         let mut streams_by_connection = self.0.add_streams.lock();
         let streams = streams_by_connection.entry((bookie, lane)).or_default();
         streams.retain(|stream| !stream.has_ended());
-        if let Some(stream) = streams.iter().find(|stream| stream.has_capacity()) {
+        if let Some(stream) = streams.iter().find(|stream| stream.reserve_session()) {
             stream.open(session);
             return;
         }
@@ -123,7 +128,9 @@ impl Bookies {
         // No stream has room for the session. The new stream's backlog, the confirmed entries that it has yet to send,
         // counts towards the client's total.
         let backlog = Backlog::new(&self.0.backlog_bytes);
-        let stream = AddStream::start(self.0.connections.clone(), bookie, lane, backlog);
+        let precedence = Arc::clone(&self.0.precedence);
+        let stream =
+            AddStream::start(self.0.connections.clone(), bookie, lane, backlog, precedence);
         stream.open(session);
         streams.push(stream);
     }

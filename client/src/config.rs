@@ -196,14 +196,16 @@ impl Default for Budgets {
 #[derive(Clone, Copy, Debug)]
 pub struct Deadlines {
     /// The timeout for a bookie to acknowledge an entry or fence a ledger, after which the bookie is considered
-    /// failed. Default: 3 s.
+    /// failed. The wait for a slow link does not count. A bookie also fails if it stays this long behind the others.
+    /// Default: 3 s.
     pub add: Duration,
     /// The timeout for a bookie to respond to a read. A bookie that is busy with other reads counts as responding. If
     /// there is another replica, the client tries it much sooner. Default: 1 s.
     pub read: Duration,
     /// The timeout for a metastore request, including retries on all members. Default: 10 s.
     pub metastore: Duration,
-    /// How long appends wait while no entry is confirmed. Default: 30 s.
+    /// How long appends wait while no entry is confirmed. The wait behind other entries on a slow link does not count,
+    /// but the transfer of the entry itself does. Default: 30 s.
     ///
     /// Appends to a ledger fail 3 s later: in that time, the writer asks the metastore whether it was fenced.
     /// Appends to a log fail at most 6 s later, which includes trying a new ledger and determining the outcome

@@ -1,6 +1,7 @@
 //! Orders of events that are rare among random seeds, each as a scenario. A deliberate mistake shows that
 //! nothing else notices them.
 
+mod addresses;
 mod busy_metastore;
 mod clocks;
 mod contracts;
@@ -11,6 +12,7 @@ mod losses;
 mod lost_fence;
 mod mass_failover;
 mod metastore_leader;
+mod metastore_links;
 mod metastore_start;
 mod moves;
 mod overload;
@@ -21,7 +23,10 @@ mod returned_bookie;
 mod roll;
 mod rollbacks;
 mod runs;
+mod slow_links;
+mod slow_reads;
 mod stale_bookie;
+mod standbys;
 mod tail_of_a_log;
 mod undos;
 mod watch;

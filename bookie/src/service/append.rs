@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use futures::stream::{FuturesUnordered, StreamExt};
 use indexmap::IndexMap;
 use inkfast_catalog::access::Right;
@@ -26,7 +26,7 @@ use inkfast_protocol::messages::{
 };
 use inkfast_protocol::{EntryId, Refusal, Run};
 use inkfast_wire::{Frame, FrameReceiver, Stream};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::access::LedgerAccess;
@@ -37,8 +37,10 @@ use crate::cluster::history::HistoryCheck;
 use crate::directories::{BY_OPERATOR, LedgerDirectories};
 use crate::store::{AddRequest, Outcome, Outcomes, Share};
 
+use large_entry::LargeEntry;
 use session::{AddSession, Destination};
 
+mod large_entry;
 mod session;
 
 /// The most frames whose entries are submitted at once.
@@ -62,9 +64,10 @@ impl BookieService {
         // or of the refusals.
         let (outcome_sender, outcome_receiver) = mpsc::unbounded_channel();
         let mut adds = AddStream::new(self, outcome_sender);
+        let receipts = adds.receipt.subscribe();
         let receive_result = tokio::select! {
             receive_result = adds.receive(first_frame, &mut receiver) => receive_result,
-            send_result = send_outcomes(outcome_receiver, &mut sender) => return send_result,
+            send_result = send_outcomes(outcome_receiver, receipts, &mut sender) => return send_result,
         };
         finish(&mut sender, receive_result).await
     }
@@ -108,6 +111,9 @@ pub(super) struct AddStream {
     outcomes: Outcomes,
     /// For the refusals of sessions that are not sent yet.
     refusals: Arc<Semaphore>,
+    /// The number of the last receipt that the client has requested.
+    receipt: watch::Sender<u64>,
+    large_entry: Option<LargeEntry>,
 }
 
 impl AddStream {
@@ -135,6 +141,8 @@ impl AddStream {
             stalled_until: BTreeMap::new(),
             outcomes,
             refusals: Arc::new(Semaphore::new(SESSIONS_MAX)),
+            receipt: watch::Sender::new(0),
+            large_entry: None,
         }
     }
 
@@ -151,10 +159,17 @@ impl AddStream {
         let mut read_only_by_operator = self.directories.read_only_by_operator();
         loop {
             while let Some(frame) = next_frame {
-                self.on_frame(frame).await?;
+                match frame.kind {
+                    kind::LARGE_ENTRY => self.begin_large_entry(&frame, receiver).await?,
+                    kind::ENTRY_PART => self.on_entry_part(&frame).await?,
+                    _ => self.on_frame(frame).await?,
+                }
                 next_frame = receiver.next_buffered().map_err(to_refusal)?;
             }
             self.submit().await?;
+
+            let part_due_at = self.large_entry.as_ref().map(|entry| entry.due_at);
+            let part_timeout = OptionFuture::from(part_due_at.map(sleep_until));
 
             // Only the last branch yields a frame. It is disabled while too many entries wait for their stores, which
             // bounds their memory.
@@ -166,6 +181,9 @@ impl AddStream {
                 () = sleep_until(self.notice_at), if self.has_lookups() => {
                     self.on_slow_lookup()?;
                     None
+                }
+                Some(()) = part_timeout => {
+                    return Err(bad_request("timed out waiting for the next part of an entry"));
                 }
                 () = acl_changes.next() => {
                     self.check_sessions();
@@ -189,6 +207,28 @@ impl AddStream {
                 }
             };
         }
+    }
+
+    async fn begin_large_entry(
+        &mut self,
+        frame: &Frame,
+        receiver: &FrameReceiver,
+    ) -> Result<(), Refusal> {
+        // While the stream waits for memory, it must hold none, and earlier entries must not wait with it.
+        self.large_entry = None;
+        self.submit().await?;
+        self.large_entry = Some(LargeEntry::begin(self.current, &frame.body, receiver).await?);
+        Ok(())
+    }
+
+    /// Collects a part. After the last one, the entry is handled like any that has arrived in one frame.
+    async fn on_entry_part(&mut self, part: &Frame) -> Result<(), Refusal> {
+        let Some(entry) = &mut self.large_entry else {
+            return Err(bad_request("a part must follow the length of its entry"));
+        };
+        let Some(body) = entry.push(self.current, &part.body)? else { return Ok(()) };
+        self.large_entry = None;
+        self.on_frame(Frame { kind: kind::ENTRY, body }).await
     }
 
     /// Handles one frame. First submits the earlier ones if they have reached the limits of a submission.
@@ -227,10 +267,19 @@ impl AddStream {
                 self.gather();
                 self.current = session_number(&frame)?;
             }
+            kind::RECEIPT => {
+                let Some(number) = decode_number(&frame.body) else {
+                    return Err(bad_request("the number of a receipt is too short"));
+                };
+                self.receipt.send_replace(number);
+            }
             kind::OPEN_SESSION => self.open(&decode(&frame)?).await?,
             kind::CLOSE_SESSION => {
                 self.gather();
                 let number = session_number(&frame)?;
+                if self.large_entry.as_ref().is_some_and(|entry| entry.session == number) {
+                    self.large_entry = None;
+                }
                 match self.sessions.get_mut(&number) {
                     // Its entries still wait for the store, so `on_store_found` removes the session later.
                     Some(session) if session.store.is_none() => session.closed = true,

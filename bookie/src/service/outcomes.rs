@@ -1,12 +1,13 @@
 //! Acknowledges adds to the client, or refuses them.
 
+use std::future::ready;
 use std::mem;
 use std::pin::pin;
 
-use inkfast_protocol::messages::{Added, SessionRefused, kind};
+use inkfast_protocol::messages::{Added, SessionRefused, encode_number, kind};
 use inkfast_wire::{Error, FrameBatch, FrameSender};
 use prost::Message;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::{Served, send};
 use crate::store::Outcome;
@@ -17,12 +18,13 @@ const OUTCOMES_MAX: usize = 1024;
 /// The most outcomes that wait for a client that does not read.
 pub(super) const UNREAD_MAX: usize = 1 << 15;
 
-/// Sends the outcomes of adds until the receiving side has ended.
+/// Sends the outcomes of adds, and the latest receipt, until the receiving side has ended.
 ///
 /// While the client does not read, the outcomes are kept here in their encoded form: the memory budget that they
 /// hold is shared by all clients. Fails if there are too many of them, or if the client does not read in time.
 pub(super) async fn send_outcomes(
     mut outcomes: mpsc::UnboundedReceiver<Outcome>,
+    mut receipts: watch::Receiver<u64>,
     sender: &mut FrameSender,
 ) -> Served {
     let mut received = Vec::with_capacity(OUTCOMES_MAX);
@@ -30,9 +32,19 @@ pub(super) async fn send_outcomes(
     let mut backlog = FrameBatch::default();
     let mut backlog_count = 0;
     loop {
-        // We wait for outcomes only if there is no backlog to send. Receiving none means that the channel is closed.
-        if backlog_count == 0 && outcomes.recv_many(&mut received, OUTCOMES_MAX).await == 0 {
-            return Ok(());
+        // We wait only if there is no backlog to send.
+        tokio::select! {
+            biased;
+            Ok(()) = receipts.changed() => {
+                backlog.push_copy(kind::RECEIPT, &encode_number(*receipts.borrow_and_update()));
+            }
+            () = ready(()), if backlog_count > 0 => {}
+            count = outcomes.recv_many(&mut received, OUTCOMES_MAX) => {
+                // Receiving none means that the channel is closed.
+                if count == 0 {
+                    return Ok(());
+                }
+            }
         }
         encode_and_free(&mut received, &mut backlog);
 

@@ -38,6 +38,9 @@
 //! | 30 | ends | bookie | [`Ends`] |
 //! | 31 | run | bookie | fixed: a count u16, and then an entry or a [`Run`](crate::Run) that contains that many of the next requested or due entries |
 //! | 32 | busy | bookie | empty: due entries wait for a disk that is completing other reads |
+//! | 33 | receipt | both | fixed: a number u64, higher in each request; the bookie returns it once it has read the add stream so far |
+//! | 34 | large entry | client | fixed: the length u64 of an entry of the current session, which follows in parts |
+//! | 35 | entry part | client | the next bytes of that entry |
 //!
 //! # Add streams
 //! An add stream multiplexes all adds from one client to one bookie. With many ledgers that each have few
@@ -56,6 +59,13 @@
 //! - While the bookie asks the metastore about new sessions, it repeats frame 14 with the number [`LOOKUP_NOTICE`].
 //!   The client then does not count that time against the bookie. Earlier releases ignore the frame.
 //! - Frame 5 refuses the whole stream, and implies nothing about any ledger.
+//!
+//! From protocol version 4 on, a client can fill a slow link without delaying its other sessions:
+//! - It requests receipts (33) to learn how far the bookie has read. A receipt stands for all earlier ones too, and says
+//!   nothing about durability.
+//! - It may send an entry as frame 34 and any number of frames 35, with the frames of other sessions between them. The
+//!   entry's session must be the current one for each part. The next frame 34, or the close of that session, discards an
+//!   incomplete entry. The bookie refuses the stream if it gets no further part for 30 s.
 //!
 //! # Read streams and fences
 //! On a read stream, the client may send any number of reads (6). A fence (7) is a single request with a
@@ -93,7 +103,9 @@ pub use crate::proto::{
     ReplicaSpan, ReplicaSpans, ReplicasProgress, SegmentLabel, SessionRefused, Survey,
     SurveyResult, UnenforcedPolicy,
 };
-pub use append::{Added, LOOKUP_NOTICE, SESSIONS_MAX, decode_session, encode_session};
+pub use append::{
+    Added, LOOKUP_NOTICE, RECEIPTS_VERSION, SESSIONS_MAX, decode_session, encode_session,
+};
 pub use read::{ENDS_MAX, READ_ENTRIES_MAX};
 
 /// How many buckets of a [`DirectoryLoad`]'s histograms span a doubling of the latency.
@@ -176,6 +188,12 @@ pub mod kind {
     pub const RUN: u8 = 31;
     /// Reports that a push stream waits for a busy disk.
     pub const BUSY: u8 = 32;
+    /// Asks, or reports, that the bookie has read an add stream up to here.
+    pub const RECEIPT: u8 = 33;
+    /// Begins an entry that is sent in parts.
+    pub const LARGE_ENTRY: u8 = 34;
+    /// Carries the next part of that entry.
+    pub const ENTRY_PART: u8 = 35;
 }
 
 /// The size of the count at the start of a [`kind::RUN`] frame.
@@ -187,13 +205,12 @@ pub fn decode_run(body: &Bytes) -> Option<(usize, Bytes)> {
     (count > 0).then(|| (count.into(), body.slice(RUN_COUNT_BYTES..)))
 }
 
-/// Encodes the body of a [`kind::CONFIRMED`] or [`kind::CREDIT`] frame.
+/// Encodes the body of a frame that carries one number, such as [`kind::CONFIRMED`].
 pub const fn encode_number(number: u64) -> [u8; 8] {
     number.to_le_bytes()
 }
 
-/// Decodes the body of a [`kind::CONFIRMED`] or [`kind::CREDIT`] frame. Returns `None` if it is too
-/// short.
+/// Decodes the body that [`encode_number`] returns. Returns `None` if it is too short.
 pub fn decode_number(body: &[u8]) -> Option<u64> {
     u64_at(body, 0)
 }

@@ -3,7 +3,8 @@
 //! With a stream for each ledger, each entry would cost a packet and a wake-up of its own wherever
 //! many ledgers have few entries at a time. So each ledger has an *add session* on a shared stream.
 //!
-//! One task sends and receives.
+//! One task sends and receives. It sends no more than the [`send_window`] permits, and regularly checks the
+//! [`deadlines`] of the bookie.
 //!
 //! Locks are taken in this order: a writer, the streams of the client, the sessions of one stream,
 //! a writer's send queue, the ready list. So the task holds none of them when it notifies a writer.
@@ -13,25 +14,40 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use inkfast_protocol::messages::{Added, LOOKUP_NOTICE, OpenSession, SessionRefused, kind};
+use bytes::Bytes;
+use inkfast_protocol::messages::{
+    Added, LOOKUP_NOTICE, OpenSession, RECEIPTS_VERSION, SessionRefused, decode_number,
+    encode_number, kind,
+};
 use inkfast_protocol::prefetch::{Footprint, LOOKAHEAD};
 use inkfast_protocol::{BookieId, EntryId, Refusal};
 use inkfast_wire::sync::Mutex;
-use inkfast_wire::{Frame, FrameReceiver, FrameSender, Stream};
+use inkfast_wire::{Connection, Frame, FrameBatch, FrameReceiver, FrameSender, Stream};
 use tokio::sync::watch;
 use tokio::task::yield_now;
-use tokio::time::{Duration, Instant, sleep_until};
+use tokio::time::{Duration, Instant, sleep_until, timeout_at};
 
 use super::backlog::Backlog;
 use super::connections::{Connections, Lane, Traffic, refusal, unreachable};
+use super::precedence::Precedence;
 use super::ready_list::ReadyList;
-use super::send_queue::SendQueue;
+use super::send_queue::{SendQueue, TurnLimits};
 use crate::metrics::BookieMetrics;
 
-use sessions::{ActiveSession, Sessions};
+use deadlines::{Watchdog, late};
+use send_window::{SendWindow, TURN_BYTES_MAX};
+use sessions::{ActiveSession, Bulk, Sessions};
 
+mod deadlines;
+mod lag;
+mod send_window;
 mod sessions;
 mod unacknowledged;
+
+/// A larger entry is sent in parts, so that the entries of other ledgers need not wait for all of it.
+const WHOLE_ENTRY_BYTES_MAX: usize = 132 << 10;
+/// A stream ends once it has had no session for this long, so that its connection can be closed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A stream of adds to one bookie. Once it is dropped, the entries that wait are still sent.
 pub(super) struct AddStream(Arc<Shared>);
@@ -83,21 +99,34 @@ struct Shared {
     state: Mutex<State>,
     ready: Arc<ReadyList>,
     backlog: Arc<Backlog>,
+    precedence: Arc<Precedence>,
     metrics: BookieMetrics,
     published_backlog: AtomicUsize,
     /// Set to end the stream because the bookie is too far behind.
     given_up: watch::Sender<bool>,
 }
 
-#[derive(Default)]
 struct State {
     sessions: Sessions,
+    window: SendWindow,
+    /// Whether the bookie was behind the others at the last check.
+    is_behind: bool,
+    /// When the stream last sent something, or was chosen for a session.
+    used_at: Instant,
     /// Why the stream has ended.
     ended: Option<Refusal>,
-    /// The stream was dropped, so there will be no other session.
-    is_dropped: bool,
-    /// When the bookie has last said that new sessions wait for the metastore.
-    lookup_noticed_at: Option<Instant>,
+    /// The stream was dropped or idle, so there will be no other session.
+    is_closed: bool,
+}
+
+/// What the sender does next.
+enum SendStep {
+    Send(Vec<Bytes>),
+    /// It waits for a session to become ready, or for a receipt.
+    Wait,
+    /// It waits likewise, but has bulk data to send at this time.
+    WaitUntil(Instant),
+    Finish,
 }
 
 impl AddStream {
@@ -108,12 +137,21 @@ impl AddStream {
         bookie: BookieId,
         lane: Lane,
         backlog: Backlog,
+        precedence: Arc<Precedence>,
     ) -> Self {
         let shared = Arc::new(Shared {
             connections,
             bookie,
             lane,
-            state: Mutex::default(),
+            state: Mutex::new(State {
+                sessions: Sessions::default(),
+                window: SendWindow::new(),
+                is_behind: false,
+                used_at: Instant::now(),
+                ended: None,
+                is_closed: false,
+            }),
+            precedence,
             ready: Arc::default(),
             backlog: Arc::new(backlog),
             metrics: BookieMetrics::new(bookie),
@@ -128,9 +166,11 @@ impl AddStream {
         self.0.state.lock().ended.is_some()
     }
 
-    /// Returns whether the stream may have another session.
-    pub(super) fn has_capacity(&self) -> bool {
-        self.0.state.lock().sessions.has_capacity()
+    /// Returns whether the stream may have another session. It then does not close as idle before that is opened.
+    pub(super) fn reserve_session(&self) -> bool {
+        let mut state = self.0.state.lock();
+        state.used_at = Instant::now();
+        !state.is_closed && state.sessions.has_capacity()
     }
 
     /// Opens a session. The caller may hold the lock of the writer: no event comes from within this
@@ -163,7 +203,7 @@ impl AddStream {
 
 impl Drop for AddStream {
     fn drop(&mut self) {
-        self.0.state.lock().is_dropped = true;
+        self.0.state.lock().is_closed = true;
         self.0.ready.wake();
     }
 }
@@ -203,29 +243,31 @@ impl Shared {
         let opening = async {
             let connection =
                 self.connections.connection(self.bookie, Traffic::Adds(self.lane)).await?;
-            connection.open_stream().await.map_err(unreachable)
+            let stream = connection.open_stream().await.map_err(unreachable)?;
+            Ok((connection, stream))
         };
         let outcome = match self.connections.within(self.deadline(), opening).await {
-            Ok(stream) => self.serve(stream).await,
+            Ok((connection, stream)) => self.serve(&connection, stream).await,
             Err(refusal) => Err(refusal),
         };
 
         match outcome {
-            // `serve` succeeds only after the client has dropped the `AddStream`.
+            // `serve` succeeds only if the stream has no session, or the client has dropped it.
             Ok(()) => Refusal::Unknown("the client is shutting down".to_owned()),
             Err(refusal) => refusal,
         }
     }
 
-    /// Sends and receives until the stream is dropped and everything is sent, or until it fails.
-    async fn serve(&self, mut stream: Stream) -> Result<(), Refusal> {
-        let mut receiving = pin!(self.receive(&mut stream.receiver));
+    /// Sends and receives until the stream is closed and everything is sent, or until it fails.
+    async fn serve(&self, connection: &Connection, mut stream: Stream) -> Result<(), Refusal> {
+        let has_receipts = connection.peer().version >= RECEIPTS_VERSION;
+        let mut receiving = pin!(self.receive(connection, &mut stream.receiver));
         // Both run at once: while flow control stops the sender, acknowledgements must be taken, or the
         // bookie would stop too.
         tokio::select! {
             biased;
             Err(refusal) = &mut receiving => return Err(refusal),
-            sent = self.send(&mut stream.sender) => if let Err(refusal) = sent {
+            sent = self.send(&mut stream.sender, has_receipts) => if let Err(refusal) = sent {
                 // A bookie that refuses the stream stops reading too. Its reason is on the way.
                 let received = self.connections.clock().timeout(self.deadline(), receiving).await;
                 // If no reason arrives in time, the error from sending is returned instead.
@@ -237,42 +279,90 @@ impl Shared {
         Ok(())
     }
 
-    /// Sends the frames of the sessions as they become ready, until the stream is dropped and nothing is left to send.
-    async fn send(&self, sender: &mut FrameSender) -> Result<(), Refusal> {
+    /// Sends the frames of the sessions as they become ready, until the stream is closed and nothing is left to send.
+    /// `has_receipts` is false for a bookie of an earlier release.
+    async fn send(&self, sender: &mut FrameSender, has_receipts: bool) -> Result<(), Refusal> {
         loop {
-            let mut frames = self.state.lock().sessions.next_frames(&self.ready);
-            if !frames.is_empty() {
-                let sending = sender.send_encoded(&mut frames);
-                let sent = self.connections.clock().timeout(self.deadline(), sending).await;
-                match sent {
-                    Some(Ok(())) => {}
-                    Some(Err(error)) => return Err(unreachable(error)),
-                    // The bookie has not taken the frames before the deadline.
-                    None => return Err(late(self.deadline())),
+            match self.next_step(has_receipts) {
+                // The watchdog ends this wait if the receipts stop.
+                SendStep::Send(mut frames) if has_receipts => {
+                    sender.send_encoded(&mut frames).await.map_err(unreachable)?;
                 }
-            } else if self.state.lock().is_dropped {
-                return Ok(());
-            } else {
-                self.ready.woken().await;
-                // Tokio runs this task right after the caller that has woken it. In a burst, yield, so that the callers
-                // of other logs can add their entries to the same batch.
-                if self.state.lock().sessions.is_in_burst() {
-                    yield_now().await;
+                SendStep::Send(mut frames) => {
+                    let sending = sender.send_encoded(&mut frames);
+                    let sent = self.connections.clock().timeout(self.deadline(), sending).await;
+                    sent.ok_or_else(|| late(self.deadline()))?.map_err(unreachable)?;
                 }
+                SendStep::Wait => {
+                    self.ready.woken().await;
+                    // Tokio runs this task right after the caller that has woken it. In a burst, yield, so that the
+                    // callers of other logs can add their entries to the same batch.
+                    if self.state.lock().sessions.is_in_burst() {
+                        yield_now().await;
+                    }
+                }
+                SendStep::WaitUntil(end) => {
+                    // Either outcome means that there may be something to send.
+                    let _ = timeout_at(end, self.ready.woken()).await;
+                }
+                SendStep::Finish => return Ok(()),
             }
         }
     }
 
+    /// Takes the next frames from the sessions, or says what to wait for.
+    fn next_step(&self, has_receipts: bool) -> SendStep {
+        let state = &mut *self.state.lock();
+        if state.window.is_full() {
+            return SendStep::Wait;
+        }
+
+        let now = Instant::now();
+        let gives_way = state.window.is_saturated() && !state.is_behind;
+        let held_until = if gives_way { self.precedence.ends_at(now) } else { None };
+        let bulk = if held_until.is_some() { Bulk::Hold } else { Bulk::Send };
+        let limits = if has_receipts {
+            TurnLimits {
+                bytes: state.window.turn_bytes(),
+                whole_entry_bytes: WHOLE_ENTRY_BYTES_MAX,
+            }
+        } else {
+            TurnLimits { bytes: TURN_BYTES_MAX, whole_entry_bytes: usize::MAX }
+        };
+
+        let mut frames = state.sessions.next_frames(&self.ready, limits, bulk, now);
+        if frames.is_empty() {
+            if state.sessions.has_bulk() {
+                return SendStep::WaitUntil(held_until.unwrap_or(now));
+            }
+            return if state.is_closed { SendStep::Finish } else { SendStep::Wait };
+        }
+
+        state.used_at = now;
+        let bytes = frames.iter().map(Bytes::len).sum();
+        if has_receipts && let Some(number) = state.window.on_send(bytes, now) {
+            let mut request = FrameBatch::default();
+            request.push_copy(kind::RECEIPT, &encode_number(number));
+            frames.append(&mut request.take());
+        }
+        SendStep::Send(frames)
+    }
+
     /// Handles the bookie's responses, and ends the sessions that time out. Returns only when the stream fails.
-    async fn receive(&self, receiver: &mut FrameReceiver) -> Result<(), Refusal> {
-        let mut timeout_check_at = Instant::now() + self.deadline();
+    async fn receive(
+        &self,
+        connection: &Connection,
+        receiver: &mut FrameReceiver,
+    ) -> Result<(), Refusal> {
+        let mut watchdog = Watchdog::new(self.connections.clock(), self.connections.deadlines());
         let mut frames = VecDeque::new();
         loop {
             let frame = tokio::select! {
                 biased;
                 frame = receiver.next() => frame.map_err(unreachable)?,
-                () = sleep_until(timeout_check_at) => {
-                    timeout_check_at = self.end_overdue();
+                () = sleep_until(watchdog.check_at) => {
+                    self.check_deadlines(&mut watchdog)?;
+                    self.close_if_idle();
                     // The backlog also changes while the bookie does not respond.
                     self.publish_backlog(self.backlog.bytes());
                     continue;
@@ -282,6 +372,7 @@ impl Shared {
             frames.push_back(frame.ok_or_else(stream_closed)?);
 
             let now = Instant::now();
+            watchdog.heard_at = now;
             while let Some(frame) = frames.pop_front() {
                 // Look a few frames ahead, so that their writers are in the CPU cache when the frames are handled.
                 while frames.len() < LOOKAHEAD
@@ -290,7 +381,10 @@ impl Shared {
                     self.prefetch_owner(&later_frame);
                     frames.push_back(later_frame);
                 }
-                self.on_frame(&frame, now)?;
+                match frame.kind {
+                    kind::RECEIPT => self.on_receipt(&frame, connection.idle_round_trip(), now)?,
+                    _ => self.on_frame(&frame, &mut watchdog, now)?,
+                }
             }
             self.publish_backlog(self.backlog.bytes());
         }
@@ -308,8 +402,23 @@ impl Shared {
         }
     }
 
+    fn on_receipt(&self, frame: &Frame, round_trip: Duration, now: Instant) -> Result<(), Refusal> {
+        let Some(number) = decode_number(&frame.body) else {
+            return Err(Refusal::Unknown("the receipt is too short".to_owned()));
+        };
+        self.state.lock().window.on_receipt(number, round_trip, now);
+        // The sender may be waiting for room in the window.
+        self.ready.wake();
+        Ok(())
+    }
+
     /// Passes an acknowledgement or a refusal to its session. An error ends the whole stream.
-    fn on_frame(&self, frame: &Frame, now: Instant) -> Result<(), Refusal> {
+    fn on_frame(
+        &self,
+        frame: &Frame,
+        watchdog: &mut Watchdog,
+        now: Instant,
+    ) -> Result<(), Refusal> {
         match frame.kind {
             kind::ADDED => {
                 let Added { session, first, last } =
@@ -328,8 +437,8 @@ impl Shared {
                 let SessionRefused { session, refused } = frame.decode().map_err(unreachable)?;
                 match session {
                     // This reserved number refuses nothing. The bookie says that new sessions wait for the metastore,
-                    // which extends their deadlines in `end_overdue`.
-                    LOOKUP_NOTICE => self.state.lock().lookup_noticed_at = Some(now),
+                    // which extends their deadlines.
+                    LOOKUP_NOTICE => watchdog.lookup_noticed_at = Some(now),
                     _ => self.end_session(session, &Refusal::from_message(refused)),
                 }
             }
@@ -342,35 +451,34 @@ impl Shared {
         Ok(())
     }
 
-    /// Ends the sessions whose entries were not acknowledged in time. Returns when to check again.
-    fn end_overdue(&self) -> Instant {
-        let now = Instant::now();
-        let mut overdue = Vec::new();
-        // An entry that is sent from now on is not due before that.
-        let mut check_at = now + self.deadline();
+    /// Ends the sessions in which the bookie has failed. Returns an error if it has stopped reading the stream.
+    fn check_deadlines(&self, watchdog: &mut Watchdog) -> Result<(), Refusal> {
+        let verdict = {
+            let state = &mut *self.state.lock();
+            let verdict =
+                watchdog.check(&mut state.sessions, &mut state.window, &self.ready, state.used_at);
+            state.is_behind = verdict.needs_precedence;
+            verdict
+        };
 
-        let noticed_at = self.state.lock().lookup_noticed_at;
-        for (session, mut waiting_since, is_new) in self.state.lock().sessions.waiting() {
-            // A new session may wait while the bookie asks the metastore, which is not the bookie's fault. Its deadline
-            // then counts from the bookie's last notice, but is extended by one metastore timeout at most.
-            if let Some(noticed_at) = noticed_at
-                && is_new
-            {
-                let latest_start = waiting_since + self.connections.deadlines().metastore;
-                waiting_since = noticed_at.clamp(waiting_since, latest_start);
-            }
+        if verdict.needs_precedence {
+            self.precedence.claim(Instant::now());
+        }
+        for (session, refusal) in verdict.failed_sessions {
+            self.end_session(session, &refusal);
+        }
+        if verdict.is_stalled {
+            return Err(late(self.deadline()));
+        }
+        Ok(())
+    }
 
-            let due_at = self.connections.clock().end(waiting_since, self.deadline());
-            if due_at <= now {
-                overdue.push(session);
-            } else {
-                check_at = check_at.min(due_at);
-            }
+    fn close_if_idle(&self) {
+        let mut state = self.state.lock();
+        if state.sessions.is_empty() && state.used_at.elapsed() >= IDLE_TIMEOUT {
+            state.is_closed = true;
+            self.ready.wake();
         }
-        for session in overdue {
-            self.end_session(session, &late(self.deadline()));
-        }
-        check_at
     }
 
     fn end_session(&self, number: u32, refusal: &Refusal) {
@@ -403,8 +511,4 @@ impl Shared {
     fn deadline(&self) -> Duration {
         self.connections.deadlines().add
     }
-}
-
-fn late(deadline: Duration) -> Refusal {
-    Refusal::Unknown(format!("an add was not acknowledged within {deadline:?}"))
 }

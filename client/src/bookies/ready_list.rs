@@ -17,7 +17,7 @@ pub(super) struct ReadyList {
 /// Marks one session as ready. It is kept in the session's queue, and changed under the lock of that.
 pub(super) struct ReadyFlag {
     session: u32,
-    /// The session is in the list.
+    /// The session is in the list, or the stream has scheduled its next turn.
     is_ready: bool,
     list: Arc<ReadyList>,
 }
@@ -44,7 +44,7 @@ impl ReadyList {
 }
 
 impl ReadyFlag {
-    /// Notes that the session was taken from the list, and is about to take its entries.
+    /// Notes that the session has taken all its entries.
     pub(super) const fn clear(&mut self) {
         self.is_ready = false;
     }

@@ -3,6 +3,8 @@
 //! All replicas share the writer's [runs](Run), and each bookie takes them at its own pace. The entries that a
 //! recovery or a repair copies are packed here, until their bookie wants them.
 
+use std::mem;
+use std::ops::Range;
 use std::sync::Arc;
 
 use inkfast_protocol::messages::{encode_number, kind};
@@ -11,12 +13,11 @@ use inkfast_protocol::writer::ByPlace;
 use inkfast_protocol::{Entry, EntryId, Places, Run, RunBuilder, SmallQueue};
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch};
+use tokio::time::Instant;
 
 use super::backlog::Backlog;
 use super::ready_list::ReadyFlag;
 
-/// A replica gets no more runs in one batch once it has this many bytes of entries.
-const BATCH_BYTES: usize = 256 << 10;
 /// A [`FrameBatch`] copies no run with more bytes.
 const COPIED_BYTES_MAX: usize = 16 << 10;
 
@@ -36,6 +37,42 @@ pub(super) struct SendBatch {
     runs: SmallQueue<Run>,
     /// The last add confirmed, which is sent behind the entries.
     confirmed: Option<EntryId>,
+    pub(super) rest: Rest,
+}
+
+/// What a batch has left in the queue. Unless that is nothing, the queue does not report itself as ready, and the
+/// stream must give the session another turn.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Rest {
+    #[default]
+    Nothing,
+    /// There are more entries, or the queue is closed.
+    More,
+    /// The next entry must be taken in parts.
+    LargeEntry,
+}
+
+/// How much a session may take in one turn.
+#[derive(Clone, Copy)]
+pub(super) struct TurnLimits {
+    /// A batch gets no further run once it has this many bytes. It is also the size of a part.
+    pub(super) bytes: usize,
+    /// An entry with more bytes is sent in parts.
+    pub(super) whole_entry_bytes: usize,
+}
+
+/// The next bytes of a large entry.
+pub(super) struct Part {
+    pub(super) entry: Run,
+    range: Range<usize>,
+}
+
+/// The progress of an entry that is sent in parts.
+#[derive(Clone, Copy)]
+pub(crate) struct Transfer {
+    pub(crate) began_at: Instant,
+    pub(crate) sent_bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 struct Shared {
@@ -45,6 +82,11 @@ struct Shared {
     replicas: ByPlace<Option<Replica>>,
     /// How many replicas there were so far.
     replica_count: u32,
+    last_add_confirmed: Option<EntryId>,
+    /// When the link last made progress while the oldest unconfirmed entry waited for it.
+    link_progressed_at: Option<Instant>,
+    /// By place. It stays empty unless the writer [reports](SendQueue::acknowledge) acknowledgements.
+    acknowledged: Vec<Option<EntryId>>,
 }
 
 /// The entries that wait for one replica.
@@ -58,6 +100,10 @@ struct Replica {
     /// The last add confirmed, if it must be sent to the bookie without an entry.
     confirmed: Option<EntryId>,
     is_closed: bool,
+    /// Whether the other bookies were ahead when the session began, and still are.
+    is_catching_up: bool,
+    /// The progress of the first run, if it is being sent in parts. Few replicas have one, so it is boxed.
+    transfer: Option<Box<Transfer>>,
     ready: ReadyFlag,
 }
 
@@ -69,6 +115,9 @@ impl SendQueue {
             copies: RunBuilder::default(),
             replicas,
             replica_count: 0,
+            last_add_confirmed: None,
+            link_progressed_at: None,
+            acknowledged: Vec::new(),
         })))
     }
 
@@ -93,9 +142,40 @@ impl SendQueue {
     /// backlog of a bookie that is slower than the others.
     pub(crate) fn confirm(&self, up_to: EntryId) {
         let mut shared = self.0.lock();
+        shared.last_add_confirmed = Some(up_to);
         for replica in shared.replicas.iter_mut().flatten() {
             replica.confirm(up_to);
         }
+    }
+
+    /// Notes a bookie's acknowledgement. Only a ledger whose entries need their whole write set has to report these: its
+    /// confirmations wait for the slowest bookie, and so do not show that this bookie is behind.
+    pub(crate) fn acknowledge(&self, place: usize, last: EntryId) {
+        let shared = &mut *self.0.lock();
+        shared.acknowledged.resize(shared.replicas.len(), None);
+        shared.acknowledged[place] = Some(last);
+        if shared.acknowledged_by_others(place) <= Some(last)
+            && let Some(replica) = &mut shared.replicas[place]
+        {
+            replica.is_catching_up = false;
+        }
+    }
+
+    /// Returns when the link last made progress while the oldest unconfirmed entry waited for it.
+    pub(crate) fn link_progressed_at(&self) -> Option<Instant> {
+        self.0.lock().link_progressed_at
+    }
+
+    /// Returns the progress of the oldest unconfirmed entry, if that is being sent in parts. Of several replicas, the
+    /// one that began last counts.
+    pub(crate) fn awaited_transfer(&self) -> Option<Transfer> {
+        let shared = self.0.lock();
+        let awaited = EntryId::after(shared.last_add_confirmed);
+        let replicas = shared.replicas.iter().flatten();
+        replicas
+            .filter(|replica| replica.first_queued() == Some(awaited))
+            .filter_map(|replica| replica.transfer.as_deref().copied())
+            .max_by_key(|transfer| transfer.began_at)
     }
 
     /// Sends the last add confirmed to some places, behind their entries. It replaces one that still
@@ -121,6 +201,21 @@ impl SendQueue {
         }
     }
 
+    /// Closes the queue of a ledger that will confirm nothing more. Only the confirmed entries are still sent, because
+    /// the others would merely occupy the link.
+    pub(crate) fn close_at_confirmed(&self) {
+        let mut shared = self.0.lock();
+        let last_add_confirmed = shared.last_add_confirmed;
+        for replica in shared.replicas.iter_mut().flatten() {
+            // A run may be confirmed in part, and then stays.
+            let runs = mem::take(&mut replica.runs).into_iter();
+            replica.runs.extend(runs.take_while(|run| Some(run.first()) <= last_add_confirmed));
+            assert!(replica.runs.len() >= replica.confirmed_runs, "a confirmed entry was dropped");
+        }
+        drop(shared);
+        self.close();
+    }
+
     /// Begins to keep entries for a new add session at a place, and returns that session's end of the queue. `ready` is
     /// set whenever the session has something to send. An earlier session of the place gets nothing more.
     pub(super) fn replica(
@@ -140,6 +235,8 @@ impl SendQueue {
             backlog,
             confirmed: None,
             is_closed: false,
+            is_catching_up: shared.acknowledged_by_others(place) > shared.last_add_confirmed,
+            transfer: None,
             ready,
         };
 
@@ -162,15 +259,42 @@ impl Drop for SendQueue {
 }
 
 impl ReplicaQueue {
-    /// Takes the next entries, if there are any, and sets the ready flag if more wait. Returns none
-    /// once the queue is closed and empty.
-    pub(super) fn take(&self) -> Option<SendBatch> {
+    /// Takes the next entries, if there are any. Returns none once the queue is closed and empty.
+    pub(super) fn take(&self, limits: TurnLimits) -> Option<SendBatch> {
         let mut shared = self.shared.lock();
         // The entries that a recovery or a repair has copied are packed until now, when the bookie wants them.
         shared.finish_copies();
 
         // If a later session has taken the place, the queue counts as closed for this one.
-        self.replica(&mut shared)?.take()
+        self.replica(&mut shared)?.take(limits)
+    }
+
+    /// Takes the next part of the entry at which a batch has [stopped](Rest::LargeEntry). Returns none if the entry is
+    /// no longer to be sent.
+    pub(super) fn take_part(&self, bytes: usize, now: Instant) -> Option<Part> {
+        self.replica(&mut self.shared.lock())?.take_part(bytes, now)
+    }
+
+    /// Returns the first entry that has not been taken whole.
+    pub(super) fn first_queued(&self) -> Option<EntryId> {
+        self.replica(&mut self.shared.lock())?.first_queued()
+    }
+
+    /// Returns the last entry that is confirmed, or that all other bookies have acknowledged.
+    pub(super) fn others_have(&self) -> Option<EntryId> {
+        let mut shared = self.shared.lock();
+        if self.replica(&mut shared)?.is_catching_up {
+            return shared.last_add_confirmed;
+        }
+        shared.last_add_confirmed.max(shared.acknowledged_by_others(self.place))
+    }
+
+    /// Notes that an entry has not reached the bookie, and when the link last made progress.
+    pub(super) fn on_link_wait(&self, entry: EntryId, progressed_at: Instant) {
+        let mut shared = self.shared.lock();
+        if entry <= EntryId::after(shared.last_add_confirmed) {
+            shared.link_progressed_at = shared.link_progressed_at.max(Some(progressed_at));
+        }
     }
 
     pub(super) fn prefetch(&self) {
@@ -237,7 +361,27 @@ impl SendBatch {
     }
 }
 
+impl Part {
+    pub(super) fn is_last(&self) -> bool {
+        self.range.end == run_bytes(&self.entry)
+    }
+
+    /// Adds the part to frames that are about to be sent.
+    pub(super) fn write_to(&self, frames: &mut FrameBatch) {
+        if self.range.start == 0 {
+            frames.push_copy(kind::LARGE_ENTRY, &encode_number(run_bytes(&self.entry) as u64));
+        }
+        frames.push(kind::ENTRY_PART, &self.entry.bytes().slice(self.range.clone()));
+    }
+}
+
 impl Shared {
+    /// Returns the last entry that the slowest of the other places has acknowledged.
+    fn acknowledged_by_others(&self, place: usize) -> Option<EntryId> {
+        let others = (0..self.acknowledged.len()).filter(|other| *other != place);
+        others.map(|other| self.acknowledged[other]).min().flatten()
+    }
+
     /// Packs the copies collected so far into a run, and queues that for place 0.
     fn finish_copies(&mut self) {
         if let Some(replica) = &mut self.replicas[0]
@@ -263,32 +407,55 @@ impl Replica {
     /// Takes the next entries. Returns none once the queue is closed and empty.
     ///
     /// An open queue with nothing to send returns an empty batch.
-    fn take(&mut self) -> Option<SendBatch> {
-        // The session has left the stream's list of ready sessions for this turn. Clearing the flag lets it rejoin.
-        self.ready.clear();
-
-        let mut batch = SendBatch::default();
-        let mut bytes = 0;
-        while bytes < BATCH_BYTES
-            && let Some(run) = self.pop()
-        {
-            bytes += run_bytes(&run);
-            batch.runs.push_back(run);
-        }
-
-        // The last add confirmed is sent only behind all queued entries.
-        if self.runs.is_empty() {
-            batch.confirmed = self.confirmed.take();
-        }
-        if self.is_closed && batch.is_empty() {
+    fn take(&mut self, limits: TurnLimits) -> Option<SendBatch> {
+        if self.is_closed && self.runs.is_empty() && self.confirmed.is_none() {
             return None;
         }
 
-        // The session needs another turn for the rest, and to learn that the queue has ended.
-        if !self.runs.is_empty() || self.is_closed {
-            self.ready.set();
+        let mut batch = SendBatch::default();
+        let mut bytes = 0;
+        while let Some(next_bytes) = self.runs.front().map(run_bytes) {
+            if next_bytes > limits.whole_entry_bytes {
+                return Some(SendBatch { rest: Rest::LargeEntry, ..batch });
+            }
+            if bytes >= limits.bytes {
+                return Some(SendBatch { rest: Rest::More, ..batch });
+            }
+            bytes += next_bytes;
+            batch.runs.push_back(self.pop().expect("the queue has a first run"));
+        }
+
+        // The last add confirmed is sent only behind all queued entries.
+        batch.confirmed = self.confirmed.take();
+        if self.is_closed {
+            // The session needs another turn to learn that the queue has ended.
+            batch.rest = Rest::More;
+        } else {
+            // The next entry puts the session into the stream's list of ready sessions again.
+            self.ready.clear();
         }
         Some(batch)
+    }
+
+    /// Takes up to `part_bytes` of the first run, which stays queued until its last part.
+    fn take_part(&mut self, part_bytes: usize, now: Instant) -> Option<Part> {
+        let entry = self.runs.front()?.clone();
+        let bytes = run_bytes(&entry);
+        let begin = || Box::new(Transfer { began_at: now, sent_bytes: 0, bytes });
+        let transfer = self.transfer.get_or_insert_with(begin);
+        let range = transfer.sent_bytes..bytes.min(transfer.sent_bytes + part_bytes);
+        transfer.sent_bytes = range.end;
+
+        let part = Part { entry, range };
+        if part.is_last() {
+            self.transfer = None;
+            self.pop();
+        }
+        Some(part)
+    }
+
+    fn first_queued(&self) -> Option<EntryId> {
+        self.runs.front().map(Run::first)
     }
 
     /// Adds the queued runs that are now wholly confirmed to the backlog.

@@ -14,6 +14,7 @@ use inkfast_protocol::writer::{WriteError, Writer};
 use inkfast_protocol::{LedgerId, LedgerState, MetadataVersion};
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
 use tokio::task::AbortHandle;
+use tokio::time::Instant;
 
 use super::Log;
 use super::announcer::Announcer;
@@ -402,11 +403,26 @@ impl LogWriter {
             Ok(announcement_guard)
         };
 
+        tokio::select! {
+            biased;
+            closed = close => closed,
+            () = self.close_timeout() => {
+                Err(Error::of_writer(format!("log {}", self.log().name), WriteError::CloseUnknown))
+            }
+        }
+    }
+
+    /// Waits for the `close` deadline. It restarts as long as the last records wait for a link that makes progress.
+    async fn close_timeout(&self) {
         let connections = self.log().client.connections();
-        let deadline = connections.deadlines().close;
-        connections.clock().timeout(deadline, close).await.unwrap_or_else(|| {
-            Err(Error::of_writer(format!("log {}", self.log().name), WriteError::CloseUnknown))
-        })
+        let mut since = Instant::now();
+        loop {
+            connections.clock().passed(since, connections.deadlines().close).await;
+            match self.writer.driver().lock().link_progressed_at() {
+                Some(progressed_at) if progressed_at > since => since = progressed_at,
+                _ => return,
+            }
+        }
     }
 
     /// Waits for the withdrawal of the announcement, so that the process can exit without delaying the standbys.

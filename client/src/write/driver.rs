@@ -273,6 +273,7 @@ impl WriterDriver {
         }
 
         if !self.in_flight.is_empty() {
+            self.check_link(now);
             match self.timers.check_overdue(now) {
                 // At the first timeout, the writer rereads the metadata. At the second, it gives up the ledger.
                 Some(Overdue::Ledger) => self.writer.on_overdue(),
@@ -367,7 +368,7 @@ impl WriterDriver {
             self.confirmations.end(Box::new(move |_| Err(error.clone())));
         }
 
-        self.send_queue.close();
+        self.send_queue.close_at_confirmed();
         self.failure = Some(error);
         self.changed.notify_waiters();
         self.failed.notify_waiters();
@@ -497,6 +498,7 @@ mod append;
 mod denials;
 mod next_ledger;
 mod sessions;
+mod slow_link;
 pub(super) mod status;
 #[cfg(test)]
 mod tests;

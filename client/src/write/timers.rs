@@ -123,8 +123,7 @@ impl Timers {
         if self.deadline() <= now {
             // A suspended process has not waited for any bookie, so extend the deadlines by the suspensions during this
             // wait. Those before `extended_at` were already added.
-            let waiting_since = self.fail_at - LAST_CHANCE - self.quorum_deadline();
-            let uncounted_since = waiting_since.max(self.extended_at);
+            let uncounted_since = self.waiting_since().max(self.extended_at);
             let suspended_for = self.bookies.connections().clock().suspended_since(uncounted_since);
             self.overdue_at += suspended_for;
             self.fail_at += suspended_for;
@@ -223,8 +222,13 @@ impl Timers {
         }
     }
 
+    /// Returns when the deadlines of the unconfirmed appends began.
+    pub(super) fn waiting_since(&self) -> Instant {
+        self.fail_at - LAST_CHANCE - self.quorum_deadline()
+    }
+
     /// Gives the appends, and their ledger, the whole time.
-    fn begin_wait(&mut self, now: Instant) {
+    pub(super) fn begin_wait(&mut self, now: Instant) {
         self.fail_at = now + self.quorum_deadline() + LAST_CHANCE;
         self.overdue_at = now + self.ledger_deadline();
     }

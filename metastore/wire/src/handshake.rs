@@ -17,7 +17,7 @@ use crate::{
 
 /// The protocol versions that this release supports. A connection uses the highest version that
 /// both sides support: [`Peer::version`]. A server accepts clients of all released versions.
-pub const PROTOCOL_VERSIONS: RangeInclusive<u32> = 1..=3;
+pub const PROTOCOL_VERSIONS: RangeInclusive<u32> = 1..=4;
 
 /// The oldest version that a client offers, which is that of release 0.1.3. So older servers refuse the connection, and
 /// no request needs a fallback for them.

@@ -321,3 +321,50 @@ async fn stalled_disk_does_not_hold_up_the_ledgers_of_another() {
     assert!(why.contains("cannot keep up"), "{why}");
     stalled.set_capacity_bytes(None);
 }
+
+fn large_entry_frame(length: usize) -> Frame {
+    Frame { kind: kind::LARGE_ENTRY, body: encode_number(length as u64).to_vec().into() }
+}
+
+fn part_frame(part: &[u8]) -> Frame {
+    Frame { kind: kind::ENTRY_PART, body: part.to_vec().into() }
+}
+
+#[tokio::test]
+async fn other_sessions_continue_between_the_parts_of_an_entry() {
+    let mut client = Client::new(directories(0).await).await;
+    client.open(0, LEDGER).await;
+    client.open(1, LEDGER + 1).await;
+    let large = entry(LEDGER, 0, 1000).bytes().clone();
+    client.send(large_entry_frame(large.len())).await;
+    client.send(part_frame(&large[..500])).await;
+    client.add(1, LEDGER + 1, [0]).await;
+    assert_eq!(client.event().await, AddEvent::Added(1, 0, 0));
+    client.send(session_frame(kind::SESSION, 0)).await;
+    client.send(part_frame(&large[500..])).await;
+    assert_eq!(client.event().await, AddEvent::Added(0, 0, 0));
+}
+
+#[tokio::test]
+async fn invalid_parts_end_the_stream() {
+    let begin = large_entry_frame(10);
+    let part = part_frame(&[0; 6]);
+    let cases = [
+        ("is limited to", vec![large_entry_frame(17 << 20)]),
+        ("exceeds the length", vec![begin.clone(), part.clone(), part.clone()]),
+        ("one add session", vec![begin.clone(), session_frame(kind::SESSION, 1), part.clone()]),
+        ("must follow", vec![begin, session_frame(kind::CLOSE_SESSION, 0), part]),
+    ];
+    for (expected, frames) in cases {
+        let mut client = Client::new(directories(0).await).await;
+        client.open(0, LEDGER).await;
+        for frame in frames {
+            client.send(frame).await;
+        }
+        let event = client.event().await;
+        assert!(
+            matches!(&event, AddEvent::StreamRefused(why) if why.contains(expected)),
+            "{event:?}"
+        );
+    }
+}

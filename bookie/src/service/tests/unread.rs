@@ -53,7 +53,9 @@ async fn unread_acknowledgements_are_bounded() {
         let outcome = Outcome::new(0, Err(Refusal::Absent), Arc::clone(&budget));
         outcomes.send(outcome).ok().unwrap();
     }
-    let error = send_outcomes(received, &mut server.sender).await.unwrap_err().to_string();
+    let (_receipt, receipts) = watch::channel(0);
+    let error =
+        send_outcomes(received, receipts, &mut server.sender).await.unwrap_err().to_string();
     assert!(error.contains("does not read"), "{error}");
     assert_eq!(Arc::strong_count(&budget), 1);
 }

@@ -11,6 +11,9 @@ pub const SESSIONS_MAX: usize = 1 << 16;
 /// No session has this number. A refusal of it says that some new sessions wait for the metastore.
 pub const LOOKUP_NOTICE: u32 = u32::MAX;
 
+/// The first protocol version in which add streams have receipts, and entries in parts.
+pub const RECEIPTS_VERSION: u32 = 4;
+
 /// The length of an acknowledgement without its optional byte of flags.
 const ADDED_BYTES: usize = 20;
 const FLAG_FOLLOWED: u8 = 1;

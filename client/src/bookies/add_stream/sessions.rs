@@ -1,7 +1,10 @@
 //! The add sessions that share one stream: their queues, and their entries that the bookie has not
 //! acknowledged yet.
+//!
+//! Three kinds of sessions share the link equally: those that have just become ready, *busy* ones with more entries than
+//! one turn takes, and the one that sends a large entry in parts. So a quiet log never waits for the queues of others.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
 
@@ -15,20 +18,19 @@ use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch};
 use prost::Message;
 use tokio::time::Instant;
 
+use super::lag::Lag;
 use super::unacknowledged::Unacknowledged;
 use super::{AddSession, OnAddEvent};
 use crate::bookies::backlog::Backlog;
 use crate::bookies::ready_list::ReadyList;
-use crate::bookies::send_queue::{ReplicaQueue, SendBatch};
+use crate::bookies::send_queue::{Part, ReplicaQueue, Rest, SendBatch, TurnLimits};
 
 /// The most sessions that one stream has.
 pub(super) const STREAM_SESSIONS_MAX: usize = if cfg!(test) { 3 } else { SESSIONS_MAX };
-/// Sessions that are ready wait for the next turn once this many bytes of entries are gathered.
-const GATHERED_BYTES: usize = 256 << 10;
 /// After this many entries without an acknowledgement between them, more are probably about to follow.
 const BURST_FROM: u64 = 4;
 /// The bytes of the frames around the entries of a session: its number, and the last add confirmed.
-const TURN_BYTES: usize = 2 * FRAME_HEADER_BYTES + size_of::<u32>() + size_of::<u64>();
+const FRAMING_BYTES: usize = 2 * FRAME_HEADER_BYTES + size_of::<u32>() + size_of::<u64>();
 
 /// The sessions of one stream, by number.
 #[derive(Default)]
@@ -45,15 +47,39 @@ pub(super) struct Sessions {
     current: Option<u32>,
     /// The sessions that were taken from the ready list, and wait for their turn.
     turns: VecDeque<u32>,
+    /// The sessions that have had a turn, and need another.
+    busy: VecDeque<u32>,
+    /// The sessions whose next entry is large. Only the first sends parts, because the bookie assembles one entry at a
+    /// time.
+    large: VecDeque<u32>,
+}
+
+/// Whether busy sessions and large entries get a turn.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Bulk {
+    Send,
+    Hold,
+}
+
+/// The batches of the next frames.
+#[derive(Default)]
+struct Gathered {
+    batches: Vec<(u32, SendBatch)>,
+    bytes: usize,
+    /// The sessions whose queues are closed and empty.
+    closed: Vec<u32>,
 }
 
 pub(super) struct ActiveSession {
     pub(super) on_event: OnAddEvent,
     owner: Footprint,
-    queue: ReplicaQueue,
-    unacknowledged: Unacknowledged,
+    pub(super) queue: ReplicaQueue,
+    pub(super) unacknowledged: Unacknowledged,
+    pub(super) lag: Lag,
+    /// The last entry that was begun in parts.
+    pub(super) large_entry: Option<EntryId>,
     /// Whether the bookie has acknowledged nothing yet.
-    is_new: bool,
+    pub(super) is_new: bool,
 }
 
 impl Sessions {
@@ -93,6 +119,8 @@ impl Sessions {
             owner,
             queue,
             unacknowledged: Unacknowledged::default(),
+            lag: Lag::default(),
+            large_entry: None,
             is_new: true,
         };
         self.active.insert(number, session);
@@ -140,19 +168,54 @@ impl Sessions {
         }
     }
 
-    /// Returns the sessions that wait for the bookie, each with the time since when it does, and whether it is new.
-    pub(super) fn waiting(&self) -> impl Iterator<Item = (u32, Instant, bool)> {
-        self.active.iter().filter_map(|(number, session)| {
-            Some((*number, session.unacknowledged.oldest()?, session.is_new))
-        })
+    pub(super) fn is_empty(&self) -> bool {
+        self.active.is_empty()
     }
 
-    /// Gathers the frames to send next, if any: the entries of the ready sessions, and the frames that open and close
-    /// sessions.
-    pub(super) fn next_frames(&mut self, ready: &ReadyList) -> Vec<Bytes> {
-        let (batches, closed_sessions) = self.take_batches(ready);
+    /// Returns whether a busy session or a large entry waits for a turn.
+    pub(super) fn has_bulk(&self) -> bool {
+        !self.busy.is_empty() || !self.large.is_empty()
+    }
+
+    pub(super) fn get_mut(&mut self, number: u32) -> Option<&mut ActiveSession> {
+        self.active.get_mut(&number)
+    }
+
+    /// Returns the sessions that have unacknowledged entries, each with the time when the oldest was sent.
+    pub(super) fn unacknowledged(&self) -> impl Iterator<Item = (u32, Instant)> {
+        let sessions = self.active.iter();
+        sessions.filter_map(|(number, session)| Some((*number, session.unacknowledged.oldest()?)))
+    }
+
+    /// Returns the sessions that wait for a turn. Some may have ended.
+    pub(super) fn queued(&mut self, ready: &ReadyList) -> BTreeSet<u32> {
+        ready.move_to(&mut self.turns);
+        self.turns.iter().chain(&self.busy).chain(&self.large).copied().collect()
+    }
+
+    /// Gives some sessions their turns before the others.
+    pub(super) fn prefer(&mut self, preferred: &BTreeSet<u32>) {
+        // The sort is stable, and puts `false` first.
+        let must_wait = |number: &u32| !preferred.contains(number);
+        self.turns.make_contiguous().sort_by_key(must_wait);
+        self.busy.make_contiguous().sort_by_key(must_wait);
+        // The large entry that is being sent stays first.
+        if let [_sending, waiting @ ..] = self.large.make_contiguous() {
+            waiting.sort_by_key(must_wait);
+        }
+    }
+
+    /// Gathers the frames to send next, if any: entries, and the frames that open and close sessions.
+    pub(super) fn next_frames(
+        &mut self,
+        ready: &ReadyList,
+        limits: TurnLimits,
+        bulk: Bulk,
+        now: Instant,
+    ) -> Vec<Bytes> {
+        let Gathered { batches, closed, .. } = self.gather(ready, limits, bulk, now);
         let capacity_bytes =
-            batches.iter().map(|(_, batch)| TURN_BYTES + batch.copied_bytes()).sum();
+            batches.iter().map(|(_, batch)| FRAMING_BYTES + batch.copied_bytes()).sum();
         let mut frames = FrameBatch::with_capacity(capacity_bytes);
 
         for (index, &(number, ref batch)) in batches.iter().enumerate() {
@@ -163,16 +226,20 @@ impl Sessions {
 
             // The bookie must learn of a session before its entries, and of all sessions in ascending order.
             open_up_to(number, &mut self.unopened, &mut frames);
-            // A `SESSION` frame applies to all entries that follow, so it is sent only when the session changes.
-            if !batch.is_empty() && self.current != Some(number) {
-                self.current = Some(number);
-                frames.push_copy(kind::SESSION, &encode_session(number));
+            if !batch.is_empty() {
+                self.select(number, &mut frames);
+                batch.write_to(&mut frames);
             }
-            batch.write_to(&mut frames);
+        }
+        if bulk == Bulk::Send
+            && let Some((number, part)) = self.take_part(limits, now)
+        {
+            self.select(number, &mut frames);
+            part.write_to(&mut frames);
         }
 
         // Sessions are closed last, because one may be opened, send its entries and end in the same frames.
-        for number in closed_sessions {
+        for number in closed {
             self.end(number);
         }
         for number in mem::take(&mut self.ended) {
@@ -181,17 +248,25 @@ impl Sessions {
         frames.take()
     }
 
-    /// Takes a batch from each session that is ready, and notes its entries as sent. Also returns the sessions
-    /// whose queues are closed and empty.
-    ///
-    /// Stops once `GATHERED_BYTES` are gathered. The remaining sessions stay in `turns`, and are first in the next
-    /// call.
-    fn take_batches(&mut self, ready: &ReadyList) -> (Vec<(u32, SendBatch)>, Vec<u32>) {
-        let mut batches = Vec::new();
-        let mut closed = Vec::new();
-        let mut gathered_bytes = 0;
-        let now = Instant::now();
-        while gathered_bytes < GATHERED_BYTES {
+    /// Makes a session the one to which the following entries belong.
+    fn select(&mut self, number: u32, frames: &mut FrameBatch) {
+        if self.current != Some(number) {
+            self.current = Some(number);
+            frames.push_copy(kind::SESSION, &encode_session(number));
+        }
+    }
+
+    /// Takes the bytes of one turn from the sessions that have become ready, and as many from the busy ones. The
+    /// remaining sessions are first in the next call.
+    fn gather(
+        &mut self,
+        ready: &ReadyList,
+        limits: TurnLimits,
+        bulk: Bulk,
+        now: Instant,
+    ) -> Gathered {
+        let mut gathered = Gathered::default();
+        while gathered.bytes < limits.bytes {
             if self.turns.is_empty() {
                 ready.move_to(&mut self.turns);
             }
@@ -202,22 +277,67 @@ impl Sessions {
             {
                 later_session.queue.prefetch();
             }
-
-            // The session may have ended since it became ready.
-            let Some(session) = self.active.get_mut(&number) else { continue };
-            let Some(batch) = session.queue.take() else {
-                closed.push(number);
-                continue;
-            };
-
-            for run in batch.runs() {
-                session.unacknowledged.push(run.first(), run.last(), now);
-                self.sent_in_a_row += u64::from(run.count());
-            }
-            gathered_bytes += batch.bytes();
-            batches.push((number, batch));
+            self.take_batch(number, limits, now, &mut gathered);
         }
-        (batches, closed)
+        if bulk == Bulk::Hold {
+            return gathered;
+        }
+
+        let total_bytes = gathered.bytes + limits.bytes;
+        while gathered.bytes < total_bytes
+            && let Some(number) = self.busy.pop_front()
+        {
+            self.take_batch(number, limits, now, &mut gathered);
+        }
+        gathered
+    }
+
+    /// Takes a batch from a session, notes its entries as sent, and schedules the session's next turn.
+    fn take_batch(
+        &mut self,
+        number: u32,
+        limits: TurnLimits,
+        now: Instant,
+        gathered: &mut Gathered,
+    ) {
+        // The session may have ended since it became ready.
+        let Some(session) = self.active.get_mut(&number) else { return };
+        let Some(batch) = session.queue.take(limits) else {
+            gathered.closed.push(number);
+            return;
+        };
+
+        for run in batch.runs() {
+            session.unacknowledged.push(run.first(), run.last(), now);
+            self.sent_in_a_row += u64::from(run.count());
+        }
+        match batch.rest {
+            Rest::Nothing => {}
+            Rest::More => self.busy.push_back(number),
+            Rest::LargeEntry => self.large.push_back(number),
+        }
+        gathered.bytes += batch.bytes();
+        gathered.batches.push((number, batch));
+    }
+
+    /// Takes the next part of the first large entry, and returns it with its session.
+    fn take_part(&mut self, limits: TurnLimits, now: Instant) -> Option<(u32, Part)> {
+        let number = self.large.pop_front()?;
+        let session = self.active.get_mut(&number)?;
+        let Some(part) = session.queue.take_part(limits.bytes, now) else {
+            // The queue has ended, which the session learns in its next turn.
+            self.busy.push_back(number);
+            return None;
+        };
+
+        session.large_entry = Some(part.entry.first());
+        if part.is_last() {
+            session.unacknowledged.push(part.entry.first(), part.entry.last(), now);
+            self.busy.push_back(number);
+        } else {
+            self.large.push_front(number);
+        }
+        Some((number, part))
     }
 }
 
@@ -259,7 +379,11 @@ mod tests {
         }
 
         fn next_frames(&mut self) -> Bytes {
-            self.sessions.next_frames(&self.ready).concat().into()
+            let limits = TurnLimits { bytes: 1 << 10, whole_entry_bytes: 1 << 10 };
+            self.sessions
+                .next_frames(&self.ready, limits, Bulk::Send, Instant::now())
+                .concat()
+                .into()
         }
     }
 

@@ -26,6 +26,11 @@ impl Unacknowledged {
         self.0.front().map(|sent| sent.at)
     }
 
+    /// Returns the lowest entry.
+    pub(super) fn first(&self) -> Option<EntryId> {
+        self.0.front().map(|sent| EntryId::new(sent.start))
+    }
+
     /// Removes a range of entries, which may begin or end within a run. Returns when the first was sent.
     ///
     /// Returns `None` if no entry from `first` on is unacknowledged.

@@ -8,6 +8,9 @@ use inkfast_wire::Frame;
 use super::*;
 use crate::bookies::ready_list::ReadyList;
 
+const BATCH_BYTES: usize = 256 << 10;
+const LIMITS: TurnLimits = TurnLimits { bytes: BATCH_BYTES, whole_entry_bytes: 1 << 20 };
+
 fn entry(id: u64, payload_bytes: usize) -> Entry {
     let header = EntryHeader {
         ledger: LedgerId::new(7).unwrap(),
@@ -25,11 +28,11 @@ fn places<const N: usize>(places: [usize; N]) -> Places {
 
 /// Takes the next batch of a replica; none if it is empty or the queue has ended.
 fn take(replica: &ReplicaQueue) -> Option<SendBatch> {
-    replica.take().filter(|batch| !batch.is_empty())
+    replica.take(LIMITS).filter(|batch| !batch.is_empty())
 }
 
 fn has_ended(replica: &ReplicaQueue) -> bool {
-    replica.take().is_none()
+    replica.take(LIMITS).is_none()
 }
 
 fn frames(batch: &SendBatch) -> Vec<Bytes> {
@@ -157,8 +160,9 @@ fn a_replica_is_ready_once_for_all_that_waits() {
     queue.push(&entry(5, BATCH_BYTES).into(), places([1]));
     queue.push(&entry(6, 10).into(), places([1]));
     assert_eq!(ready(), [1]);
-    assert_eq!(ids(&take(&replicas[1]).unwrap()), [5]);
-    assert_eq!(ready(), [1]);
+    let batch = take(&replicas[1]).unwrap();
+    assert_eq!((ids(&batch), batch.rest), (vec![5], Rest::More));
+    assert_eq!(ready(), []);
     assert_eq!(ids(&take(&replicas[1]).unwrap()), [6]);
     assert_eq!(ready(), []);
     assert_eq!(ids(&take(&replicas[0]).unwrap()), [3, 4]);
@@ -166,9 +170,8 @@ fn a_replica_is_ready_once_for_all_that_waits() {
     drop(queue);
     assert_eq!(ready(), [0, 1]);
     assert!(has_ended(&replicas[1]));
-    assert!(take(&replicas[0]).is_some());
-    // Once more, to learn that the queue has ended.
-    assert_eq!(ready(), [0]);
+    // The session needs another turn, to learn that the queue has ended.
+    assert_eq!(take(&replicas[0]).unwrap().rest, Rest::More);
     assert!(has_ended(&replicas[0]));
 }
 
@@ -199,4 +202,20 @@ fn a_later_session_of_a_place_ends_the_earlier_one() {
     queue.push(&entry(1, 10).into(), places([0]));
     assert_eq!(ids(&take(&later).unwrap()), [1]);
     assert!(!has_ended(&later));
+}
+
+#[test]
+fn an_ended_ledger_sends_only_its_confirmed_entries() {
+    let queue = SendQueue::new(1);
+    let replica = replica(&queue, 0);
+    for id in 0..2 {
+        queue.push(&entry(id, 2 << 20).into(), places([0]));
+    }
+    assert_eq!(replica.take(LIMITS).unwrap().rest, Rest::LargeEntry);
+    assert!(!replica.take_part(1 << 20, Instant::now()).unwrap().is_last());
+    queue.confirm(EntryId::FIRST);
+    queue.close_at_confirmed();
+    let rest = replica.take_part(2 << 20, Instant::now()).unwrap();
+    assert!(rest.is_last() && rest.range.start == 1 << 20);
+    assert!(has_ended(&replica));
 }

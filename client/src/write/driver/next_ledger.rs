@@ -131,7 +131,8 @@ impl WriterDriver {
             return;
         }
         let places = segment.ledger.value.replication.ensemble();
-        // Use a new queue. The old one lives on, to send a slow bookie the remaining entries of the previous ledger.
+        // Use a new queue. The old one lives on, to send a slow bookie the confirmed entries of the previous ledger.
+        self.send_queue.close_at_confirmed();
         self.send_queue = SendQueue::new(places);
         self.sessions = ByPlace::from_elem(None, places);
         self.metadata_requests = metadata_requests;

@@ -85,6 +85,11 @@ impl WriterDriver {
                 let confirmed_before = self.last_add_confirmed();
                 self.confirmations.on_added(first, last, bookie);
                 self.writer.on_added(place, tenure, first, last);
+                let replication = self.writer.metadata().replication;
+                let needs_all = replication.ack_quorum() == replication.write_quorum();
+                if needs_all && self.sessions.get(place) == Some(&Some(tenure)) {
+                    self.send_queue.acknowledge(place, last);
+                }
                 if is_followed {
                     self.followed.insert(place);
                 } else {
@@ -107,6 +112,9 @@ impl WriterDriver {
 
                 self.log_refusal(bookie, &refusal);
                 self.counts.bookie_failures += 1;
+                if !self.in_flight.is_empty() {
+                    self.counts.failures_since_confirm += 1;
+                }
                 if !refusal.is_temporary() {
                     // The process is recorded, so that the bookie can be chosen again once it has restarted.
                     let registration = self.bookies.connections().registry().registration(bookie);

@@ -36,11 +36,14 @@ pub struct WriterStatus {
 pub(super) struct Counts {
     latency: Duration,
     pub(super) bookie_failures: u64,
+    /// How many of them have occurred while the oldest unconfirmed entry has waited.
+    pub(super) failures_since_confirm: usize,
 }
 
 impl Counts {
     /// Notes how long a confirmation has taken.
     pub(super) fn on_confirm(&mut self, latency: Duration) {
+        self.failures_since_confirm = 0;
         self.latency = match self.latency {
             Duration::ZERO => latency,
             mean => mean - mean / LATENCY_PART + latency / LATENCY_PART,

@@ -57,7 +57,7 @@ impl ReplayArgs {
             let appended_to = logs.get(filled_count);
             self.replay(args, client, replayed, appended_to).await
         };
-        with_logs(&logs, measurement).await
+        Box::pin(with_logs(&logs, measurement)).await
     }
 
     /// Fills the logs in rounds of one record each. If there are several logs, a round is confirmed before the next
