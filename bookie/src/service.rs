@@ -3,7 +3,6 @@
 //! [`inkfast_protocol::messages`] describes the frames on a stream.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use inkfast_catalog::access::Right;
 use inkfast_protocol::messages::{Fence, FenceStatus, UnenforcedPolicy, kind};
@@ -11,7 +10,6 @@ use inkfast_protocol::{EntryId, LedgerIdentity, Refusal};
 use inkfast_wire::{Endpoint, Frame, FrameBatch, FrameSender, Peer, Role, Service, Stream};
 use prost::Message;
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 use crate::cluster::history::HistoryCheck;
 use crate::directories::{LedgerDirectories, LedgerStore};
@@ -19,6 +17,7 @@ use crate::directories::{LedgerDirectories, LedgerStore};
 use access::LedgerAccess;
 use connected::Connected;
 use outbox::UnsentBudget;
+use sending::send;
 use writers::Writers;
 
 pub(crate) mod access;
@@ -33,12 +32,9 @@ mod probe;
 mod read;
 mod replicas;
 mod restore;
+mod sending;
 mod tail;
 pub(crate) mod writers;
-
-/// How long frames may wait until their client reads them. Then the stream ends: its frames hold
-/// memory that other clients need.
-const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Serves the streams of one connection.
 #[derive(Clone)]
@@ -229,13 +225,6 @@ impl BookieService {
         store.fence(ledger.id).await?;
         Ok(store)
     }
-}
-
-/// Sends frames, which the client has to read in time.
-async fn send(sender: &mut FrameSender, frames: &mut FrameBatch) -> Served {
-    let timed_out =
-        |_| inkfast_wire::Error::TimedOut { what: "waiting for the client to read".to_owned() };
-    timeout(SEND_TIMEOUT, sender.send_encoded(&mut frames.take())).await.map_err(timed_out)?
 }
 
 /// Ends a stream with its only response, a frame of this kind, or with a refusal.

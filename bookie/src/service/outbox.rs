@@ -12,7 +12,8 @@ use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch, FrameSender};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::{Duration, sleep};
 
-use super::{Served, finish, send};
+use super::sending::SendTurns;
+use super::{Served, finish};
 use crate::store::{LocatedRun, ReadOptions, ReadPart, Store, next_read};
 
 /// About how many bytes of entries are read at once.
@@ -32,6 +33,7 @@ pub(super) struct UnsentBudget {
     pub(super) long: Semaphore,
     /// Single reads, and tails that have caught up, do not wait behind a replay.
     short: Semaphore,
+    turns: SendTurns,
 }
 
 /// How a stream's requests have ended: regularly, with the refusal of one, or with an error of the connection.
@@ -62,6 +64,7 @@ impl UnsentBudget {
         Self {
             long: Semaphore::new(UNSENT_BYTES_MAX),
             short: Semaphore::new(SHORT_UNSENT_BYTES_MAX),
+            turns: SendTurns::default(),
         }
     }
 
@@ -94,7 +97,7 @@ pub(super) async fn serve<'a, F: Future<Output = Ended>>(
     let responding = respond(Outbox { queue, budget });
     let sending = async {
         while let Some(mut unsent) = queued.recv().await {
-            send(&mut sender, &mut unsent.frames).await?;
+            budget.turns.send(&mut sender, &mut unsent.frames).await?;
         }
         Ok(())
     };

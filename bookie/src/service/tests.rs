@@ -12,9 +12,11 @@ use inkfast_wire::{
 };
 use tempfile::TempDir;
 use tokio::sync::mpsc;
+use tokio::time::{Duration, timeout};
 use uuid::Uuid;
 
 use super::outbox::UNSENT_BYTES_MAX;
+use super::sending::SEND_TIMEOUT;
 use super::*;
 use crate::directories::OpenedDirectories;
 use crate::directories::ownership::Directory;
