@@ -25,6 +25,8 @@ use super::facts::{self, Peer, WhichMirror};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a bookie that has just started, and finds no metastore, may take to accept connections.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a request is sent if its connection is lost. All requests of a recovery can be repeated.
+const ATTEMPTS_MAX: u32 = 5;
 
 /// Which samples a listing keeps in full. They take much memory, so the others are cut to their first id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,25 +43,15 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Connects to a bookie. An attempt that times out is repeated until [`CONNECT_TIMEOUT`] has passed.
+    /// Connects to a bookie.
     pub(super) async fn open(endpoint: &Endpoint, target: facts::Target) -> Result<Self, Error> {
-        let began = Instant::now();
         let facts::Target { id, addresses } = target;
         let address_text = addresses.join(", ");
         // The id is `None` if the operator has given the address. We then learn it from the connection.
         let instance = id.map(|BookieId(uuid)| uuid);
         let remote = Remote::new(endpoint, Target { role: Role::Bookie, instance, addresses });
 
-        let connection = loop {
-            match remote.connection().await {
-                Ok(connection) => break connection,
-                Err(inkfast_wire::Error::TimedOut { .. }) if began.elapsed() < CONNECT_TIMEOUT => {
-                    continue;
-                }
-                Err(error) => return Err(error.into()),
-            }
-        };
-
+        let connection = connect(&remote).await?;
         let identity = connection.peer();
         let peer = Peer {
             id: BookieId(identity.instance),
@@ -76,7 +68,7 @@ impl Connection {
         fence_below: Option<u64>,
     ) -> Result<Option<SurveyResult>, Error> {
         let request = Frame::message(kind::SURVEY, &Survey { fence_below });
-        let response = self.remote.request(request, RESPONSE_TIMEOUT).await?;
+        let response = self.response_to(&request).await?;
         // A bookie refuses the survey of anyone but an admin as a bad request.
         let is_denied =
             response.kind == kind::REFUSED && matches!(refusal(&response), Refusal::BadRequest(_));
@@ -99,23 +91,36 @@ impl Connection {
             WhichMirror::Current => None,
             WhichMirror::SetAside { revision } => Some(revision),
         };
-        let mut stream = self.remote.connection().await?.open_stream().await?;
-        stream.sender.send(&Frame::message(kind::READ_MIRROR, &ReadMirror { set_aside })).await?;
-
-        let mut mirror = Snapshot::default();
-        loop {
-            let Ok(received) = timeout(RESPONSE_TIMEOUT, stream.receiver.next()).await else {
-                return Err(self.error("its mirror did not arrive in time"));
-            };
-            let Some(frame) = received? else { break };
-            let batch = self.decode(&frame, kind::MIRROR_BATCH)?;
-            mirror.apply(batch);
-        }
-
+        let request = Frame::message(kind::READ_MIRROR, &ReadMirror { set_aside });
+        let mirror =
+            self.repeat_if_lost(|connection| self.receive_mirror(connection, &request)).await?;
         if mirror.revision < reported_revision {
             return Err(self.error("its mirror is incomplete"));
         }
         Ok(mirror)
+    }
+
+    async fn receive_mirror(
+        &self,
+        connection: inkfast_wire::Connection,
+        request: &Frame,
+    ) -> Result<Snapshot, Error> {
+        let mut stream = connection.open_stream().await?;
+        stream.sender.send(request).await?;
+
+        let mut mirror = Snapshot::default();
+        loop {
+            // Each part of a batch restarts the timeout.
+            let Ok(is_open) = timeout(RESPONSE_TIMEOUT, stream.receiver.receive()).await else {
+                return Err(self.error("its mirror did not arrive in time"));
+            };
+            if !is_open? {
+                return Ok(mirror);
+            }
+            while let Some(frame) = stream.receiver.next_buffered()? {
+                mirror.apply(self.decode(&frame, kind::MIRROR_BATCH)?);
+            }
+        }
     }
 
     /// Lists what the bookie stores of each ledger. Each result has a sample of the stored entry ids, which helps to
@@ -181,8 +186,35 @@ impl Connection {
     }
 
     async fn request<M: Message + Default>(&self, frame: Frame, expected: u8) -> Result<M, Error> {
-        let response = self.remote.request(frame, RESPONSE_TIMEOUT).await?;
+        let response = self.response_to(&frame).await?;
         self.decode(&response, expected)
+    }
+
+    async fn response_to(&self, request: &Frame) -> Result<Frame, Error> {
+        self.repeat_if_lost(|connection| async move {
+            Ok(connection.request(request.clone(), RESPONSE_TIMEOUT).await?)
+        })
+        .await
+    }
+
+    /// Runs an exchange with the bookie, and starts it again on a new connection if its connection is lost or replaced.
+    async fn repeat_if_lost<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        exchange: impl Fn(inkfast_wire::Connection) -> F,
+    ) -> Result<T, Error> {
+        let mut attempts = 0;
+        loop {
+            let connection = connect(&self.remote).await?;
+            if BookieId(connection.peer().instance) != self.peer.id {
+                return Err(self.error("another bookie has taken this address"));
+            }
+
+            let outcome = exchange(connection.clone()).await;
+            attempts += 1;
+            if outcome.is_ok() || !connection.is_closed() || attempts == ATTEMPTS_MAX {
+                return outcome;
+            }
+        }
     }
 
     /// Decodes a response of the `expected` kind. A response of any other kind counts as a refusal.
@@ -196,5 +228,16 @@ impl Connection {
     fn error(&self, why: &str) -> Error {
         let Peer { id, address, .. } = &self.peer;
         Error::NotEnoughBookies(format!("bookie {id} at {address}: {why}; try again"))
+    }
+}
+
+/// Returns the current connection, or a new one. An attempt that times out is repeated until [`CONNECT_TIMEOUT`].
+async fn connect(remote: &Remote) -> Result<inkfast_wire::Connection, inkfast_wire::Error> {
+    let began = Instant::now();
+    loop {
+        match remote.connection().await {
+            Err(inkfast_wire::Error::TimedOut { .. }) if began.elapsed() < CONNECT_TIMEOUT => {}
+            outcome => return outcome,
+        }
     }
 }
