@@ -17,11 +17,13 @@ use crate::bookies::read_stream::ReadResponse;
 use crate::bookies::{Bookies, Connections, denial, unconfirmed};
 use crate::placement::{self, Purpose, Rule, Vacancies};
 use crate::turn::Turn;
+use crate::warnings::{Cause, warn_once};
 use streams::{Event, Streams, WriteTarget};
 
 pub(crate) mod forced_end;
 mod losses;
 mod streams;
+mod unanswered;
 
 /// How many requests may wait for one bookie, and how many events for the driver. The protocol
 /// reads or writes back at most 1024 entries at once, each at 64 bookies or fewer.
@@ -52,7 +54,7 @@ pub(crate) enum Goal {
 }
 
 /// Recovers a ledger unless it is already closed, and returns its versioned metadata. Requests to unresponsive
-/// bookies and to the metastore are retried until the recovery deadline.
+/// bookies and to the metastore are retried until the recovery has made no progress for the recovery deadline.
 pub(crate) async fn recover(
     bookies: &Bookies,
     ledger: LedgerId,
@@ -93,10 +95,14 @@ pub(crate) async fn recover(
         }
         driver.leave_turn_if_stuck();
         let retry_at = driver.retry_at;
+        // One large entry can take longer than the deadline. Its stream ends with an event in any case.
+        let is_transferring = driver.streams.is_transferring(driver.metadata.deadline());
         tokio::select! {
             Some(mut event) = events.recv() => {
                 driver.check_denial(&mut event, goal).await?;
+                driver.streams.on_event(&event);
                 if event.is_progress() {
+                    driver.restart_deadline(&event);
                     driver.resume_turn().await;
                     driver.progressed_at = Instant::now();
                 }
@@ -109,7 +115,7 @@ pub(crate) async fn recover(
                 driver.streams.retries += 1;
                 recovery.on_retry();
             }
-            () = driver.metadata.deadline_passed() => recovery.on_deadline(),
+            () = driver.metadata.deadline_passed(), if !is_transferring => recovery.on_deadline(),
         }
     }
 }
@@ -161,15 +167,25 @@ impl RecoveryDriver<'_> {
         }
     }
 
+    /// Restarts the deadline after a definite response about an entry. A ledger has a limited number of those. A fence
+    /// does not count, because one bookie grants it even if all others are down.
+    fn restart_deadline(&mut self, progress: &Event) {
+        if matches!(progress, Event::Fenced { .. }) {
+            return;
+        }
+        self.metadata.begun_at = Instant::now();
+        if let Some(turn) = &self.turn {
+            turn.note_progress();
+        }
+    }
+
     /// Waits for a new turn if the takeover has left its own. Extends the deadline by the part of the wait that does
     /// not count.
     async fn resume_turn(&mut self) {
         let Some(turn) = &mut self.turn else { return };
-        let StoredMetadata { connections, begun_at, .. } = &mut self.metadata;
-        let end = connections.clock().end(*begun_at, connections.deadlines().recovery);
-        let time_left = end.saturating_duration_since(Instant::now());
+        let time_left = self.metadata.deadline().saturating_duration_since(Instant::now());
         let extension = turn.resume(time_left).await;
-        *begun_at += extension;
+        self.metadata.begun_at += extension;
     }
 
     /// Fails if an event is a denial that the metastore confirms. Makes any other denial a temporary refusal.
@@ -334,7 +350,7 @@ fn on_event(recovery: &mut Recovery, event: Event) {
 struct StoredMetadata<'a> {
     connections: &'a Connections,
     ledger: LedgerId,
-    /// When the recovery has begun.
+    /// When the deadline has begun: at the start of the recovery, or at its last progress.
     begun_at: Instant,
 }
 
@@ -345,7 +361,9 @@ impl StoredMetadata<'_> {
         loop {
             match self.connections.catalog().ledger(self.ledger).await {
                 Err(error) if error.is_metastore_unavailable() && self.check_deadline().is_ok() => {
-                    tracing::warn!(ledger = %self.ledger, %error, "failed to read metadata, retrying");
+                    let error = Error::from(error);
+                    let cause = Cause::Error(error.code());
+                    warn_once!(self.connections, cause, ledger = %self.ledger, %error, "failed to read metadata, retrying");
                     backoff.wait().await;
                 }
                 read => return Ok(read?),
@@ -361,6 +379,10 @@ impl StoredMetadata<'_> {
         }
         let what = format!("recovering ledger {} ({deadline:?}); try again", self.ledger);
         Err(Error::TimedOut { what })
+    }
+
+    fn deadline(&self) -> Instant {
+        self.connections.clock().end(self.begun_at, self.connections.deadlines().recovery)
     }
 
     async fn deadline_passed(&self) {

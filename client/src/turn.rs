@@ -68,6 +68,11 @@ impl Turn {
         wait_began_at.elapsed().saturating_sub(counted_wait)
     }
 
+    /// Notes that the takeover's recovery is advancing, so that the takeovers behind it do not time out.
+    pub(crate) fn note_progress(&self) {
+        self.window.note_progress();
+    }
+
     /// Ends the turn of a takeover that has reached a decision.
     pub(crate) fn finish(self) {
         self.window.note_progress();

@@ -10,11 +10,9 @@ use inkfast_wire::{Frame, FrameReceiver, FrameSender};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Duration;
 
+use super::congestion::CongestionDetector;
 use super::connections::{Connections, refusal, unreachable};
 use super::read_stream::slice_of;
-
-/// The most events that are returned together.
-const EVENTS_MAX: usize = 64;
 
 /// The parameters of a stream.
 pub(crate) struct PushStream {
@@ -39,6 +37,8 @@ pub(crate) enum PushEvent {
     Missing(EntryId, Refusal),
     /// The stripe's next entries wait for a disk that is completing other reads.
     Busy,
+    /// A part of a frame has arrived.
+    Partial,
     /// The stream has failed. It is the last event.
     Ended(Refusal),
 }
@@ -82,16 +82,20 @@ async fn follow(
     connections.within(deadline, async { sender.send(&open).await.map_err(unreachable) }).await?;
     let mut sent_credit = request.credit;
     let mut stripe = StripeDecoder::new(&request)?;
+    let mut congestion = CongestionDetector::new(connections, bookie);
     loop {
         tokio::select! {
-            frame = receiver.next() => {
-                let first = frame.map_err(unreachable)?;
-                let decoded = stripe.decode_all(first, &mut receiver);
+            is_open = receiver.receive() => {
+                if !is_open.map_err(unreachable)? {
+                    return Err(Refusal::Unknown("the bookie closed the push stream".to_owned()));
+                }
+                let decoded = stripe.decode_buffered(&mut receiver);
                 let has_ended = matches!(decoded.last(), Some(PushEvent::Ended(_)));
                 let sent = events.send(PushEvents { stream: id, events: decoded }).await;
                 if sent.is_err() || has_ended {
                     return Ok(());
                 }
+                congestion.on_received(&receiver);
             }
             more = granted.changed() => {
                 if more.is_err() {
@@ -127,31 +131,22 @@ impl StripeDecoder {
         })
     }
 
-    /// Decodes `first` and the frames that are already buffered behind it, up to `EVENTS_MAX` in total. An error
-    /// becomes a final `Ended` event.
-    fn decode_all(&mut self, first: Option<Frame>, receiver: &mut FrameReceiver) -> Vec<PushEvent> {
+    /// Decodes the frames that one call of `receive` has completed. An error becomes a final `Ended` event.
+    fn decode_buffered(&mut self, receiver: &mut FrameReceiver) -> Vec<PushEvent> {
         let mut events = Vec::new();
-        let mut frame = Ok(first);
-        loop {
-            let decoded = match frame {
-                Ok(Some(frame)) => self.decode(&frame),
-                // A missing first frame is the end of the stream. Later, it only means that no more frames are
-                // buffered.
-                Ok(None) if events.is_empty() => {
-                    Err(Refusal::Unknown("the bookie closed the push stream".to_owned()))
+        while let Some(frame) = receiver.next_buffered().transpose() {
+            match frame.map_err(unreachable).and_then(|frame| self.decode(&frame)) {
+                Ok(event) => events.push(event),
+                Err(refusal) => {
+                    events.push(PushEvent::Ended(refusal));
+                    break;
                 }
-                Ok(None) => return events,
-                Err(error) => Err(unreachable(error)),
-            };
-
-            let fills_batch = events.len() + 1 == EVENTS_MAX;
-            let is_last = decoded.is_err() || fills_batch;
-            events.push(decoded.unwrap_or_else(PushEvent::Ended));
-            if is_last {
-                return events;
             }
-            frame = receiver.next_buffered();
         }
+        if events.is_empty() {
+            events.push(PushEvent::Partial);
+        }
+        events
     }
 
     /// Converts a frame to an event, and advances past the entries that it covers. An error ends the stream.

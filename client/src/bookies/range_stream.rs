@@ -9,11 +9,11 @@ use std::sync::Arc;
 use inkfast_protocol::messages::{OpenTail, kind};
 use inkfast_protocol::reader::{Request, RequestId};
 use inkfast_protocol::{LedgerIdentity, Refusal, RunSlice};
-use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Frame, FrameReceiver, Stream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Duration, Instant, sleep_until};
 
+use super::congestion::CongestionDetector;
 use super::connections::{Connections, no_response, unreachable};
 use super::push_stream::{PushEvent, StripeDecoder, notice_interval_ms};
 use super::read_load::ReadWindow;
@@ -43,8 +43,6 @@ pub(crate) struct RangeStream {
     began: Instant,
     /// When the request got its slot, or last received entries. It is none while the request is queued.
     progressed_at: watch::Sender<Option<Instant>>,
-    /// When the request last received a part of an entry.
-    trickled_at: Mutex<Option<Instant>>,
 }
 
 /// How long a request waits for something.
@@ -55,8 +53,8 @@ struct Patience {
     /// The limit while the request has its slot but gets no entry. A bookie may serve other requests while one disk
     /// hangs.
     busy: Duration,
-    /// Whether a part of an entry restarts that limit. On a slow link, a large entry takes longer than any deadline.
-    counts_parts: bool,
+    /// Whether [congestion](super::congestion) restarts both limits.
+    waits_for_link: bool,
 }
 
 impl RangeStream {
@@ -80,7 +78,6 @@ impl RangeStream {
             began: Instant::now(),
             // `None` means that the request has no slot yet.
             progressed_at: watch::Sender::new(None),
-            trickled_at: Mutex::default(),
         }
     }
 
@@ -89,11 +86,11 @@ impl RangeStream {
     pub(crate) async fn run(self) {
         let deadlines = self.connections.deadlines();
         // A bookie that still serves other requests (`busy`) gets at least as long as one that sends nothing
-        // (`silent`). Even a part of an entry counts as progress.
+        // (`silent`). On a slow link, a large entry or the responses before it take longer than any deadline.
         let patience = Patience {
             silent: deadlines.read,
             busy: deadlines.quorum.max(deadlines.read),
-            counts_parts: true,
+            waits_for_link: true,
         };
 
         let last_event = tokio::select! {
@@ -145,6 +142,7 @@ impl RangeStream {
         mut decoder: StripeDecoder,
     ) -> Result<RangeEvent, Refusal> {
         let mut has_returned_entries = false;
+        let mut congestion = CongestionDetector::new(&self.connections, self.request.bookie);
         // `receive` buffers more bytes, and returns false at the end of the stream.
         while receiver.receive().await.map_err(unreachable)? {
             self.window.on_heard();
@@ -155,16 +153,15 @@ impl RangeStream {
             {
                 match decoder.decode(&frame) {
                     Ok(PushEvent::Entries(slice)) => entries.push(slice),
-                    Ok(PushEvent::Confirmed(_) | PushEvent::Busy) => {}
+                    Ok(PushEvent::Confirmed(_) | PushEvent::Busy | PushEvent::Partial) => {}
                     Ok(PushEvent::Missing(_, why) | PushEvent::Ended(why)) | Err(why) => {
                         refusal = Some(why);
                     }
                 }
             }
 
-            // A frame that has arrived only in part shows that the bookie is still sending.
-            if !receiver.is_between_frames() {
-                *self.trickled_at.lock() = Some(Instant::now());
+            if refusal.is_none() {
+                congestion.on_received(&receiver);
             }
 
             if !entries.is_empty() {
@@ -192,10 +189,11 @@ impl RangeStream {
     /// A hedge asks a second bookie for the same entries. The budget limits this extra load.
     async fn hedge(&self) -> Infallible {
         // The request is late if the bookie sends nothing for the hedging delay, or no whole entry for a read timeout.
+        // Congestion is no excuse here: the slow link may be that of the bookie.
         let patience = Patience {
             silent: self.hedging_delay,
             busy: self.connections.deadlines().read,
-            counts_parts: false,
+            waits_for_link: false,
         };
         let mut progress = self.progressed_at.subscribe();
         loop {
@@ -244,22 +242,25 @@ impl RangeStream {
     /// Returns when the request times out if nothing more arrives, and the length of the limit that passes then.
     fn first_timeout(&self, patience: Patience) -> (Instant, Duration) {
         let clock = self.connections.clock();
+        let mut earliest_start = self.began;
+        if patience.waits_for_link
+            && let Some(congested_at) = self.window.congested_at()
+        {
+            earliest_start = earliest_start.max(congested_at);
+        }
+
         // The `silent` limit restarts whenever the bookie sends anything, for any request. Silence from before this
         // request does not count.
-        let silent_since = self.began.max(self.window.heard_at());
+        let silent_since = earliest_start.max(self.window.heard_at());
         let silent_timeout = (clock.end(silent_since, patience.silent), patience.silent);
 
-        // The `busy` limit restarts only when this request makes progress.
-        let mut progressed_at = *self.progressed_at.borrow();
-        if patience.counts_parts {
-            // `trickled_at` is when a part of an entry last arrived. `None` is less than any time.
-            progressed_at = progressed_at.max(*self.trickled_at.lock());
-        }
-        let Some(progressed_at) = progressed_at else {
+        // Responses to other requests do not restart the `busy` limit.
+        let Some(progressed_at) = *self.progressed_at.borrow() else {
             // The request is still queued.
             return silent_timeout;
         };
-        let busy_timeout = (clock.end(progressed_at, patience.busy), patience.busy);
+        let busy_timeout =
+            (clock.end(progressed_at.max(earliest_start), patience.busy), patience.busy);
 
         // The pairs are compared by their instants first, so this is the earlier timeout.
         busy_timeout.min(silent_timeout)

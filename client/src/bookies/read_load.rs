@@ -32,6 +32,8 @@ pub(super) struct ReadWindow {
     short: Semaphore,
     /// When the bookie last sent something for any of them.
     heard_at: Mutex<Instant>,
+    /// When any read or tail last found the link from the bookie congested.
+    congested_at: Mutex<Option<Instant>>,
 }
 
 impl ReadLoad {
@@ -44,8 +46,14 @@ impl ReadLoad {
             long: Semaphore::new(LONG_REQUESTS_MAX),
             short: Semaphore::new(SHORT_REQUESTS_MAX),
             heard_at: Mutex::new(Instant::now()),
+            congested_at: Mutex::default(),
         };
         Arc::clone(self.windows.lock().entry(bookie).or_insert_with(|| Arc::new(new())))
+    }
+
+    /// Returns when the link from any bookie was last congested.
+    pub(super) fn congested_at(&self) -> Option<Instant> {
+        self.windows.lock().values().filter_map(|window| window.congested_at()).max()
     }
 
     /// Notes that a request has returned entries.
@@ -66,6 +74,14 @@ impl ReadWindow {
     pub(super) async fn enter(&self, is_short: bool) -> SemaphorePermit<'_> {
         let slots = if is_short { &self.short } else { &self.long };
         slots.acquire().await.expect("the semaphore is never closed")
+    }
+
+    pub(super) fn on_congested(&self) {
+        *self.congested_at.lock() = Some(Instant::now());
+    }
+
+    pub(super) fn congested_at(&self) -> Option<Instant> {
+        *self.congested_at.lock()
     }
 
     pub(super) fn on_heard(&self) {

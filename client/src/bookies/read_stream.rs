@@ -13,6 +13,7 @@ use inkfast_wire::{Frame, FrameReceiver, FrameSender};
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant};
 
+use super::congestion::CongestionDetector;
 use super::connections::{Connections, no_response, refusal, unreachable};
 
 /// The parameters of a stream.
@@ -22,7 +23,7 @@ pub(crate) struct ReadStream {
     pub(crate) ledger: LedgerIdentity,
     /// Whether each read fences the ledger first.
     pub(crate) fence: bool,
-    /// How long the bookie may leave requests without any response.
+    /// How long the bookie may send nothing while it owes a response. Waiting for the link does not count.
     pub(crate) deadline: Duration,
 }
 
@@ -78,6 +79,7 @@ async fn serve(
     let mut wire = connections.within(deadline, opening).await?;
 
     let mut received = Vec::new();
+    let mut congestion = CongestionDetector::new(connections, stream.bookie);
     let mut waiting_since = Instant::now();
     let mut is_queue_closed = false;
     while !is_queue_closed || !outstanding.is_empty() {
@@ -107,9 +109,13 @@ async fn serve(
                     }
                 }
                 outcome?;
+                congestion.on_received(&wire.receiver);
                 waiting_since = Instant::now();
             }
-            () = silence, if !outstanding.is_empty() => return Err(no_response(deadline)),
+            () = silence, if !outstanding.is_empty() => match connections.congested_at(stream.bookie) {
+                Some(congested_at) if congested_at > waiting_since => waiting_since = congested_at,
+                _ => return Err(no_response(deadline)),
+            },
         }
     }
     Ok(())
@@ -131,7 +137,7 @@ async fn send(
     Ok(())
 }
 
-/// Waits for an answer, and takes all answers that have arrived behind it. Dropping the future
+/// Waits for more data, and takes the answers that it completes, if any. Dropping the future
 /// loses none. After an error the remaining entries have no answer.
 ///
 /// Each answer removes its entries from `outstanding`, and is added to `received`.
@@ -141,15 +147,14 @@ async fn receive(
     outstanding: &mut VecDeque<EntryId>,
     received: &mut Vec<ReadResponse>,
 ) -> Result<(), Refusal> {
-    let mut next_frame = receiver.next().await.map_err(unreachable)?;
-    if next_frame.is_none() {
+    let is_open = receiver.receive().await.map_err(unreachable)?;
+    if !is_open {
         return Err(Refusal::Unknown("the bookie closed the read stream".to_owned()));
     }
 
     // The bookie responds in the order of the requests, so each frame starts at the oldest outstanding entry.
-    while let Some(frame) = next_frame.take()
-        && let Some(&entry) = outstanding.front()
-    {
+    while let Some(frame) = receiver.next_buffered().map_err(unreachable)? {
+        let Some(&entry) = outstanding.front() else { return Err(refusal(&frame)) };
         let mut respond = |entry, copy| {
             received.push(ReadResponse { entry, copy, is_unresponsive: false });
         };
@@ -166,9 +171,6 @@ async fn receive(
                 respond(entry, Err(refusal(&frame)));
             }
             _ => return Err(refusal(&frame)),
-        }
-        if !outstanding.is_empty() {
-            next_frame = receiver.next_buffered().map_err(unreachable)?;
         }
     }
     Ok(())

@@ -15,6 +15,7 @@ use super::retries::Retries;
 use crate::bookies::denial;
 use crate::bookies::range_stream::{RangeEvent, RangeStream};
 use crate::items::bounds;
+use crate::warnings::{Cause, warn_once};
 use crate::{Error, Items};
 
 /// How many events may wait for the driver, which takes them even while the user takes no entries.
@@ -318,8 +319,11 @@ impl<'a> RangeDriver<'a> {
         let is_fetching = self.reader.replica.is_some_and(|(_, fetching)| fetching == bookie);
         if *refusal == Refusal::Deleted || is_fetching {
             tracing::debug!(log, %bookie, address, %entry, %refusal, "replica unreadable, trying another bookie");
-        } else {
+        } else if matches!(refusal, Refusal::Corrupt(_)) {
             tracing::warn!(log, %bookie, address, %entry, %refusal, "replica unreadable, trying another bookie");
+        } else {
+            let cause = Cause::refusal(bookie, refusal);
+            warn_once!(self.reader.connections, cause, log, %bookie, address, %entry, %refusal, "replica unreadable, trying another bookie");
         }
     }
 }

@@ -15,6 +15,7 @@ use tokio::time::{Duration, sleep};
 use super::retries::Retries;
 use crate::Error;
 use crate::bookies::{Connections, denial};
+use crate::warnings::{Cause, warn_once};
 
 /// The first interval at which bookies are polled until their last entry is confirmed. It doubles each time,
 /// without jitter, so that a live writer always has a full second to send its last add confirmed.
@@ -248,7 +249,9 @@ impl LedgerReader {
                 Ok(metadata) => self.note_metadata(metadata)?,
                 // Continue without the metastore: the cached metadata is enough to ask the bookies.
                 Err(error) if error.is_metastore_unavailable() => {
-                    tracing::warn!(log = self.log_name(), %ledger, %error, "failed to read metadata, using the cached version");
+                    let error = Error::from(error);
+                    let cause = Cause::Error(error.code());
+                    warn_once!(self.connections, cause, log = self.log_name(), %ledger, %error, "failed to read metadata, using the cached version");
                 }
                 Err(error) => return Err(error.into()),
             }

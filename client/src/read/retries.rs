@@ -5,6 +5,7 @@ use tokio::time::Instant;
 
 use super::LedgerReader;
 use crate::Error;
+use crate::warnings::{Cause, warn_once};
 
 /// The backoff after a read has failed for a temporary reason.
 const READ_BACKOFF: Backoff = Backoff::from_millis(100, 100);
@@ -39,7 +40,8 @@ impl<'a> Retries<'a> {
             return Err(error);
         }
 
-        tracing::warn!(log = reader.log_name(), ledger = %reader.id(), %error, "read failed, retrying");
+        let cause = Cause::Error(error.code());
+        warn_once!(reader.connections, cause, log = reader.log_name(), ledger = %reader.id(), %error, "read failed, retrying");
         self.backoff.wait().await;
         Ok(())
     }

@@ -41,6 +41,11 @@ impl Stripe {
         self.lateness
     }
 
+    /// Returns whether the next bookie would get no more time than this one.
+    pub(super) fn has_longest_lateness(&self) -> bool {
+        self.lateness >= LATENESS_MAX
+    }
+
     /// Notes that the bookie has pushed an entry.
     pub(super) const fn on_pushed(&mut self, bytes: i64) {
         self.credit -= bytes;

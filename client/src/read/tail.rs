@@ -12,7 +12,7 @@ use inkfast_catalog::subscription::Subscription;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::OpenTail;
 use inkfast_protocol::tail::{Tail, TailAction, TailError};
-use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId, MetadataVersion, RunSlice};
+use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId, MetadataVersion, Refusal, RunSlice};
 use inkfast_wire::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant, sleep_until};
@@ -24,6 +24,7 @@ use super::stripe::Stripe;
 use super::witness::{self, Witness};
 use crate::bookies::denial;
 use crate::bookies::push_stream::{self, PushEvent, PushEvents, PushStream};
+use crate::warnings::{Cause, warn_once};
 use crate::{Error, Items};
 
 use timers::Awaited;
@@ -315,11 +316,17 @@ impl TailDriver {
                 }
                 PushEvent::Confirmed(confirmed) => self.tail.on_confirmed(confirmed),
                 PushEvent::Busy => self.on_busy(stripe),
+                PushEvent::Partial => self.on_partial(stripe),
                 PushEvent::Missing(entry, refusal) => {
                     let log = self.reader.log_name();
                     let registry = self.reader.connections.registry();
                     let address = registry.address(bookie);
-                    tracing::warn!(log, %ledger, %bookie, address, %entry, %refusal, "replica unreadable");
+                    if matches!(refusal, Refusal::Corrupt(_)) {
+                        tracing::warn!(log, %ledger, %bookie, address, %entry, %refusal, "replica unreadable");
+                    } else {
+                        let cause = Cause::refusal(bookie, &refusal);
+                        warn_once!(self.reader.connections, cause, log, %ledger, %bookie, address, %entry, %refusal, "replica unreadable");
+                    }
                     self.tail.on_missing(stream, entry, refusal);
                 }
                 PushEvent::Ended(refusal) => {

@@ -8,8 +8,10 @@ use inkfast_protocol::messages::OpenSession;
 use inkfast_protocol::recovery::Round;
 use inkfast_protocol::{BookieId, Entry, EntryId, LedgerIdentity, Refusal, Tenure};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use super::QUEUE_MAX;
+use super::unanswered::Unanswered;
 use crate::bookies::read_stream::{self, ReadResponse, ReadStream};
 use crate::bookies::{AddEvent, Bookies, SendQueue};
 
@@ -41,16 +43,18 @@ pub(super) struct WriteTarget {
     pub(super) tenure: Tenure,
 }
 
+type ReadQueue = mpsc::Sender<Vec<EntryId>>;
+
 /// The streams to the bookies. They end when this is dropped.
 pub(super) struct Streams {
     bookies: Bookies,
     ledger: LedgerIdentity,
     events: mpsc::Sender<Event>,
     /// The requests to each place of a round.
-    reads: BTreeMap<(Round, usize), mpsc::Sender<Vec<EntryId>>>,
+    reads: BTreeMap<(Round, usize), (ReadQueue, Unanswered)>,
     /// The entries to request next. A bookie fences the ledger for each request, not for each entry.
     pub(super) to_read: BTreeMap<(Round, usize, BookieId), Vec<EntryId>>,
-    writes: BTreeMap<WriteTarget, SendQueue>,
+    writes: BTreeMap<WriteTarget, (SendQueue, Unanswered)>,
     /// How often bookies were asked again.
     pub(super) retries: u32,
 }
@@ -116,7 +120,8 @@ impl Streams {
 
     /// Requests entries on the read stream of a place. Opens a new stream if there is none that accepts the request.
     fn read(&mut self, round: Round, place: usize, bookie: BookieId, mut entries: Vec<EntryId>) {
-        if let Some(requests) = self.reads.get(&(round, place)) {
+        if let Some((requests, unanswered)) = self.reads.get_mut(&(round, place)) {
+            unanswered.insert(&entries);
             match requests.try_send(entries) {
                 Ok(()) => return,
                 // The stream has ended, or its queue is full. The error hands the entries back.
@@ -124,15 +129,16 @@ impl Streams {
             }
         }
 
-        let (requests, request_receiver) = mpsc::channel(QUEUE_MAX);
-        // The send cannot fail, because the queue is new.
-        let _ = requests.try_send(entries);
-        self.reads.insert((round, place), requests);
-
         let connections = self.bookies.connections().clone();
         let deadline = connections.deadlines().read.saturating_mul(self.patience());
         let stream = ReadStream { bookie, ledger: self.ledger, fence: true, deadline };
         let (sender, mut responses) = mpsc::channel(1);
+        let (requests, request_receiver) = mpsc::channel(QUEUE_MAX);
+        let mut unanswered = Unanswered::new(deadline);
+        unanswered.insert(&entries);
+        // The send cannot fail, because the queue is new.
+        let _ = requests.try_send(entries);
+        self.reads.insert((round, place), (requests, unanswered));
         self.spawn(read_stream::run(connections, stream, request_receiver, sender));
 
         // A second task forwards the responses as events, until the stream or the recovery ends.
@@ -150,10 +156,10 @@ impl Streams {
 
     /// Writes an entry back to a bookie. The first entry for a target opens its add session.
     pub(super) fn write(&mut self, target: WriteTarget, bookie: BookieId, entry: &Entry) {
-        let queue = self.writes.entry(target).or_insert_with(|| {
+        let (queue, unanswered) = self.writes.entry(target).or_insert_with(|| {
             let events = self.events.clone();
             let request = OpenSession::of_recovery(self.ledger);
-            self.bookies.write_back(bookie, request, move |event| {
+            let queue = self.bookies.write_back(bookie, request, move |event| {
                 // The channel cannot be full: it has room for one event per entry in flight.
                 let _ = events.try_send(match event {
                     AddEvent::Added { first, last, .. } => {
@@ -161,10 +167,40 @@ impl Streams {
                     }
                     AddEvent::Ended(refusal) => Event::NotWritten { target, refusal },
                 });
-            })
+            });
+            (queue, Unanswered::new(self.bookies.connections().deadlines().add))
         });
 
         // No error handling is needed: a session that has ended has already sent `NotWritten`.
         queue.push_copy(entry.clone());
+        unanswered.insert(&[entry.id()]);
+    }
+
+    /// Notes which entries an event responds to.
+    pub(super) fn on_event(&mut self, event: &Event) {
+        match event {
+            Event::Fenced { .. } => {}
+            Event::Read { round, place, response } => {
+                let last_copied =
+                    response.copy.as_ref().ok().and_then(|copy| copy.ids().end.previous());
+                if let Some((_, unanswered)) = self.reads.get_mut(&(*round, *place)) {
+                    unanswered.remove(response.entry..=last_copied.unwrap_or(response.entry));
+                }
+            }
+            Event::Written { target, entries } => {
+                if let Some((_, unanswered)) = self.writes.get_mut(target) {
+                    unanswered.remove(entries.clone());
+                }
+            }
+            Event::NotWritten { target, .. } => {
+                self.writes.remove(target);
+            }
+        }
+    }
+
+    /// Returns whether any stream [is transferring](Unanswered::is_transferring) entries.
+    pub(super) fn is_transferring(&self, deadline: Instant) -> bool {
+        self.reads.values().any(|(_, unanswered)| unanswered.is_transferring(deadline))
+            || self.writes.values().any(|(_, unanswered)| unanswered.is_transferring(deadline))
     }
 }

@@ -196,11 +196,20 @@ impl LogCopy<'_> {
         Ok(Ending::Finished)
     }
 
-    /// Awaits a read from the bookies. Returns `None` if it takes longer than `patience`.
+    /// Awaits a read from the bookies. Returns `None` if it takes longer than `patience`, not counting the time in
+    /// which the link is full. Another log would be no faster then.
     async fn unless_stalled<T>(&self, read: impl Future<Output = T>) -> Option<T> {
-        match self.patience {
-            Some(patience) => timeout(patience, read).await.ok(),
-            None => Some(read.await),
+        let Some(patience) = self.patience else { return Some(read.await) };
+        let connections = self.archiver.client.bookies().connections();
+        let mut read = std::pin::pin!(read);
+        loop {
+            let began = Instant::now();
+            if let Ok(output) = timeout(patience, &mut read).await {
+                return Some(output);
+            }
+            if !connections.was_congested_since(began) {
+                return None;
+            }
         }
     }
 

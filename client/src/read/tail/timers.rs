@@ -41,6 +41,8 @@ impl TailDriver {
             self.tail.on_retry();
         }
 
+        self.postpone_overdue();
+
         // If the entry is late, another bookie is tried. If it is overdue, its whole write set is asked once more.
         if let Some(awaited) = &mut self.awaited {
             let stripe = &mut self.stripes[awaited.stripe];
@@ -64,6 +66,29 @@ impl TailDriver {
             self.requests.push(Box::pin(async move {
                 Response::LastConfirmed(reader.read_last_confirmed(&reader.metadata()).await)
             }));
+        }
+    }
+
+    /// Keeps the awaited entry from becoming overdue, and so unreadable, while it may be waiting for the link.
+    fn postpone_overdue(&mut self) {
+        let Some(awaited) = &mut self.awaited else { return };
+        for bookie in &self.reader.metadata().fragment_of(awaited.entry).ensemble {
+            if let Some(congested_at) = self.reader.connections.congested_at(*bookie) {
+                awaited.overdue_at = awaited.overdue_at.max(congested_at + OVERDUE);
+            }
+        }
+    }
+
+    /// Stays with a bookie that is sending the awaited entry, if trying others has not helped.
+    ///
+    /// An entry of 16 MiB takes 27 s at 5 Mbit/s. The slow link may be the bookie's, so the tail changes bookies after
+    /// 1 s, 2 s and 4 s. From then on, it leaves only a bookie that sends nothing for 8 s.
+    pub(super) fn on_partial(&mut self, stripe: usize) {
+        if let Some(awaited) = &mut self.awaited
+            && awaited.stripe == stripe
+            && self.stripes[stripe].has_longest_lateness()
+        {
+            awaited.late_at = Instant::now() + self.stripes[stripe].lateness();
         }
     }
 
