@@ -213,8 +213,8 @@ pub struct Deadlines {
     pub quorum: Duration,
     /// The timeout for a writer to close a ledger. Default: 60 s.
     pub close: Duration,
-    /// The timeout for a recovery, after which the call can be retried. Until then, requests to unresponsive
-    /// bookies are retried with growing multiples of the `add` and `read` timeouts. Default: 60 s.
+    /// How long a recovery may read and write no entry, after which the call can be retried. Until then, requests to
+    /// unresponsive bookies are retried with growing multiples of the `add` and `read` timeouts. Default: 60 s.
     pub recovery: Duration,
 }
 
