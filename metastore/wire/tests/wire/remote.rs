@@ -83,7 +83,10 @@ impl IsolatedServer {
 
 impl Drop for IsolatedServer {
     fn drop(&mut self) {
-        self.runtime.take().unwrap().shutdown_background();
+        // The server must be gone before a test's paused clock runs ahead. Only a thread outside of a runtime can wait
+        // for that.
+        let runtime = self.runtime.take();
+        std::thread::spawn(move || drop(runtime)).join().unwrap();
     }
 }
 
