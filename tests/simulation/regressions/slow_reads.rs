@@ -84,8 +84,8 @@ fn take_over_unconfirmed(count: usize, bytes: usize) {
 
     let log = scenario.client(new).log("orders");
     let since = elapsed();
-    let writer = scenario.finish(scenario.begin(new, async move { log.take_over().await }));
-    assert_eq!(writer.unwrap().start(), count as u64);
+    let end = scenario.begin(new, async move { log.take_over().await?.flush().await });
+    assert_eq!(scenario.finish(end).unwrap(), count as u64);
     assert_within_link_time(since, 8 * count * bytes);
 }
 
