@@ -10,7 +10,7 @@ use inkfast_metastore::state::{
 };
 use inkfast_metastore::validation::{check_address, check_key, check_operation, check_scan};
 use inkfast_metastore::{Error, MemberReport, MemberStatus};
-use inkfast_wire::Identity;
+use inkfast_wire::{Identity, SendTurns};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
@@ -55,6 +55,7 @@ pub(crate) struct MetastoreService {
     feed: ChangeFeed,
     reads: FairQueue,
     changes: FairQueue,
+    send_turns: Arc<SendTurns>,
     clock: Arc<Mutex<CommandClock>>,
     eras: eras::Eras,
     unknown_senders: UnknownSenders,
@@ -104,6 +105,7 @@ impl MetastoreService {
             feed,
             reads: FairQueue::new(READS_MAX, metrics.queue.clone()),
             changes: FairQueue::new(CHANGES_MAX, metrics.queue.clone()),
+            send_turns: Arc::default(),
             metrics,
             clock: Arc::new(Mutex::new(clock)),
             unknown_senders: UnknownSenders::default(),

@@ -101,10 +101,10 @@ fn a_follower_catches_up_by_a_snapshot() {
         // The leader purges its log, which has grown by more than a simulated member keeps.
         setup.scenario.run_for(10);
 
-        // Each of the two chunks takes 16 s.
+        // Each of the two chunks takes at least 16 s. Heartbeats and handshakes share the link.
         setup.scenario.cluster.limit_link(follower, Some(MBIT / 2));
         setup.scenario.cluster.start(follower);
-        setup.scenario.run_for(50);
+        setup.scenario.run_for(100);
         assert!(setup.status(follower).revision >= revision);
     });
 }

@@ -1,5 +1,6 @@
 //! Serves the streams of callers: requests one after the other, or one watch, or one backup.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +27,7 @@ impl Service for MetastoreService {
         Self {
             reads: self.reads.for_connection(),
             changes: self.changes.for_connection(),
+            send_turns: Arc::default(),
             ..self.clone()
         }
     }
@@ -95,9 +97,14 @@ impl MetastoreService {
                     }
                 }
             };
-            stream.sender.send(&answer).await?;
+            self.respond(stream, &answer).await?;
         }
         Ok(())
+    }
+
+    /// Sends a response. While the link is full, the responses of a connection take turns.
+    async fn respond(&self, stream: &mut Stream, response: &Frame) -> Result<(), WireError> {
+        self.send_turns.run(pin!(stream.sender.send(response))).await
     }
 
     fn encode(&self, outcome: Outcome) -> Frame {
@@ -125,7 +132,7 @@ impl MetastoreService {
         let mut answer = Ok(Answer::Done);
         loop {
             let has_failed = answer.is_err();
-            stream.sender.send(&into_answer_frame(answer)).await?;
+            self.respond(stream, &into_answer_frame(answer)).await?;
             if has_failed {
                 return Ok(());
             }
