@@ -8,11 +8,11 @@ use bytes::BytesMut;
 use futures::StreamExt;
 use inkfast_protocol::messages::{RUN_COUNT_BYTES, kind};
 use inkfast_protocol::{LedgerId, Refusal};
-use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch, FrameSender};
+use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch, FrameSender, SendTurns};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::{Duration, sleep};
 
-use super::sending::SendTurns;
+use super::sending::send;
 use super::{Served, finish};
 use crate::store::{LocatedRun, ReadOptions, ReadPart, Store, next_read};
 
@@ -97,7 +97,7 @@ pub(super) async fn serve<'a, F: Future<Output = Ended>>(
     let responding = respond(Outbox { queue, budget });
     let sending = async {
         while let Some(mut unsent) = queued.recv().await {
-            budget.turns.send(&mut sender, &mut unsent.frames).await?;
+            budget.turns.run(pin!(send(&mut sender, &mut unsent.frames))).await?;
         }
         Ok(())
     };
