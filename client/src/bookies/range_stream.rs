@@ -18,6 +18,10 @@ use super::connections::{Connections, no_response, unreachable};
 use super::push_stream::{PushEvent, StripeDecoder, notice_interval_ms};
 use super::read_load::ReadWindow;
 
+/// How many times longer a bookie may be silent once a request has met congestion. A full link drops packets, and a
+/// stream stalls until they are repeated. A timeout would discard the part of an entry that has arrived.
+const CONGESTED_SILENCE_FACTOR: u32 = 4;
+
 pub(crate) enum RangeEvent {
     /// The next entries. Their checksum holds.
     Entries(Vec<RunSlice>),
@@ -243,16 +247,19 @@ impl RangeStream {
     fn first_timeout(&self, patience: Patience) -> (Instant, Duration) {
         let clock = self.connections.clock();
         let mut earliest_start = self.began;
+        let mut silent_limit = patience.silent;
         if patience.waits_for_link
             && let Some(congested_at) = self.window.congested_at()
+            && congested_at > self.began
         {
-            earliest_start = earliest_start.max(congested_at);
+            earliest_start = congested_at;
+            silent_limit = silent_limit.saturating_mul(CONGESTED_SILENCE_FACTOR);
         }
 
         // The `silent` limit restarts whenever the bookie sends anything, for any request. Silence from before this
         // request does not count.
         let silent_since = earliest_start.max(self.window.heard_at());
-        let silent_timeout = (clock.end(silent_since, patience.silent), patience.silent);
+        let silent_timeout = (clock.end(silent_since, silent_limit), silent_limit);
 
         // Responses to other requests do not restart the `busy` limit.
         let Some(progressed_at) = *self.progressed_at.borrow() else {

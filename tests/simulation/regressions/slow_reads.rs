@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::process::simulate;
 use crate::scenario::Scenario;
-use crate::world::elapsed;
+use crate::world::{Pace, elapsed};
 
 /// 5 Mbit/s.
 const BYTES_PER_SECOND: u64 = 625_000;
@@ -111,6 +111,25 @@ fn a_tail_receives_the_largest_entry() {
         let tail = async move { reader.tail(EntryId::FIRST).try_collect::<Vec<_>>().await };
         assert_eq!(scenario.finish(scenario.begin(slow, tail)).unwrap().len(), 1);
         assert_within_link_time(since, 24 * MIB);
+    });
+}
+
+#[test]
+fn a_read_keeps_a_partial_entry_while_a_slow_link_stalls() {
+    let test = "regressions::slow_reads::a_read_keeps_a_partial_entry_while_a_slow_link_stalls";
+    simulate(test, || {
+        let (mut scenario, slow, reader) =
+            ledger_of(Replication::new(1, 1, 1).unwrap(), 1, 4 * MIB);
+        let sent_before = scenario.cluster.sent_bytes(1);
+        let read =
+            scenario.begin(slow, async move { reader.read(..).try_collect::<Vec<_>>().await });
+        scenario.run_for(5);
+        scenario.cluster.machine(1).pace = Pace::Suspended;
+        scenario.run_for(2);
+        scenario.cluster.machine(1).pace = Pace::Full;
+        assert_eq!(scenario.finish(read).unwrap().len(), 1);
+        let sent = scenario.cluster.sent_bytes(1) - sent_before;
+        assert!(sent < 6 * MIB as u64, "{sent} bytes");
     });
 }
 
