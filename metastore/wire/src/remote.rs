@@ -16,12 +16,17 @@ use uuid::Uuid;
 
 use crate::sync::Mutex;
 use crate::{
-    Backoff, Connection, Endpoint, Error, Frame, Role, connect::connect, dialer::Dialer,
-    silence::SilenceDetector,
+    Backoff, Connection, Endpoint, Error, Frame, Role,
+    connect::connect,
+    dialer::Dialer,
+    silence::{SilenceDetector, is_link_full},
 };
 
 /// How often the connection is checked for silence.
 const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How much longer a silent connection may take to recover on a full link, where replacing it would waste its transfers.
+const FULL_LINK_GRACE: Duration = Duration::from_secs(2);
 
 /// The backoff between connection attempts.
 const BACKOFF: Backoff = Backoff::from_millis(50, 500);
@@ -265,11 +270,18 @@ async fn replace_when_silent(shared: Weak<Shared>, current: watch::Sender<Option
                 continue;
             }
         };
+        let Ok(replacement) = outcome else { continue };
+        if is_link_full(&connection, &replacement) {
+            tokio::select! {
+                () = sleep(FULL_LINK_GRACE) => {}
+                () = silence_ended(&mut detector, &connection) => {}
+                _ = connection.closed() => return,
+            }
+        }
+
         // The old connection may have recovered in the meantime: it is kept then, with all of its
         // requests.
-        if let Ok(replacement) = outcome
-            && detector.is_silent(&connection)
-        {
+        if detector.is_silent(&connection) {
             tracing::info!(peer = %connection.peer().name, "unresponsive connection replaced");
             current.send_replace(Some(Ok(replacement)));
             connection.close("unresponsive, replaced by a new connection");

@@ -9,6 +9,18 @@ use crate::Connection;
 /// A peer is silent if it has acknowledged nothing for this long and three round trips more.
 const SILENCE_MIN: Duration = Duration::from_millis(300);
 
+/// A link counts as full if a round trip takes twice as long as on the idle link, and this much more.
+const QUEUE_DELAY_MIN: Duration = Duration::from_millis(20);
+
+/// Returns whether a connection may be silent only because the queue of a full link has dropped its packets.
+///
+/// For example, the idle link has a round trip of 1 ms. If a new connection needs 200 ms, the queue is full now. If the
+/// silent one last measured 200 ms, the queue was full when the silence began. After an outage, both are near 1 ms.
+pub(crate) fn is_link_full(silent: &Connection, new: &Connection) -> bool {
+    let round_trip = silent.round_trip().max(new.idle_round_trip());
+    round_trip > 2 * silent.idle_round_trip() + QUEUE_DELAY_MIN
+}
+
 /// Detects whether a peer has stopped acknowledging packets.
 ///
 /// Received packets do not count. After an outage the peer may already retransmit its own packets
