@@ -220,7 +220,7 @@ async fn invalid_hello_is_rejected_with_a_reason() {
     let certs = Certs::new("main");
     let (_server, address) = start(&certs).await;
     for (hello, text) in [
-        (Hello { version_min: 4, version_max: 9, ..Hello::good() }, "no common protocol version"),
+        (Hello { version_min: 5, version_max: 9, ..Hello::good() }, "no common protocol version"),
         (Hello { version_min: 0, version_max: 0, ..Hello::good() }, "no common protocol version"),
         (Hello { version_min: 9, version_max: 1, ..Hello::good() }, "no common protocol version"),
         (Hello { instance: vec![1; 15], ..Hello::good() }, "id of 15 bytes"),
@@ -243,7 +243,7 @@ async fn handshake_is_laid_out_as_documented() {
     let hello = Hello { version_max: 1000, cluster: None, ..Hello::good() };
     let answer = raw_exchange(&connection, &Frame::message(1, &hello).encode()).await.unwrap();
     let welcome = Welcome {
-        version: 3,
+        version: 4,
         cluster: CLUSTER.into_bytes().to_vec(),
         instance: SERVER.into_bytes().to_vec(),
         release: Some(env!("CARGO_PKG_VERSION").to_owned()),
@@ -284,7 +284,7 @@ async fn client_checks_the_welcome() {
         release: None,
     };
     for (welcome, text) in [
-        (welcome(4, CLUSTER, SERVER), "version 4"),
+        (welcome(5, CLUSTER, SERVER), "version 5"),
         (welcome(1, STRANGER, SERVER), "the server belongs to cluster"),
         (welcome(1, CLUSTER, STRANGER), "the server has the instance id"),
         (Welcome { instance: vec![], ..welcome(1, CLUSTER, SERVER) }, "id of 0 bytes"),
