@@ -1,6 +1,8 @@
 //! A connection that has completed the handshake.
 
-use std::{net::SocketAddr, convert::Infallible, future::pending, pin::pin, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible, future::pending, net::SocketAddr, pin::pin, sync::Arc, time::Duration,
+};
 
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;

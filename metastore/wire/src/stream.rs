@@ -125,8 +125,8 @@ impl FrameSender {
     /// Passes encoded frames to QUIC without a copy, and leaves the slices empty. Waits and fails
     /// like [`send`](Self::send).
     ///
-    /// The slices together must be whole frames; a frame may span several. [`FrameBatch`] makes
-    /// slices of a good size.
+    /// A frame may span several slices. It may also span several calls, if nothing else is awaited between them.
+    /// [`FrameBatch`] makes slices of a good size.
     pub async fn send_encoded(&mut self, frames: &mut [Bytes]) -> Result<(), Error> {
         if self.is_broken {
             return Err(Error::lost("an earlier frame was only partially sent on this stream"));
