@@ -26,6 +26,7 @@ use crate::Error;
 use crate::bookies::{Bookies, InFlight, InFlightBudget, SendQueue};
 use crate::metrics::WriterMetrics;
 use crate::placement::{self, Purpose, Rule, Vacancies};
+use crate::warnings::{Cause, warn_once};
 
 /// The state of one open writer. It is used under its lock, by callers, add streams and the
 /// writer's own tasks. The lock is never held across an `await`.
@@ -248,6 +249,14 @@ impl WriterDriver {
         self.roll_if_refused();
         self.run_actions();
         self.open_all_sessions();
+    }
+
+    pub(super) fn warn_of_unread_metadata(&self, error: &Error) {
+        let LedgerMetadata { log, ledger, .. } = self.writer.metadata();
+        warn_once!(
+            self.bookies.connections(), Cause::Error(error.code()),
+            log, %ledger, %error, "failed to read metadata, retrying"
+        );
     }
 
     /// Handles the timers that have ended, and chooses bookies for vacant places.

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::driver::{MetadataRequest, NewLedger, NextRun, WriterDriver};
 use super::timers::Timers;
+use crate::Error;
 use crate::bookies::Bookies;
 
 /// The writer makes one metadata request at a time.
@@ -144,7 +145,8 @@ async fn run_metadata_requests(
                     notify_writer(&Writer::on_deleted);
                 }
                 Err(error) if error.is_metastore_unavailable() => {
-                    tracing::warn!(log = latest.value.log, %ledger, %error, "failed to read metadata, retrying");
+                    let error = Error::from(error);
+                    with_driver(&|driver| driver.warn_of_unread_metadata(&error));
                     backoff.wait().await;
                     notify_writer(&Writer::on_metadata_unavailable);
                 }
