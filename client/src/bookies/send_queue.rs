@@ -121,6 +121,14 @@ impl SendQueue {
         })))
     }
 
+    /// Makes the queue of a log's next ledger. It keeps the link's progress, on which a pending close depends.
+    pub(crate) fn successor(&self, places: usize) -> Self {
+        let link_progressed_at = self.link_progressed_at();
+        let next = Self::new(places);
+        next.0.lock().link_progressed_at = link_progressed_at;
+        next
+    }
+
     /// Adds entries for some places. A place without an add session does not get them.
     pub(crate) fn push(&self, run: &Run, places: Places) {
         for replica in self.0.lock().replicas_at(places) {

@@ -219,3 +219,11 @@ fn an_ended_ledger_sends_only_its_confirmed_entries() {
     assert!(rest.is_last() && rest.range.start == 1 << 20);
     assert!(has_ended(&replica));
 }
+
+#[test]
+fn the_progress_of_the_link_outlasts_a_roll() {
+    let queue = SendQueue::new(1);
+    let now = Instant::now();
+    replica(&queue, 0).on_link_wait(EntryId::FIRST, now);
+    assert_eq!(queue.successor(1).link_progressed_at(), Some(now));
+}

@@ -12,7 +12,7 @@ use tokio::time::{Duration, Instant};
 
 use super::{LogTaskRequest, MetadataRequest, WriterDriver};
 use crate::Error;
-use crate::bookies::{Bookies, SendQueue};
+use crate::bookies::Bookies;
 use crate::write::confirmations::Outcome;
 
 /// How far a ledger may exceed its size limit while the next one is prepared: by a quarter, or by this many bytes if
@@ -133,7 +133,7 @@ impl WriterDriver {
         let places = segment.ledger.value.replication.ensemble();
         // Use a new queue. The old one lives on, to send a slow bookie the confirmed entries of the previous ledger.
         self.send_queue.close_at_confirmed();
-        self.send_queue = SendQueue::new(places);
+        self.send_queue = self.send_queue.successor(places);
         self.sessions = ByPlace::from_elem(None, places);
         self.metadata_requests = metadata_requests;
         self.confirmations.continue_at(segment.log.value.last().first);
