@@ -211,7 +211,8 @@ pub struct Deadlines {
     /// Appends to a log fail at most 6 s later, which includes trying a new ledger and determining the outcome
     /// of the records. Reads are retried for the same duration.
     pub quorum: Duration,
-    /// The timeout for a writer to close a ledger. Default: 60 s.
+    /// The timeout for a writer to close a ledger. The wait of its last records for a slow link does not count.
+    /// Default: 60 s.
     pub close: Duration,
     /// How long a recovery may read and write no entry, after which the call can be retried. Until then, requests to
     /// unresponsive bookies are retried with growing multiples of the `add` and `read` timeouts. Default: 60 s.

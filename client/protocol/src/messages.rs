@@ -65,7 +65,7 @@
 //!   nothing about durability.
 //! - It may send an entry as frame 34 and any number of frames 35, with the frames of other sessions between them. The
 //!   entry's session must be the current one for each part. The next frame 34, or the close of that session, discards an
-//!   incomplete entry. The bookie refuses the stream if it gets no further part for 30 s.
+//!   incomplete entry. The bookie refuses the stream if the next 64 KiB take more than 30 s.
 //!
 //! # Read streams and fences
 //! On a read stream, the client may send any number of reads (6). A fence (7) is a single request with a

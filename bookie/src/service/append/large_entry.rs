@@ -11,13 +11,14 @@ use tokio::time::Instant;
 
 use crate::service::bad_request;
 
-/// How long the next part may take. A client that has stalled must not hold the entry's memory.
-const PART_TIMEOUT: Duration = Duration::from_secs(30);
+/// An entry must grow by one step within this time. A client that has stalled must not hold the entry's memory.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+const STEP_BYTES: usize = 64 << 10;
 
 /// The part of a large entry that has arrived. A stream has at most one.
 pub(super) struct LargeEntry {
     pub(super) session: u32,
-    /// When the stream is refused unless another part arrives.
+    /// When the stream is refused unless another step is complete.
     pub(super) due_at: Instant,
     received: BytesMut,
     length: usize,
@@ -39,7 +40,7 @@ impl LargeEntry {
         let memory = memory.map_err(|error| Refusal::Unknown(error.to_string()))?;
         Ok(Self {
             session,
-            due_at: Instant::now() + PART_TIMEOUT,
+            due_at: Instant::now() + STEP_TIMEOUT,
             received: BytesMut::with_capacity(length as usize),
             length: length as usize,
             _memory: memory,
@@ -54,8 +55,11 @@ impl LargeEntry {
         if part.is_empty() || self.received.len() + part.len() > self.length {
             return Err(bad_request("a part is empty, or exceeds the length of its entry"));
         }
+        let steps_before = self.received.len() / STEP_BYTES;
         self.received.extend_from_slice(part);
-        self.due_at = Instant::now() + PART_TIMEOUT;
+        if self.received.len() / STEP_BYTES > steps_before {
+            self.due_at = Instant::now() + STEP_TIMEOUT;
+        }
         if self.received.len() < self.length {
             return Ok(None);
         }
