@@ -109,8 +109,8 @@ struct Shared {
 struct State {
     sessions: Sessions,
     window: SendWindow,
-    /// Whether the bookie was behind the others at the last check.
-    is_behind: bool,
+    /// How far the bookie was behind the others at the last check.
+    lag: Duration,
     /// When the stream last sent something, or was chosen for a session.
     used_at: Instant,
     /// Why the stream has ended.
@@ -146,7 +146,7 @@ impl AddStream {
             state: Mutex::new(State {
                 sessions: Sessions::default(),
                 window: SendWindow::new(),
-                is_behind: false,
+                lag: Duration::ZERO,
                 used_at: Instant::now(),
                 ended: None,
                 is_closed: false,
@@ -318,8 +318,11 @@ impl Shared {
         }
 
         let now = Instant::now();
-        let gives_way = state.window.is_saturated() && !state.is_behind;
-        let held_until = if gives_way { self.precedence.ends_at(now) } else { None };
+        let held_until = if state.window.is_saturated() {
+            self.precedence.holds_until(state.lag, now)
+        } else {
+            None
+        };
         let bulk = if held_until.is_some() { Bulk::Hold } else { Bulk::Send };
         let limits = if has_receipts {
             TurnLimits {
@@ -457,13 +460,11 @@ impl Shared {
             let state = &mut *self.state.lock();
             let verdict =
                 watchdog.check(&mut state.sessions, &mut state.window, &self.ready, state.used_at);
-            state.is_behind = verdict.needs_precedence;
+            state.lag = verdict.lag;
             verdict
         };
 
-        if verdict.needs_precedence {
-            self.precedence.claim(Instant::now());
-        }
+        self.precedence.claim(verdict.lag, Instant::now());
         for (session, refusal) in verdict.failed_sessions {
             self.end_session(session, &refusal);
         }

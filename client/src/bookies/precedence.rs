@@ -8,6 +8,8 @@
 use inkfast_wire::sync::Mutex;
 use tokio::time::{Duration, Instant};
 
+/// One bookie is always the last, so a shorter lag is no drift.
+const LAG_MIN: Duration = Duration::from_millis(300);
 /// How long a claim lasts unless it is repeated.
 const CLAIM_TIME: Duration = Duration::from_millis(350);
 /// How long repeated claims last together.
@@ -21,25 +23,40 @@ pub(super) struct Precedence(Mutex<Option<Period>>);
 struct Period {
     start: Instant,
     end: Instant,
+    /// The longest lag that was claimed in the period.
+    lag: Duration,
 }
 
 impl Precedence {
-    /// Begins or extends a period of precedence, unless it is the turn of the other streams.
-    pub(super) fn claim(&self, now: Instant) {
-        let mut latest = self.0.lock();
-        let start = match *latest {
-            Some(period) if now < period.end => period.start,
+    /// Begins or extends a period of precedence for a stream with this lag, unless it is the turn of the other streams.
+    pub(super) fn claim(&self, lag: Duration, now: Instant) {
+        if lag < LAG_MIN {
+            return;
+        }
+        match &mut *self.0.lock() {
+            Some(period) if now < period.end => {
+                if !period.holds(lag) {
+                    period.end = (now + CLAIM_TIME).min(period.start + PERIOD_MAX);
+                    period.lag = period.lag.max(lag);
+                }
+            }
             // The other streams get as long as the period has lasted.
-            Some(period) if now < period.end + (period.end - period.start) => return,
-            _ => now,
-        };
-        let end = (now + CLAIM_TIME).min(start + PERIOD_MAX);
-        *latest = Some(Period { start, end });
+            Some(period) if now < period.end + (period.end - period.start) => {}
+            latest => *latest = Some(Period { start: now, end: now + CLAIM_TIME, lag }),
+        }
     }
 
-    /// Returns when the current period ends, if there is one.
-    pub(super) fn ends_at(&self, now: Instant) -> Option<Instant> {
+    /// Returns until when a stream with this lag must hold its bulk data back, if it must.
+    pub(super) fn holds_until(&self, lag: Duration, now: Instant) -> Option<Instant> {
         let period = (*self.0.lock())?;
-        (now < period.end).then_some(period.end)
+        (now < period.end && period.holds(lag)).then_some(period.end)
+    }
+}
+
+impl Period {
+    /// Returns whether a stream with this lag gives way. With many ledgers, every bookie is a little behind in some of
+    /// them, so the lag counts relative to the longest.
+    fn holds(&self, lag: Duration) -> bool {
+        lag < self.lag / 2
     }
 }

@@ -288,6 +288,11 @@ impl ReplicaQueue {
         self.replica(&mut self.shared.lock())?.first_queued()
     }
 
+    pub(super) fn queued_bytes(&self) -> usize {
+        let mut shared = self.shared.lock();
+        self.replica(&mut shared).map_or(0, |replica| replica.runs.iter().map(run_bytes).sum())
+    }
+
     /// Returns the last entry that is confirmed, or that all other bookies have acknowledged.
     pub(super) fn others_have(&self) -> Option<EntryId> {
         let mut shared = self.shared.lock();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use futures::future::try_join_all;
 use inkfast::{Budgets, Client, Config, Deadlines, Error, LogOptions, LogWriter, Replication};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -20,6 +21,7 @@ const MBIT: u64 = 125_000;
 struct Setup {
     scenario: Scenario,
     client: usize,
+    connected: Client,
     bulk: Arc<LogWriter>,
     quiet: Arc<LogWriter>,
 }
@@ -37,10 +39,11 @@ impl Setup {
         let writers = scenario.begin(client, async move {
             let client = Client::connect(config).await.unwrap();
             let bulk = client.log("bulk").with_options(options).take_over().await.unwrap();
-            (Arc::new(bulk), Arc::new(client.log("quiet").take_over().await.unwrap()))
+            let quiet = client.log("quiet").take_over().await.unwrap();
+            (client, Arc::new(bulk), Arc::new(quiet))
         });
-        let (bulk, quiet) = scenario.finish(writers);
-        Self { scenario, client, bulk, quiet }
+        let (connected, bulk, quiet) = scenario.finish(writers);
+        Self { scenario, client, connected, bulk, quiet }
     }
 
     fn first_bookie(&self) -> usize {
@@ -133,6 +136,33 @@ fn an_import_fills_the_link() {
     simulate("regressions::slow_links::an_import_fills_the_link", || {
         let options = LogOptions::default().with_segment_bytes(6 << 20);
         Setup::new(options).import_at(5, 14_000, 1024);
+    });
+}
+
+#[test]
+fn many_logs_share_the_link() {
+    simulate("regressions::slow_links::many_logs_share_the_link", || {
+        let mut setup = Setup::new(LogOptions::default());
+        let client = setup.connected.clone();
+        let takeovers = setup.scenario.begin(setup.client, async move {
+            let logs: Vec<_> =
+                (0..100).map(|number| client.log(&format!("log-{number}"))).collect();
+            try_join_all(logs.iter().map(|log| log.take_over())).await.unwrap()
+        });
+        let writers = setup.scenario.finish(takeovers);
+
+        setup.scenario.cluster.limit_link(setup.client, Some(5 * MBIT));
+        let bulk = Arc::clone(&setup.bulk);
+        let import = setup.scenario.begin(setup.client, async move {
+            for writer in &writers {
+                drop(writer.append_all((0..10).map(|number| record(number, 8192))).await.unwrap());
+            }
+            try_join_all(writers.iter().map(LogWriter::flush)).await.unwrap();
+            bulk.close().await.unwrap();
+            writers.iter().map(|writer| writer.status().bookie_failures).sum::<u64>()
+        });
+        setup.append_quietly();
+        assert_eq!(setup.scenario.finish(import), 0);
     });
 }
 

@@ -5,7 +5,7 @@
 //! - It lacks an entry that the other bookies have had for 3 s, unless it is receiving that entry in parts.
 //! - It owes a receipt, and has sent nothing for 3 s. That ends all sessions of the stream.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast_protocol::{EntryId, Refusal};
 use tokio::time::{Duration, Instant};
@@ -46,8 +46,8 @@ pub(super) struct Verdict {
     pub(super) failed_sessions: Vec<(u32, Refusal)>,
     /// Whether the bookie has stopped reading the stream.
     pub(super) is_stalled: bool,
-    /// Whether the bookie is behind the others, and its entries wait for the link.
-    pub(super) needs_precedence: bool,
+    /// For how long the bookie has been behind the others with entries that wait for a working link.
+    pub(super) lag: Duration,
 }
 
 impl Watchdog {
@@ -79,7 +79,7 @@ impl Watchdog {
         let is_receiving = window.progressed_at().is_some_and(|at| now - at < RECEIVING_TIME);
 
         let mut verdict = Verdict::default();
-        let mut behind = BTreeSet::new();
+        let mut behind_for = BTreeMap::new();
         for number in self.waiting_sessions(sessions, ready, used_at, now) {
             let Some(session) = sessions.get_mut(number) else { continue };
             let missing = session.unacknowledged.first().or_else(|| session.queue.first_queued());
@@ -98,12 +98,22 @@ impl Watchdog {
                 session.queue.on_link_wait(missing, progressed_at);
             }
             if let Some(since) = session.lag.behind_since(missing) {
-                behind.insert(number);
-                // One bookie is always the last, so a single check proves no drift.
-                verdict.needs_precedence |= is_receiving && now - since >= self.interval;
+                // More frequent samples measure the lag more exactly.
+                self.check_at = self.check_at.min(now + self.interval / 3);
+                if is_receiving {
+                    verdict.lag = verdict.lag.max(now - since);
+                }
+            }
+            if let Some(queued) = session.queue.first_queued()
+                && let Some(since) = session.lag.behind_since(queued)
+            {
+                behind_for.insert(number, now - since);
             }
         }
-        sessions.prefer(&behind);
+        if window.is_full() {
+            sessions.limit_ready(window.turn_bytes());
+        }
+        sessions.prefer(&behind_for);
 
         if let Some(since) = window.awaited_since() {
             verdict.is_stalled = self.has_expired(since.max(self.heard_at), now);

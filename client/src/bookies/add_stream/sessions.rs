@@ -4,6 +4,7 @@
 //! Three kinds of sessions share the link equally: those that have just become ready, *busy* ones with more entries than
 //! one turn takes, and the one that sends a large entry in parts. So a quiet log never waits for the queues of others.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use inkfast_protocol::messages::{OpenSession, SESSIONS_MAX, encode_session, kind
 use inkfast_protocol::prefetch::{Footprint, LOOKAHEAD};
 use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch};
 use prost::Message;
-use tokio::time::Instant;
+use tokio::time::{Duration, Instant};
 
 use super::lag::Lag;
 use super::unacknowledged::Unacknowledged;
@@ -193,15 +194,38 @@ impl Sessions {
         self.turns.iter().chain(&self.busy).chain(&self.large).copied().collect()
     }
 
-    /// Gives some sessions their turns before the others.
-    pub(super) fn prefer(&mut self, preferred: &BTreeSet<u32>) {
-        // The sort is stable, and puts `false` first.
-        let must_wait = |number: &u32| !preferred.contains(number);
-        self.turns.make_contiguous().sort_by_key(must_wait);
-        self.busy.make_contiguous().sort_by_key(must_wait);
+    /// Keeps only the sessions with the least to send among those that have just become ready, up to `bytes` in all. The
+    /// others become busy. Otherwise a quiet log would wait for a turn of each of 200 logs that began a burst together.
+    pub(super) fn limit_ready(&mut self, bytes: usize) {
+        let mut by_size = Vec::new();
+        for number in &self.turns {
+            if let Some(session) = self.active.get(number) {
+                by_size.push((session.queue.queued_bytes(), *number));
+            }
+        }
+        by_size.sort_unstable();
+
+        self.turns.clear();
+        let mut kept_bytes = 0;
+        for (queued_bytes, number) in by_size {
+            if kept_bytes < bytes {
+                self.turns.push_back(number);
+                kept_bytes += queued_bytes;
+            } else {
+                self.busy.push_back(number);
+            }
+        }
+    }
+
+    /// Gives the next turns to the sessions that are behind the other bookies, and first to those that have been behind
+    /// for longest.
+    pub(super) fn prefer(&mut self, behind_for: &BTreeMap<u32, Duration>) {
+        // The sort is stable, so the other sessions keep their order.
+        let rank = |number: &u32| Reverse(behind_for.get(number));
+        self.busy.make_contiguous().sort_by_key(rank);
         // The large entry that is being sent stays first.
         if let [_sending, waiting @ ..] = self.large.make_contiguous() {
-            waiting.sort_by_key(must_wait);
+            waiting.sort_by_key(rank);
         }
     }
 
