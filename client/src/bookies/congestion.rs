@@ -1,4 +1,4 @@
-//! Detects that a bookie's responses are waiting for the link. That time counts towards no deadline of a read.
+//! Detects that a bookie's responses are waiting for the link. That time extends the deadlines of a read.
 //!
 //! A bookie sends a frame only when it has all of it. So a stream that keeps ending in the middle of a frame is limited
 //! by the link, and not by a disk. The bookie's other responses to this client queue behind the same link.
@@ -14,6 +14,10 @@ use super::read_load::ReadWindow;
 
 /// For how long all parts of a stream must end in the middle of a frame.
 const CONGESTED_AFTER: Duration = Duration::from_millis(250);
+
+/// For how long congestion excuses a read that receives nothing itself. A disk may hang while other reads fill the
+/// link. At 5 Mbit/s, this covers a wait behind 70 MiB.
+const LINK_WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// Watches how one stream arrives.
 pub(super) struct CongestionDetector {
@@ -38,9 +42,11 @@ impl CongestionDetector {
 }
 
 impl Connections {
-    /// Returns when the responses of a bookie last waited for the link.
-    pub(crate) fn congested_at(&self, bookie: BookieId) -> Option<Instant> {
-        self.read_load().window(bookie).congested_at()
+    /// Returns when the responses of a bookie last waited for the link, but at most [`LINK_WAIT_MAX`] after the
+    /// caller's own last progress.
+    pub(crate) fn congested_at(&self, bookie: BookieId, progressed_at: Instant) -> Option<Instant> {
+        let congested_at = self.read_load().window(bookie).congested_at()?;
+        Some(congested_at.min(progressed_at + LINK_WAIT_MAX))
     }
 
     /// Returns whether the responses of any bookie have waited for the link since a time.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use inkfast_protocol::messages::{OpenTail, kind};
 use inkfast_protocol::reader::{Request, RequestId};
 use inkfast_protocol::{LedgerIdentity, Refusal, RunSlice};
+use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Frame, FrameReceiver, Stream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Duration, Instant, sleep_until};
@@ -47,6 +48,8 @@ pub(crate) struct RangeStream {
     began: Instant,
     /// When the request got its slot, or last received entries. It is none while the request is queued.
     progressed_at: watch::Sender<Option<Instant>>,
+    /// When the request last received a part of a frame. It is `began` until then.
+    partial_at: Mutex<Instant>,
 }
 
 /// How long a request waits for something.
@@ -82,6 +85,7 @@ impl RangeStream {
             began: Instant::now(),
             // `None` means that the request has no slot yet.
             progressed_at: watch::Sender::new(None),
+            partial_at: Mutex::new(Instant::now()),
         }
     }
 
@@ -166,6 +170,9 @@ impl RangeStream {
 
             if refusal.is_none() {
                 congestion.on_received(&receiver);
+                if !receiver.is_between_frames() {
+                    *self.partial_at.lock() = Instant::now();
+                }
             }
 
             if !entries.is_empty() {
@@ -248,8 +255,12 @@ impl RangeStream {
         let clock = self.connections.clock();
         let mut earliest_start = self.began;
         let mut silent_limit = patience.silent;
+        // A queued request waits for the requests that have the slots, and their waits are limited.
+        let progressed_at = *self.progressed_at.borrow();
+        let received_at = progressed_at.unwrap_or_else(Instant::now).max(*self.partial_at.lock());
         if patience.waits_for_link
-            && let Some(congested_at) = self.window.congested_at()
+            && let Some(congested_at) =
+                self.connections.congested_at(self.request.bookie, received_at)
             && congested_at > self.began
         {
             earliest_start = congested_at;
@@ -262,7 +273,7 @@ impl RangeStream {
         let silent_timeout = (clock.end(silent_since, silent_limit), silent_limit);
 
         // Responses to other requests do not restart the `busy` limit.
-        let Some(progressed_at) = *self.progressed_at.borrow() else {
+        let Some(progressed_at) = progressed_at else {
             // The request is still queued.
             return silent_timeout;
         };

@@ -81,6 +81,8 @@ async fn serve(
     let mut received = Vec::new();
     let mut congestion = CongestionDetector::new(connections, stream.bookie);
     let mut waiting_since = Instant::now();
+    // Unlike `waiting_since`, this ignores the congestion of other streams.
+    let mut progressed_at = waiting_since;
     let mut is_queue_closed = false;
     while !is_queue_closed || !outstanding.is_empty() {
         let silence = connections.clock().passed(waiting_since, deadline);
@@ -93,6 +95,7 @@ async fn serve(
                 // The time in which the bookie owed no response does not count towards its deadline.
                 if outstanding.is_empty() {
                     waiting_since = Instant::now();
+                    progressed_at = waiting_since;
                 }
                 outstanding.extend(&entries);
                 connections.within(deadline, send(&mut wire.sender, stream, &entries)).await?;
@@ -111,8 +114,9 @@ async fn serve(
                 outcome?;
                 congestion.on_received(&wire.receiver);
                 waiting_since = Instant::now();
+                progressed_at = waiting_since;
             }
-            () = silence, if !outstanding.is_empty() => match connections.congested_at(stream.bookie) {
+            () = silence, if !outstanding.is_empty() => match connections.congested_at(stream.bookie, progressed_at) {
                 Some(congested_at) if congested_at > waiting_since => waiting_since = congested_at,
                 _ => return Err(no_response(deadline)),
             },

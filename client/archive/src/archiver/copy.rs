@@ -33,6 +33,9 @@ use crate::object::ObjectBuilder;
 /// How often a pass starts a log again, because the cursor was created or has changed.
 const TRIES_MAX: usize = 8;
 
+/// For how long a full link excuses a read. The link may be full of other logs while this one's bookies are down.
+const LINK_WAIT_MAX: Duration = Duration::from_secs(120);
+
 /// One log in one pass.
 pub(super) struct LogCopy<'a> {
     pub(super) archiver: &'a Archiver,
@@ -197,17 +200,18 @@ impl LogCopy<'_> {
     }
 
     /// Awaits a read from the bookies. Returns `None` if it takes longer than `patience`, not counting the time in
-    /// which the link is full. Another log would be no faster then.
+    /// which the link is full, up to [`LINK_WAIT_MAX`]. Another log would be no faster then.
     async fn unless_stalled<T>(&self, read: impl Future<Output = T>) -> Option<T> {
         let Some(patience) = self.patience else { return Some(read.await) };
         let connections = self.archiver.client.bookies().connections();
         let mut read = std::pin::pin!(read);
+        let excused_until = Instant::now() + LINK_WAIT_MAX;
         loop {
             let began = Instant::now();
             if let Ok(output) = timeout(patience, &mut read).await {
                 return Some(output);
             }
-            if !connections.was_congested_since(began) {
+            if !connections.was_congested_since(began) || Instant::now() >= excused_until {
                 return None;
             }
         }

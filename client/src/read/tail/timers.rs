@@ -19,6 +19,8 @@ pub(super) struct Awaited {
     entry: EntryId,
     stripe: usize,
     since: Instant,
+    /// When its stripe last received a part of a frame. It is `since` until then.
+    partial_at: Instant,
     /// When another bookie is tried.
     late_at: Instant,
     /// When the whole write set is asked once more.
@@ -73,7 +75,9 @@ impl TailDriver {
     fn postpone_overdue(&mut self) {
         let Some(awaited) = &mut self.awaited else { return };
         for bookie in &self.reader.metadata().fragment_of(awaited.entry).ensemble {
-            if let Some(congested_at) = self.reader.connections.congested_at(*bookie) {
+            if let Some(congested_at) =
+                self.reader.connections.congested_at(*bookie, awaited.partial_at)
+            {
                 awaited.overdue_at = awaited.overdue_at.max(congested_at + OVERDUE);
             }
         }
@@ -86,9 +90,11 @@ impl TailDriver {
     pub(super) fn on_partial(&mut self, stripe: usize) {
         if let Some(awaited) = &mut self.awaited
             && awaited.stripe == stripe
-            && self.stripes[stripe].has_longest_lateness()
         {
-            awaited.late_at = Instant::now() + self.stripes[stripe].lateness();
+            awaited.partial_at = Instant::now();
+            if self.stripes[stripe].has_longest_lateness() {
+                awaited.late_at = Instant::now() + self.stripes[stripe].lateness();
+            }
         }
     }
 
@@ -116,7 +122,14 @@ impl TailDriver {
         self.awaited = entry.map(|entry| {
             let stripe = self.tail.stripe_of(entry);
             let late_at = now + self.lateness(stripe);
-            Awaited { entry, stripe, since: now, late_at, overdue_at: now + OVERDUE }
+            Awaited {
+                entry,
+                stripe,
+                since: now,
+                partial_at: now,
+                late_at,
+                overdue_at: now + OVERDUE,
+            }
         });
     }
 
