@@ -168,9 +168,15 @@ impl RecoveryDriver<'_> {
     }
 
     /// Restarts the deadline after a definite response about an entry. A ledger has a limited number of those. A fence
-    /// does not count, because one bookie grants it even if all others are down.
+    /// does not count, because one bookie grants it even if all others are down. Nor does a repeated acknowledgement,
+    /// because a bookie that keeps failing is sent the same entries again.
     fn restart_deadline(&mut self, progress: &Event) {
         if matches!(progress, Event::Fenced { .. }) {
+            return;
+        }
+        if let Event::Written { target, entries } = progress
+            && !self.streams.advance_written(target.place, *entries.end())
+        {
             return;
         }
         self.metadata.begun_at = Instant::now();

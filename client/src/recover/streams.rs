@@ -55,6 +55,8 @@ pub(super) struct Streams {
     /// The entries to request next. A bookie fences the ledger for each request, not for each entry.
     pub(super) to_read: BTreeMap<(Round, usize, BookieId), Vec<EntryId>>,
     writes: BTreeMap<WriteTarget, (SendQueue, Unanswered)>,
+    /// The highest entry that each place has acknowledged in this round, in any tenure.
+    last_written: BTreeMap<usize, EntryId>,
     /// How often bookies were asked again.
     pub(super) retries: u32,
 }
@@ -72,6 +74,7 @@ impl Streams {
             reads: BTreeMap::new(),
             to_read: BTreeMap::new(),
             writes: BTreeMap::new(),
+            last_written: BTreeMap::new(),
             retries: 0,
         }
     }
@@ -99,6 +102,7 @@ impl Streams {
         self.reads.clear();
         self.to_read.clear();
         self.writes.clear();
+        self.last_written.clear();
 
         let connections = self.bookies.connections().clone();
         let deadline = connections.deadlines().add.saturating_mul(self.patience());
@@ -174,6 +178,15 @@ impl Streams {
         // No error handling is needed: a session that has ended has already sent `NotWritten`.
         queue.push_copy(entry.clone());
         unanswered.insert(&[entry.id()]);
+    }
+
+    /// Notes that a place has acknowledged an entry. Returns whether that is its highest so far.
+    pub(super) fn advance_written(&mut self, place: usize, entry: EntryId) -> bool {
+        let is_highest = self.last_written.get(&place).is_none_or(|last| entry > *last);
+        if is_highest {
+            self.last_written.insert(place, entry);
+        }
+        is_highest
     }
 
     /// Notes which entries an event responds to.
