@@ -1,8 +1,16 @@
 //! Shares the full send window of a connection among its streams.
 
-use std::{pin::Pin, time::Duration};
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, Wake, Waker},
+    time::Duration,
+};
 
-use tokio::{sync::Mutex, time::timeout};
+use tokio::{
+    sync::{Mutex, Notify},
+    time::timeout,
+};
 
 /// A send that takes longer than this continues in turns.
 const TURNS_AFTER: Duration = Duration::from_secs(1);
@@ -21,11 +29,50 @@ impl SendTurns {
         if let Ok(outcome) = timeout(TURNS_AFTER, &mut sending).await {
             return outcome;
         }
+        let readiness = Arc::new(Readiness::default());
+        let waker = Waker::from(Arc::clone(&readiness));
         loop {
+            // QUIC does not wake a stream whose reader has paused, so that stream takes no turns from the others.
+            if let Poll::Ready(outcome) = sending.as_mut().poll(&mut Context::from_waker(&waker)) {
+                return outcome;
+            }
+            readiness.0.notified().await;
+
             let _turn = self.0.lock().await;
             if let Ok(outcome) = timeout(TURN, &mut sending).await {
                 return outcome;
             }
         }
+    }
+}
+
+/// A waker that reports that a send can continue, without continuing it.
+#[derive(Default)]
+struct Readiness(Notify);
+
+impl Wake for Readiness {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{future::pending, pin::pin};
+
+    use tokio::time::{Instant, sleep_until};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn paused_streams_do_not_delay_a_send() {
+        let turns = Arc::new(SendTurns::default());
+        for _ in 0..200 {
+            let turns = Arc::clone(&turns);
+            tokio::spawn(async move { turns.run(pin!(pending::<()>())).await });
+        }
+        let writable_at = Instant::now() + 2 * TURNS_AFTER;
+        turns.run(pin!(sleep_until(writable_at))).await;
+        assert!(writable_at.elapsed() < TURN);
     }
 }

@@ -22,6 +22,9 @@ use crate::raft::types::Outcome;
 /// state on disk.
 const BACKUP_DEADLINE: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 30 });
 
+/// A response up to this size never waits for a turn. A lease could expire during that wait.
+const SMALL_RESPONSE_BYTES_MAX: usize = 4 << 10;
+
 impl Service for MetastoreService {
     fn for_connection(&self) -> Self {
         Self {
@@ -102,8 +105,11 @@ impl MetastoreService {
         Ok(())
     }
 
-    /// Sends a response. While the link is full, the responses of a connection take turns.
+    /// Sends a response. While the link is full, the large responses of a connection take turns.
     async fn respond(&self, stream: &mut Stream, response: &Frame) -> Result<(), WireError> {
+        if response.body.len() <= SMALL_RESPONSE_BYTES_MAX {
+            return stream.sender.send(response).await;
+        }
         self.send_turns.run(pin!(stream.sender.send(response))).await
     }
 
