@@ -14,7 +14,7 @@ use crate::messages::{Request, answer_from_frame};
 
 /// The timeout of the first piece.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// The timeout of each further piece.
+/// How long the member may send nothing after that. A whole piece may take longer on a slow link.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A backup of a metastore at one revision, received in chunks.
@@ -59,11 +59,20 @@ impl Backup {
 
     async fn receive(&mut self) -> Result<Answer, Error> {
         let incomplete = |why| Error::unavailable(format!("the backup is incomplete: {why}"));
-        let frame = timeout(PIECE_TIMEOUT, self.stream.receiver.next())
-            .await
-            .map_err(|_| incomplete(format!("no data for {PIECE_TIMEOUT:?}")))?
-            .map_err(|error| incomplete(error.to_string()))?
-            .ok_or_else(|| incomplete("the member closed the stream".into()))?;
-        answer_from_frame(frame).map_err(incomplete)?
+        let receiver = &mut self.stream.receiver;
+        loop {
+            let buffered =
+                receiver.next_buffered().map_err(|error| incomplete(error.to_string()))?;
+            if let Some(frame) = buffered {
+                return answer_from_frame(frame).map_err(incomplete)?;
+            }
+            let is_open = timeout(PIECE_TIMEOUT, receiver.receive())
+                .await
+                .map_err(|_| incomplete(format!("no data for {PIECE_TIMEOUT:?}")))?
+                .map_err(|error| incomplete(error.to_string()))?;
+            if !is_open {
+                return Err(incomplete("the member closed the stream".into()));
+            }
+        }
     }
 }
