@@ -12,7 +12,7 @@ use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch, FrameSender, SendTurns};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::{Duration, sleep};
 
-use super::sending::send;
+use super::sending::{SEND_TIMEOUT, send};
 use super::{Served, finish};
 use crate::store::{LocatedRun, ReadOptions, ReadPart, Store, next_read};
 
@@ -108,7 +108,10 @@ pub(super) async fn serve<'a, F: Future<Output = Ended>>(
         () = abandoned => return Ok(()),
         both = async { tokio::try_join!(biased; responding, sending) } => both?,
     };
-    finish(&mut sender, ended).await
+    finish(&mut sender, ended).await?;
+    // The client may still cancel the read, because another bookie has responded first.
+    sender.reset_if_abandoned(SEND_TIMEOUT).await;
+    Ok(())
 }
 
 impl Outbox<'_> {

@@ -26,6 +26,10 @@ const FRAME_DEADLINE: Duration = Duration::from_secs(10);
 /// each of 300 frames that share 5 Mbit/s does.
 const CLIENT_PROGRESS_BYTES: usize = 16 << 10;
 
+/// A large frame is passed to QUIC in pieces of this size, because a piece occupies the send window until all of it is
+/// acknowledged. Eight whole frames of 2 MiB would block all other streams for 27 s at 5 Mbit/s.
+const PIECE_BYTES: usize = 16 << 10;
+
 /// The most chunks that are read from QUIC at a time.
 const CHUNKS_MAX: usize = 32;
 
@@ -119,7 +123,14 @@ impl FrameSender {
         }
         let mut batch = FrameBatch::default();
         batch.push(frame.kind, &frame.body);
-        self.send_encoded(&mut batch.take()).await
+        let mut pieces = Vec::new();
+        for mut chunk in batch.take() {
+            while chunk.len() > PIECE_BYTES {
+                pieces.push(chunk.split_to(PIECE_BYTES));
+            }
+            pieces.push(chunk);
+        }
+        self.send_encoded(&mut pieces).await
     }
 
     /// Passes encoded frames to QUIC without a copy, and leaves the slices empty. Waits and fails
@@ -164,6 +175,16 @@ impl FrameSender {
         let stopped = self.stream.stopped();
         // An error means that the connection is lost.
         async move { drop(stopped.await) }
+    }
+
+    /// Waits up to `limit` for the delivery of a finished stream, and discards the rest if the peer stops reading.
+    ///
+    /// QUIC would otherwise send all that it has buffered, which can fill a slow link for many seconds.
+    pub async fn reset_if_abandoned(mut self, limit: Duration) {
+        if let Ok(Ok(Some(_code))) = timeout(limit, self.stream.stopped()).await {
+            // Fails only if the stream has already ended.
+            let _ = self.stream.reset(ABANDONED);
+        }
     }
 
     /// Sets the order in which the streams of a connection get to send: higher priorities first.
