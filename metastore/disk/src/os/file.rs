@@ -169,6 +169,19 @@ mod tests {
         file.and_then(|file| file.write_all_at(bytes, offset)).is_err()
     }
 
+    #[test]
+    fn direct_writes_sync_the_data_but_not_the_modification_time() {
+        let writer = match system::open_direct_writer(&tempfile::tempfile().unwrap()) {
+            // Before Linux 6.6, tmpfs has no direct I/O.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => return,
+            opened => opened.unwrap(),
+        };
+        let flags = i32::try_from(rustix::fs::fcntl_getfl(&writer).unwrap().bits()).unwrap();
+        // `O_SYNC` consists of `O_DSYNC` and one more bit.
+        assert_eq!(flags & libc::O_SYNC, libc::O_DSYNC);
+        assert_ne!(flags & libc::O_DIRECT, 0);
+    }
+
     /// The kernel refuses an unaligned write just as it refuses 4 KiB on a device with larger sectors.
     #[test]
     fn refused_write_falls_back_and_keeps_earlier_writes() {

@@ -7,24 +7,25 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 
 use memmap2::MmapMut;
-use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::Errno;
 
 pub(super) const HAS_DIRECT_IO: bool = true;
 
 /// Opens a second descriptor whose reads bypass the page cache.
 pub(super) fn open_direct_reader(file: &File) -> io::Result<File> {
-    reopen(file, OpenOptions::new().read(true), OFlags::DIRECT)
+    reopen(file, OpenOptions::new().read(true), libc::O_DIRECT)
 }
 
 /// Opens a second descriptor whose writes bypass the page cache and are durable when they return.
 pub(super) fn open_direct_writer(file: &File) -> io::Result<File> {
-    reopen(file, OpenOptions::new().write(true), OFlags::DIRECT | OFlags::DSYNC)
+    // `OFlags::DSYNC` of rustix 1.1 is really `O_SYNC`. That also syncs the modification time, and so commits the file
+    // system's journal with each write.
+    reopen(file, OpenOptions::new().write(true), libc::O_DIRECT | libc::O_DSYNC)
 }
 
 /// Opens the file through its descriptor, because it may have been renamed.
-fn reopen(file: &File, options: &mut OpenOptions, flags: OFlags) -> io::Result<File> {
-    let flags = i32::try_from(flags.bits()).map_err(io::Error::other)?;
+fn reopen(file: &File, options: &mut OpenOptions, flags: i32) -> io::Result<File> {
     options.custom_flags(flags).open(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
