@@ -26,6 +26,8 @@ use crate::warnings::Warnings;
 const FIRST_PROBE_DELAY: Duration = Duration::from_millis(100);
 /// The backoff between probes of a failed bookie. Writers may be waiting for the bookie, so it does not grow.
 const PROBE_BACKOFF: Backoff = Backoff::from_millis(100, 100);
+/// The round trips that a read may take beyond its deadline: one for the response, and two to repeat a lost packet.
+const READ_ROUND_TRIPS: u32 = 3;
 /// How often the connections are checked for use.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// A connection is closed when this many checks in a row find it unused, which takes five minutes. Counting the checks
@@ -312,6 +314,13 @@ impl Connections {
         if is_lost {
             self.on_failure(bookie, refusal, is_lost);
         }
+    }
+
+    /// Returns how long the network may delay a bookie's response to a read. Behind a long queue, that is seconds.
+    pub(super) fn read_transit_time(&self, bookie: BookieId) -> Duration {
+        let remotes = self.remotes(bookie, Traffic::Reads);
+        let round_trip = remotes.iter().filter_map(Remote::round_trip).max();
+        round_trip.unwrap_or_default() * READ_ROUND_TRIPS
     }
 
     /// Returns whether a bookie serves requests. The request names no ledger, so the bookie needs neither a permission

@@ -5,6 +5,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use inkfast_protocol::messages::{OpenTail, kind};
 use inkfast_protocol::reader::{Request, RequestId};
@@ -50,6 +51,7 @@ pub(crate) struct RangeStream {
     progressed_at: watch::Sender<Option<Instant>>,
     /// When the request last received a part of a frame. It is `began` until then.
     partial_at: Mutex<Instant>,
+    partial_bytes: Arc<AtomicUsize>,
 }
 
 /// How long a request waits for something.
@@ -86,7 +88,13 @@ impl RangeStream {
             // `None` means that the request has no slot yet.
             progressed_at: watch::Sender::new(None),
             partial_at: Mutex::new(Instant::now()),
+            partial_bytes: Arc::default(),
         }
+    }
+
+    /// Returns a gauge of how much of the request's next frame has arrived.
+    pub(crate) fn partial_bytes(&self) -> Arc<AtomicUsize> {
+        Arc::clone(&self.partial_bytes)
     }
 
     /// Runs the request to its end. It needs its own task: if it were not polled, it would block the requests that wait
@@ -170,6 +178,7 @@ impl RangeStream {
 
             if refusal.is_none() {
                 congestion.on_received(&receiver);
+                self.partial_bytes.store(receiver.partial_bytes(), Ordering::Relaxed);
                 if !receiver.is_between_frames() {
                     *self.partial_at.lock() = Instant::now();
                 }
@@ -200,7 +209,7 @@ impl RangeStream {
     /// A hedge asks a second bookie for the same entries. The budget limits this extra load.
     async fn hedge(&self) -> Infallible {
         // The request is late if the bookie sends nothing for the hedging delay, or no whole entry for a read timeout.
-        // Congestion is no excuse here: the slow link may be that of the bookie.
+        // The congestion of this bookie alone is no excuse here: the slow link may be that of the bookie.
         let patience = Patience {
             silent: self.hedging_delay,
             busy: self.connections.deadlines().read,
@@ -267,18 +276,27 @@ impl RangeStream {
             silent_limit = silent_limit.saturating_mul(CONGESTED_SILENCE_FACTOR);
         }
 
+        // On the client's own full link, a lost packet or the queue outlasts the hedging delay, and a hedge would only
+        // take bandwidth from the other requests.
+        let mut transit_time = Duration::ZERO;
+        if patience.waits_for_link || self.connections.read_load().is_own_link_full() {
+            silent_limit = silent_limit.max(self.connections.deadlines().read);
+            transit_time = self.connections.read_transit_time(self.request.bookie);
+        }
+        let timeout =
+            |since, limit: Duration| (clock.end(since, limit.saturating_add(transit_time)), limit);
+
         // The `silent` limit restarts whenever the bookie sends anything, for any request. Silence from before this
         // request does not count.
         let silent_since = earliest_start.max(self.window.heard_at());
-        let silent_timeout = (clock.end(silent_since, silent_limit), silent_limit);
+        let silent_timeout = timeout(silent_since, silent_limit);
 
         // Responses to other requests do not restart the `busy` limit.
         let Some(progressed_at) = progressed_at else {
             // The request is still queued.
             return silent_timeout;
         };
-        let busy_timeout =
-            (clock.end(progressed_at.max(earliest_start), patience.busy), patience.busy);
+        let busy_timeout = timeout(progressed_at.max(earliest_start), patience.busy);
 
         // The pairs are compared by their instants first, so this is the earlier timeout.
         busy_timeout.min(silent_timeout)

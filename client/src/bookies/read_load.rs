@@ -8,7 +8,7 @@ use std::sync::Arc;
 use inkfast_protocol::BookieId;
 use inkfast_wire::sync::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::Instant;
+use tokio::time::{Duration, Instant};
 
 /// The long requests that a bookie has at a time. Their credit fits into the receive window of a connection.
 const LONG_REQUESTS_MAX: usize = 16;
@@ -18,6 +18,8 @@ const SHORT_REQUESTS_MAX: usize = 256;
 const REQUESTS_PER_HEDGE: u32 = 10;
 /// The most that is saved up for hedges: enough for all long requests to a bookie that freezes.
 const SAVINGS_MAX: usize = LONG_REQUESTS_MAX * REQUESTS_PER_HEDGE as usize;
+/// Bookies count as congested together if each was congested within this time.
+const CONGESTION_MEMORY: Duration = Duration::from_secs(2);
 
 /// The range reads of one client.
 pub(super) struct ReadLoad {
@@ -54,6 +56,14 @@ impl ReadLoad {
     /// Returns when the link from any bookie was last congested.
     pub(super) fn congested_at(&self) -> Option<Instant> {
         self.windows.lock().values().filter_map(|window| window.congested_at()).max()
+    }
+
+    /// Returns whether the client's own link seems full, because several bookies are congested together. A single one
+    /// may have a slow link itself.
+    pub(super) fn is_own_link_full(&self) -> bool {
+        let windows = self.windows.lock();
+        let times = windows.values().filter_map(|window| window.congested_at());
+        times.filter(|at| at.elapsed() < CONGESTION_MEMORY).count() > 1
     }
 
     /// Notes that a request has returned entries.

@@ -85,7 +85,8 @@ async fn serve(
     let mut progressed_at = waiting_since;
     let mut is_queue_closed = false;
     while !is_queue_closed || !outstanding.is_empty() {
-        let silence = connections.clock().passed(waiting_since, deadline);
+        let limit = deadline.saturating_add(connections.read_transit_time(stream.bookie));
+        let silence = connections.clock().passed(waiting_since, limit);
         tokio::select! {
             entries = requests.recv(), if !is_queue_closed => {
                 let Some(entries) = entries else {

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, Range, RangeBounds};
 use std::panic::resume_unwind;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use inkfast_protocol::reader::{Preferences, Reader, ReaderAction, Request, RequestId};
 use inkfast_protocol::{BookieId, Entry, EntryId, LedgerMetadata, Refusal, RunSlice, Versioned};
@@ -22,6 +24,8 @@ use crate::{Error, Items};
 const EVENTS_MAX: usize = 16;
 /// The read-ahead of a bookie that fetches its replica. It has a memory limit, and writes more slowly than it reads.
 const REPLICA_WINDOW_BYTES: u64 = 2 << 20;
+/// How many times faster than its rival a late hedge must be to continue.
+const HEDGE_SPEEDUP_MIN: usize = 2;
 
 impl LedgerReader {
     /// Reads a range of entries in order. A range without an upper bound stops at the [last add
@@ -198,7 +202,19 @@ struct OutstandingRequest {
     bookie: BookieId,
     /// The entry after those that the bookie has returned so far.
     next: EntryId,
+    /// The last entry, which a request has in common with its hedges.
+    to: EntryId,
+    partial_bytes: Arc<AtomicUsize>,
+    /// It is none unless this request is a hedge.
+    rival: Option<Rival>,
     task: AbortHandle,
+}
+
+/// The request that had received the most of an entry when a hedge for that entry began.
+#[derive(Clone, Copy)]
+struct Rival {
+    id: RequestId,
+    head_start_bytes: usize,
 }
 
 impl<'a> RangeDriver<'a> {
@@ -251,11 +267,7 @@ impl<'a> RangeDriver<'a> {
         while let Some(action) = self.state.next_action() {
             match action {
                 ReaderAction::Request(request) => self.request(request),
-                ReaderAction::Cancel(request) => {
-                    if let Some(outstanding) = self.requests.remove(&request) {
-                        outstanding.task.abort();
-                    }
-                }
+                ReaderAction::Cancel(request) => self.cancel(request),
                 ReaderAction::Deliver(entries) => self.ready.push_back(entries),
                 ReaderAction::Done => return Some(Ok(())),
                 ReaderAction::Fail(lost) => {
@@ -271,9 +283,40 @@ impl<'a> RangeDriver<'a> {
         let ledger = self.reader.identity();
         let events = self.event.clone();
         let stream = RangeStream::new(connections, ledger, request, *hedging_delay, events);
-        let task = self.tasks.spawn(stream.run());
-        let outstanding = OutstandingRequest { bookie: request.bookie, next: request.from, task };
+        let rivals = self.requests.iter().filter(|(_, other)| other.to == request.to);
+        let rivals = rivals.map(|(&id, other)| Rival {
+            id,
+            head_start_bytes: other.partial_bytes.load(Ordering::Relaxed),
+        });
+        let outstanding = OutstandingRequest {
+            bookie: request.bookie,
+            next: request.from,
+            to: request.to,
+            partial_bytes: stream.partial_bytes(),
+            rival: rivals.max_by_key(|rival| rival.head_start_bytes),
+            task: self.tasks.spawn(stream.run()),
+        };
         self.requests.insert(request.id, outstanding);
+    }
+
+    /// Returns whether a request is a hedge that receives a large entry not much faster than its rival does.
+    ///
+    /// For example, the hedge has 1 MiB, and its rival has gained 1 MiB meanwhile. They probably share the client's
+    /// link, so the hedge only halves the speed. Had the rival gained 100 KiB, its bookie would be the slow part.
+    fn is_futile_hedge(&self, request: RequestId) -> bool {
+        let Some(hedge) = self.requests.get(&request) else { return false };
+        let Some(Rival { id, head_start_bytes }) = hedge.rival else { return false };
+        let Some(rival) = self.requests.get(&id) else { return false };
+        let hedge_gain = hedge.partial_bytes.load(Ordering::Relaxed);
+        let rival_gain =
+            rival.partial_bytes.load(Ordering::Relaxed).saturating_sub(head_start_bytes);
+        hedge_gain > 0 && hedge_gain < rival_gain * HEDGE_SPEEDUP_MIN
+    }
+
+    fn cancel(&mut self, request: RequestId) {
+        if let Some(outstanding) = self.requests.remove(&request) {
+            outstanding.task.abort();
+        }
     }
 
     /// Passes an event of a request to the protocol's reader.
@@ -287,6 +330,12 @@ impl<'a> RangeDriver<'a> {
                     outstanding.next = last.ids().end;
                 }
                 self.state.on_entries(request, entries);
+            }
+            RangeEvent::Late if self.is_futile_hedge(request) => {
+                self.cancel(request);
+                // The next bookie of the write set gets its try, because both of these may have slow links.
+                let why = "the entry arrived too slowly".to_owned();
+                self.state.on_refused(request, Refusal::Unknown(why));
             }
             RangeEvent::Late => self.state.on_late(request),
             RangeEvent::Finished => {

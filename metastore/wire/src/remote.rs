@@ -132,6 +132,12 @@ impl Remote {
         matches!(attempt, Some(Ok(connection)) if !connection.is_closed())
     }
 
+    /// Returns the estimated round-trip time of the last connection, unless a new attempt has begun.
+    pub fn round_trip(&self) -> Option<Duration> {
+        let attempt = self.0.state.lock().attempt.borrow().clone();
+        Some(attempt?.ok()?.round_trip())
+    }
+
     /// Returns why the last connection was closed or lost, unless a new attempt has begun.
     pub fn close_reason(&self) -> Option<Error> {
         let attempt = self.0.state.lock().attempt.borrow().clone();

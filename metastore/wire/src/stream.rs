@@ -302,6 +302,12 @@ impl FrameReceiver {
         self.decoder.is_between_frames()
     }
 
+    /// Returns how much of an incomplete frame has arrived. It is valid when
+    /// [`is_between_frames`](Self::is_between_frames) is.
+    pub fn partial_bytes(&self) -> usize {
+        self.decoder.incomplete_frame().map_or(0, |(_, received_bytes)| received_bytes)
+    }
+
     /// Waits until there is memory for the rest of the current frame. The time for it to arrive begins then.
     ///
     /// Does nothing in a client, which has no budget, if the memory is reserved already, or if the frame's length has

@@ -17,6 +17,11 @@ impl Cluster {
         self.world.network.limit_link(self.ip(machine), bytes_per_second);
     }
 
+    /// Sets how long a datagram may wait for the limited link to a machine.
+    pub(crate) fn set_downlink_queue(&self, machine: usize, wait_max: std::time::Duration) {
+        self.world.network.set_downlink_queue(self.ip(machine), wait_max);
+    }
+
     /// Returns the UDP payload that a machine has sent so far, without what the queue of its own link has dropped.
     pub(crate) fn sent_bytes(&self, machine: usize) -> u64 {
         self.world.network.sent_bytes(self.ip(machine))

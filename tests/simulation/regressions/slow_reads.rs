@@ -89,6 +89,56 @@ fn take_over_unconfirmed(count: usize, bytes: usize) {
     assert_within_link_time(since, 8 * count * bytes);
 }
 
+/// Reads a ledger that three bookies have, in little more time than the link needs for one copy.
+fn read_behind_queue(queue: Duration, count: usize, bytes: usize) {
+    let (mut scenario, slow, reader) = ledger_of(Replication::DEFAULT, count, bytes);
+    scenario.cluster.set_downlink_queue(slow, queue);
+    let since = elapsed();
+    let read = async move { reader.read(..).try_collect::<Vec<_>>().await };
+    assert_eq!(scenario.finish(scenario.begin(slow, read)).unwrap().len(), count);
+    assert_within_link_time(since, count * bytes * 7 / 5);
+}
+
+#[test]
+fn a_read_behind_a_short_queue_fetches_one_copy() {
+    simulate("regressions::slow_reads::a_read_behind_a_short_queue_fetches_one_copy", || {
+        read_behind_queue(Duration::from_millis(50), 448, 16 << 10);
+    });
+}
+
+#[test]
+fn a_read_behind_a_long_queue_fetches_one_copy() {
+    simulate("regressions::slow_reads::a_read_behind_a_long_queue_fetches_one_copy", || {
+        read_behind_queue(Duration::from_secs(2), 448, 16 << 10);
+    });
+}
+
+#[test]
+fn a_read_of_the_largest_entry_fetches_one_copy() {
+    simulate("regressions::slow_reads::a_read_of_the_largest_entry_fetches_one_copy", || {
+        read_behind_queue(Duration::from_millis(50), 1, PAYLOAD_BYTES_MAX);
+    });
+}
+
+#[test]
+fn a_read_of_a_large_entry_leaves_slow_bookies() {
+    simulate("regressions::slow_reads::a_read_of_a_large_entry_leaves_slow_bookies", || {
+        let (mut scenario, client, reader) = ledger_of(Replication::DEFAULT, 1, 8 * MIB);
+        scenario.cluster.limit_link(client, None);
+        for fast in 1..=3 {
+            for bookie in 1..=3 {
+                scenario.cluster.limit_link(bookie, (bookie != fast).then_some(BYTES_PER_SECOND));
+            }
+            let reader = reader.clone();
+            let since = elapsed();
+            let read = async move { reader.read(..).try_collect::<Vec<_>>().await };
+            assert_eq!(scenario.finish(scenario.begin(client, read)).unwrap().len(), 1);
+            assert_within_link_time(since, 3 * MIB);
+            scenario.run_for(3);
+        }
+    });
+}
+
 #[test]
 fn a_takeover_recovers_many_records() {
     simulate("regressions::slow_reads::a_takeover_recovers_many_records", || {

@@ -10,6 +10,8 @@ const WAIT_MAX: Duration = Duration::from_millis(200);
 pub(super) struct LinkQueue {
     /// When the link has sent all that was given to it.
     busy_until: Duration,
+    /// Replaces [`WAIT_MAX`].
+    pub(super) wait_max: Option<Duration>,
 }
 
 impl LinkQueue {
@@ -22,7 +24,7 @@ impl LinkQueue {
     ) -> Option<Duration> {
         let Some(rate) = bytes_per_second else { return Some(now) };
         let waiting = self.busy_until.saturating_sub(now);
-        if waiting > WAIT_MAX {
+        if waiting > self.wait_max.unwrap_or(WAIT_MAX) {
             return None;
         }
         self.busy_until = now + waiting + Duration::from_micros(bytes as u64 * 1_000_000 / rate);

@@ -116,6 +116,11 @@ impl Network {
         self.state().interfaces.entry(machine).or_default().bytes_per_second = bytes_per_second;
     }
 
+    /// Sets how long a datagram may wait for the limited link to a machine.
+    pub(crate) fn set_downlink_queue(&self, machine: IpAddr, wait_max: Duration) {
+        self.state().interfaces.entry(machine).or_default().incoming.wait_max = Some(wait_max);
+    }
+
     /// Returns the bytes that have left a machine's interface.
     pub(crate) fn sent_bytes(&self, machine: IpAddr) -> u64 {
         self.state().interfaces.get(&machine).map_or(0, |interface| interface.sent_bytes)
