@@ -35,6 +35,7 @@ pub struct LogOptions {
     /// A [retention policy](super::Retention) can lower this limit and the next.
     pub segment_bytes: u64,
     /// The age at which the writer starts a new segment, unless the current one is empty. Default: 1 hour.
+    /// The first time, a writer waits for between half and all of it, so that many logs do not roll together.
     pub segment_age: Duration,
 }
 

@@ -53,6 +53,9 @@ pub(super) struct LogTask {
     rolling: Arc<RwLock<()>>,
     /// When the last ledger was added.
     rolled_at: Instant,
+    /// The fraction of the age limit at which the segment ends. It is random until the timer first fires, so that logs
+    /// that were opened together do not roll together. It never exceeds 1, because retention relies on the limit.
+    age_fraction: f64,
     backoff: Backoff,
     directives: DirectiveWatch,
     /// Whether the segment is to end because of its age or a request, even if no bookie is writable.
@@ -85,6 +88,7 @@ impl LogTask {
             wake,
             rolling,
             rolled_at: Instant::now(),
+            age_fraction: 0.5 + fastrand::f64() / 2.0,
             backoff: ROLL_BACKOFF,
             directives,
             is_due: false,
@@ -106,7 +110,8 @@ impl LogTask {
             } else {
                 TRIM_CHECK_INTERVAL
             };
-            let timer_period = self.options.segment_age.min(age_limit).clamp(AGE_MIN, AGE_MAX);
+            let full_period = self.options.segment_age.min(age_limit).min(AGE_MAX);
+            let timer_period = full_period.mul_f64(self.age_fraction).max(AGE_MIN);
 
             tokio::select! {
                 () = self.wake.notified() => {}
@@ -117,6 +122,7 @@ impl LogTask {
                 () = sleep_until(self.rolled_at + timer_period) => {
                     // The timer restarts even if no roll follows, or it would fire again at once.
                     self.rolled_at = Instant::now();
+                    self.age_fraction = 1.0;
                     let Some(driver) = self.driver.upgrade() else { return };
                     // An empty segment never rolls. `end_segment` also does nothing while there are too many segments.
                     if !driver.lock().is_empty() {

@@ -1,8 +1,11 @@
 //! A log continues in another ledger while its writer is in use.
 
+use std::time::Duration;
+
 use futures::TryStreamExt;
-use futures::future::join3;
-use inkfast::{LedgerState, LogOptions};
+use futures::future::{join_all, join3};
+use inkfast::{LedgerState, Log, LogOptions, Retention};
+use tokio::time::{Instant, sleep};
 
 use crate::process::simulate;
 use crate::scenario::{METASTORE, Scenario};
@@ -74,4 +77,52 @@ fn a_burst_waits_for_the_next_segment_but_not_for_the_metastore() {
             assert_eq!(scenario.finish(second), 96);
         },
     );
+}
+
+/// Appends to a log, and returns for how many whole seconds its writer uses each of two segments.
+async fn segment_seconds(log: Log) -> [u64; 2] {
+    let writer = log.take_over().await.unwrap();
+    let mut seconds = [0; 2];
+    for lifetime in &mut seconds {
+        let began = Instant::now();
+        let segments = log.segments().await.unwrap().len();
+        writer.append("record").await.unwrap().await.unwrap();
+        while log.segments().await.unwrap().len() == segments {
+            sleep(Duration::from_millis(500)).await;
+        }
+        *lifetime = began.elapsed().as_secs();
+    }
+    seconds
+}
+
+#[test]
+fn logs_that_were_opened_together_do_not_roll_together() {
+    const AGE: Duration = Duration::from_secs(20);
+    simulate("regressions::roll::logs_that_were_opened_together_do_not_roll_together", || {
+        let (mut scenario, [machine]) = Scenario::start(3);
+        let groups = scenario.as_admin(machine, async |admin| {
+            let options = LogOptions::default().with_segment_age(AGE);
+            let mut by_option = Vec::new();
+            let mut by_policy = Vec::new();
+            for number in 0..16 {
+                let log = admin.log(&format!("option-{number}")).with_options(options);
+                by_option.push(segment_seconds(log));
+
+                let log = admin.log(&format!("policy-{number}"));
+                log.take_over().await.unwrap().close().await.unwrap();
+                log.set_retention(Retention::default().with_age(4 * AGE)).await.unwrap();
+                by_policy.push(segment_seconds(log));
+            }
+            join_all([join_all(by_option), join_all(by_policy)]).await
+        });
+
+        for lifetimes in groups {
+            for [first, second] in &lifetimes {
+                assert!((9..=20).contains(first) && (19..=20).contains(second), "{lifetimes:?}");
+            }
+            let [earliest, _] = lifetimes.iter().min().unwrap();
+            let [latest, _] = lifetimes.iter().max().unwrap();
+            assert!(latest - earliest >= 4, "{lifetimes:?}");
+        }
+    });
 }
