@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
+use std::ops::RangeInclusive;
 
 use crate::reader::UnreadableEntry;
 use crate::{BookieId, EntryId, LedgerMetadata, LedgerState, Refusal, RunSlice};
@@ -94,6 +95,26 @@ impl Tail {
         stripes: usize,
         near: Vec<BookieId>,
     ) -> Self {
+        Self::start(metadata, from, stripes, near, BTreeSet::new())
+    }
+
+    /// Starts again at entry `from`, after the caller has ended all streams and requests, and has read the earlier
+    /// entries itself. The new tail knows which entries are confirmed, and which bookies are unresponsive.
+    pub fn resume(self, metadata: LedgerMetadata, from: EntryId) -> Self {
+        assert!(self.next <= from, "entries would be delivered twice");
+        let mut tail =
+            Self::start(metadata, from, self.stripes.len(), self.near, self.unresponsive);
+        tail.note_confirmed(self.confirmed);
+        tail
+    }
+
+    fn start(
+        metadata: LedgerMetadata,
+        from: EntryId,
+        stripes: usize,
+        near: Vec<BookieId>,
+        unresponsive: BTreeSet<BookieId>,
+    ) -> Self {
         let replication = metadata.replication;
         assert!(
             stripes == replication.ensemble() || (stripes == 1 && !replication.is_striped()),
@@ -118,7 +139,7 @@ impl Tail {
             confirmed: confirmed_by(&metadata),
             stripes: (0..stripes).map(new_stripe).collect(),
             last_stream: 0,
-            unresponsive: BTreeSet::new(),
+            unresponsive,
             near,
             reading_metadata: false,
             pausing: false,
@@ -314,6 +335,11 @@ impl Tail {
     /// Returns the next action, if there is one.
     pub fn next_action(&mut self) -> Option<TailAction> {
         self.actions.pop_front()
+    }
+
+    /// Returns the entries that are confirmed but not delivered.
+    pub fn backlog(&self) -> Option<RangeInclusive<EntryId>> {
+        Some(self.awaited_entry()?..=self.confirmed?)
     }
 
     /// Returns the next entry to deliver if it is confirmed but has not arrived.

@@ -2,6 +2,11 @@
 //!
 //! The entries are divided into *stripes*, and one bookie at a time pushes the entries of each. A stripe's *credit* is
 //! the number of bytes that its bookie may still push. A *near* bookie is one in the client's rack.
+//!
+//! A tail that is far behind reads its backlog as a range, which spreads the load over the disks of all replicas. For
+//! example, a tail starts 40 MiB behind. One bookie pushes 4 MiB, and gets no further credit, so that no entry is sent
+//! twice. A range read fetches the other 36 MiB. Then a bookie pushes again, and if the writer is still far ahead, this
+//! repeats.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -27,8 +32,10 @@ use crate::bookies::push_stream::{self, PushEvent, PushEvents, PushStream};
 use crate::warnings::{Cause, warn_once};
 use crate::{Error, Items};
 
+use backlog::BacklogEstimator;
 use timers::Awaited;
 
+mod backlog;
 mod timers;
 
 /// The bytes that a tail holds for its user, over all stripes.
@@ -55,7 +62,8 @@ impl LedgerReader {
     ///
     /// The bookies push the entries. If one fails, is slow or is missing an entry, another takes over. The
     /// stream buffers at most 4 MiB, or 64 KiB per bookie of the ensemble if that is more, plus one entry or
-    /// run per bookie.
+    /// run per bookie. A tail that is far behind catches up with a [`read`](Self::read), which uses all replicas
+    /// and has its own buffer size.
     ///
     /// ```
     /// use futures::TryStreamExt;
@@ -89,7 +97,7 @@ impl LedgerReader {
             // An admin may accept a loss while the tail runs, so this is checked again after an unreadable entry.
             let has_losses = || !reader.metadata().lost_entries().is_empty();
             if !has_losses() {
-                match TailDriver::new(reader.clone(), delivery.next()).run(&mut delivery).await {
+                match follow(&reader, &mut delivery).await {
                     Err(Error::Unreadable { .. }) if has_losses() => {}
                     // One stripe may fail while the others are still behind. Deliver all entries before the unreadable
                     // one first, and only then the error.
@@ -113,6 +121,39 @@ impl LedgerReader {
             }
         })
     }
+}
+
+/// Delivers the entries up to the end of the ledger: from push streams, and from range reads while it is far behind.
+async fn follow(reader: &LedgerReader, delivery: &mut Delivery) -> Result<(), Error> {
+    let mut earlier_tail = None;
+    loop {
+        let driver = TailDriver::new(reader.clone(), delivery.next(), earlier_tail);
+        let Stopped::FarBehind { tail, last_confirmed } = driver.run(delivery).await? else {
+            return Ok(());
+        };
+        earlier_tail = Some(*tail);
+
+        reader.note_confirmed(Some(last_confirmed));
+        let backlog_reader = reader.clone().without_patience();
+        // The future is boxed, because most tails never need its memory.
+        match Box::pin(range::read(&backlog_reader, last_confirmed, delivery)).await {
+            Ok(()) => {}
+            Err(error @ Error::EntriesLost { .. }) => return Err(error),
+            // A tail waits where a read fails, for example for the metastore. So the push streams take over, and report
+            // any lasting error. They use up their credit before the next range read, so this loop cannot spin.
+            Err(error) => {
+                tracing::debug!(ledger = %reader.id(), %error, "failed to read backlog, resuming the tail");
+            }
+        }
+    }
+}
+
+/// Why a driver has stopped, after handing over all entries that it has received.
+enum Stopped {
+    /// The ledger is closed, and has no further entry.
+    AtEnd,
+    /// The entries up to `last_confirmed` are to be read as a range. Then `tail` resumes.
+    FarBehind { tail: Box<Tail>, last_confirmed: EntryId },
 }
 
 struct TailDriver {
@@ -140,6 +181,7 @@ struct TailDriver {
     /// When to look for bookies in the client's rack again.
     near_at: Instant,
     witness: Witness,
+    estimator: BacklogEstimator,
 }
 
 /// An answer of the metastore, or of the bookies of the last ensemble.
@@ -151,7 +193,7 @@ enum Response {
 }
 
 impl TailDriver {
-    fn new(reader: LedgerReader, first_entry: EntryId) -> Self {
+    fn new(reader: LedgerReader, first_entry: EntryId, earlier_tail: Option<Tail>) -> Self {
         // The cached metadata may be stale. That is fine, because the watch reports any newer version.
         let VersionedLedger { version, value: metadata } = reader.versioned_metadata();
         let ledger = metadata.ledger;
@@ -165,13 +207,18 @@ impl TailDriver {
         let has_single_source =
             !replication.is_striped() && replication.write_quorum() <= replication.ack_quorum() + 1;
         let stripe_count = if has_single_source { 1 } else { replication.ensemble() };
-        let tail = Tail::new(metadata, first_entry, stripe_count, near);
+        let tail = match earlier_tail {
+            // A new tail would wait for an unresponsive bookie again, and fall behind again meanwhile.
+            Some(tail) => tail.resume(metadata, first_entry),
+            None => Tail::new(metadata, first_entry, stripe_count, near),
+        };
         let stripes = (0..stripe_count).map(|_| Stripe::new(late_after));
         Self {
             metadata_watch: reader.connections.catalog().subscribe_to_ledger(ledger),
             stripes: stripes.collect(),
             near_at: Instant::now() + NEAR_INTERVAL,
             witness: Witness::default(),
+            estimator: BacklogEstimator::default(),
             tail,
             reader,
             ledger,
@@ -189,8 +236,8 @@ impl TailDriver {
         }
     }
 
-    /// Follows the ledger until its end is delivered, or the user drops the stream.
-    async fn run(mut self, delivery: &mut Delivery) -> Result<(), Error> {
+    /// Follows the ledger until its end is delivered, the tail is far behind, or the user drops the stream.
+    async fn run(mut self, delivery: &mut Delivery) -> Result<Stopped, Error> {
         loop {
             if let Some(outcome) = self.run_actions() {
                 let ready = mem::take(&mut self.ready);
@@ -198,7 +245,12 @@ impl TailDriver {
                 // connection, which others share, until the user has taken everything.
                 drop(self);
                 delivery.send_all(ready).await;
-                return outcome;
+                return outcome.map(|()| Stopped::AtEnd);
+            }
+
+            let is_drained = self.ready.is_empty() && !self.stripes.iter().any(Stripe::has_credit);
+            if is_drained && let Some(last_confirmed) = self.end_of_large_backlog() {
+                return Ok(Stopped::FarBehind { tail: Box::new(self.tail), last_confirmed });
             }
 
             // The witness is another bookie, whose last add confirmed reveals whether the pushing bookies lag.
@@ -253,6 +305,7 @@ impl TailDriver {
                 TailAction::Deliver(entries) => {
                     // A tail delivers only confirmed entries, so other reads need not ask the bookies about these.
                     self.reader.note_confirmed(entries.ids().end.previous());
+                    self.estimator.on_received(entries.count(), entries.encoded_bytes());
                     self.ready.push_back(entries);
                 }
                 TailAction::ReadMetadata => {
@@ -423,17 +476,30 @@ impl TailDriver {
         Ok(())
     }
 
-    /// Hands the next batch to the user, and lets the bookies push as much again.
+    /// Hands the next batch to the user, and lets the bookies push as much again, unless a range read is to follow.
     fn deliver(&mut self, delivery: &mut Delivery) {
         delivery.send(&mut self.ready, |entries| {
             let stripe = self.tail.stripe_of(entries.ids().start);
             self.stripes[stripe].on_taken(credit_of(entries));
         });
 
+        if self.end_of_large_backlog().is_some() {
+            return;
+        }
         let credit_max = self.stripe_credit();
         for stripe in &mut self.stripes {
             stripe.grant(credit_max);
         }
+    }
+
+    /// Returns the last confirmed entry, if the tail is so far behind that it should read up to there as a range.
+    fn end_of_large_backlog(&self) -> Option<EntryId> {
+        // Several stripes are spread over the bookies already.
+        if self.stripes.len() > 1 {
+            return None;
+        }
+        let (first, last) = self.tail.backlog()?.into_inner();
+        if self.estimator.is_large(last.get() - first.get() + 1) { Some(last) } else { None }
     }
 
     /// Returns how many bytes of one stripe may wait for the user.

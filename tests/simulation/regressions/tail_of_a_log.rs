@@ -1,11 +1,18 @@
-//! A client follows a log, and loses its watch because the metastore has restarted.
+//! A client follows a log, and loses its watch or falls far behind.
 
+use std::ops::Range;
 use std::time::Duration;
 
-use inkfast::Replication;
+use inkfast::{LogWriter, Records, Replication};
 
 use crate::process::simulate;
 use crate::scenario::{METASTORE, Scenario};
+use crate::world::elapsed;
+
+const BOOKIES: [usize; 3] = [1, 2, 3];
+const RECORD_BYTES: usize = 64 << 10;
+/// These records have 24 MiB, of which a bookie pushes the first 4 MiB.
+const BACKLOG_RECORDS: u64 = 384;
 
 #[test]
 fn a_tail_continues_after_a_restart_of_the_metastore() {
@@ -51,4 +58,75 @@ fn write(scenario: &mut Scenario, client: usize, record: &'static str) {
         tokio::time::sleep(Duration::from_millis(1)).await;
     });
     scenario.finish(written);
+}
+
+/// Writes a backlog to a segment that stays open. Returns the client's machine and its writer.
+fn start_with_backlog() -> (Scenario, usize, LogWriter) {
+    let (mut scenario, [machine]) = Scenario::start(3);
+    let log = scenario.client(machine).log("orders");
+    let writer = scenario.finish(scenario.begin(machine, async move {
+        let writer = log.take_over().await.unwrap();
+        for _ in 0..BACKLOG_RECORDS {
+            writer.append(vec![7; RECORD_BYTES]).await.unwrap().await.unwrap();
+        }
+        writer
+    }));
+    scenario.run_for(2);
+    (scenario, machine, writer)
+}
+
+/// Takes the next records from a tail, which must have these positions.
+async fn take(mut tail: Records, positions: Range<u64>) -> Records {
+    for position in positions {
+        assert_eq!(tail.next().await.unwrap().unwrap().position, position);
+    }
+    tail
+}
+
+#[test]
+fn a_late_tail_reads_from_all_replicas() {
+    simulate("regressions::tail_of_a_log::a_late_tail_reads_from_all_replicas", || {
+        let (mut scenario, machine, writer) = start_with_backlog();
+        let log = scenario.client(machine).log("orders");
+        scenario.finish(scenario.begin(machine, take(log.tail(0), 0..BACKLOG_RECORDS)));
+
+        let sent = BOOKIES.map(|bookie| scenario.cluster.sent_bytes(bookie));
+        let backlog_bytes = BACKLOG_RECORDS * RECORD_BYTES as u64;
+        println!("the bookies sent {sent:?} for {backlog_bytes} bytes");
+        assert!(sent.iter().all(|bytes| *bytes > backlog_bytes / 5));
+        assert!(sent.iter().sum::<u64>() < backlog_bytes * 11 / 10, "records were sent twice");
+
+        // Another tail waits for the bookie that pushes only before its range read, and not again after it.
+        let pusher = BOOKIES.into_iter().max_by_key(|bookie| scenario.cluster.sent_bytes(*bookie));
+        scenario.cut(machine, pusher.unwrap(), true);
+        let delay = scenario.finish(scenario.begin(machine, async move {
+            let tail = take(log.tail(0), 0..BACKLOG_RECORDS).await;
+            let since = elapsed();
+            writer.append("new").await.unwrap().await.unwrap();
+            take(tail, BACKLOG_RECORDS..BACKLOG_RECORDS + 1).await;
+            elapsed() - since
+        }));
+        assert!(delay < Duration::from_millis(500), "{delay:?}");
+    });
+}
+
+#[test]
+fn a_late_tail_waits_while_all_servers_are_unreachable() {
+    let test = "regressions::tail_of_a_log::a_late_tail_waits_while_all_servers_are_unreachable";
+    simulate(test, || {
+        let (mut scenario, machine, _writer) = start_with_backlog();
+        let log = scenario.client(machine).log("orders");
+        // The tail stops in the middle of its range read.
+        let tail = scenario.finish(scenario.begin(machine, take(log.tail(0), 0..100)));
+        for server in METASTORE..=BOOKIES[2] {
+            scenario.cut(machine, server, true);
+        }
+        let rest = scenario.begin(machine, take(tail, 100..BACKLOG_RECORDS));
+        scenario.run_for(120);
+        assert!(!rest.is_finished());
+        for server in METASTORE..=BOOKIES[2] {
+            scenario.cut(machine, server, false);
+        }
+        scenario.finish(rest);
+    });
 }
