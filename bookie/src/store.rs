@@ -12,7 +12,7 @@
 use std::future::pending;
 use std::mem;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use futures::future::{BoxFuture, FutureExt};
 use inkfast_disk::{Disk, Executor, is_shortage};
@@ -23,7 +23,7 @@ use tokio::task::JoinHandle;
 use uuid::Uuid;
 
 use crate::index::{Index, IndexError, IndexOmission, StoredLedger};
-use crate::journal::{BATCH_BYTES_MAX, JournalError, Reader, ReplayReport};
+use crate::journal::{JournalError, Reader, ReplayReport};
 use crate::memory_budget::MemoryBudget;
 use crate::metrics::DirectoryMetrics;
 
@@ -31,6 +31,7 @@ use commands::{Command, PresenceLookup, REOPENING, StatusLookup, StatusSender};
 use inventory::Prefixes;
 use limbo::Limbo;
 use maintenance::scrub::CorruptSegments;
+use share_size::FIRST_SHARE_BYTES;
 use supervisor::Supervisor;
 
 #[cfg(test)]
@@ -42,6 +43,7 @@ pub(crate) use ledgers::LedgerStatus;
 pub(crate) use located::{LocatedRun, RangeSearch, into_runs};
 pub(crate) use progress::Progress;
 pub(crate) use read::{ReadOptions, ReadPart, next_read};
+pub(crate) use share::Share;
 
 mod commands;
 mod ends;
@@ -58,6 +60,8 @@ mod pending_write;
 mod progress;
 mod read;
 mod replay;
+mod share;
+mod share_size;
 mod supervisor;
 mod task;
 #[cfg(test)]
@@ -68,19 +72,6 @@ mod unpack;
 const COMMANDS_MAX: usize = 1024;
 /// The most queries of the index at a time. Each takes a thread, and the journal needs one of the same pool.
 const QUERIES_MAX: usize = 8;
-
-/// How many bytes one stream may have in flight: one batch that is being written, and the next one.
-const SHARE_BYTES: usize = 2 * BATCH_BYTES_MAX;
-
-/// The part of a store's memory budget that one stream may use. The journal writes in arrival order, so this bounds how
-/// long one client can delay the others.
-pub(crate) struct Share(Arc<Semaphore>);
-
-impl Default for Share {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(SHARE_BYTES)))
-    }
-}
 
 /// Takes an id from the sequence that all ledgers get their ids from, without creating a ledger.
 /// Every ledger with a higher id is created later.
@@ -98,6 +89,7 @@ pub(crate) struct Store {
     /// For entries that wait for the disk.
     budget: Arc<Semaphore>,
     budget_bytes: usize,
+    share_bytes: Arc<AtomicUsize>,
     reader: Reader,
     /// None while the store is being reopened.
     index: watch::Receiver<Option<Index>>,
@@ -166,6 +158,7 @@ impl Store {
         let (read_only_sender, read_only) = watch::channel(refuses_all_writers);
         let writers_fenced_below = Arc::new(AtomicU64::new(0));
         let durable_batch = Arc::new(AtomicU64::new(opened.durable.position.sequence));
+        let share_bytes = Arc::new(AtomicUsize::new(FIRST_SHARE_BYTES));
         let limbo = Arc::<Limbo>::default();
         let supervisor = Supervisor {
             disk,
@@ -180,6 +173,7 @@ impl Store {
                 writers_fenced_below: Arc::clone(&writers_fenced_below),
                 limbo: Arc::clone(&limbo),
                 durable_batch: Arc::clone(&durable_batch),
+                share_bytes: Arc::clone(&share_bytes),
                 metrics: metrics.clone(),
             },
             new_ledger_id,
@@ -191,6 +185,7 @@ impl Store {
             commands,
             budget: Arc::new(Semaphore::new(memory.in_flight_bytes)),
             budget_bytes: memory.in_flight_bytes,
+            share_bytes,
             reader,
             index,
             executor,
@@ -215,17 +210,14 @@ impl Store {
     /// dropped, the caller still has them.
     pub(crate) async fn add_within(
         &self,
-        share: &Share,
+        share: &mut Share,
         adds: &mut Vec<AddRequest>,
         outcomes: &Outcomes,
     ) -> Result<(), Refusal> {
-        let bytes = adds.iter().map(AddRequest::budget_bytes).sum::<usize>();
-        // We ask for at most the whole share, because a larger request would wait forever.
-        let share_bytes = u32::try_from(bytes.min(SHARE_BYTES)).unwrap_or(u32::MAX);
-        let share_permit =
-            Arc::clone(&share.0).acquire_many_owned(share_bytes).await.map_err(|_| stopped())?;
+        let share_permit = share.take(adds, self.share_bytes()).await;
 
         // Requests that exceed the whole budget wait until all of it is free.
+        let bytes = adds.iter().map(AddRequest::budget_bytes).sum::<usize>();
         let budget_bytes = u32::try_from(bytes.min(self.budget_bytes)).unwrap_or(u32::MAX);
         // We time only adds with entries: a last add confirmed alone does not wait for the disk.
         let has_entries = adds.iter().any(|add| add.entries.is_some());
@@ -249,7 +241,12 @@ impl Store {
         adds: &mut Vec<AddRequest>,
         outcomes: &Outcomes,
     ) -> Result<(), Refusal> {
-        self.add_within(&Share::default(), adds, outcomes).await
+        self.add_within(&mut Share::default(), adds, outcomes).await
+    }
+
+    /// Returns how many bytes of entries one source of writes may have in flight, at the present speed of the disk.
+    pub(crate) fn share_bytes(&self) -> usize {
+        self.share_bytes.load(Ordering::Relaxed)
     }
 
     /// Adds what the store has done.

@@ -1,5 +1,7 @@
 //! Appends: records on their way into the journal, and their locations once they are durable.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
@@ -56,6 +58,8 @@ pub struct DurableBatch<T> {
     pub position: JournalPosition,
     /// The batch as it was written, which ends at `position`; empty if it has no records.
     pub(crate) bytes: Bytes,
+    /// How long the commit took, without the wait in the queue. The write task sets it.
+    pub(crate) took: Duration,
 }
 
 /// An append whose records are durable.

@@ -59,6 +59,11 @@ impl<T> Appender<T> {
             }
         }
     }
+
+    /// Ends the next batch after its first append with records, so that its time shows the latency of the disk.
+    pub(crate) fn request_small_batch(&self) {
+        self.0.state.lock().next_batch_bytes = 1;
+    }
 }
 
 impl<T> Drop for Appender<T> {
@@ -100,6 +105,8 @@ pub(super) struct Queue<T> {
 struct State<T> {
     queued: VecDeque<Append<T>>,
     queued_bytes: usize,
+    /// Appends are added to the next batch until it reaches this size.
+    next_batch_bytes: usize,
     /// Whether the appender was dropped.
     closed: bool,
     /// Whether the writer ended because it had written everything.
@@ -112,6 +119,7 @@ impl<T> Default for Queue<T> {
         let state = State {
             queued: VecDeque::new(),
             queued_bytes: 0,
+            next_batch_bytes: BATCH_BYTES_MAX,
             closed: false,
             finished: false,
             failed: None,
@@ -184,18 +192,21 @@ impl<T> Queue<T> {
 }
 
 impl<T> State<T> {
-    /// Takes appends from the front of the queue, until they reach `BATCH_BYTES_MAX` or none is left.
+    /// Takes appends from the front of the queue, until they reach `next_batch_bytes` or none is left.
     ///
     /// The last append may exceed the limit, so that an append of any size gets into a batch.
     fn take_batch(&mut self) -> Vec<Append<T>> {
         let mut append_count = 0;
         let mut bytes = 0;
         for append in &self.queued {
-            if bytes >= BATCH_BYTES_MAX {
+            if bytes >= self.next_batch_bytes {
                 break;
             }
             append_count += 1;
             bytes += append.stored_bytes();
+        }
+        if bytes > 0 {
+            self.next_batch_bytes = BATCH_BYTES_MAX;
         }
         self.queued_bytes -= bytes;
         self.queued.drain(..append_count).collect()

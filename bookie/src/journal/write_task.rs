@@ -9,8 +9,6 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::Instant;
 
-use crate::metrics::Timer;
-
 use super::append::{Append, DurableBatch};
 use super::queue::{Appender, Completions, Queue};
 use super::segment_writer::{CommitOutcome, SegmentWriter};
@@ -63,21 +61,13 @@ async fn write<T: Send + 'static>(
         let mut backoff = Backoff::from_millis(250, 1000);
         let mut failing_since = None;
         loop {
-            // The job gets clones, so that the channel stays open if the job panics: its end would
-            // look as if everything had been written.
-            let job_queue = Arc::clone(&queue);
-            let job_completions = completions.clone();
-            let job = move || {
-                let unfinished = write_queued(&mut writer, appends, &job_queue, &job_completions);
-                (writer, unfinished)
-            };
             let unfinished;
-            (writer, unfinished) = executor.run(job).await;
+            (writer, unfinished) = run_job(executor, writer, appends, &queue, &completions).await;
             match unfinished {
                 // The job has written and reported all batches that it took.
                 None => break,
                 Some(CommitOutcome::Durable(batch)) => {
-                    // The channel is full, so we wait here, without a thread of the executor. An error means only
+                    // If the channel is full, we wait here, without a thread of the executor. An error means only
                     // that the receiver was dropped.
                     let _ = completions.send(batch).await;
                     break;
@@ -100,6 +90,44 @@ async fn write<T: Send + 'static>(
     }
 }
 
+/// Commits one or more batches in a job of the executor. Returns the writer, and the last outcome if it is not settled.
+async fn run_job<T: Send + 'static>(
+    executor: Executor,
+    mut writer: SegmentWriter,
+    appends: Vec<Append<T>>,
+    queue: &Arc<Queue<T>>,
+    completions: &mpsc::Sender<DurableBatch<T>>,
+) -> (SegmentWriter, Option<CommitOutcome<T>>) {
+    // Simulated time passes only before and after a job. So a batch takes time only if it is a job of its own.
+    if matches!(executor, Executor::Delayed(_)) {
+        let job = move || {
+            let outcome = writer.commit(appends);
+            (writer, outcome)
+        };
+        let ((writer, mut outcome), took) = executor.run_timed(job).await;
+        record_time(&writer, &mut outcome, took);
+        return (writer, Some(outcome));
+    }
+
+    // The job gets clones, so that the channel stays open if the job panics: its end would look as if everything had
+    // been written.
+    let queue = Arc::clone(queue);
+    let completions = completions.clone();
+    let job = move || {
+        let unfinished = write_queued(&mut writer, appends, &queue, &completions);
+        (writer, unfinished)
+    };
+    executor.run(job).await
+}
+
+/// Records the time of a commit in the metrics, and in the batch.
+fn record_time<T>(writer: &SegmentWriter, outcome: &mut CommitOutcome<T>, took: Duration) {
+    writer.write_seconds.record(took);
+    if let CommitOutcome::Durable(batch) = outcome {
+        batch.took = took;
+    }
+}
+
 /// Commits a batch, then the appends that were queued meanwhile, and so on: between two batches the
 /// disk never waits for a task to wake up. Returns the last outcome if it is not settled: a batch
 /// that the completions have no space for, or one that was not written.
@@ -111,9 +139,9 @@ fn write_queued<T>(
 ) -> Option<CommitOutcome<T>> {
     let mut batch_count = 0;
     loop {
-        let timer = Timer::start(&writer.write_seconds);
-        let outcome = writer.commit(appends);
-        drop(timer);
+        let began_at = Instant::now();
+        let mut outcome = writer.commit(appends);
+        record_time(writer, &mut outcome, began_at.elapsed());
         let batch = match outcome {
             CommitOutcome::Durable(batch) => batch,
             unwritten @ (CommitOutcome::Unwritten(..) | CommitOutcome::Failed(_)) => {

@@ -22,7 +22,7 @@ use indexmap::IndexMap;
 use inkfast_catalog::access::Right;
 use inkfast_protocol::admission::Applicant;
 use inkfast_protocol::messages::{
-    LOOKUP_NOTICE, OpenSession, SESSIONS_MAX, decode_number, decode_session, kind,
+    LOOKUP_NOTICE, OpenSession, Receipt, SESSIONS_MAX, decode_number, decode_session, kind,
 };
 use inkfast_protocol::{EntryId, Refusal, Run};
 use inkfast_wire::{Frame, FrameReceiver, Stream};
@@ -111,8 +111,8 @@ pub(super) struct AddStream {
     outcomes: Outcomes,
     /// For the refusals of sessions that are not sent yet.
     refusals: Arc<Semaphore>,
-    /// The number of the last receipt that the client has requested.
-    receipt: watch::Sender<u64>,
+    /// The last receipt that the client has requested.
+    receipt: watch::Sender<Receipt>,
     large_entry: Option<LargeEntry>,
 }
 
@@ -141,7 +141,7 @@ impl AddStream {
             stalled_until: BTreeMap::new(),
             outcomes,
             refusals: Arc::new(Semaphore::new(SESSIONS_MAX)),
-            receipt: watch::Sender::new(0),
+            receipt: watch::Sender::new(Receipt::default()),
             large_entry: None,
         }
     }
@@ -271,7 +271,8 @@ impl AddStream {
                 let Some(number) = decode_number(&frame.body) else {
                     return Err(bad_request("the number of a receipt is too short"));
                 };
-                self.receipt.send_replace(number);
+                let share_bytes = self.limiting_share_bytes();
+                self.receipt.send_replace(Receipt { number, share_bytes });
             }
             kind::OPEN_SESSION => self.open(&decode(&frame)?).await?,
             kind::CLOSE_SESSION => {
@@ -297,6 +298,12 @@ impl AddStream {
             }
         }
         Ok(())
+    }
+
+    /// Returns the size of the largest share for which the stream has lately waited, if there is one.
+    fn limiting_share_bytes(&self) -> Option<u64> {
+        let limiting = self.shares.iter().filter(|(_, share)| share.is_limiting());
+        limiting.map(|(store, _)| self.directories.store(*store).share_bytes() as u64).max()
     }
 
     /// Returns the session that entries arrive for. There is none after it was refused: the client

@@ -4,7 +4,7 @@ use std::future::ready;
 use std::mem;
 use std::pin::pin;
 
-use inkfast_protocol::messages::{Added, SessionRefused, encode_number, kind};
+use inkfast_protocol::messages::{Added, Receipt, SessionRefused, kind};
 use inkfast_wire::{Error, FrameBatch, FrameSender};
 use prost::Message;
 use tokio::sync::{mpsc, watch};
@@ -24,7 +24,7 @@ pub(super) const UNREAD_MAX: usize = 1 << 15;
 /// hold is shared by all clients. Fails if there are too many of them, or if the client does not read in time.
 pub(super) async fn send_outcomes(
     mut outcomes: mpsc::UnboundedReceiver<Outcome>,
-    mut receipts: watch::Receiver<u64>,
+    mut receipts: watch::Receiver<Receipt>,
     sender: &mut FrameSender,
 ) -> Served {
     let mut received = Vec::with_capacity(OUTCOMES_MAX);
@@ -36,7 +36,7 @@ pub(super) async fn send_outcomes(
         tokio::select! {
             biased;
             Ok(()) = receipts.changed() => {
-                backlog.push_copy(kind::RECEIPT, &encode_number(*receipts.borrow_and_update()));
+                backlog.push_copy(kind::RECEIPT, &receipts.borrow_and_update().encode());
             }
             () = ready(()), if backlog_count > 0 => {}
             count = outcomes.recv_many(&mut received, OUTCOMES_MAX) => {

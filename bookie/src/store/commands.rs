@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::{EntryBatch, EntryId, LedgerId, Refusal, Run};
@@ -182,6 +182,8 @@ pub(super) struct StatusSender {
     pub(super) limbo: Arc<Limbo>,
     /// The sequence number of the last batch that is on disk.
     pub(super) durable_batch: Arc<AtomicU64>,
+    /// How many bytes of entries one source of writes may have in flight.
+    pub(super) share_bytes: Arc<AtomicUsize>,
     pub(super) metrics: DirectoryMetrics,
 }
 

@@ -28,6 +28,7 @@ use super::maintenance::rebuild::{Rebuild, SegmentPart};
 use super::pending_write::PendingWrite;
 use super::progress::{Followers, Progress};
 use super::replay::OpenedStore;
+use super::share_size::{NextBatch, ShareSize};
 use crate::index::{Index, IndexError, IndexOmission};
 use crate::journal::{Append, Appender, Completions, DurableAppend, DurableBatch, Reader};
 
@@ -49,6 +50,7 @@ pub(super) struct StoreTask {
     ledgers: Ledgers,
     index: StoreIndex,
     journal: Appender<PendingWrite>,
+    share_size: ShareSize,
     requests: PendingRequests,
     comparisons: Comparisons,
     reader: Reader,
@@ -91,6 +93,7 @@ impl StoreTask {
             ledgers: opened.ledgers,
             index: StoreIndex::new(opened.index, opened.durable, segment_bytes_max, executor),
             journal,
+            share_size: ShareSize::new(),
             requests: PendingRequests::default(),
             comparisons: Comparisons::default(),
             rebuild: Rebuild::new(reader.clone(), executor),
@@ -344,11 +347,16 @@ impl StoreTask {
     ///
     /// `None` means that the journal has stopped.
     fn on_durable(&mut self, batch: Option<DurableBatch<PendingWrite>>) {
-        let Some(DurableBatch { appends, position, bytes }) = batch else { return };
+        let Some(DurableBatch { appends, position, bytes, took }) = batch else { return };
+        if self.share_size.on_written(bytes.len(), took) == NextBatch::Small {
+            self.journal.request_small_batch();
+        }
+        self.status.share_bytes.store(self.share_size.bytes(), Ordering::Relaxed);
+
         // We cache the batch before we notify the followers, so that they find the new entries in memory. A batch that
         // has only copies of old entries is not cached, because it would evict new ones.
         if appends.iter().any(|append| matches!(append.token, PendingWrite::Record(..))) {
-            self.reader.throttle().on_written(bytes.len());
+            self.reader.throttle().on_written(bytes.len(), took);
             if bytes.len() <= ALWAYS_CACHED_BYTES || self.has_readers() {
                 self.reader.cache_batch(position, &bytes);
             }

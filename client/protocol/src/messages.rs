@@ -38,7 +38,7 @@
 //! | 30 | ends | bookie | [`Ends`] |
 //! | 31 | run | bookie | fixed: a count u16, and then an entry or a [`Run`](crate::Run) that contains that many of the next requested or due entries |
 //! | 32 | busy | bookie | empty: due entries wait for a disk that is completing other reads |
-//! | 33 | receipt | both | fixed: a number u64, higher in each request; the bookie returns it once it has read the add stream so far |
+//! | 33 | receipt | both | fixed: a number u64, higher in each request; the bookie returns it in a [`Receipt`] once it has read the add stream so far, optionally with a share u64 |
 //! | 34 | large entry | client | fixed: the length u64 of an entry of the current session, which follows in parts |
 //! | 35 | entry part | client | the next bytes of that entry |
 //!
@@ -104,7 +104,7 @@ pub use crate::proto::{
     SurveyResult, UnenforcedPolicy,
 };
 pub use append::{
-    Added, LOOKUP_NOTICE, RECEIPTS_VERSION, SESSIONS_MAX, decode_session, encode_session,
+    Added, LOOKUP_NOTICE, RECEIPTS_VERSION, Receipt, SESSIONS_MAX, decode_session, encode_session,
 };
 pub use read::{ENDS_MAX, READ_ENTRIES_MAX};
 

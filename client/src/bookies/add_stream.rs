@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use inkfast_protocol::messages::{
-    Added, LOOKUP_NOTICE, OpenSession, RECEIPTS_VERSION, SessionRefused, decode_number,
-    encode_number, kind,
+    Added, LOOKUP_NOTICE, OpenSession, RECEIPTS_VERSION, Receipt, SessionRefused, encode_number,
+    kind,
 };
 use inkfast_protocol::prefetch::{Footprint, LOOKAHEAD};
 use inkfast_protocol::{BookieId, EntryId, Refusal};
@@ -406,10 +406,16 @@ impl Shared {
     }
 
     fn on_receipt(&self, frame: &Frame, round_trip: Duration, now: Instant) -> Result<(), Refusal> {
-        let Some(number) = decode_number(&frame.body) else {
+        let Some(receipt) = Receipt::decode(&frame.body) else {
             return Err(Refusal::Unknown("the receipt is too short".to_owned()));
         };
-        self.state.lock().window.on_receipt(number, round_trip, now);
+        {
+            let window = &mut self.state.lock().window;
+            window.on_receipt(receipt.number, round_trip, now);
+            if let Some(share_bytes) = receipt.share_bytes {
+                window.limit_to_share(share_bytes, round_trip, now);
+            }
+        }
         // The sender may be waiting for room in the window.
         self.ready.wake();
         Ok(())

@@ -28,6 +28,22 @@ async fn appends_queued_during_a_sync_share_the_next_one() {
     assert_eq!(completions.next().await.unwrap(), None);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_small_batch_is_made_once_and_each_batch_has_its_own_time() {
+    const DELAY: Duration = Duration::from_millis(3);
+    let (_, writer) = new_journal();
+    let (appender, mut completions) = writer.start(Executor::Delayed(|| DELAY));
+    appender.request_small_batch();
+    for token in 0..5 {
+        appender.push(append(b"record", token));
+    }
+    for append_count in [1, 4] {
+        let batch = completions.next().await.unwrap().unwrap();
+        assert_eq!(batch.appends.len(), append_count);
+        assert_eq!(batch.took, 2 * DELAY);
+    }
+}
+
 #[tokio::test]
 async fn a_full_queue_waits_and_batches_are_bounded() {
     let (_, writer) = new_journal();

@@ -1,5 +1,7 @@
 //! Clients that append, and do not read their acknowledgements.
 
+use inkfast_protocol::messages::Receipt;
+
 use super::append::{Client, session_frame};
 use super::*;
 use crate::service::outcomes::{UNREAD_MAX, send_outcomes};
@@ -53,7 +55,7 @@ async fn unread_acknowledgements_are_bounded() {
         let outcome = Outcome::new(0, Err(Refusal::Absent), Arc::clone(&budget));
         outcomes.send(outcome).ok().unwrap();
     }
-    let (_receipt, receipts) = watch::channel(0);
+    let (_receipt, receipts) = watch::channel(Receipt::default());
     let error =
         send_outcomes(received, receipts, &mut server.sender).await.unwrap_err().to_string();
     assert!(error.contains("does not read"), "{error}");

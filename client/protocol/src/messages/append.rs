@@ -116,6 +116,32 @@ impl Added {
     }
 }
 
+/// Reports how far a bookie has read an add stream.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Receipt {
+    /// The number of the last request for a receipt that the bookie has read.
+    pub number: u64,
+    /// While the stream is faster than a disk: how many of its bytes the bookie queues for that disk.
+    pub share_bytes: Option<u64>,
+}
+
+impl Receipt {
+    /// Encodes the body of a bookie's [`kind::RECEIPT`](super::kind::RECEIPT) frame.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut body = self.number.to_le_bytes().to_vec();
+        if let Some(share_bytes) = self.share_bytes {
+            body.extend_from_slice(&share_bytes.to_le_bytes());
+        }
+        body
+    }
+
+    /// Decodes that body. Returns `None` if it is too short. A share of zero stands for none.
+    pub fn decode(body: &[u8]) -> Option<Self> {
+        let share_bytes = u64_at(body, 8).filter(|bytes| *bytes > 0);
+        Some(Self { number: u64_at(body, 0)?, share_bytes })
+    }
+}
+
 /// Encodes the body of a [`kind::SESSION`](super::kind::SESSION) or
 /// [`kind::CLOSE_SESSION`](super::kind::CLOSE_SESSION) frame.
 pub const fn encode_session(session: u32) -> [u8; 4] {
@@ -140,5 +166,10 @@ mod tests {
         assert_eq!(Added::decode(&longer[..19]), None);
         assert_eq!(decode_session(&encode_session(7)), Some(7));
         assert_eq!(decode_session(&[7; 3]), None);
+        for share_bytes in [None, Some(5)] {
+            let receipt = Receipt { number: 7, share_bytes };
+            assert_eq!(Receipt::decode(&receipt.encode()), Some(receipt));
+        }
+        assert_eq!(Receipt::decode(&[7; 7]), None);
     }
 }

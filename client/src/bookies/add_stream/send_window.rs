@@ -107,6 +107,19 @@ impl SendWindow {
         }
     }
 
+    /// Shrinks the window of a stream that waits for the bookie's disk, and not for the link.
+    ///
+    /// Suppose that the bookie queues a share of 2 MB for a disk of 125 MB/s. One more share is enough to refill that
+    /// queue, and 375 KB cover three round trips of 1 ms. Further bytes would only delay the other sessions.
+    pub(super) fn limit_to_share(&mut self, share_bytes: u64, round_trip: Duration, now: Instant) {
+        let transit = 3 * round_trip;
+        let period = QUEUE_TIME + transit;
+        let period_bytes = u128::from(self.bytes_received_within(period, now));
+        let transit_bytes = period_bytes * transit.as_micros() / period.as_micros();
+        let limit = u128::from(share_bytes.max(SPARE_BYTES)) + transit_bytes;
+        self.bytes = self.bytes.min(u64::try_from(limit).unwrap_or(u64::MAX));
+    }
+
     /// Forgets the receipts that are older than `age`, except for the newest of them.
     pub(super) fn forget_receipts(&mut self, age: Duration, now: Instant) {
         while self.receipts.get(1).is_some_and(|next| now - next.arrived_at > age) {
@@ -200,6 +213,28 @@ mod tests {
             window.on_receipt(window.sent_bytes, round_trip, now);
         }
         assert_eq!(window.bytes, BYTES_MAX);
+    }
+
+    #[test]
+    fn a_slow_disk_limits_the_window_to_a_share_and_the_bytes_in_transit() {
+        for (round_trip_ms, expected_kb) in [(0, 1000), (10, 4013)] {
+            let mut window = SendWindow::new();
+            let mut now = Instant::now();
+            let round_trip = Duration::from_millis(round_trip_ms);
+            // The disk takes 100 MB/s.
+            for _ in 0..1000 {
+                now += Duration::from_millis(3);
+                let number = window.on_send(300_000, now).unwrap();
+                window.on_receipt(number, round_trip, now);
+                window.limit_to_share(1_000_000, round_trip, now);
+            }
+            assert_eq!(window.bytes / 1000, expected_kb);
+
+            // The limit ends with the first receipt that has no share.
+            let number = window.on_send(300_000, now).unwrap();
+            window.on_receipt(number, round_trip, now);
+            assert_eq!(window.bytes, BYTES_MAX);
+        }
     }
 
     #[test]
