@@ -8,7 +8,8 @@
 //! that are queued while one batch is being written form the next batch. A batch is one write that
 //! bypasses the page cache where possible and is durable when it returns. Only then are its
 //! locations reported. One batch is in flight at a time, so each batch is durable before the next
-//! one is written. Replay relies on this.
+//! one is written. Replay relies on this. At low load, a write that extends the file also has zeros
+//! after its batch, because the next batches are faster if they overwrite blocks.
 //!
 //! A failed write or fsync is fatal. It is unknown which bytes reached the disk, so nothing is
 //! retried, and the journal accepts no more writes until it is reopened. The steps that can fail
@@ -22,7 +23,7 @@
 //! reader reads each record once, and so do segment scans, which verify the disk. After a checksum
 //! mismatch, a record is read again with the page cache bypassed before it counts as corrupt.
 //! [`Reader::read_many`] limits the number and size of its reads in flight, which bounds how long
-//! they can delay a batch. The more is being written, the lower that limit is.
+//! they can delay a batch. That limit follows the latency of the writes.
 //!
 //! # Replay
 //! [`open`] replays the records in order, from the beginning or from a [`ReplayStart`]. An invalid
@@ -74,7 +75,8 @@
 //! journal's UUID (16 bytes), the segment's number (4), the record's offset (4), and the stored bytes
 //! from offset 4 up to the multiple of 8. So a copy of a record is invalid anywhere else. That is
 //! why a segment can reuse a file without erasing it: records of the file's former segment,
-//! which may follow the last batch, are invalid in this one.
+//! which may follow the last batch, are invalid in this one. Zeros may follow it too, and are never
+//! a valid record.
 //!
 //! A record of kind 255 drops the segment whose number (4 bytes) is its payload: none of its
 //! records is needed, and its file may be missing. All other segments have to exist: the ones that
@@ -108,6 +110,7 @@ mod tail_cache;
 #[cfg(test)]
 mod tests;
 mod write_task;
+mod zero_fill;
 
 pub use append::{Append, DurableAppend, DurableBatch};
 pub use corruption::{JournalCorruption, ReplayReport, TornTail};
@@ -116,7 +119,7 @@ pub(crate) use limits::segment_bytes;
 pub use limits::{APPEND_BYTES_MAX, BATCH_BYTES_MAX, QUEUE_BYTES_MAX, SEGMENT_BYTES_MAX};
 pub use position::{JournalPosition, RecordLocation, SegmentNumber};
 pub use queue::{Appender, Completions, JournalFailed};
-pub(crate) use read_throttle::SHORT_READS_MAX;
+pub(crate) use read_throttle::{ReadKind, SHORT_READS_MAX};
 pub use reader::{ReadError, Reader};
 pub(crate) use record::KIND_DROPPED;
 pub use record::PAYLOAD_BYTES_MAX;

@@ -63,6 +63,13 @@ fn is_free(buffer: &Arc<BatchBuffer>) -> bool {
 }
 
 impl BatchBuffer {
+    /// Returns the batch, followed by this many zeros. With any zeros, the total must be at most [`KEPT_BYTES_MAX`].
+    pub(super) fn followed_by_zeros(&mut self, zero_bytes: usize) -> &[u8] {
+        let bytes = &mut self.memory.bytes_mut()[..self.len + zero_bytes];
+        bytes[self.len..].fill(0);
+        bytes
+    }
+
     pub(super) fn bytes_mut(&mut self) -> &mut [u8] {
         &mut self.memory.bytes_mut()[..self.len]
     }

@@ -7,12 +7,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use inkfast_disk::Disk;
+use inkfast_disk::{BLOCK_BYTES, Disk};
 use uuid::Uuid;
 
 use super::buffer::AlignedBuffer;
 use super::corruption::{JournalCorruption, ReplayReport, TornTail};
 use super::error::JournalError;
+use super::limits::APPEND_BYTES_MAX;
 use super::position::{JournalPosition, RecordLocation, SegmentNumber};
 use super::record::{FLAG_LAST, KIND_DROPPED, RecordHeader};
 use super::scan::{ScannedRecord, SegmentScan};
@@ -169,6 +170,42 @@ fn remove_dropped(
     disk.sync_names().map_err(JournalError::io("sync", "the directory"))
 }
 
+/// Returns `indexed_end`, where the segment's records end according to the index, or an earlier offset if the file has
+/// only zeros in place of the last records.
+///
+/// For example, a file is copied while it has records up to 200 KiB, and zeros ahead of them up to 700 KiB. The copy
+/// is put back when the index has reached 300 KiB. The file is long enough, but has lost records, and perhaps a fence
+/// after 300 KiB, which the index lacks too. The result is 200 KiB.
+fn written_end(segment: &Segment, indexed_end: u32) -> Result<u32, JournalError> {
+    if indexed_end <= segment.start {
+        return Ok(indexed_end);
+    }
+    let last_block_start = (indexed_end as usize - 1) / BLOCK_BYTES * BLOCK_BYTES;
+    let mut last_block = AlignedBuffer::zeros(BLOCK_BYTES);
+    let read_bytes = segment
+        .file
+        .read_blocks(last_block_start as u64, last_block.bytes_mut())
+        .map_err(JournalError::io("read", segment.number))?;
+    if last_block.bytes()[..read_bytes].iter().any(|byte| *byte != 0) {
+        return Ok(indexed_end);
+    }
+
+    // The zeros may also be the end of a payload. So we search as far back as the longest record could begin.
+    let earliest = last_block_start.saturating_sub(APPEND_BYTES_MAX.next_multiple_of(BLOCK_BYTES));
+    let mut offset = u32::try_from(earliest).expect("segments are limited").max(segment.start);
+    let mut scan = SegmentScan::new(segment, Some(indexed_end))?;
+    while offset < scan.len {
+        if let Some(record) = scan.record_at(offset)? {
+            offset = record.end;
+        } else if let Some(next_valid) = scan.next_record(offset)? {
+            offset = next_valid;
+        } else {
+            return Ok(offset);
+        }
+    }
+    Ok(indexed_end)
+}
+
 struct Replay<'a, 'v> {
     visit: &'a mut VisitRecord<'v>,
     report: ReplayReport,
@@ -248,6 +285,11 @@ impl Replay<'_, '_> {
             let next_valid = scan.next_record(end.offset)?.unwrap_or(scan.len);
             self.note_corruption(number, end.offset, next_valid);
             end.offset = next_valid;
+        }
+
+        // If nothing follows the records that the index knows, the file may be older than the index.
+        if known_end.is_none() && resume_offset == Some(end.offset) && end.offset <= scan.len {
+            self.note_corruption(number, written_end(segment, end.offset)?, end.offset);
         }
 
         // If the file ends before the known end, the records in between are lost.

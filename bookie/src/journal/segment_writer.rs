@@ -5,6 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use inkfast_disk::{BLOCK_BYTES, Disk, DiskFile, is_full};
@@ -21,6 +22,7 @@ use super::record::{self, BatchId, FLAG_LAST, KIND_DROPPED, RecordHeader};
 use super::segment::{PrepareError, Segment};
 use super::segment_header::SegmentEnds;
 use super::spares;
+use super::zero_fill::ZeroFill;
 
 /// Disk space is reserved in steps of this length.
 const RESERVED_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 16 << 20 };
@@ -50,6 +52,7 @@ pub struct SegmentWriter {
     position: JournalPosition,
     /// The offset in the segment up to which disk space is reserved.
     pub(super) reserved_end: u64,
+    zero_fill: ZeroFill,
     memory: BatchMemory,
     may_have_surplus: bool,
     /// How long each batch takes.
@@ -84,6 +87,7 @@ impl SegmentWriter {
             segments,
             position,
             reserved_end: 0,
+            zero_fill: ZeroFill::default(),
             memory: BatchMemory::default(),
             write_seconds: Histogram::noop(),
         }
@@ -95,6 +99,7 @@ impl SegmentWriter {
     /// stay and the segment ends there; the next batch starts a new one.
     pub(super) fn append_to(&mut self, segment: Segment) {
         self.reserved_end = u64::from(self.position.offset);
+        self.zero_fill.on_file(self.reserved_end);
         let is_aligned = (self.position.offset as usize).is_multiple_of(BLOCK_BYTES);
         self.segment = is_aligned.then_some(segment);
     }
@@ -172,7 +177,7 @@ impl SegmentWriter {
     fn empty_batch<T>(&self, appends: Vec<Append<T>>) -> DurableBatch<T> {
         let complete = |Append { token, .. }| DurableAppend { token, locations: SmallVec::new() };
         let appends = appends.into_iter().map(complete).collect();
-        DurableBatch { appends, position: self.position, bytes: Bytes::new() }
+        DurableBatch { appends, position: self.position, bytes: Bytes::new(), took: Duration::ZERO }
     }
 
     /// Returns the length of a full segment.
@@ -211,6 +216,7 @@ impl SegmentWriter {
         // A reused spare already has disk space for its whole length. If we cannot read the length, we count only the
         // header, which at worst reserves some space again.
         self.reserved_end = segment.file.len_bytes().unwrap_or_else(|_| segment.start.into());
+        self.zero_fill.on_file(self.reserved_end);
         Ok(segment)
     }
 
@@ -288,15 +294,16 @@ impl SegmentWriter {
 
         // The rest pads the batch to whole blocks. We clear it, because the buffer may still hold an earlier batch.
         buffer.bytes_mut()[filled_bytes..].fill(0);
+        let end = batch.start + record::length(buffer.bytes());
+        let zero_bytes = self.zero_fill.on_batch(batch.start.into()..end.into(), self.reserved_end);
 
         // One write for the whole batch, durable when it returns. After an error, any part of it may
         // be on disk. A retry proves nothing: it can succeed although the first write is lost.
         segment
             .file
-            .write_blocks(u64::from(batch.start), buffer.bytes())
+            .write_blocks(u64::from(batch.start), buffer.followed_by_zeros(zero_bytes))
             .map_err(JournalError::io("write to", segment.number))?;
 
-        let end = batch.start + record::length(buffer.bytes());
         self.position =
             JournalPosition { segment: segment.number, offset: end, sequence: batch.sequence };
         self.segments.insert(segment.number, end);
@@ -308,7 +315,12 @@ impl SegmentWriter {
 
         // The buffer can serve another batch once the receiver has dropped these bytes.
         let bytes = self.memory.lend(buffer);
-        Ok(DurableBatch { appends: durable_appends, position: self.position, bytes })
+        Ok(DurableBatch {
+            appends: durable_appends,
+            position: self.position,
+            bytes,
+            took: Duration::ZERO,
+        })
     }
 
     fn remove_segment(&mut self, number: SegmentNumber) {

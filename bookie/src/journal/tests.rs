@@ -19,6 +19,7 @@ mod reader;
 mod scan;
 mod segments;
 mod torn_tail;
+mod zero_fill;
 
 const JOURNAL: Uuid = Uuid::from_u128(0xa11);
 /// The offset of the first record of a segment in these tests.

@@ -21,15 +21,7 @@ fn acknowledged_records_survive_a_power_loss_at_any_step() {
             disk.crash(unsynced);
 
             let at = format!("seed {seed}, step {step}, {unsynced:?}");
-            let (mut writer, mut shown, replayed) = try_open(&disk, SEVERAL).expect(&at);
-            assert_eq!(replayed.corruptions, [], "{at}");
-            assert_eq!(shown[..acknowledged.len()], acknowledged, "{at}");
-
-            // The replayed records and the next one survive another power loss.
-            shown.extend(commit(&mut writer, &payloads(&["after"])).expect(&at));
-            disk.crash(Unsynced::Lost);
-            let (_, again, replayed) = try_open(&disk, SEVERAL).expect(&at);
-            assert_eq!((again, replayed), (shown, ReplayReport::default()), "{at}");
+            check_recovery(&disk, &acknowledged, &at);
             steps += 1;
             if is_over {
                 break;
@@ -37,6 +29,38 @@ fn acknowledged_records_survive_a_power_loss_at_any_step() {
         }
     }
     assert!(steps > 1000, "{steps} steps");
+}
+
+#[test]
+fn acknowledged_records_survive_a_power_loss_while_zeros_are_written_or_overwritten() {
+    // The steps cover several writes of zeros, and the start of the next segment.
+    for step in 1..=30 {
+        let (disk, mut writer, mut acknowledged) = zero_fill::with_zeros_ahead();
+        disk.lose_power_at(step);
+        while let Ok(records) = commit(&mut writer, &[vec![1; 700], vec![0; 700], vec![2; 700]]) {
+            acknowledged.extend(records);
+        }
+        let mut outcomes = vec![Unsynced::Lost];
+        outcomes.extend([10, 1000, 6000].map(|bytes| Unsynced::Prefix { bytes }));
+        outcomes.extend((0..4).map(|seed| Unsynced::Sectors { seed: seed * 1000 + step }));
+        for unsynced in outcomes {
+            let at = format!("step {step}, {unsynced:?}");
+            check_recovery(&disk.copy_after_crash(unsynced), &acknowledged, &at);
+        }
+    }
+}
+
+/// Checks that a journal has the acknowledged records after a power loss, and takes new ones.
+fn check_recovery(disk: &MemoryDisk, acknowledged: &Records, at: &str) {
+    let (mut writer, mut shown, replayed) = try_open(disk, SEVERAL).expect(at);
+    assert_eq!(replayed.corruptions, [], "{at}");
+    assert_eq!(shown[..acknowledged.len()], *acknowledged, "{at}");
+
+    // The replayed records and the next one survive another power loss.
+    shown.extend(commit(&mut writer, &payloads(&["after"])).expect(at));
+    disk.crash(Unsynced::Lost);
+    let (_, again, replayed) = try_open(disk, SEVERAL).expect(at);
+    assert_eq!((again, replayed), (shown, ReplayReport::default()), "{at}");
 }
 
 /// Appends batches of random records, and sometimes opens the journal again, until the power is lost or

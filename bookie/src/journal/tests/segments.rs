@@ -5,11 +5,11 @@ use std::time::Duration;
 use super::*;
 
 /// Returns the start of a replay that shows only records after the present ones.
-fn replay_start(writer: &SegmentWriter) -> ReplayStart {
+pub(super) fn replay_start(writer: &SegmentWriter) -> ReplayStart {
     ReplayStart { position: writer.position(), segments: writer.segments().clone() }
 }
 
-fn open_from(
+pub(super) fn open_from(
     disk: &MemoryDisk,
     start: &ReplayStart,
 ) -> (SegmentWriter, Vec<Vec<u8>>, ReplayReport) {
