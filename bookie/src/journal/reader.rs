@@ -17,14 +17,16 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
+use self::shared_blocks::SharedBlocks;
 use super::buffer::{AlignedBuffer, HugeBuffer};
 use super::error::JournalError;
 use super::position::{JournalPosition, RecordLocation, SegmentNumber};
-use super::read_throttle::{LONG_READS_MAX, ReadThrottle};
+use super::read_throttle::{LONG_READS_MAX, ReadKind, ReadThrottle};
 use super::record::{self, HEADER_BYTES, RecordHeader};
 use super::segment::Segment;
 use super::tail_cache::TailCache;
 
+mod shared_blocks;
 mod urgent;
 
 #[expect(clippy::cast_possible_truncation, reason = "the constant is small")]
@@ -50,6 +52,7 @@ pub struct Reader {
     executor: Executor,
     urgent_reads: Arc<Semaphore>,
     throttle: Arc<ReadThrottle>,
+    shared_blocks: Arc<Mutex<SharedBlocks>>,
 }
 
 /// An error while reading a record. None of these errors means that the record never existed.
@@ -86,6 +89,7 @@ impl Reader {
             executor,
             urgent_reads: Arc::new(Semaphore::new(urgent::URGENT_READS_MAX)),
             throttle: ReadThrottle::new(),
+            shared_blocks: Arc::default(),
         }
     }
 
@@ -101,24 +105,39 @@ impl Reader {
         headroom: usize,
     ) -> Vec<Result<BytesMut, ReadError>> {
         let read_from_disk = move |on_disk: Vec<RecordLocation>| async move {
-            let has_long_access = accesses(&on_disk, SKIPPED_BYTES_MAX).any(is_long);
-            let access_count = accesses(&on_disk, SKIPPED_BYTES_MAX).count();
-            let access_count = u32::try_from(access_count).unwrap_or(u32::MAX);
-            let admission = self.throttle.admit(has_long_access).await;
-
-            // The job owns the admission, so that a read still counts if its caller gives up while the disk works.
-            let segments = Arc::clone(&self.segments);
-            let job =
-                move || (segments.read_many(&on_disk, headroom, SKIPPED_BYTES_MAX), admission);
-            let (output, elapsed) = self.executor.run_timed(job).await;
-            let (payloads, _admission) = output;
-            // The throttle estimates the disk's latency from short accesses only.
-            if !has_long_access {
-                self.throttle.on_accesses(elapsed / access_count);
+            let mut payloads = Vec::with_capacity(on_disk.len());
+            while payloads.len() < on_disk.len() {
+                let unread = &on_disk[payloads.len()..];
+                payloads.extend(self.read_admitted(unread, headroom).await);
             }
             payloads
         };
         self.read_cached_or(&locations, headroom, read_from_disk).await
+    }
+
+    /// Reads as many records from disk as the throttle admits, from the first on, and at least one.
+    async fn read_admitted(
+        &self,
+        locations: &[RecordLocation],
+        headroom: usize,
+    ) -> Vec<Result<BytesMut, ReadError>> {
+        // The accesses follow each other, so the disk never has more than the longest one.
+        let longest = accesses(locations, SKIPPED_BYTES_MAX).map(access_bytes).max().unwrap_or(0);
+        let kind = if longest >= DIRECT_BYTES_MIN { ReadKind::Long } else { ReadKind::Short };
+        let admission = self.throttle.admit(kind, longest).await;
+        let admitted = locations[..count_admitted(locations, admission.bytes())].to_vec();
+        let access_count = accesses(&admitted, SKIPPED_BYTES_MAX).count();
+
+        // The job owns the admission, so that a read still counts if its caller gives up while the disk works.
+        let segments = Arc::clone(&self.segments);
+        let job = move || (segments.read_many(&admitted, headroom, SKIPPED_BYTES_MAX), admission);
+        let (output, elapsed) = self.executor.run_timed(job).await;
+        let (payloads, _admission) = output;
+        // The throttle estimates the disk's latency from short accesses only.
+        if kind == ReadKind::Short {
+            self.throttle.on_accesses(elapsed / u32::try_from(access_count).unwrap_or(u32::MAX));
+        }
+        payloads
     }
 
     /// Returns how many locations, from the first on, one call of [`read_many`](Self::read_many) should get.
@@ -131,7 +150,7 @@ impl Reader {
     }
 
     /// Returns the throttle that admits the reads of [`read_many`](Self::read_many) to the disk.
-    pub(crate) fn throttle(&self) -> &ReadThrottle {
+    pub(crate) fn throttle(&self) -> &Arc<ReadThrottle> {
         &self.throttle
     }
 
@@ -416,7 +435,27 @@ fn accesses(
 }
 
 fn is_long(access: &[RecordLocation]) -> bool {
-    access[access.len() - 1].end() - access[0].offset >= DIRECT_BYTES_MIN
+    access_bytes(access) >= DIRECT_BYTES_MIN
+}
+
+fn access_bytes(access: &[RecordLocation]) -> u32 {
+    access[access.len() - 1].end() - access[0].offset
+}
+
+/// Returns how many locations, from the first on, one admission covers.
+///
+/// It ends in the first access that exceeds `admitted_bytes`, after the last record that begins within them.
+fn count_admitted(locations: &[RecordLocation], admitted_bytes: u32) -> usize {
+    assert!(admitted_bytes > 0, "each read must make progress");
+    let mut count = 0;
+    for access in accesses(locations, SKIPPED_BYTES_MAX) {
+        let start = access[0].offset;
+        count += access.partition_point(|location| location.offset - start < admitted_bytes);
+        if access_bytes(access) > admitted_bytes {
+            break;
+        }
+    }
+    count
 }
 
 /// Returns how many locations, from the first on, can be read with one access.

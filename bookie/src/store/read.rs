@@ -115,6 +115,7 @@ impl Store {
         let reads = if options.is_urgent {
             self.reader.read_urgently(&records, headroom, |_, read| read).await
         } else {
+            self.reader.load_shared_blocks(ledger, &records).await;
             self.reader.read_many(records, headroom).await
         };
 

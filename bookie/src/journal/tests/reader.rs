@@ -1,5 +1,8 @@
 //! Reads from the tail cache and from disk.
 
+use std::time::Duration;
+
+use inkfast_protocol::LedgerId;
 use proptest::prelude::*;
 
 use super::*;
@@ -172,6 +175,38 @@ async fn long_reads_bypass_the_page_cache() {
     disk.open(&name(1)).unwrap().set_len(all[50].0.offset.into()).unwrap();
     let read = reader.read_many(locations(&all), 0).await;
     assert!(read.iter().enumerate().all(|(index, read)| read.is_ok() == (index < 50)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_access_is_divided_beside_a_writer() {
+    let (disk, mut writer) = new_journal();
+    let all = write(&mut writer, &[vec![10_000; 100]], None);
+    let reader = reader(&disk);
+    assert_read(&reader, &all).await;
+    assert_eq!(reader.throttle().completed_reads(), 1);
+    tokio::time::advance(Duration::from_secs(1)).await;
+    reader.throttle().on_written(4096, Duration::from_millis(1));
+    assert_read(&reader, &all).await;
+    assert_eq!(reader.throttle().completed_reads(), 1 + 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_block_is_loaded_once_and_only_for_many_accesses_of_several_ledgers() {
+    let (disk, mut writer) = new_journal();
+    let all = locations(&write(&mut writer, &[vec![1000; 200]], None));
+    let reader = reader(&disk);
+    reader.read(all[0]).await.unwrap();
+    let loads = async |ledger: u8, count| {
+        let records = all.iter().copied().skip(ledger.into()).step_by(10);
+        let records: Vec<_> = records.take(count).collect();
+        let before = disk.reads();
+        reader.load_shared_blocks(LedgerId::new(ledger.into()).unwrap(), &records).await;
+        disk.reads() - before
+    };
+    assert_eq!([loads(1, 20).await, loads(2, 20).await, loads(3, 20).await], [0, 1, 0]);
+    // By now, the page cache may have evicted the block.
+    tokio::time::advance(Duration::from_secs(60)).await;
+    assert_eq!([loads(1, 2).await, loads(2, 2).await, loads(3, 2).await], [0, 0, 1]);
 }
 
 proptest! {

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::corruption::{CorruptEntries, CorruptRanges};
 use crate::index::{EntryLocation, Index, SegmentInfo};
-use crate::journal::{JournalError, ReadError, Reader, ScanItem, SegmentNumber};
+use crate::journal::{JournalError, ReadError, ReadKind, Reader, ScanItem, SegmentNumber};
 use crate::store::Store;
 
 /// How often the scrub looks for segments that are due.
@@ -30,14 +30,14 @@ const OVERFLOW_ROUND: Duration = Duration::from_secs(300);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// How long the scrub waits for a checkpoint.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How much is read in one turn of the executor.
+/// The most bytes that are read in one turn of the executor.
 const STEP_BYTES: u32 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
 /// The most corrupt entries whose ids are remembered. Further ones are only counted.
 const ENTRIES_MAX: usize = if cfg!(test) { 20 } else { 100_000 };
 /// How many ledgers of the index are searched in one turn of the executor.
 const LEDGERS_PER_TURN: usize = 256;
 
-/// Verifies the journal of a store for as long as the store is open, at this many bytes a second.
+/// Verifies the journal of a store for as long as the store is open, at up to this many bytes a second.
 ///
 /// Each segment is due a week after it was last verified, found damaged, or created by this
 /// process. All others are due at once. The segment that has waited the longest comes first.
@@ -249,19 +249,23 @@ impl Scrub {
             // `corruption` moves to the executor for each step, and comes back with the result.
             let began = Instant::now();
             let reader = self.store.reader.clone();
+            let admission = reader.throttle().admit(ReadKind::Scan, STEP_BYTES).await;
+            let step_bytes = admission.bytes();
             let scan_step = move || {
                 let mut visit = |item: ScanItem<'_>| corruption.check(item);
-                let scanned = scan(&reader, segment, offset..end, STEP_BYTES, &mut visit);
+                let scanned = scan(&reader, segment, offset..end, step_bytes, &mut visit);
                 (scanned, corruption)
             };
             let scanned;
             (scanned, corruption) = self.store.executor.run(scan_step).await;
+            drop(admission);
             // A file that cannot be opened now is not corrupt.
             next_offset = scanned.map_err(|error| Refusal::Unknown(error.to_string()))?;
 
             // We wait for the rest of the time that these bytes take at the scrub's rate.
             let scanned_bytes = u64::from(next_offset.unwrap_or(end) - offset);
-            let step_time = Duration::from_millis(scanned_bytes * 1000 / self.bytes_per_second);
+            let step_time =
+                Duration::from_micros(scanned_bytes * 1_000_000 / self.bytes_per_second);
             sleep_until(began + step_time).await;
         }
         Ok(Some(corruption))

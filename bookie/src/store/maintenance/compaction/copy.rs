@@ -11,23 +11,23 @@ use smallvec::SmallVec;
 use tokio::time::{Instant, sleep_until};
 
 use crate::index::{Index, IndexError, SegmentInfo};
-use crate::journal::{self, ReadError, RecordLocation, ScanItem, SegmentNumber};
+use crate::journal::{self, ReadError, ReadKind, RecordLocation, ScanItem, SegmentNumber};
 use crate::record;
 use crate::store::Store;
 
 /// How fast entries are copied.
 const COPIED_PER_SECOND: u64 = 32 << 20;
-/// How much of a segment is scanned in one turn of the executor. An fsync may wait for that long a read.
+/// The most bytes that are scanned in one turn of the executor.
 const SCAN_BYTES: u32 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
 /// About the most entries that are sorted at once.
 const SORTED_MAX: usize = if cfg!(test) { 50 } else { 500_000 };
-/// How many bytes of entries are copied by one command. The journal pads each batch to whole blocks,
+/// The most bytes of entries that are copied by one command. The journal pads each batch to whole blocks,
 /// which is little beside a large batch.
 const COPY_BYTES: u64 = 1 << 20;
 /// The most records, or ledgers, that are copied by one command.
 const COPIES_MAX: usize = 1024;
 
-/// Copies the live records of a segment. Unless it is urgent, the scan for them is paced.
+/// Copies the live records of a segment. Unless it is urgent, the scan for them yields to writers.
 pub(super) async fn run(
     store: &Store,
     segment: SegmentNumber,
@@ -41,12 +41,8 @@ pub(super) async fn run(
         while let Some(offset) = next_offset
             && live.count < SORTED_MAX
         {
-            let began = Instant::now();
-            (live, next_offset) = scan_part(store, segment, offset..info.bytes, live).await?;
-            if !is_urgent {
-                let scanned_bytes = next_offset.unwrap_or(info.bytes) - offset;
-                store.reader.throttle().pace_scan(began, scanned_bytes).await;
-            }
+            let offsets = offset..info.bytes;
+            (live, next_offset) = scan_part(store, segment, offsets, live, is_urgent).await?;
         }
 
         // We sort the records, so that the copies of a ledger's entries are adjacent in the journal.
@@ -92,21 +88,34 @@ async fn scan_part(
     segment: SegmentNumber,
     offsets: Range<u32>,
     mut live: LiveRecords,
+    is_urgent: bool,
 ) -> Result<(LiveRecords, Option<u32>), Refusal> {
     let reader = store.reader.clone();
-    let scan = move |index: &Index| {
+    let admission = if is_urgent {
+        None
+    } else {
+        Some(reader.throttle().admit(ReadKind::Scan, SCAN_BYTES).await)
+    };
+    let step_bytes = admission.as_ref().map_or(SCAN_BYTES, |admission| admission.bytes());
+    let scan = move || {
         let mut candidates = Vec::new();
         let mut visit = |item: ScanItem<'_>| {
             if let Some(entries) = live.add(item) {
                 candidates.push(entries);
             }
         };
-        let next_offset = reader.scan(segment, offsets, SCAN_BYTES, &mut visit);
-        live.add_live_entries(candidates, index)?;
-        Ok((live, next_offset))
+        let next_offset = reader.scan(segment, offsets, step_bytes, &mut visit);
+        (live, candidates, next_offset)
     };
+    let (mut live, candidates, next_offset) = store.executor.run(scan).await;
+    // Other reads need not wait for the lookups.
+    drop(admission);
 
-    let (live, next_offset) = store.query(store.index()?, scan).await?;
+    let look_up = move |index: &Index| {
+        live.add_live_entries(candidates, index)?;
+        Ok(live)
+    };
+    let live = store.query(store.index()?, look_up).await?;
     match live.undecodable {
         Some(why) => Err(Refusal::Unknown(why)),
         None => Ok((live, next_offset.map_err(|error| Refusal::Unknown(error.to_string()))?)),
@@ -119,11 +128,13 @@ async fn copy_some<'a>(
     records: &'a [LiveEntries],
 ) -> Result<&'a [LiveEntries], Refusal> {
     let began = Instant::now();
+    // Like any source of writes, compaction queues at most its share.
+    let bytes_max = COPY_BYTES.min(store.share_bytes() as u64);
     let mut count = 0;
     let mut bytes = 0;
     for live in records.iter().take(COPIES_MAX) {
         let record_bytes = u64::from(live.record.stored_bytes());
-        if bytes > 0 && bytes + record_bytes > COPY_BYTES {
+        if bytes > 0 && bytes + record_bytes > bytes_max {
             break;
         }
         count += 1;
