@@ -8,9 +8,11 @@ use crate::oracle::{Event, LedgerHistory};
 
 mod confirmations_are_in_order;
 mod confirmed_entries_are_kept;
+pub(crate) mod consumers_catch_up;
 mod deleted_stays_deleted;
 pub(crate) mod denials_are_intended;
 mod errors_are_true;
+pub(crate) mod floods_add_bounded_delay;
 pub(crate) mod healthy_means_failover;
 pub(crate) mod healthy_means_replicated;
 pub(crate) mod losses_are_accepted;

@@ -23,6 +23,7 @@ mod returned_bookie;
 mod roll;
 mod rollbacks;
 mod runs;
+mod shared_volumes;
 mod slow_links;
 mod slow_reads;
 mod stale_bookie;

@@ -15,12 +15,14 @@ mod network;
 mod socket;
 mod system;
 mod uncounted_disk;
+mod volume;
 
 pub(crate) use machine::{
     Machine, Pace, ProcessEnd, current_machine, processes_started, stall, suspended,
 };
 pub(crate) use network::{LinkFaults, Network};
 pub(crate) use system::{elapsed, ticks};
+pub(crate) use volume::VolumeLimits;
 
 /// The step of the clock: tokio's own resolution. Datagrams that arrive during a tick are received in
 /// the next one.

@@ -11,13 +11,17 @@ use inkfast_disk::{Disk, DiskFactory, MemoryDisk, Unsynced};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::cpu;
+use super::system::elapsed;
 use super::uncounted_disk::UncountedDisk;
+use super::volume::{Volume, VolumeLimits};
 
 thread_local! {
     /// How slow the disks of the current machine are.
     static SLOWNESS: Cell<Slowness> = Cell::default();
     /// The reads of the current machine that no delay has included yet.
     static READS: Cell<u32> = const { Cell::new(0) };
+    /// How long the accesses to limited volumes take that no delay has included yet.
+    static VOLUME_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
 /// How slow the disks of a machine are.
@@ -27,6 +31,8 @@ pub(super) struct Slowness {
     factor: Option<u32>,
     /// How long each read takes in addition. There is no page cache.
     read_latency: Duration,
+    /// The limits of each disk. They replace the random latency.
+    limits: Option<VolumeLimits>,
 }
 
 impl Slowness {
@@ -42,6 +48,7 @@ pub(crate) struct MachineDisks(Arc<Mutex<State>>);
 #[derive(Default)]
 struct State {
     by_path: BTreeMap<PathBuf, MemoryDisk>,
+    volumes: BTreeMap<PathBuf, Arc<Mutex<Volume>>>,
     slowness: Slowness,
 }
 
@@ -64,6 +71,11 @@ impl MachineDisks {
     /// Makes each read of all disks take this much longer.
     pub(crate) fn set_read_latency(&self, latency: Duration) {
         self.state().slowness.read_latency = latency;
+    }
+
+    /// Makes each disk a volume with these limits.
+    pub(crate) fn set_limits(&self, limits: VolumeLimits) {
+        self.state().slowness.limits = Some(limits);
     }
 
     pub(super) fn slowness(&self) -> Slowness {
@@ -91,7 +103,8 @@ impl MachineDisks {
 
 impl DiskFactory for MachineDisks {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn Disk>> {
-        Ok(Arc::new(UncountedDisk(self.disk(path))))
+        let volume = Arc::clone(self.state().volumes.entry(path.to_owned()).or_default());
+        Ok(Arc::new(UncountedDisk { disk: self.disk(path), volume }))
     }
 }
 
@@ -99,6 +112,7 @@ impl DiskFactory for MachineDisks {
 pub(super) fn set_slowness(slowness: Slowness) {
     SLOWNESS.set(slowness);
     READS.set(0);
+    VOLUME_TIME.set(Duration::ZERO);
 }
 
 /// Notes a read of the current machine. The delay after its blocking work includes it.
@@ -106,11 +120,24 @@ pub(super) fn count_read() {
     READS.set(READS.get() + 1);
 }
 
+/// Queues an access if the current machine's disks have limits. The delay after its blocking work includes it.
+pub(super) fn queue_access(volume: &Mutex<Volume>, bytes: usize) {
+    let Some(limits) = SLOWNESS.get().limits else { return };
+    let now = elapsed();
+    let arrives_at = now + VOLUME_TIME.get();
+    let served_at = volume.lock().push(now, arrives_at, limits.service_time(bytes));
+    VOLUME_TIME.set(served_at + limits.latency - now);
+}
+
 /// Returns how long the next access to a disk of the current machine takes: mostly less than the
 /// smallest step of the clock.
 pub(super) fn next_delay() -> Duration {
-    let Slowness { factor, read_latency } = SLOWNESS.get();
+    let Slowness { factor, read_latency, limits } = SLOWNESS.get();
     cpu::charge(cpu::DISK_OPERATION);
-    let delay_ms = fastrand::u64(..8).saturating_sub(5);
-    Duration::from_millis(delay_ms) * factor.unwrap_or(1) + read_latency * READS.take()
+    let delay = if limits.is_some() {
+        VOLUME_TIME.take()
+    } else {
+        Duration::from_millis(fastrand::u64(..8).saturating_sub(5))
+    };
+    delay * factor.unwrap_or(1) + read_latency * READS.take()
 }

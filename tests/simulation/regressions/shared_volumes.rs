@@ -1,0 +1,228 @@
+//! Several clients share bookies whose disks have limits of IOPS and throughput.
+
+use std::collections::VecDeque;
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use futures::future::join_all;
+use inkfast::{Log, LogOptions, Replication};
+use parking_lot::Mutex;
+use tokio::time::{interval, timeout};
+
+use crate::invariants::consumers_catch_up::{self, CatchUp};
+use crate::invariants::floods_add_bounded_delay::{self, Floods};
+use crate::process::simulate;
+use crate::scenario::Scenario;
+use crate::world::{VolumeLimits, elapsed};
+
+/// A cloud volume at a fifth of its speed. Less data saturates it, and the clock's step of 1 ms distorts it less.
+const VOLUME: VolumeLimits =
+    VolumeLimits { latency: Duration::from_millis(5), bytes_per_second: 25_000_000, iops: 600 };
+
+/// The records of 8 s are four times what a bookie caches.
+const LARGE: SteadyLoad =
+    SteadyLoad { log: "large", record_bytes: 64 << 10, period: Duration::from_millis(29) };
+/// Large records lie between these, so each takes a disk access of its own.
+const SMALL: SteadyLoad =
+    SteadyLoad { log: "small", record_bytes: 1 << 10, period: Duration::from_millis(37) };
+
+const FLOOD_RECORD_BYTES: usize = 64 << 10;
+/// The records that a flood keeps in flight.
+const FLOOD_WINDOW: usize = 128;
+
+/// A log that gets one record in each period.
+#[derive(Clone, Copy)]
+struct SteadyLoad {
+    log: &'static str,
+    record_bytes: usize,
+    period: Duration,
+}
+
+impl SteadyLoad {
+    /// Returns the part of a volume's time that it takes to write these records one by one, or to read them.
+    fn utilisation(self) -> f64 {
+        VOLUME.service_time(self.record_bytes).div_duration_f64(self.period)
+    }
+}
+
+/// What a writer has observed. Clones share it.
+#[derive(Clone, Default)]
+struct Progress {
+    confirmed: Arc<Mutex<usize>>,
+    latencies: Arc<Mutex<Vec<Duration>>>,
+}
+
+impl Progress {
+    fn confirmed(&self) -> usize {
+        *self.confirmed.lock()
+    }
+
+    /// Returns a percentile of the latencies since the previous call.
+    fn take_percentile(&self, percent: usize) -> Duration {
+        let mut latencies = mem::take(&mut *self.latencies.lock());
+        assert!(!latencies.is_empty(), "no append was confirmed");
+        latencies.sort_unstable();
+        println!("latencies: {latencies:?}");
+        latencies[(latencies.len() - 1) * percent / 100]
+    }
+}
+
+fn start<const CLIENTS: usize>(bookies: usize) -> (Scenario, [usize; CLIENTS]) {
+    Scenario::start_after(1, bookies, |cluster| {
+        for bookie in cluster.shape.bookies() {
+            cluster.disk(bookie, 0).set_capacity_bytes(Some(4 << 30));
+            cluster.machine(bookie).disks.set_limits(VOLUME);
+        }
+    })
+}
+
+/// Returns a log that has a replica on each bookie.
+fn log_on_all_bookies(scenario: &Scenario, client: usize, name: &str) -> Log {
+    let bookies = scenario.cluster.shape.bookies;
+    let replication = Replication::new(bookies, bookies, bookies / 2 + 1).unwrap();
+    scenario
+        .client(client)
+        .log(name)
+        .with_options(LogOptions::default().with_replication(replication))
+}
+
+fn begin_steady_load(scenario: &mut Scenario, client: usize, load: SteadyLoad) -> Progress {
+    let log = log_on_all_bookies(scenario, client, load.log);
+    let writer =
+        scenario.finish(scenario.begin(client, async move { log.take_over().await.unwrap() }));
+    let progress = Progress::default();
+    let Progress { confirmed, latencies } = progress.clone();
+    scenario.begin(client, async move {
+        let mut ticks = interval(load.period);
+        loop {
+            ticks.tick().await;
+            let since = elapsed();
+            writer.append(vec![7; load.record_bytes]).await.unwrap().await.unwrap();
+            *confirmed.lock() += 1;
+            latencies.lock().push(elapsed() - since);
+        }
+    });
+    progress
+}
+
+fn begin_flood(scenario: &Scenario, client: usize) -> Progress {
+    let log = log_on_all_bookies(scenario, client, &format!("flood-{client}"));
+    let progress = Progress::default();
+    let confirmed = Arc::clone(&progress.confirmed);
+    scenario.begin(client, async move {
+        let writer = log.take_over().await.unwrap();
+        let mut in_flight = VecDeque::new();
+        loop {
+            while in_flight.len() < FLOOD_WINDOW {
+                in_flight.push_back(writer.append(vec![7; FLOOD_RECORD_BYTES]).await.unwrap());
+            }
+            in_flight.pop_front().unwrap().await.unwrap();
+            *confirmed.lock() += 1;
+        }
+    });
+    progress
+}
+
+/// Tails a log from its start, until all confirmed records have arrived.
+async fn catch_up(log: &Log, writer: &Progress) {
+    let mut records = log.tail(0);
+    let mut received = 0;
+    while received < writer.confirmed() {
+        records.try_next().await.unwrap().unwrap();
+        received += 1;
+    }
+}
+
+/// Writes both steady loads, and starts four consumers of one of them 8 s late.
+fn consume_late(consumed: SteadyLoad) {
+    const BOOKIES: usize = 3;
+    const CONSUMERS: usize = 4;
+    let initial_lag = Duration::from_secs(8);
+    let (mut scenario, [producer, consumer]) = start(BOOKIES);
+    let large = begin_steady_load(&mut scenario, producer, LARGE);
+    let small = begin_steady_load(&mut scenario, producer, SMALL);
+    scenario.cluster.run_for(initial_lag);
+    let usual_p90 = small.take_percentile(90);
+
+    let log = scenario.client(consumer).log(consumed.log);
+    let writer = if consumed.log == LARGE.log { large } else { small.clone() };
+    let since = elapsed();
+    scenario.finish(scenario.begin(consumer, async move {
+        let consumers = join_all((0..CONSUMERS).map(|_| catch_up(&log, &writer)));
+        timeout(3 * initial_lag, consumers).await.expect("the consumers stay behind");
+    }));
+
+    let seen = CatchUp {
+        room: BOOKIES as f64 * (1.0 - LARGE.utilisation() - SMALL.utilisation()),
+        demand: CONSUMERS as f64 * consumed.utilisation(),
+        initial_lag,
+        took: elapsed() - since,
+        usual_p90,
+        p90: small.take_percentile(90),
+    };
+    println!("{seen:?}");
+    consumers_catch_up::check(&seen).unwrap();
+}
+
+/// Floods a single bookie from up to three clients, while another appends small records.
+fn append_beside_floods(count: usize) {
+    const SECONDS: u64 = 3;
+    let (mut scenario, [importers @ .., other]) = start::<4>(1);
+    let small = begin_steady_load(&mut scenario, other, SMALL);
+    scenario.run_for(2);
+    let usual_latency = small.take_percentile(100);
+
+    let floods: Vec<_> =
+        importers[..count].iter().map(|client| begin_flood(&scenario, *client)).collect();
+    // The latencies include the start of the floods, but the rates do not.
+    scenario.run_for(1);
+    let confirmed_before: Vec<_> = floods.iter().map(Progress::confirmed).collect();
+    scenario.run_for(SECONDS);
+    let mut rates = Vec::new();
+    for (flood, before) in floods.iter().zip(confirmed_before) {
+        let bytes = (flood.confirmed() - before) * FLOOD_RECORD_BYTES;
+        rates.push(bytes as f64 / SECONDS as f64);
+    }
+
+    // The append that is still in flight counts too.
+    let confirmed = small.confirmed();
+    let deadline = elapsed() + Duration::from_secs(1);
+    while small.confirmed() == confirmed {
+        assert!(elapsed() < deadline, "the floods starve an append");
+        scenario.cluster.run_for(SMALL.period);
+    }
+
+    let seen = Floods { volume: VOLUME, rates, usual_latency, latency: small.take_percentile(100) };
+    println!("{seen:?}");
+    floods_add_bounded_delay::check(&seen).unwrap();
+}
+
+#[test]
+fn late_consumers_of_large_records_catch_up() {
+    simulate("regressions::shared_volumes::late_consumers_of_large_records_catch_up", || {
+        consume_late(LARGE);
+    });
+}
+
+#[test]
+fn late_consumers_of_scattered_records_catch_up() {
+    simulate("regressions::shared_volumes::late_consumers_of_scattered_records_catch_up", || {
+        consume_late(SMALL);
+    });
+}
+
+#[test]
+fn one_flood_adds_a_bounded_delay() {
+    simulate("regressions::shared_volumes::one_flood_adds_a_bounded_delay", || {
+        append_beside_floods(1);
+    });
+}
+
+#[test]
+fn three_floods_add_a_bounded_delay() {
+    simulate("regressions::shared_volumes::three_floods_add_a_bounded_delay", || {
+        append_beside_floods(3);
+    });
+}
