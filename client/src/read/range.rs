@@ -153,7 +153,7 @@ async fn try_read(
 /// Returns which bookies a read prefers and avoids, and how far it reads ahead.
 fn preferences(reader: &LedgerReader, metadata: &LedgerMetadata) -> Preferences {
     let mut avoided = Vec::new();
-    let mut window_bytes = None;
+    let mut window_bytes = reader.window_bytes;
     let mut place = None;
     // A bookie that fetches its missing replica needs only the entries of its place, and avoids asking itself.
     if let Some((replica_place, fetching_bookie)) = reader.replica {

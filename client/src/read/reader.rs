@@ -40,6 +40,8 @@ pub struct LedgerReader {
     pub(super) hedging_delay: Duration,
     /// Restricts range reads to the replica at a place, which this bookie is missing.
     pub(super) replica: Option<(usize, BookieId)>,
+    /// How far range reads read ahead, unless they use the default.
+    pub(super) window_bytes: Option<u64>,
     known: Arc<Mutex<Known>>,
 }
 
@@ -65,7 +67,14 @@ impl LedgerReader {
     pub(crate) fn new(connections: Connections, metadata: VersionedLedger) -> Self {
         let known = Arc::new(Mutex::new(Known { metadata, confirmed: None, written: None }));
         let patience = connections.deadlines().quorum;
-        Self { connections, patience, hedging_delay: HEDGING_DELAY, replica: None, known }
+        Self {
+            connections,
+            patience,
+            hedging_delay: HEDGING_DELAY,
+            replica: None,
+            window_bytes: None,
+            known,
+        }
     }
 
     /// Makes range reads return only what a bookie needs for a place: its share of the entries that are not lost.

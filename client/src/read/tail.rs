@@ -62,8 +62,8 @@ impl LedgerReader {
     ///
     /// The bookies push the entries. If one fails, is slow or is missing an entry, another takes over. The
     /// stream buffers at most 4 MiB, or 64 KiB per bookie of the ensemble if that is more, plus one entry or
-    /// run per bookie. A tail that is far behind catches up with a [`read`](Self::read), which uses all replicas
-    /// and has its own buffer size.
+    /// run per bookie. A tail that is far behind catches up from all replicas, as a [`read`](Self::read) does, with
+    /// about the same 4 MiB.
     ///
     /// ```
     /// use futures::TryStreamExt;
@@ -134,7 +134,8 @@ async fn follow(reader: &LedgerReader, delivery: &mut Delivery) -> Result<(), Er
         earlier_tail = Some(*tail);
 
         reader.note_confirmed(Some(last_confirmed));
-        let backlog_reader = reader.clone().without_patience();
+        let mut backlog_reader = reader.clone().without_patience();
+        backlog_reader.window_bytes = Some(CREDIT_BYTES.unsigned_abs());
         // The future is boxed, because most tails never need its memory.
         match Box::pin(range::read(&backlog_reader, last_confirmed, delivery)).await {
             Ok(()) => {}
