@@ -76,7 +76,7 @@ class Soak:
         workloads, service, spawn = self.workloads, self.service, self.supervisor.spawn
         spawn(self.resources.run())
         spawn(self.access.watch_audit_logs())
-        await self.cluster.slow_down_disks(ROOT / "scripts/bench/slow-reads.c")
+        await self.cluster.slow_down_disks(ROOT / "scripts/bench/volume.c")
         await self.cluster.deploy(list(self.access.identities))
         await self.access.set_up()
         await workloads.set_up()

@@ -83,8 +83,8 @@ class Cluster:
         await self._create()
 
     async def slow_down_disks(self, source: Path) -> None:
-        """Compiles a library that delays each read, for the bookies to preload."""
-        library = self.home / "slow-reads.so"
+        """Compiles a library that models a cloud volume, for the bookies to preload."""
+        library = self.home / "volume.so"
         compiler = await self.supervisor.start("cc", ["cc", "-shared", "-fPIC", "-o", library, source], {})
         require(await compiler.wait() == 0, compiler.describe_exit())
         self.variables["LD_PRELOAD"] = library
