@@ -142,6 +142,7 @@ impl Bookie {
             catalog.clone(),
             replicas.clone(),
             unenforced,
+            config.memory_bytes.unwrap_or(DEFAULT_BYTES),
             options,
         );
 
@@ -252,12 +253,14 @@ async fn serve_clients(
     catalog: Catalog,
     OwnReplicas { directories, writers, history, .. }: OwnReplicas,
     unenforced: watch::Receiver<Vec<UnenforcedPolicy>>,
+    memory_bytes: u64,
     options: Options,
 ) {
     let clients =
         ClientLimits { total: options.max_clients, per_name: options.max_clients_per_name };
     let (access, follow) = LedgerAccess::load(catalog).await;
     let service = BookieService::new(directories, access)
+        .with_memory(memory_bytes)
         .with_background_work(writers, unenforced)
         .with_metastore(metastore, history);
     tokio::select! {

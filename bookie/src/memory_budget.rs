@@ -5,6 +5,13 @@ pub(crate) const DEFAULT_BYTES: u64 = 256 << 20;
 /// The least that a bookie can work with.
 pub(crate) const MIN_BYTES: u64 = 32 << 20;
 
+/// Returns the memory for the reads of all connections, in a bookie with this budget.
+///
+/// It does not shrink below the default, because replays and recoveries must each fit several of the largest entries.
+pub(crate) fn read_bytes(bytes: u64) -> usize {
+    usize::try_from(bytes.max(DEFAULT_BYTES) / 2).unwrap_or(usize::MAX)
+}
+
 /// The memory budget of one store.
 ///
 /// Beside it, the store takes about 25 bytes for each entry that no checkpoint has taken yet. There

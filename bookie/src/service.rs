@@ -13,10 +13,12 @@ use tokio::sync::watch;
 
 use crate::cluster::history::HistoryCheck;
 use crate::directories::{LedgerDirectories, LedgerStore};
+use crate::memory_budget::{DEFAULT_BYTES, read_bytes};
 
 use access::LedgerAccess;
 use connected::Connected;
-use outbox::UnsentBudget;
+use outbox::ConnectionReads;
+use read_memory::ReadMemory;
 use sending::send;
 use writers::Writers;
 
@@ -30,6 +32,7 @@ mod outbox;
 mod outcomes;
 mod probe;
 mod read;
+mod read_memory;
 mod replicas;
 mod restore;
 mod sending;
@@ -46,7 +49,7 @@ pub(crate) struct BookieService {
     /// The names of the connected clients.
     clients: Connected<String>,
     access: LedgerAccess,
-    unsent: Arc<UnsentBudget>,
+    reads: Arc<ConnectionReads>,
     /// Whether the bookie still waits for the metastore, and serves only a restore.
     is_standby: bool,
     /// Whether the operator has declared the directories rolled back, which they do not record yet.
@@ -58,7 +61,7 @@ pub(crate) struct BookieService {
 
 impl Service for BookieService {
     fn for_connection(&self) -> Self {
-        Self { unsent: Arc::new(UnsentBudget::new()), ..self.clone() }
+        Self { reads: ConnectionReads::new(self.reads.memory.for_connection()), ..self.clone() }
     }
 
     /// Serves one stream with the permissions of its peer. The kind of the first frame selects the handler.
@@ -127,15 +130,14 @@ impl Service for BookieService {
 type Served = Result<(), inkfast_wire::Error>;
 
 impl BookieService {
-    /// Creates the service of a running bookie. `with_metastore` and `with_background_work` set the optional parts.
+    /// Creates the service of a running bookie. The `with_` methods set the optional parts.
     pub(crate) fn new(directories: LedgerDirectories, access: LedgerAccess) -> Self {
-        let unsent = Arc::new(UnsentBudget::new());
         Self {
             directories,
             writers: Writers::default(),
             clients: Connected::default(),
             access,
-            unsent,
+            reads: ConnectionReads::new(ReadMemory::new(read_bytes(DEFAULT_BYTES))),
             is_standby: false,
             is_rolled_back: false,
             metastore: None,
@@ -147,6 +149,11 @@ impl BookieService {
     /// Returns the service of a bookie that waits for the metastore. It knows no ACLs, so it serves only admins.
     pub(crate) fn standby(directories: LedgerDirectories, is_rolled_back: bool) -> Self {
         Self { is_standby: true, is_rolled_back, ..Self::new(directories, LedgerAccess::default()) }
+    }
+
+    /// Sizes the memory for reads by the memory budget of the bookie.
+    pub(crate) fn with_memory(self, memory_bytes: u64) -> Self {
+        Self { reads: ConnectionReads::new(ReadMemory::new(read_bytes(memory_bytes))), ..self }
     }
 
     /// Connects the service to the background work: the writers that the repairs also look at, and the retention

@@ -25,7 +25,7 @@ impl BookieService {
     /// Answers one request after the other, with the entries in the requested order.
     pub(super) async fn serve_reads(&self, first: Frame, stream: Stream) -> Served {
         let Stream { sender, receiver } = stream;
-        outbox::serve(&self.unsent, sender, |outbox| self.read_all(first, receiver, outbox)).await
+        outbox::serve(&self.reads, sender, |outbox| self.read_all(first, receiver, outbox)).await
     }
 
     /// Reads the requested entries until the client ends the stream, or a request is refused.

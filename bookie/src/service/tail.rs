@@ -19,8 +19,6 @@ use super::{BookieService, Served, bad_request, decode, finish};
 use crate::directories::LedgerStore;
 use crate::store::{Progress, RangeSearch, ReadOptions, ReadPart, Store};
 
-/// About how many bytes of entries are located at once.
-const LOCATED_BYTES_MAX: u64 = 2 << 20;
 /// The shortest interval between two notices that the disk is busy.
 const NOTICE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
@@ -49,7 +47,7 @@ impl BookieService {
         match Tail::new(request) {
             Ok(tail) => {
                 let push = |outbox| self.push_all(tail, receiver, outbox);
-                outbox::serve(&self.unsent, sender, push).await
+                outbox::serve(&self.reads, sender, push).await
             }
             Err(refusal) => finish(&mut sender, Err(refusal)).await,
         }
@@ -196,7 +194,7 @@ impl Tail {
 
         let mut frames = FrameBatch::default();
         self.report_confirmed(progress, &mut frames);
-        while let Some(search) = self.due(progress) {
+        while let Some(search) = self.due(progress, outbox.memory.lookup_bytes() as u64) {
             let located = store.locate_range(self.ledger.id, search).await?;
             let source = ReadSource { store, ledger: self.ledger.id, options: self.options };
             let mut unread_runs = &located[..];
@@ -218,13 +216,13 @@ impl Tail {
     /// If the tail has an end, everything up to it is due. Otherwise a confirmed entry is due only
     /// below the highest one on disk: one above that may still arrive, and must not be reported
     /// missing.
-    fn due(&self, progress: Progress) -> Option<RangeSearch> {
+    fn due(&self, progress: Progress, bytes_max: u64) -> Option<RangeSearch> {
         let pushable = progress.confirmed.min(progress.durable).map(EntryId::get);
         let last = self.end.or(pushable)?;
         if self.next > last || self.credit() == 0 {
             return None;
         }
-        Some(RangeSearch::new(self.next, last, self.stripes, self.credit().min(LOCATED_BYTES_MAX)))
+        Some(RangeSearch::new(self.next, last, self.stripes, self.credit().min(bytes_max)))
     }
 
     /// Adds the frame of the next entries, unless the credit is used up.

@@ -2,6 +2,7 @@
 //! clients do not read.
 
 use bytes::Bytes;
+use futures::FutureExt;
 use inkfast_disk::{Disk, Executor, MemoryDisk};
 use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::messages::{OpenSession, OpenTail, Read, encode_session};
@@ -12,17 +13,17 @@ use inkfast_wire::{
 };
 use tempfile::TempDir;
 use tokio::sync::mpsc;
+use tokio::task::unconstrained;
 use tokio::time::{Duration, timeout};
 use uuid::Uuid;
 
-use super::outbox::UNSENT_BYTES_MAX;
+use super::outbox::{ReadSource, push_entries};
 use super::sending::SEND_TIMEOUT;
 use super::*;
 use crate::directories::OpenedDirectories;
 use crate::directories::ownership::Directory;
 use crate::journal;
-use crate::memory_budget::DEFAULT_BYTES;
-use crate::store::{AddRequest, into_runs, no_ledger_ids};
+use crate::store::{AddRequest, ReadOptions, ReadPart, into_runs, no_ledger_ids};
 
 mod append;
 mod slow_disk;
@@ -78,41 +79,48 @@ fn entry(ledger: u64, id: u64, payload_bytes: usize) -> Entry {
 }
 
 #[tokio::test]
-async fn unsent_entries_are_bounded_for_each_connection() {
-    let bookie = BookieService::new(directories(20).await, LedgerAccess::default());
-    let [slow, other] = [bookie.for_connection(), bookie.for_connection()];
+async fn an_entry_holds_its_memory_while_quic_buffers_it() {
+    let bookie = BookieService::new(directories(1).await, LedgerAccess::default());
     let ledger = LedgerId::new(LEDGER).unwrap();
     let store = bookie.directories.find(ledger).await.unwrap();
-    let located = store.locate(ledger, (0..20).map(EntryId::new).collect()).await.unwrap();
-    let mut entries = located.into_iter().map(|entry| vec![entry]);
-    let [slow, other] = [&*slow.unsent, &*other.unsent];
-    let read = |unsent, entries: Vec<_>| {
-        let store = &store;
-        async move {
-            let runs = into_runs(entries.clone());
-            let (_, budget) = UnsentBudget::reserve(unsent, &mut &runs[..]).await;
-            (store.read(ledger, entries).await, budget)
-        }
-    };
-    let mut unsent = Vec::new();
-    let mut bytes = 0;
-    let mut waiting = loop {
-        let next = entries.next().expect("some entries are not read");
-        let mut read = Box::pin(read(slow, next));
-        // Everything runs on this task, so a read can only wait for memory budget.
-        match timeout(Duration::ZERO, &mut read).await {
-            Ok((entries, budget)) => {
-                bytes += entries.into_iter().map(|entry| entry.unwrap().len()).sum::<usize>();
-                unsent.push(budget);
-            }
-            Err(_) => break read,
-        }
-    };
-    assert!(bytes <= UNSENT_BYTES_MAX && bytes > UNSENT_BYTES_MAX / 2, "{bytes}");
-    let read = read(other, entries.next().unwrap());
-    assert!(timeout(Duration::ZERO, read).await.is_ok(), "the other connection has to wait");
-    unsent.pop();
-    assert!(timeout(Duration::ZERO, &mut waiting).await.is_ok());
+    let runs = into_runs(store.locate(ledger, vec![EntryId::FIRST]).await.unwrap());
+    let (_pair, mut client, server) = Pair::streams(&tail()).await;
+    let options = ReadOptions::default();
+    let source = ReadSource { store: &store, ledger, options };
+    let serving = outbox::serve(&bookie.reads, server.sender, |outbox| async move {
+        let encode = |part: ReadPart, frames: &mut _| {
+            push_entries(frames, part.count, part.bytes.unwrap(), options);
+        };
+        outbox.read(source, &mut &runs[..], FrameBatch::default(), encode).await;
+        Ok(Ok(()))
+    });
+    // One poll passes the cached entry to QUIC, whose tasks cannot run meanwhile. Then the future is dropped.
+    assert!(unconstrained(serving).now_or_never().is_none());
+    assert_eq!(bookie.reads.memory.held_bytes(), ENTRY_BYTES);
+
+    assert_eq!(client.receiver.next().await.unwrap().unwrap().kind, kind::ENTRY);
+    bookie.reads.memory.released().await;
+}
+
+#[tokio::test]
+async fn a_client_gets_notices_while_other_connections_hold_the_memory() {
+    let bookie = BookieService::new(directories(1).await, LedgerAccess::default());
+    let mut held = Vec::new();
+    for _ in 0..4 {
+        held.push(bookie.for_connection().reads.memory.reserve(false, |_| (1, 16 << 20)).await);
+    }
+    let pair = Pair::new(bookie).await;
+    let Stream { mut sender, mut receiver } = pair.connection.open_stream().await.unwrap();
+    let open = OpenTail { notice_interval_ms: 10, ..tail().decode().unwrap() };
+    sender.send(&Frame::message(kind::OPEN_TAIL, &open)).await.unwrap();
+    let mut frame = timeout(SEND_TIMEOUT, receiver.next()).await.unwrap().unwrap().unwrap();
+    assert_eq!(frame.kind, kind::BUSY);
+
+    held.pop();
+    while frame.kind == kind::BUSY {
+        frame = receiver.next().await.unwrap().unwrap();
+    }
+    assert_eq!(frame.kind, kind::ENTRY);
 }
 
 /// Hands over the server's end of each stream.
@@ -223,7 +231,7 @@ async fn entries_are_read_while_others_are_sent() {
         // With the clock paused, this returns when no task can make progress.
         tokio::time::pause();
         tokio::time::sleep(SEND_TIMEOUT / 2).await;
-        assert_eq!(bookie.unsent.long.available_permits(), UNSENT_BYTES_MAX - 2 * ENTRY_BYTES);
+        assert_eq!(bookie.reads.memory.held_bytes(), 2 * ENTRY_BYTES);
         tokio::time::resume();
 
         client.sender.finish();
@@ -236,7 +244,7 @@ async fn entries_are_read_while_others_are_sent() {
             }
         }
         served.await.unwrap().unwrap();
-        assert_eq!(bookie.unsent.long.available_permits(), UNSENT_BYTES_MAX);
+        bookie.reads.memory.released().await;
     }
 }
 
@@ -263,7 +271,7 @@ async fn stream_ends_if_its_client_does_not_read() {
         };
         let served = timeout(2 * SEND_TIMEOUT, serving).await.expect("the stream ends in time");
         assert!(matches!(served, Err(inkfast_wire::Error::TimedOut { .. })), "{served:?}");
-        assert_eq!(bookie.unsent.long.available_permits(), UNSENT_BYTES_MAX);
+        assert_eq!(bookie.reads.memory.held_bytes(), 0);
         tokio::time::resume();
     }
 }

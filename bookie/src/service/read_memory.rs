@@ -1,0 +1,367 @@
+//! Shares the bookie's memory for reads among its connections.
+//!
+//! Entries hold their memory from before they are read until QUIC drops them: when the client has acknowledged them,
+//! or their stream is reset. The memory is divided into a *pool* for each kind of read, and each connection has an
+//! *account* with each pool.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Duration, timeout};
+
+/// About how many bytes of entries are read at once.
+const READ_BYTES_MAX: usize = 1 << 20;
+/// The most bytes of a short read.
+const SHORT_BYTES_MAX: usize = 64 << 10;
+/// What an account may hold without its pool, so that no number of other clients can stop its reads.
+const GUARANTEED_BYTES: usize = 64 << 10;
+/// This fills the send window of a connection, and leaves 8 MiB for reads in progress.
+const ALLOWANCE_BYTES_MAX: usize = 24 << 20;
+/// How often an account at its limit checks whether other connections have released memory.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The accounts of one connection.
+pub(super) struct ReadMemory {
+    long: Arc<Account>,
+    /// Single reads, and tails that have caught up, do not wait behind a replay.
+    short: Arc<Account>,
+    /// Recoveries wait for neither of those.
+    urgent: Arc<Account>,
+}
+
+#[derive(Clone)]
+struct Pool {
+    bytes: usize,
+    free: Arc<Semaphore>,
+}
+
+struct Account {
+    pool: Pool,
+    held_bytes: Mutex<usize>,
+    released: Notify,
+    /// The reads that wait take this lock in their order. Each stream has at most one of them.
+    turn: tokio::sync::Mutex<()>,
+    waiting_reads: AtomicUsize,
+}
+
+/// The memory of one read.
+pub(super) struct Reservation {
+    /// How many runs the read may take.
+    pub(super) run_count: usize,
+    bytes: usize,
+    account: Arc<Account>,
+    /// It is `None` for a read within [`GUARANTEED_BYTES`].
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+/// Returns how much one account may hold, in a pool of which `free_bytes` are free.
+///
+/// It may hold as much as is free beyond half of the pool. In a pool of 64 MiB, one client so gets 16 MiB, three get
+/// 8 MiB each, and 31 get 1 MiB each. The other half is left for entries that exceed an allowance.
+fn allowance(pool_bytes: usize, free_bytes: usize) -> usize {
+    assert!(free_bytes <= pool_bytes);
+    let spare_bytes = free_bytes.saturating_sub(pool_bytes / 2);
+    spare_bytes.clamp(GUARANTEED_BYTES, ALLOWANCE_BYTES_MAX)
+}
+
+impl ReadMemory {
+    /// Creates the pools of a bookie, which have this many bytes together.
+    pub(super) fn new(bytes: usize) -> Self {
+        Self {
+            long: Account::new(Pool::new(bytes / 2)),
+            short: Account::new(Pool::new(bytes / 4)),
+            urgent: Account::new(Pool::new(bytes / 4)),
+        }
+    }
+
+    /// Returns empty accounts with the same pools.
+    pub(super) fn for_connection(&self) -> Self {
+        Self {
+            long: Account::new(self.long.pool.clone()),
+            short: Account::new(self.short.pool.clone()),
+            urgent: Account::new(self.urgent.pool.clone()),
+        }
+    }
+
+    /// Waits until there is memory for a stream's next read, which is shorter while memory is scarce. `plan` is
+    /// [`next_read`](crate::store::next_read) for the stream's unread runs.
+    ///
+    /// The client's deadline limits the wait, because it ends the stream.
+    pub(super) async fn reserve(
+        &self,
+        is_urgent: bool,
+        plan: impl Fn(usize) -> (usize, usize),
+    ) -> Reservation {
+        let (_, wanted_bytes) = plan(SHORT_BYTES_MAX + 1);
+        let account = if is_urgent {
+            &self.urgent
+        } else if wanted_bytes <= SHORT_BYTES_MAX {
+            &self.short
+        } else {
+            &self.long
+        };
+        account.reserve(plan).await
+    }
+
+    /// Returns for about how many bytes of entries a stream may look up the locations.
+    ///
+    /// Locations have no reservation, but those of small records are a considerable part of their size. So a stream
+    /// looks only a few reads ahead.
+    pub(super) fn lookup_bytes(&self) -> usize {
+        let allowed_bytes = self.long.pool.allowance().min(self.short.pool.allowance());
+        2 * allowed_bytes.min(READ_BYTES_MAX)
+    }
+
+    /// Returns whether long reads wait for memory that only other connections hold.
+    pub(super) fn waits_for_others(&self) -> bool {
+        self.long.has_waiting_reads() && self.long.is_empty()
+    }
+}
+
+impl Pool {
+    fn new(bytes: usize) -> Self {
+        let bytes = bytes.min(Semaphore::MAX_PERMITS);
+        Self { bytes, free: Arc::new(Semaphore::new(bytes)) }
+    }
+
+    fn allowance(&self) -> usize {
+        allowance(self.bytes, self.free.available_permits())
+    }
+
+    /// Returns what a read takes from the pool. The largest entry exceeds half of the smallest pool by its header, and
+    /// must still leave room for another one.
+    fn permits_for(&self, bytes: usize) -> u32 {
+        u32::try_from(bytes.min(self.bytes / 2)).unwrap_or(u32::MAX)
+    }
+}
+
+impl Account {
+    fn new(pool: Pool) -> Arc<Self> {
+        Arc::new(Self {
+            pool,
+            held_bytes: Mutex::new(0),
+            released: Notify::new(),
+            turn: tokio::sync::Mutex::new(()),
+            waiting_reads: AtomicUsize::new(0),
+        })
+    }
+
+    fn is_empty(&self) -> bool {
+        *self.held_bytes.lock() == 0
+    }
+
+    fn has_waiting_reads(&self) -> bool {
+        self.waiting_reads.load(Ordering::Relaxed) > 0
+    }
+
+    async fn reserve(self: &Arc<Self>, plan: impl Fn(usize) -> (usize, usize)) -> Reservation {
+        if !self.has_waiting_reads()
+            && let Some(reservation) = self.reserve_within_allowance(&plan)
+        {
+            return reservation;
+        }
+
+        let _waiting = WaitingRead::new(self);
+        let _turn = self.turn.lock().await;
+        loop {
+            // This is checked first, because memory may be released after the attempt has failed.
+            let was_empty = self.is_empty();
+            if let Some(reservation) = self.reserve_within_allowance(&plan) {
+                return reservation;
+            }
+            if was_empty {
+                break;
+            }
+            let _ = timeout(RECHECK_INTERVAL, self.released.notified()).await;
+        }
+
+        // The next entry alone exceeds the allowance. Connections queue for such entries, with one each.
+        let (run_count, bytes) = plan(1);
+        let acquiring =
+            Arc::clone(&self.pool.free).acquire_many_owned(self.pool.permits_for(bytes));
+        let permit = acquiring.await.expect("the semaphore is never closed");
+        *self.held_bytes.lock() += bytes;
+        Reservation { run_count, bytes, account: Arc::clone(self), permit: Some(permit) }
+    }
+
+    fn reserve_within_allowance(
+        self: &Arc<Self>,
+        plan: impl Fn(usize) -> (usize, usize),
+    ) -> Option<Reservation> {
+        let allowed_bytes = self.pool.allowance();
+        // One half is read while the other one is sent.
+        let (mut run_count, mut bytes) = plan(READ_BYTES_MAX.min(allowed_bytes / 2));
+        if bytes > allowed_bytes {
+            // The read ends with a large entry. Its first run may still fit.
+            (run_count, bytes) = plan(1);
+        }
+
+        let mut held_bytes = self.held_bytes.lock();
+        if *held_bytes + bytes > allowed_bytes {
+            return None;
+        }
+        let mut permit = None;
+        if *held_bytes + bytes > GUARANTEED_BYTES {
+            let free = Arc::clone(&self.pool.free);
+            permit = Some(free.try_acquire_many_owned(self.pool.permits_for(bytes)).ok()?);
+        }
+        *held_bytes += bytes;
+        Some(Reservation { run_count, bytes, account: Arc::clone(self), permit })
+    }
+}
+
+/// Counts a read as waiting, until it has memory or is cancelled.
+struct WaitingRead<'a>(&'a Account);
+
+impl<'a> WaitingRead<'a> {
+    fn new(account: &'a Account) -> Self {
+        account.waiting_reads.fetch_add(1, Ordering::Relaxed);
+        Self(account)
+    }
+}
+
+impl Drop for WaitingRead<'_> {
+    fn drop(&mut self) {
+        self.0.waiting_reads.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Reservation {
+    /// Returns the same bytes without a copy. They hold this reservation until their last part is dropped.
+    pub(super) fn attach(self: &Arc<Self>, chunk: Bytes) -> Bytes {
+        Bytes::from_owner(ReservedChunk { chunk, _reservation: Arc::clone(self) })
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        // The read that is woken must find the memory in the pool.
+        drop(self.permit.take());
+        *self.account.held_bytes.lock() -= self.bytes;
+        self.account.released.notify_one();
+    }
+}
+
+struct ReservedChunk {
+    chunk: Bytes,
+    _reservation: Arc<Reservation>,
+}
+
+impl AsRef<[u8]> for ReservedChunk {
+    fn as_ref(&self) -> &[u8] {
+        &self.chunk
+    }
+}
+
+#[cfg(test)]
+impl ReadMemory {
+    /// Returns what the connection's long reads hold.
+    pub(super) fn held_bytes(&self) -> usize {
+        *self.long.held_bytes.lock()
+    }
+
+    /// Waits until the connection's long reads hold nothing.
+    pub(super) async fn released(&self) {
+        while !self.long.is_empty() {
+            let released = timeout(Duration::from_secs(60), self.long.released.notified());
+            released.await.expect("the memory is released");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+    use std::pin::pin;
+
+    use futures::{FutureExt, poll};
+    use inkfast_protocol::{ENTRY_HEADER_BYTES, PAYLOAD_BYTES_MAX};
+    use tokio::task::unconstrained;
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+    const LARGEST: usize = ENTRY_HEADER_BYTES + PAYLOAD_BYTES_MAX;
+
+    /// Plans the reads of an endless ledger.
+    fn entries_of(entry_bytes: usize) -> impl Fn(usize) -> (usize, usize) {
+        move |bytes_max| {
+            let count = bytes_max.div_ceil(entry_bytes);
+            (count, count * entry_bytes)
+        }
+    }
+
+    /// Reads until the connection has to wait.
+    fn fill(client: &ReadMemory, is_urgent: bool, entry_bytes: usize) -> Vec<Reservation> {
+        let mut held = Vec::new();
+        while let Some(reservation) =
+            unconstrained(client.reserve(is_urgent, entries_of(entry_bytes))).now_or_never()
+        {
+            held.push(reservation);
+        }
+        held
+    }
+
+    #[tokio::test]
+    async fn stalled_clients_stay_within_the_budget_and_stop_no_small_read_or_recovery() {
+        for entry_bytes in [100, 16_000, MIB, LARGEST] {
+            let bookie = ReadMemory::new(128 * MIB);
+            let mut held = Vec::new();
+            for _ in 0..500 {
+                held.extend(fill(&bookie.for_connection(), false, entry_bytes));
+            }
+            let bytes: usize = held.iter().map(|reservation| reservation.bytes).sum();
+            assert!((32 * MIB..=64 * MIB).contains(&bytes), "{bytes} for {entry_bytes}");
+
+            let other = bookie.for_connection();
+            assert_eq!(other.lookup_bytes(), 2 * GUARANTEED_BYTES);
+            let replay = fill(&other, false, 42_000);
+            assert!(!replay.is_empty());
+            assert!(other.reserve(false, |_| (1, SHORT_BYTES_MAX)).now_or_never().is_some());
+            assert_eq!(fill(&other, true, LARGEST).len(), 1);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stalled_client_leaves_room_for_the_largest_entry() {
+        for is_urgent in [false, true] {
+            for entry_bytes in [100, MIB, LARGEST] {
+                let stalled = ReadMemory::new(128 * MIB);
+                let _held = fill(&stalled, is_urgent, entry_bytes);
+                assert_eq!(fill(&stalled.for_connection(), is_urgent, LARGEST).len(), 1);
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn late_clients_get_an_equal_share() {
+        let bookie = ReadMemory::new(128 * MIB);
+        let mut clients: Vec<_> =
+            (0..7).map(|_| (bookie.for_connection(), VecDeque::new())).collect();
+        for _ in 0..50 {
+            for (client, held) in &mut clients {
+                held.pop_front();
+                held.extend(fill(client, false, 16_000));
+            }
+        }
+        for (client, _) in &clients {
+            assert!((3 * MIB..6 * MIB).contains(&client.held_bytes()), "{}", client.held_bytes());
+        }
+    }
+
+    #[tokio::test]
+    async fn small_reads_do_not_overtake_a_large_one() {
+        let client = ReadMemory::new(128 * MIB);
+        let mut held = fill(&client, false, MIB);
+        let mut large = pin!(client.reserve(false, entries_of(LARGEST)));
+        assert!(poll!(&mut large).is_pending());
+        assert!(!client.waits_for_others());
+        held.truncate(12);
+        assert!(fill(&client, false, MIB).is_empty());
+        held.clear();
+        assert!(poll!(&mut large).is_ready());
+    }
+}
