@@ -16,6 +16,7 @@ from ._log import BaseCursor, BaseLog
 from ._native import lib
 from ._reader import BaseConsumer, BaseReader, parse_leaders, parse_records
 from ._values import Leader, Record
+from ._waiting_threads import WaitingThreads
 from ._writer import BaseAppend, BaseWriter
 
 T = TypeVar("T")
@@ -57,6 +58,8 @@ class Append(BaseAppend):
 
     def _wait(self, deadline: float) -> None:
         if self.position >= self._writer._confirmed_end:
+            self._writer._waiting.wait(self._writer, self.position, deadline)
+        if self.position >= self._writer._confirmed_end:
             run(self._writer._confirm(self.position, deadline))
 
 
@@ -70,11 +73,14 @@ class LogWriter(BaseWriter):
     def __init__(self, result: Result, log: str) -> None:
         super().__init__(result, log)
         self._callbacks = Callbacks(self._close_deadline)
+        self._waiting = WaitingThreads()
 
     def append(self, record: Buffer, *, timeout: Timeout = None) -> int:
         """Appends a record, and returns its position once it is confirmed. After a timeout, it may be in the log."""
         deadline = deadline_after(timeout)
-        append = self.submit(record, timeout=timeout)
+        data = record if type(record) is bytes else _convert.data("a record", record)
+        position = self._waiting.append_in_group(self, data, deadline)
+        append = Append(self, position) if position >= 0 else self._submit(data, True, deadline)
         append._wait(deadline)
         return append.position
 
@@ -86,6 +92,9 @@ class LogWriter(BaseWriter):
         """
         deadline = math.inf if timeout is None else deadline_after(timeout)
         data = record if type(record) is bytes else _convert.data("a record", record)
+        return self._submit(data, wait, deadline)
+
+    def _submit(self, data: bytes, wait: bool, deadline: float) -> Append:
         position = lib.inkfast_append(self._handle.value, 0, data, len(data))
         if position < 0:
             position = run(self._resend(data, -position, wait, deadline))

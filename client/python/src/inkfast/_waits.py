@@ -37,6 +37,15 @@ def seconds_until(deadline: float) -> float:
     return max(0.001, min(_WAIT_MAX, deadline - time.monotonic()))
 
 
+def is_main_thread() -> bool:
+    return threading.get_ident() == threading.main_thread().ident
+
+
+def is_green() -> bool:
+    """Returns whether gevent or eventlet has replaced the threads of the standard library."""
+    return not inspect.isbuiltin(threading.get_ident)
+
+
 class _Waits:
     def __init__(self) -> None:
         # A slot is None until its queue is needed.
@@ -49,10 +58,7 @@ class _Waits:
 
     def wait(self, call: int, deadline: float) -> None:
         # The dispatcher no longer runs while the interpreter exits, and a green one only in its own native thread.
-        is_green = not inspect.isbuiltin(threading.get_ident)
-        needs_own = threading.get_ident() == threading.main_thread().ident or (
-            is_green and threading.get_native_id() != self._native_thread
-        )
+        needs_own = is_main_thread() or (is_green() and threading.get_native_id() != self._native_thread)
         slots = self._reserved if needs_own else self._idle
         try:
             queue = slots.pop()
