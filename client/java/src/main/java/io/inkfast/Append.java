@@ -21,6 +21,8 @@ public final class Append {
     private final CompletableFuture<Long> confirmed = new Confirmed();
     /** Set before either future is completed. Null if the record is confirmed. */
     private InkfastException error;
+    /** Set after {@link #error}, and a moment before the waiting threads are woken. */
+    private volatile boolean hasOutcome;
 
     /** A thread that waits for a plain future also runs its callbacks, which a flush would then not wait for. */
     private static final class Confirmed extends CompletableFuture<Long> {
@@ -85,7 +87,9 @@ public final class Append {
      * @throws InkfastException.UnknownOutcome if the record may be in the log; after any other error it is not
      */
     public long await() {
-        Threads.await(settled, Threads.FOREVER);
+        if (!hasOutcome) {
+            Threads.await(settled, Threads.FOREVER);
+        }
         if (error != null) {
             throw error.withCurrentStack();
         }
@@ -106,6 +110,11 @@ public final class Append {
     void settle(InkfastException outcome) {
         error = outcome;
         cost = confirmed.getNumberOfDependents() == 0 ? COST_WITHOUT_CALLBACK : Math.max(length, COST_MIN);
+        hasOutcome = true;
+    }
+
+    /** Wakes the threads in {@link #await}, after {@link #settle}. */
+    void wakeWaiters() {
         settled.complete(null);
     }
 

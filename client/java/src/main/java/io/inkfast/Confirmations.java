@@ -40,12 +40,12 @@ final class Confirmations {
     }
 
     /** Confirms the appends before a position, and returns it. */
-    synchronized long confirmBefore(long limit) {
+    long confirmBefore(long limit) {
         settleBefore(limit, null);
         return limit;
     }
 
-    private void askForOldest() {
+    private synchronized void askForOldest() {
         isAsking = !pending.isEmpty();
         if (isAsking) {
             long position = pending.element().position();
@@ -63,19 +63,27 @@ final class Confirmations {
             // An error applies to one position only: the outcomes of the later ones can differ.
             limit = error == null ? call.number("end") : position + 1;
         }
-        synchronized (this) {
-            settleBefore(limit, error);
-            askForOldest();
-        }
+        settleBefore(limit, error);
+        askForOldest();
     }
 
     private void settleBefore(long limit, InkfastException error) {
         Queue<Append> settled = new ArrayDeque<>();
-        while (!pending.isEmpty() && pending.element().position() < limit) {
-            Append append = pending.remove();
-            append.settle(error);
-            settled.add(append);
+        try {
+            synchronized (this) {
+                while (!pending.isEmpty() && pending.element().position() < limit) {
+                    Append append = pending.element();
+                    append.settle(error);
+                    settled.add(append);
+                    pending.remove();
+                }
+                deliveries.add(settled);
+            }
+        } finally {
+            // The monitor must be free by now, because a woken thread needs it for its next append.
+            for (Append append : settled) {
+                append.wakeWaiters();
+            }
         }
-        deliveries.add(settled);
     }
 }
