@@ -10,6 +10,7 @@ use inkfast_protocol::reader::{Preferences, Reader, ReaderAction, Request, Reque
 use inkfast_protocol::{BookieId, Entry, EntryId, LedgerMetadata, Refusal, RunSlice, Versioned};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinError, JoinSet};
+use tokio::time::{Duration, MissedTickBehavior, interval};
 
 use super::delivery::{self, Delivery};
 use super::reader::{End, LedgerReader};
@@ -24,8 +25,10 @@ use crate::{Error, Items};
 const EVENTS_MAX: usize = 16;
 /// The read-ahead of a bookie that fetches its replica. It has a memory limit, and writes more slowly than it reads.
 const REPLICA_WINDOW_BYTES: u64 = 2 << 20;
-/// How many times faster than its rival a late hedge must be to continue.
-const HEDGE_SPEEDUP_MIN: usize = 2;
+/// How often the requests for the same entry are compared.
+const COMPARISON_INTERVAL: Duration = Duration::from_millis(500);
+/// How many times faster than its rival a request that is behind must be to continue.
+const SPEEDUP_MIN: usize = 2;
 
 impl LedgerReader {
     /// Reads a range of entries in order. A range without an upper bound stops at the [last add
@@ -205,16 +208,28 @@ struct OutstandingRequest {
     /// The last entry, which a request has in common with its hedges.
     to: EntryId,
     partial_bytes: Arc<AtomicUsize>,
-    /// It is none unless this request is a hedge.
-    rival: Option<Rival>,
+    /// The value of `partial_bytes` at the last comparison.
+    compared_bytes: usize,
     task: AbortHandle,
 }
 
-/// The request that had received the most of an entry when a hedge for that entry began.
-#[derive(Clone, Copy)]
-struct Rival {
-    id: RequestId,
-    head_start_bytes: usize,
+/// The progress of a request within one frame.
+struct Progress {
+    request: RequestId,
+    to: EntryId,
+    bytes: usize,
+    /// The bytes since the last comparison.
+    gain: usize,
+}
+
+impl Progress {
+    /// Returns whether a rival has more of the same entry, and this request is not much faster.
+    ///
+    /// For example, a hedge and its rival have each gained 1 MiB. They probably share the client's link, so the hedge
+    /// only halves the speed. Had the rival gained 100 KiB, its bookie would be the slow part.
+    fn loses_to(&self, rival: &Self) -> bool {
+        self.to == rival.to && self.bytes < rival.bytes && self.gain < rival.gain * SPEEDUP_MIN
+    }
 }
 
 impl<'a> RangeDriver<'a> {
@@ -233,6 +248,8 @@ impl<'a> RangeDriver<'a> {
 
     /// Reads the range, and hands its entries to the user. The entries that are ready are delivered before an error.
     async fn run(mut self, delivery: &mut Delivery) -> Result<(), Error> {
+        let mut comparisons = interval(COMPARISON_INTERVAL);
+        comparisons.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             if let Some(outcome) = self.run_actions() {
                 if outcome.is_err() {
@@ -252,6 +269,7 @@ impl<'a> RangeDriver<'a> {
                 }
                 // No timeout is needed here, because each request has its own deadline.
                 Some((request, event)) = self.events.recv() => self.on_event(request, event),
+                _ = comparisons.tick(), if self.requests.len() > 1 => self.cancel_losers(),
                 // Propagate the panic of a request, because the reader would otherwise wait for it forever.
                 Some(joined) = self.tasks.join_next() => {
                     if let Err(Ok(panic)) = joined.map_err(JoinError::try_into_panic) {
@@ -283,34 +301,38 @@ impl<'a> RangeDriver<'a> {
         let ledger = self.reader.identity();
         let events = self.event.clone();
         let stream = RangeStream::new(connections, ledger, request, *hedging_delay, events);
-        let rivals = self.requests.iter().filter(|(_, other)| other.to == request.to);
-        let rivals = rivals.map(|(&id, other)| Rival {
-            id,
-            head_start_bytes: other.partial_bytes.load(Ordering::Relaxed),
-        });
         let outstanding = OutstandingRequest {
             bookie: request.bookie,
             next: request.from,
             to: request.to,
             partial_bytes: stream.partial_bytes(),
-            rival: rivals.max_by_key(|rival| rival.head_start_bytes),
+            compared_bytes: 0,
             task: self.tasks.spawn(stream.run()),
         };
         self.requests.insert(request.id, outstanding);
     }
 
-    /// Returns whether a request is a hedge that receives a large entry not much faster than its rival does.
-    ///
-    /// For example, the hedge has 1 MiB, and its rival has gained 1 MiB meanwhile. They probably share the client's
-    /// link, so the hedge only halves the speed. Had the rival gained 100 KiB, its bookie would be the slow part.
-    fn is_futile_hedge(&self, request: RequestId) -> bool {
-        let Some(hedge) = self.requests.get(&request) else { return false };
-        let Some(Rival { id, head_start_bytes }) = hedge.rival else { return false };
-        let Some(rival) = self.requests.get(&id) else { return false };
-        let hedge_gain = hedge.partial_bytes.load(Ordering::Relaxed);
-        let rival_gain =
-            rival.partial_bytes.load(Ordering::Relaxed).saturating_sub(head_start_bytes);
-        hedge_gain > 0 && hedge_gain < rival_gain * HEDGE_SPEEDUP_MIN
+    /// Compares the requests that receive the same large entry, and cancels those that only take bandwidth.
+    fn cancel_losers(&mut self) {
+        let mut receiving = Vec::new();
+        for (&request, outstanding) in &mut self.requests {
+            let bytes = outstanding.partial_bytes.load(Ordering::Relaxed);
+            // A request is compared only once it has been receiving for a whole interval.
+            if (1..=bytes).contains(&outstanding.compared_bytes) {
+                let gain = bytes - outstanding.compared_bytes;
+                receiving.push(Progress { request, to: outstanding.to, bytes, gain });
+            }
+            outstanding.compared_bytes = bytes;
+        }
+
+        for progress in &receiving {
+            if receiving.iter().any(|rival| progress.loses_to(rival)) {
+                self.cancel(progress.request);
+                // The next bookie of the write set gets its try, because both of these may have slow links.
+                let why = "the entry arrived too slowly".to_owned();
+                self.state.on_refused(progress.request, Refusal::Unknown(why));
+            }
+        }
     }
 
     fn cancel(&mut self, request: RequestId) {
@@ -330,12 +352,6 @@ impl<'a> RangeDriver<'a> {
                     outstanding.next = last.ids().end;
                 }
                 self.state.on_entries(request, entries);
-            }
-            RangeEvent::Late if self.is_futile_hedge(request) => {
-                self.cancel(request);
-                // The next bookie of the write set gets its try, because both of these may have slow links.
-                let why = "the entry arrived too slowly".to_owned();
-                self.state.on_refused(request, Refusal::Unknown(why));
             }
             RangeEvent::Late => self.state.on_late(request),
             RangeEvent::Finished => {
