@@ -5,14 +5,15 @@ others sleep. The call reports that 150 records are confirmed, so 149 threads ar
 again at once. Their records are staged until the last of the 149 runs, which sends them together. The thread that waits
 for position 150 is the next watcher.
 
-A staged record thus waits only for threads that are ready to run, and never for a timer or a server.
+A staged record thus waits only for threads that are ready to run, and never for a timer or a server. However, a
+finalizer can block such a thread, and an asynchronous exception can end it anywhere. So no thread sleeps here for long.
 """
 
 import bisect
 import os
 import threading
-import time
 
+from . import _errors
 from ._calls import run
 from ._native import lib
 from ._waits import is_green, is_main_thread, seconds_until
@@ -21,14 +22,18 @@ from ._writer import BaseWriter
 # Many woken threads waste time on competing for the interpreter lock. If there were only one, a thread that computes
 # would get that lock for 5 ms after each of them.
 _WOKEN_MAX = 16
+# After this many seconds, a thread stops relying on the others and makes its own calls.
+_PATIENCE = 1.0
 
 
 class _Waiter:
-    __slots__ = ("position", "wake_up")
+    __slots__ = ("is_in_doubt", "position", "wake_up")
 
     def __init__(self, position: int) -> None:
         # It is negative until the library has accepted the record.
         self.position = position
+        # It is set while the library may have accepted the record, but the position is not stored.
+        self.is_in_doubt = False
         self.wake_up = threading.Lock()
         self.wake_up.acquire()
 
@@ -46,7 +51,7 @@ class WaitingThreads:
         self._sleeping: list[_Waiter] = []
         self._watcher: _Waiter | None = None
         self._woken: set[_Waiter] = set()
-        # Only a watcher advances it, so the wake-ups end even if records are confirmed all the time.
+        # It advances only between watchers, so the wake-ups end even if records are confirmed all the time.
         self._wake_before = 0
 
     def append_in_group(self, writer: BaseWriter, record: bytes, deadline: float) -> int:
@@ -55,6 +60,9 @@ class WaitingThreads:
             return -1
         waiter = _Waiter(-1)
         self._join(writer, waiter, record, deadline)
+        if waiter.is_in_doubt:
+            message = "an exception has interrupted the thread that was sending the record; it may be in the log"
+            raise _errors.create(_errors.Code.INTERNAL, message, may_have_happened=True)
         return waiter.position
 
     def wait(self, writer: BaseWriter, position: int, deadline: float) -> None:
@@ -71,6 +79,7 @@ class WaitingThreads:
         return os.getpid() == self._process and threading.get_ident() not in self._thread_ids
 
     def _join(self, writer: BaseWriter, waiter: _Waiter, record: bytes | None, deadline: float) -> None:
+        has_given_up = False
         was_woken = False
         try:
             self._thread_ids.add(threading.get_ident())
@@ -83,9 +92,8 @@ class WaitingThreads:
                 else:
                     self._add_sleeping(waiter)
                 self._advance(writer)
-            while not (was_woken := waiter.wake_up.acquire(timeout=seconds_until(deadline))):
-                if time.monotonic() >= deadline:
-                    return
+            was_woken = waiter.wake_up.acquire(timeout=min(_PATIENCE, seconds_until(deadline)))
+            has_given_up = not was_woken
             if self._watcher is waiter:
                 run(writer._confirm(waiter.position, deadline))
         finally:
@@ -94,7 +102,10 @@ class WaitingThreads:
                 self._woken.discard(waiter)
                 if not was_woken and waiter in self._sleeping:
                     self._sleeping.remove(waiter)
-                if self._watcher is waiter:
+                if has_given_up:
+                    # The woken threads or the watcher may be stuck. None of them needs another wake-up.
+                    self._woken.clear()
+                if has_given_up or self._watcher is waiter:
                     self._watcher = None
                     self._wake_before = writer._confirmed_end
                 self._advance(writer)
@@ -120,12 +131,16 @@ class WaitingThreads:
     def _send_staged(self, writer: BaseWriter) -> None:
         group = self._staged
         self._staged = {}
-        # This loop does nothing else, because the native thread sends whatever it finds when it wakes up.
-        for waiter, record in group.items():
-            waiter.position = lib.inkfast_append(writer._handle.value, 0, record, len(record))
-        for waiter in group:
-            if waiter.position >= 0:
-                self._add_sleeping(waiter)
-            else:
-                # The record's own thread waits for the budget, or raises the error.
-                waiter.wake_up.release()
+        try:
+            # This loop does nothing else, because the native thread sends whatever it finds when it wakes up.
+            for waiter, record in group.items():
+                waiter.is_in_doubt = True
+                waiter.position = lib.inkfast_append(writer._handle.value, 0, record, len(record))
+                waiter.is_in_doubt = False
+        finally:
+            for waiter in group:
+                if waiter.position >= 0:
+                    self._add_sleeping(waiter)
+                else:
+                    # The record's own thread waits for the budget, or raises the error.
+                    waiter.wake_up.release()

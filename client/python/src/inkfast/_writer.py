@@ -111,6 +111,9 @@ class BaseWriter:
                 self._note_confirmed, lib.inkfast_confirmed, self._handle.value, position, deadline=deadline
             )
         except _errors.Closed:
+            # Another thread may have seen the confirmation before it aborted the writer.
+            if position < self._confirmed_end:
+                return
             if not self._handle.is_freed:
                 raise
             message = f"the writer was aborted; the record at position {position} may be in the log"
