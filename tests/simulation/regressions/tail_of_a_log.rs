@@ -90,11 +90,18 @@ fn a_late_tail_reads_from_all_replicas() {
         let log = scenario.client(machine).log("orders");
         scenario.finish(scenario.begin(machine, take(log.tail(0), 0..BACKLOG_RECORDS)));
 
-        let sent = BOOKIES.map(|bookie| scenario.cluster.sent_bytes(bookie));
+        let sent = scenario.as_admin(machine, async |admin| {
+            let segment = admin.log("orders").segments().await.unwrap().remove(0);
+            let mut sent = Vec::new();
+            for bookie in segment.metadata.unwrap().bookies() {
+                sent.push(admin.bookie_load(bookie).await.unwrap().read_bytes);
+            }
+            sent
+        });
         let backlog_bytes = BACKLOG_RECORDS * RECORD_BYTES as u64;
         println!("the bookies sent {sent:?} for {backlog_bytes} bytes");
         assert!(sent.iter().all(|bytes| *bytes > backlog_bytes / 5));
-        assert!(sent.iter().sum::<u64>() < backlog_bytes * 11 / 10, "records were sent twice");
+        assert!(sent.iter().sum::<u64>() < backlog_bytes * 101 / 100, "records were sent twice");
 
         // Another tail waits for the bookie that pushes only before its range read, and not again after it.
         let pusher = BOOKIES.into_iter().max_by_key(|bookie| scenario.cluster.sent_bytes(*bookie));
@@ -124,8 +131,9 @@ fn a_late_tail_waits_while_all_servers_are_unreachable() {
         let rest = scenario.begin(machine, take(tail, 100..BACKLOG_RECORDS));
         scenario.run_for(120);
         assert!(!rest.is_finished());
-        for server in METASTORE..=BOOKIES[2] {
-            scenario.cut(machine, server, false);
+        // The metastore stays unreachable. If it were back before the bookies, the record would count as unreadable.
+        for bookie in BOOKIES {
+            scenario.cut(machine, bookie, false);
         }
         scenario.finish(rest);
     });
