@@ -21,9 +21,9 @@ use crate::world::{VolumeLimits, elapsed};
 const VOLUME: VolumeLimits =
     VolumeLimits { latency: Duration::from_millis(5), bytes_per_second: 25_000_000, iops: 600 };
 
-/// The records of 8 s are four times what a bookie caches.
+/// The records of 8 s are four times what a bookie caches. Larger ones would bypass its cache, and evict nothing.
 const LARGE: SteadyLoad =
-    SteadyLoad { log: "large", record_bytes: 64 << 10, period: Duration::from_millis(29) };
+    SteadyLoad { log: "large", record_bytes: 48 << 10, period: Duration::from_millis(23) };
 /// Large records lie between these, so each takes a disk access of its own.
 const SMALL: SteadyLoad =
     SteadyLoad { log: "small", record_bytes: 1 << 10, period: Duration::from_millis(37) };
@@ -59,13 +59,12 @@ impl Progress {
         *self.confirmed.lock()
     }
 
-    /// Returns a percentile of the latencies since the previous call.
-    fn take_percentile(&self, percent: usize) -> Duration {
+    /// Returns these percentiles of the latencies since the previous call.
+    fn take_percentiles<const N: usize>(&self, percents: [usize; N]) -> [Duration; N] {
         let mut latencies = mem::take(&mut *self.latencies.lock());
         assert!(!latencies.is_empty(), "no append was confirmed");
         latencies.sort_unstable();
-        println!("latencies: {latencies:?}");
-        latencies[(latencies.len() - 1) * percent / 100]
+        percents.map(|percent| latencies[(latencies.len() - 1) * percent / 100])
     }
 }
 
@@ -144,7 +143,7 @@ fn consume_late(consumed: SteadyLoad) {
     let large = begin_steady_load(&mut scenario, producer, LARGE);
     let small = begin_steady_load(&mut scenario, producer, SMALL);
     scenario.cluster.run_for(initial_lag);
-    let usual_p90 = small.take_percentile(90);
+    let [usual_p90] = small.take_percentiles([90]);
 
     let log = scenario.client(consumer).log(consumed.log);
     let writer = if consumed.log == LARGE.log { large } else { small.clone() };
@@ -154,25 +153,28 @@ fn consume_late(consumed: SteadyLoad) {
         timeout(3 * initial_lag, consumers).await.expect("the consumers stay behind");
     }));
 
+    let [p90] = small.take_percentiles([90]);
     let seen = CatchUp {
         room: BOOKIES as f64 * (1.0 - LARGE.utilisation() - SMALL.utilisation()),
         demand: CONSUMERS as f64 * consumed.utilisation(),
         initial_lag,
         took: elapsed() - since,
         usual_p90,
-        p90: small.take_percentile(90),
+        p90,
     };
     println!("{seen:?}");
+    let disk_time = initial_lag.mul_f64(seen.demand / seen.room);
+    assert!(seen.took > disk_time / 2, "a cache has served the consumers");
     consumers_catch_up::check(&seen).unwrap();
 }
 
 /// Floods a single bookie from up to three clients, while another appends small records.
 fn append_beside_floods(count: usize) {
-    const SECONDS: u64 = 3;
+    const SECONDS: u64 = 5;
     let (mut scenario, [importers @ .., other]) = start::<4>(1);
     let small = begin_steady_load(&mut scenario, other, SMALL);
     scenario.run_for(2);
-    let usual_latency = small.take_percentile(100);
+    let [usual_latency] = small.take_percentiles([100]);
 
     let floods: Vec<_> =
         importers[..count].iter().map(|client| begin_flood(&scenario, *client)).collect();
@@ -194,7 +196,8 @@ fn append_beside_floods(count: usize) {
         scenario.cluster.run_for(SMALL.period);
     }
 
-    let seen = Floods { volume: VOLUME, rates, usual_latency, latency: small.take_percentile(100) };
+    let [median, longest] = small.take_percentiles([50, 100]);
+    let seen = Floods { volume: VOLUME, rates, usual_latency, median, longest };
     println!("{seen:?}");
     floods_add_bounded_delay::check(&seen).unwrap();
 }
