@@ -21,10 +21,13 @@ use crate::world::{VolumeLimits, elapsed};
 const VOLUME: VolumeLimits =
     VolumeLimits { latency: Duration::from_millis(5), bytes_per_second: 25_000_000, iops: 600 };
 
-/// The records of 8 s are four times what a bookie caches. Larger ones would bypass its cache, and evict nothing.
+/// These records bypass a bookie's cache while nobody reads.
 const LARGE: SteadyLoad =
-    SteadyLoad { log: "large", record_bytes: 48 << 10, period: Duration::from_millis(23) };
-/// Large records lie between these, so each takes a disk access of its own.
+    SteadyLoad { log: "large", record_bytes: 64 << 10, period: Duration::from_millis(29) };
+/// These are cached, and so evict all that is older than 3 s.
+const MEDIUM: SteadyLoad =
+    SteadyLoad { log: "medium", record_bytes: 24 << 10, period: Duration::from_millis(19) };
+/// Other records lie between these, so each takes a disk access of its own.
 const SMALL: SteadyLoad =
     SteadyLoad { log: "small", record_bytes: 1 << 10, period: Duration::from_millis(37) };
 
@@ -134,19 +137,19 @@ async fn catch_up(log: &Log, writer: &Progress) {
     }
 }
 
-/// Writes both steady loads, and starts four consumers of one of them 8 s late.
-fn consume_late(consumed: SteadyLoad) {
+/// Writes `bulk` and small records, and starts four consumers of one of the two logs 8 s late.
+fn consume_late(bulk: SteadyLoad, consumed: SteadyLoad) {
     const BOOKIES: usize = 3;
     const CONSUMERS: usize = 4;
     let initial_lag = Duration::from_secs(8);
     let (mut scenario, [producer, consumer]) = start(BOOKIES);
-    let large = begin_steady_load(&mut scenario, producer, LARGE);
+    let bulk_writer = begin_steady_load(&mut scenario, producer, bulk);
     let small = begin_steady_load(&mut scenario, producer, SMALL);
     scenario.cluster.run_for(initial_lag);
     let [usual_p90] = small.take_percentiles([90]);
 
     let log = scenario.client(consumer).log(consumed.log);
-    let writer = if consumed.log == LARGE.log { large } else { small.clone() };
+    let writer = if consumed.log == bulk.log { bulk_writer } else { small.clone() };
     let since = elapsed();
     scenario.finish(scenario.begin(consumer, async move {
         let consumers = join_all((0..CONSUMERS).map(|_| catch_up(&log, &writer)));
@@ -155,7 +158,7 @@ fn consume_late(consumed: SteadyLoad) {
 
     let [p90] = small.take_percentiles([90]);
     let seen = CatchUp {
-        room: BOOKIES as f64 * (1.0 - LARGE.utilisation() - SMALL.utilisation()),
+        room: BOOKIES as f64 * (1.0 - bulk.utilisation() - SMALL.utilisation()),
         demand: CONSUMERS as f64 * consumed.utilisation(),
         initial_lag,
         took: elapsed() - since,
@@ -205,14 +208,14 @@ fn append_beside_floods(count: usize) {
 #[test]
 fn late_consumers_of_large_records_catch_up() {
     simulate("regressions::shared_volumes::late_consumers_of_large_records_catch_up", || {
-        consume_late(LARGE);
+        consume_late(LARGE, LARGE);
     });
 }
 
 #[test]
 fn late_consumers_of_scattered_records_catch_up() {
     simulate("regressions::shared_volumes::late_consumers_of_scattered_records_catch_up", || {
-        consume_late(SMALL);
+        consume_late(MEDIUM, SMALL);
     });
 }
 
