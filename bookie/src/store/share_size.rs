@@ -13,6 +13,8 @@ use crate::journal::BATCH_BYTES_MAX;
 
 /// The largest share: one full batch that is being written, and the next one.
 pub(super) const SHARE_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
+/// The smallest share has room for several submissions of a stream, so that its batches can differ in size.
+const SHARE_BYTES_MIN: usize = 1 << 20;
 /// The share until the disk is measured.
 pub(super) const FIRST_SHARE_BYTES: usize = 2 << 20;
 /// Every share has room for two submissions of a stream, so that one can queue while the other is written.
@@ -27,15 +29,34 @@ const ROUND_BATCHES_MIN: usize = 4;
 const ROUND_BATCHES_MAX: usize = 64;
 /// The time of a smaller batch says little about the transfer rate.
 const MEASURABLE_BYTES: f64 = 128e3;
+/// A batch is small if it has one submission, or this fraction of the largest batch. To derive the latency from larger
+/// ones would multiply their noise.
+const SMALL_BYTES: f64 = 300e3;
+const SMALL_FRACTION: f64 = 0.25;
 /// Batches are compared only if their sizes differ by this factor. Otherwise noise would decide.
 const SIZE_RATIO_MIN: f64 = 1.5;
 
 /// The size of the shares in one store.
 pub(super) struct ShareSize {
     round: Vec<Write>,
-    latency_seconds: f64,
-    /// The results of the latest rounds, oldest first. Their median counts, so one stall changes nothing.
-    results: [usize; 3],
+    latencies: Latest<Duration>,
+    shares: Latest<usize>,
+}
+
+/// The results of the latest rounds, oldest first. Their median counts, so one stall changes nothing.
+struct Latest<T>([T; 3]);
+
+impl<T: Copy + Ord> Latest<T> {
+    fn push(&mut self, newest: T) {
+        let [_, older, newer] = self.0;
+        self.0 = [older, newer, newest];
+    }
+
+    fn median(&self) -> T {
+        let mut sorted = self.0;
+        sorted.sort_unstable();
+        sorted[1]
+    }
 }
 
 /// What the measurement needs of the journal's next batch.
@@ -55,14 +76,16 @@ struct Write {
 
 impl ShareSize {
     pub(super) const fn new() -> Self {
-        Self { round: Vec::new(), latency_seconds: 0.0, results: [FIRST_SHARE_BYTES; 3] }
+        Self {
+            round: Vec::new(),
+            latencies: Latest([Duration::ZERO; 3]),
+            shares: Latest([FIRST_SHARE_BYTES; 3]),
+        }
     }
 
     /// Returns how many bytes of entries a stream may have in flight.
     pub(super) fn bytes(&self) -> usize {
-        let mut results = self.results;
-        results.sort_unstable();
-        results[1]
+        self.shares.median()
     }
 
     /// Notes a durable batch.
@@ -86,17 +109,16 @@ impl ShareSize {
     fn evaluate_round(&mut self) -> NextBatch {
         let mean = mean(&self.round);
         if self.round.iter().all(|write| write.bytes < MEASURABLE_BYTES) {
-            self.latency_seconds = mean.seconds;
+            self.latencies.push(Duration::from_secs_f64(mean.seconds));
             return NextBatch::Any;
         }
 
         let mut next_batch = NextBatch::Any;
         match latency_seconds(&self.round) {
-            Some(seconds) => self.latency_seconds = seconds,
+            Some(seconds) => self.latencies.push(Duration::from_secs_f64(seconds)),
             None => next_batch = NextBatch::Small,
         }
-        let [_, older, newer] = self.results;
-        self.results = [older, newer, share_bytes(mean, self.latency_seconds)];
+        self.shares.push(share_bytes(mean, self.latencies.median().as_secs_f64()));
         next_batch
     }
 }
@@ -106,12 +128,11 @@ impl ShareSize {
 /// If batches of 250 KB take 3 ms, and those of 1,750 KB take 15 ms, then 250 KB are transferred in 2 ms. The latency is
 /// the remaining 1 ms.
 fn latency_seconds(writes: &[Write]) -> Option<f64> {
-    let least_bytes = writes.iter().map(|write| write.bytes).reduce(f64::min)?;
     let most_bytes = writes.iter().map(|write| write.bytes).reduce(f64::max)?;
-    let middle_bytes = least_bytes.midpoint(most_bytes);
+    let small_bytes = SMALL_BYTES.max(most_bytes * SMALL_FRACTION);
     let (small, large): (Vec<Write>, Vec<Write>) =
-        writes.iter().partition(|write| write.bytes <= middle_bytes);
-    if large.is_empty() {
+        writes.iter().partition(|write| write.bytes <= small_bytes);
+    if small.is_empty() || large.is_empty() {
         return None;
     }
 
@@ -136,7 +157,7 @@ fn share_bytes(mean: Write, latency_seconds: f64) -> usize {
     let seconds = TRANSFER_SECONDS.max(TRANSFER_LATENCIES * latency_seconds);
     #[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
     let transferred_bytes = (bytes_per_second * seconds) as usize;
-    BASE_BYTES.saturating_add(transferred_bytes).min(SHARE_BYTES_MAX)
+    BASE_BYTES.saturating_add(transferred_bytes).clamp(SHARE_BYTES_MIN, SHARE_BYTES_MAX)
 }
 
 fn mean(writes: &[Write]) -> Write {
@@ -186,7 +207,7 @@ mod tests {
         let cases = [
             (CLOUD, 1976),
             (Disk { latency_us: 50, mb_per_second: 2000 }, 8192),
-            (Disk { latency_us: 1000, mb_per_second: 20 }, 746),
+            (Disk { latency_us: 1000, mb_per_second: 20 }, 1024),
             (Disk { latency_us: 20_000, mb_per_second: 125 }, 8192),
             (Disk { latency_us: 100, mb_per_second: 300 }, 3441),
         ];
