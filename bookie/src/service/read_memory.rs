@@ -45,6 +45,8 @@ struct Account {
     /// The reads that wait take this lock in their order. Each stream has at most one of them.
     turn: tokio::sync::Mutex<()>,
     waiting_reads: AtomicUsize,
+    /// How many of them are in the queue of the pool: at most one.
+    queued_reads: AtomicUsize,
 }
 
 /// The memory of one read.
@@ -115,9 +117,9 @@ impl ReadMemory {
         2 * allowed_bytes.min(READ_BYTES_MAX)
     }
 
-    /// Returns whether long reads wait for memory that only other connections hold.
+    /// Returns whether long reads or recoveries wait for memory that other connections hold.
     pub(super) fn waits_for_others(&self) -> bool {
-        self.long.has_waiting_reads() && self.long.is_empty()
+        [&self.long, &self.urgent].iter().any(|it| it.queued_reads.load(Ordering::Relaxed) > 0)
     }
 }
 
@@ -146,11 +148,16 @@ impl Account {
             released: Notify::new(),
             turn: tokio::sync::Mutex::new(()),
             waiting_reads: AtomicUsize::new(0),
+            queued_reads: AtomicUsize::new(0),
         })
     }
 
-    fn is_empty(&self) -> bool {
-        *self.held_bytes.lock() == 0
+    /// Returns whether an entry may exceed the allowance. It does not wait for less than its own size, which an unread
+    /// stream may hold for long. An account still gets only one such entry of a size, and at most half of the pool.
+    fn may_exceed_allowance(&self, entry_bytes: usize) -> bool {
+        let held_bytes = *self.held_bytes.lock();
+        let is_large = entry_bytes > held_bytes.max(GUARANTEED_BYTES);
+        held_bytes == 0 || (is_large && held_bytes + entry_bytes <= self.pool.bytes / 2)
     }
 
     fn has_waiting_reads(&self) -> bool {
@@ -164,22 +171,23 @@ impl Account {
             return reservation;
         }
 
-        let _waiting = WaitingRead::new(self);
+        let _waiting = WaitingRead::new(&self.waiting_reads);
+        let (run_count, bytes) = plan(1);
         let _turn = self.turn.lock().await;
         loop {
             // This is checked first, because memory may be released after the attempt has failed.
-            let was_empty = self.is_empty();
+            let may_exceed = self.may_exceed_allowance(bytes);
             if let Some(reservation) = self.reserve_within_allowance(&plan) {
                 return reservation;
             }
-            if was_empty {
+            if may_exceed {
                 break;
             }
             let _ = timeout(RECHECK_INTERVAL, self.released.notified()).await;
         }
 
-        // The next entry alone exceeds the allowance. Connections queue for such entries, with one each.
-        let (run_count, bytes) = plan(1);
+        // The next entry exceeds the allowance. Connections queue for such entries, with one each.
+        let _queued = WaitingRead::new(&self.queued_reads);
         let acquiring =
             Arc::clone(&self.pool.free).acquire_many_owned(self.pool.permits_for(bytes));
         let permit = acquiring.await.expect("the semaphore is never closed");
@@ -214,18 +222,18 @@ impl Account {
 }
 
 /// Counts a read as waiting, until it has memory or is cancelled.
-struct WaitingRead<'a>(&'a Account);
+struct WaitingRead<'a>(&'a AtomicUsize);
 
 impl<'a> WaitingRead<'a> {
-    fn new(account: &'a Account) -> Self {
-        account.waiting_reads.fetch_add(1, Ordering::Relaxed);
-        Self(account)
+    fn new(count: &'a AtomicUsize) -> Self {
+        count.fetch_add(1, Ordering::Relaxed);
+        Self(count)
     }
 }
 
 impl Drop for WaitingRead<'_> {
     fn drop(&mut self) {
-        self.0.waiting_reads.fetch_sub(1, Ordering::Relaxed);
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -265,7 +273,7 @@ impl ReadMemory {
 
     /// Waits until the connection's long reads hold nothing.
     pub(super) async fn released(&self) {
-        while !self.long.is_empty() {
+        while self.held_bytes() > 0 {
             let released = timeout(Duration::from_secs(60), self.long.released.notified());
             released.await.expect("the memory is released");
         }
@@ -317,7 +325,8 @@ mod tests {
             assert!((32 * MIB..=64 * MIB).contains(&bytes), "{bytes} for {entry_bytes}");
 
             let other = bookie.for_connection();
-            assert_eq!(other.lookup_bytes(), 2 * GUARANTEED_BYTES);
+            // The pool stops filling once half of an allowance is within the guarantee.
+            assert!(other.lookup_bytes() <= 4 * GUARANTEED_BYTES);
             let replay = fill(&other, false, 42_000);
             assert!(!replay.is_empty());
             assert!(other.reserve(false, |_| (1, SHORT_BYTES_MAX)).now_or_never().is_some());
@@ -363,5 +372,25 @@ mod tests {
         assert!(fill(&client, false, MIB).is_empty());
         held.clear();
         assert!(poll!(&mut large).is_ready());
+    }
+
+    #[tokio::test]
+    async fn a_large_entry_does_not_wait_for_an_unread_stream() {
+        let client = ReadMemory::new(128 * MIB);
+        let _unread = client.reserve(false, entries_of(MIB)).await;
+        let _others = fill(&client.for_connection(), false, LARGEST);
+        assert_eq!(fill(&client, false, LARGEST).len(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_recovery_is_told_that_it_waits_for_others() {
+        let client = ReadMemory::new(128 * MIB);
+        let others = [(); 2].map(|()| fill(&client.for_connection(), true, LARGEST));
+        let mut recovery = pin!(client.reserve(true, entries_of(MIB)));
+        assert!(poll!(&mut recovery).is_pending());
+        assert!(client.waits_for_others());
+        drop(others);
+        assert!(poll!(&mut recovery).is_ready());
+        assert!(!client.waits_for_others());
     }
 }
