@@ -5,6 +5,7 @@
 //! is *dropped* by a record that names it, and its file is removed or reused afterwards.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 
 use inkfast_disk::{BLOCK_BYTES, Disk};
@@ -402,9 +403,13 @@ impl ReplayedEnd {
                 // The file may end before the zero padding of the batch's last block, so we read only what it has.
                 let readable_end = segment.file.len_bytes()?.min(u64::from(self.offset));
                 let batch_bytes = readable_end.saturating_sub(u64::from(start));
-                let mut batch = vec![0; usize::try_from(batch_bytes).unwrap_or(usize::MAX)];
-                segment.file.read_at(u64::from(start), &mut batch)?;
-                let buffer = AlignedBuffer::padded(&batch);
+                let batch_bytes = usize::try_from(batch_bytes).expect("segments are limited");
+                // Like the scan that verified the batch, we bypass the page cache, which may have older contents.
+                let mut blocks = AlignedBuffer::zeros(batch_bytes.next_multiple_of(BLOCK_BYTES));
+                if segment.file.read_blocks(u64::from(start), blocks.bytes_mut())? < batch_bytes {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+                let buffer = AlignedBuffer::padded(&blocks.bytes()[..batch_bytes]);
                 segment.file.write_blocks(u64::from(start), buffer.bytes())?;
             }
 
