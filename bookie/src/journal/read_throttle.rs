@@ -6,12 +6,13 @@
 //! Threads help only while accesses wait. If the page cache serves them, there are fewer short reads with more
 //! accesses each, because many busy threads would take the processors from the writers.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Duration, Instant};
+use tokio::time::{Duration, Instant, timeout};
 
 use self::limit::{LIMIT_BYTES_MIN, ReadLimit, ReadLoad};
 
@@ -32,6 +33,10 @@ const ACCESSES_MAX: u32 = 16;
 pub(super) const LONG_READS_MAX: u32 = 4;
 /// A shorter access counts as this many bytes, because disks also limit their operations per second.
 const ACCESS_COST_BYTES: u32 = 32 << 10;
+/// A read stops counting after this time, so that one that hangs on a bad sector does not stop the others.
+const COUNTED_TIME_MAX: Duration = Duration::from_secs(1);
+/// How often the next read checks whether that time has passed, or the limit has ended.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Each kind of read has its own threads, so that it does not wait behind a backlog of another kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +64,12 @@ pub(crate) struct ReadThrottle {
 
 struct DiskState {
     limit: ReadLimit,
-    /// The sum of all admissions that are held.
+    /// The start and the cost of each admission that counts, by its number.
+    counted: BTreeMap<u64, (Instant, u32)>,
+    next_number: u64,
+    /// What clients have written during this compaction, and its scan has not yet matched.
+    scan_debt_bytes: u64,
+    /// The sum of the admissions that count.
     admitted_bytes: u32,
     /// Whether that sum has reached the limit since the last write.
     has_reached_limit: bool,
@@ -70,6 +80,7 @@ struct DiskState {
 pub(crate) struct Admission {
     throttle: Arc<ReadThrottle>,
     kind: ReadKind,
+    number: u64,
     bytes: u32,
     _thread: Option<OwnedSemaphorePermit>,
 }
@@ -83,6 +94,9 @@ impl ReadThrottle {
             changed: Notify::new(),
             disk: Mutex::new(DiskState {
                 limit: ReadLimit::new(),
+                counted: BTreeMap::new(),
+                next_number: 0,
+                scan_debt_bytes: 0,
                 admitted_bytes: 0,
                 has_reached_limit: false,
                 last_read_end: None,
@@ -96,6 +110,7 @@ impl ReadThrottle {
     pub(crate) fn on_written(&self, bytes: usize, took: Duration) {
         let now = Instant::now();
         let mut disk = self.disk.lock();
+        disk.scan_debt_bytes += bytes as u64;
         // We learn of a write somewhat after its end, and so look back twice as far as it took.
         let has_read_ended = disk.last_read_end.is_some_and(|end| now - end <= 2 * took);
         let load = if disk.admitted_bytes == 0 && !has_read_ended {
@@ -125,25 +140,56 @@ impl ReadThrottle {
 
         let _turn = self.turn.lock().await;
         loop {
-            if let Some(bytes) = self.try_admit(wanted_bytes) {
-                return Admission { throttle: Arc::clone(self), kind, bytes, _thread };
+            if let Some((number, bytes)) = self.try_admit(wanted_bytes) {
+                return Admission { throttle: Arc::clone(self), kind, number, bytes, _thread };
             }
-            self.changed.notified().await;
+            let _ = timeout(RECHECK_INTERVAL, self.changed.notified()).await;
         }
     }
 
-    /// Admits a read unless the limit is reached, and returns how many bytes it gets.
-    fn try_admit(&self, wanted_bytes: u32) -> Option<u32> {
+    /// Notes that the compaction of a segment begins.
+    pub(crate) fn on_compaction(&self) {
+        self.disk.lock().scan_debt_bytes = 0;
+    }
+
+    /// Admits a step of compaction. It must scan more than the writers write, or the disk would fill up. So the limit
+    /// applies only to its surplus.
+    pub(crate) async fn admit_compaction(self: &Arc<Self>, bytes: u32) -> Admission {
+        let kind = ReadKind::Scan;
+        {
+            let mut disk = self.disk.lock();
+            if disk.scan_debt_bytes >= u64::from(bytes) {
+                disk.scan_debt_bytes -= u64::from(bytes);
+                let number = disk.count(bytes);
+                return Admission {
+                    throttle: Arc::clone(self),
+                    kind,
+                    number,
+                    bytes,
+                    _thread: None,
+                };
+            }
+        }
+        self.admit(kind, bytes).await
+    }
+
+    /// Admits a read unless the limit is reached, and returns its number and how many bytes it gets.
+    fn try_admit(&self, wanted_bytes: u32) -> Option<(u64, u32)> {
         let mut disk = self.disk.lock();
+        while let Some((&oldest, &(began, _))) = disk.counted.first_key_value()
+            && began.elapsed() >= COUNTED_TIME_MAX
+        {
+            disk.stop_counting(oldest);
+        }
         let limit = disk.limit.bytes(Instant::now());
         if disk.admitted_bytes >= limit {
             return None;
         }
         // We do not leave a rest that is too short for an efficient access.
         let bytes = if wanted_bytes < limit + LIMIT_BYTES_MIN { wanted_bytes } else { limit };
-        disk.admitted_bytes += bytes.max(ACCESS_COST_BYTES);
+        let number = disk.count(bytes);
         disk.has_reached_limit |= disk.admitted_bytes >= limit;
-        Some(bytes)
+        Some((number, bytes))
     }
 
     /// Notes how long each access of a short read has taken.
@@ -165,6 +211,24 @@ impl ReadThrottle {
     }
 }
 
+impl DiskState {
+    /// Counts an admission against the limit, and returns its number.
+    fn count(&mut self, bytes: u32) -> u64 {
+        let number = self.next_number;
+        self.next_number += 1;
+        let cost_bytes = bytes.max(ACCESS_COST_BYTES);
+        self.counted.insert(number, (Instant::now(), cost_bytes));
+        self.admitted_bytes += cost_bytes;
+        number
+    }
+
+    fn stop_counting(&mut self, number: u64) {
+        if let Some((_, cost_bytes)) = self.counted.remove(&number) {
+            self.admitted_bytes -= cost_bytes;
+        }
+    }
+}
+
 impl Admission {
     /// Returns how many bytes one access may read. A record that begins within them may be read to its end.
     pub(crate) const fn bytes(&self) -> u32 {
@@ -179,7 +243,7 @@ impl Drop for Admission {
             throttle.completed_reads.fetch_add(1, Ordering::Relaxed);
         }
         let mut disk = throttle.disk.lock();
-        disk.admitted_bytes -= self.bytes.max(ACCESS_COST_BYTES);
+        disk.stop_counting(self.number);
         disk.last_read_end = Some(Instant::now());
         throttle.changed.notify_one();
     }
@@ -242,5 +306,37 @@ mod tests {
             let admitted = admit_all(&throttle, ReadKind::Short, 1024);
             assert_eq!((admitted.len(), throttle.accesses_per_read(false)), expected);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_read_begins_when_the_limit_ends() {
+        let throttle = ReadThrottle::new();
+        throttle.on_written(4096, MILLISECOND);
+        let _held = admit_all(&throttle, ReadKind::Scan, MIB);
+        let began = Instant::now();
+        timeout(COUNTED_TIME_MAX, throttle.admit(ReadKind::Short, 1024)).await.unwrap();
+        assert!(began.elapsed() < COUNTED_TIME_MAX / 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hanging_scan_does_not_stop_reads_beside_a_writer() {
+        let throttle = ReadThrottle::new();
+        let _hanging = throttle.admit(ReadKind::Scan, MIB).await;
+        for is_stopped in [true, false] {
+            throttle.on_written(4096, MILLISECOND);
+            assert_eq!(admit_all(&throttle, ReadKind::Short, 1024).is_empty(), is_stopped);
+            sleep(COUNTED_TIME_MAX).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn compaction_keeps_up_with_the_writers_whatever_the_limit() {
+        let throttle = ReadThrottle::new();
+        throttle.on_written(MIB as usize, MILLISECOND);
+        let _readers = admit_all(&throttle, ReadKind::Long, MIB);
+        throttle.on_compaction();
+        throttle.on_written(8 * MIB as usize, 100 * MILLISECOND);
+        let steps = std::iter::from_fn(|| throttle.admit_compaction(MIB).now_or_never());
+        assert_eq!(steps.take(20).map(|step| step.bytes()).sum::<u32>(), 8 * MIB);
     }
 }

@@ -1,6 +1,6 @@
 //! Compaction: frees journal segments with few live records, by copying these to the end of the journal.
 //!
-//! It copies at most 32 MiB/s. While entries are being written, it scans for live entries 32 MiB/s faster than the
+//! It copies at most 32 MiB/s. While entries are being written, it scans for live entries faster than the
 //! writers write, so that it keeps up at any load. When free space is low, it scans at full speed.
 //!
 //! Once moved replicas are 2 % of the journal, and none has moved for a minute, every segment that is less than 95 %
@@ -139,6 +139,7 @@ async fn copy_live_records(
     stuck: &mut BTreeSet<SegmentNumber>,
 ) -> Result<(), Refusal> {
     tracing::debug!(%segment, ?info, "compacting a journal segment");
+    store.reader.throttle().on_compaction();
     let is_urgent = free.is_low;
     let copied = copy::run(store, segment, info, is_urgent).await;
     // The copy has read entries through the page cache. We evict them, because readers will use the new locations.

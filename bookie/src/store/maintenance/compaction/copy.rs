@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use tokio::time::{Instant, sleep_until};
 
 use crate::index::{Index, IndexError, SegmentInfo};
-use crate::journal::{self, ReadError, ReadKind, RecordLocation, ScanItem, SegmentNumber};
+use crate::journal::{self, ReadError, RecordLocation, ScanItem, SegmentNumber};
 use crate::record;
 use crate::store::Store;
 
@@ -91,11 +91,8 @@ async fn scan_part(
     is_urgent: bool,
 ) -> Result<(LiveRecords, Option<u32>), Refusal> {
     let reader = store.reader.clone();
-    let admission = if is_urgent {
-        None
-    } else {
-        Some(reader.throttle().admit(ReadKind::Scan, SCAN_BYTES).await)
-    };
+    let admission =
+        if is_urgent { None } else { Some(reader.throttle().admit_compaction(SCAN_BYTES).await) };
     let step_bytes = admission.as_ref().map_or(SCAN_BYTES, |admission| admission.bytes());
     let scan = move || {
         let mut candidates = Vec::new();
