@@ -117,9 +117,9 @@ impl ReadMemory {
         2 * allowed_bytes.min(READ_BYTES_MAX)
     }
 
-    /// Returns whether long reads or recoveries wait for memory that other connections hold.
+    /// Returns whether long reads wait for memory that other connections hold.
     pub(super) fn waits_for_others(&self) -> bool {
-        [&self.long, &self.urgent].iter().any(|it| it.queued_reads.load(Ordering::Relaxed) > 0)
+        self.long.queued_reads.load(Ordering::Relaxed) > 0
     }
 }
 
@@ -383,14 +383,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_recovery_is_told_that_it_waits_for_others() {
+    async fn a_read_beside_an_unread_stream_is_told_that_it_waits_for_others() {
         let client = ReadMemory::new(128 * MIB);
-        let others = [(); 2].map(|()| fill(&client.for_connection(), true, LARGEST));
-        let mut recovery = pin!(client.reserve(true, entries_of(MIB)));
-        assert!(poll!(&mut recovery).is_pending());
+        let _unread = client.reserve(false, entries_of(MIB)).await;
+        let others = [(); 3].map(|()| fill(&client.for_connection(), false, LARGEST));
+        let mut large = pin!(client.reserve(false, entries_of(LARGEST)));
+        assert!(poll!(&mut large).is_pending());
         assert!(client.waits_for_others());
         drop(others);
-        assert!(poll!(&mut recovery).is_ready());
+        assert!(poll!(&mut large).is_ready());
         assert!(!client.waits_for_others());
     }
 }
