@@ -21,7 +21,7 @@ pub(super) const FIRST_SHARE_BYTES: usize = 2 << 20;
 const BASE_BYTES: usize = 512 << 10;
 /// It also has room for what the disk transfers in this time, or in this many latencies if that is longer.
 const TRANSFER_SECONDS: f64 = 0.010;
-const TRANSFER_LATENCIES: f64 = 12.0;
+const TRANSFER_LATENCIES: f64 = 10.0;
 
 /// A round ends once its batches have taken this long, within these bounds of their number.
 const ROUND_SECONDS: f64 = 0.1;
@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn the_share_follows_a_disk_that_changes_during_a_flood() {
         let cases = [
-            (CLOUD, 1976),
+            (CLOUD, 1732),
             (Disk { latency_us: 50, mb_per_second: 2000 }, 8192),
             (Disk { latency_us: 1000, mb_per_second: 20 }, 1024),
             (Disk { latency_us: 20_000, mb_per_second: 125 }, 8192),
