@@ -135,7 +135,8 @@ pub(super) fn next_delay() -> Duration {
     let Slowness { factor, read_latency, limits } = SLOWNESS.get();
     cpu::charge(cpu::DISK_OPERATION);
     let delay = if limits.is_some() {
-        VOLUME_TIME.take()
+        // A timer rounds up to a whole millisecond, which would add half of one to the average latency.
+        VOLUME_TIME.take().saturating_sub(Duration::from_micros(500))
     } else {
         Duration::from_millis(fastrand::u64(..8).saturating_sub(5))
     };
