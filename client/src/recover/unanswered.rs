@@ -28,7 +28,12 @@ impl Unanswered {
     }
 
     pub(super) fn remove(&mut self, answered: RangeInclusive<EntryId>) {
-        self.entries.extract_if(answered, |_| true).for_each(drop);
+        let (first, last) = answered.into_inner();
+        while let Some(&entry) = self.entries.range(first..).next()
+            && entry <= last
+        {
+            self.entries.remove(&entry);
+        }
     }
 
     /// Returns whether the stream owes a response, and can reach `deadline` only by transferring data.
