@@ -2,8 +2,8 @@
 //!
 //! Congestion control gives three connections only roughly a third each. During a long import, one healthy bookie would
 //! drift behind the others, and be dropped. So a stream that is behind claims precedence, and the other saturated
-//! streams hold their bulk data back. They do so for half of the time at most. A bookie that is slow by itself gains
-//! nothing from the free link, stays behind, and is dropped.
+//! streams hold their bulk data back. They do so for half of the time at most. A bookie whose own link or disk is slow
+//! gains nothing from the free link, stays behind, and is dropped.
 
 use inkfast_wire::sync::Mutex;
 use tokio::time::{Duration, Instant};

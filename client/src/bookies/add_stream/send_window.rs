@@ -1,7 +1,7 @@
 //! Limits the bytes that are on their way to a bookie to what the link carries in a moment.
 //!
 //! QUIC would buffer 8 MiB per stream. At 200 KB/s, an entry behind those waits for 40 s, and the client cannot tell
-//! that wait from a silent bookie. So the stream asks the bookie for a *receipt* every so many bytes, and entries stay
+//! that wait from a silent bookie. So the stream asks the bookie for a *receipt* after each turn, and entries stay
 //! in the queues of their sessions, which take turns, until the window has room.
 
 use std::collections::VecDeque;
