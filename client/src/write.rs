@@ -14,6 +14,7 @@
 //! for the entry and another for its acknowledgement.
 
 pub(crate) use confirmations::{Confirmations, PendingAppend};
+pub(crate) use driver::group::Sending;
 pub use driver::status::WriterStatus;
 pub(crate) use driver::{LogTaskRequest, NewLedger, WriterDriver};
 pub(crate) use tasks::continue_in;

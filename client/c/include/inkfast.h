@@ -170,6 +170,10 @@ inkfast_call inkfast_campaign(inkfast_handle client, const void *log, uint64_t l
  * INKFAST_TOO_LARGE, INKFAST_WRITER_ENDED (inkfast_closed gives the reason), or INKFAST_INVALID for a reservation that
  * is unfinished, used, too small or of another writer. `reservation` is 0 for none. */
 int64_t inkfast_append(inkfast_handle writer, inkfast_call reservation, const void *bytes, uint64_t length);
+/* Like inkfast_append without a reservation, for use while many threads are blocked on this writer. If earlier records
+ * are unconfirmed, the record joins a group. The group is sent at the latest when the records before it are confirmed,
+ * when it has 256 KiB, or with the next inkfast_append. That saves CPU time, and adds up to one round trip. */
+int64_t inkfast_append_grouped(inkfast_handle writer, const void *bytes, uint64_t length);
 /* Waits until the budget has room for a record. The finished call is the reservation for one append. */
 inkfast_call inkfast_reserve(inkfast_handle writer, uint64_t length);
 /* Waits for the outcome of the record at a position. Result: `end`, the position after the last confirmed record.

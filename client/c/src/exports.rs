@@ -222,6 +222,11 @@ extern "C" fn inkfast_append(writer: u64, reservation: u64, bytes: Input, length
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn inkfast_append_grouped(writer: u64, bytes: Input, length: u64) -> i64 {
+    number(|| writer::append_grouped(writer, bytes.bytes(length)?))
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn inkfast_take(reader: u64, buffer: Output, size: u64) -> i64 {
     number(|| {
         let (size, write) = buffer.writer(size)?;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
-use inkfast::{Bytes, Error, Log, LogWriter, PAYLOAD_BYTES_MAX, Reserved};
+use inkfast::{Append, Bytes, Error, Log, LogWriter, PAYLOAD_BYTES_MAX, Reserved};
 
 use crate::call::{Call, CallResult, Started, Work};
 use crate::failure::Failure;
@@ -121,7 +121,19 @@ pub(crate) fn append(writer: u64, reservation: u64, record: &[u8]) -> Result<u64
             .take_reservation(&*handles::get(call)?, record.len())?
             .append(Bytes::copy_from_slice(record)),
     };
+    position_of(appended)
+}
 
+/// Like `append` without a reservation, but the record may be sent later, in a group.
+pub(crate) fn append_grouped(writer: u64, record: &[u8]) -> Result<u64, Failure> {
+    let writer = handles::get::<Writer>(writer)?;
+    if record.len() > PAYLOAD_BYTES_MAX {
+        return Err(Error::EntryTooLarge(record.len()).into());
+    }
+    position_of(writer.writer.try_append_grouped(Bytes::copy_from_slice(record)))
+}
+
+fn position_of(appended: Result<Append, Error>) -> Result<u64, Failure> {
     match appended {
         Ok(append) => Ok(append.position()),
         Err(Error::BudgetFull) => Err(Error::BudgetFull.into()),

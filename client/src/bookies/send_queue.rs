@@ -137,6 +137,22 @@ impl SendQueue {
         }
     }
 
+    /// Like [`push`](Self::push), but an idle session sends the entries only when something else wakes it.
+    pub(crate) fn push_without_waking(&self, run: &Run, places: Places) {
+        for replica in self.0.lock().replicas_at(places) {
+            replica.runs.push_back(run.clone());
+        }
+    }
+
+    /// Wakes the sessions that have entries to send.
+    pub(crate) fn wake(&self) {
+        for replica in self.0.lock().replicas.iter_mut().flatten() {
+            if !replica.runs.is_empty() {
+                replica.ready.set();
+            }
+        }
+    }
+
     /// Adds an entry that was read from a bookie to a queue with a single place.
     pub fn push_copy(&self, entry: Entry) {
         let Shared { copies, replicas, .. } = &mut *self.0.lock();

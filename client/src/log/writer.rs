@@ -22,7 +22,7 @@ use super::chain::Chain;
 use super::operations::run;
 use super::records::{self, Records};
 use super::task::{LogTask, failed, watch_fence};
-use crate::write::{Confirmations, NewLedger, PendingAppend, WriterStatus};
+use crate::write::{Confirmations, NewLedger, PendingAppend, Sending, WriterStatus};
 use crate::{Error, LedgerWriter};
 
 /// Appends what a wrapper of the writer has accepted, and waits for the outcome.
@@ -239,7 +239,14 @@ impl LogWriter {
     /// Appends a record without waiting. Fails with [`Error::BudgetFull`] if the budget is full, or
     /// another append is waiting for it.
     pub fn try_append(&self, record: impl Into<Bytes>) -> Result<Append, Error> {
-        self.writer.try_send(&record.into()).map(Append)
+        self.writer.try_send(&record.into(), Sending::Prompt).map(Append)
+    }
+
+    /// Like [`try_append`](Self::try_append), for a binding in which many threads are blocked on this writer. The
+    /// record may be sent only when earlier ones are confirmed, together with those that follow it.
+    #[doc(hidden)]
+    pub fn try_append_grouped(&self, record: impl Into<Bytes>) -> Result<Append, Error> {
+        self.writer.try_send(&record.into(), Sending::Grouped).map(Append)
     }
 
     /// Waits until every record appended so far is confirmed. Returns the position of the next record.

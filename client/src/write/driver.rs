@@ -18,6 +18,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
+use self::group::Group;
 use self::next_ledger::failed_places;
 use self::status::Counts;
 use super::confirmations::Confirmations;
@@ -34,6 +35,7 @@ pub(crate) struct WriterDriver {
     writer: Writer,
     bookies: Bookies,
     send_queue: SendQueue,
+    group: Option<Group>,
     /// The tenure of each place's add session; none before the first entry.
     sessions: ByPlace<Option<Tenure>>,
     /// The places whose last acknowledgement said that a tail follows the ledger.
@@ -135,6 +137,7 @@ impl WriterDriver {
                 writer: Writer::new(&failed, version, metadata),
                 bookies: bookies.clone(),
                 send_queue: SendQueue::new(places),
+                group: None,
                 sessions: ByPlace::from_elem(None, places),
                 followed: Places::default(),
                 refused_by: BTreeMap::new(),
@@ -304,7 +307,7 @@ impl WriterDriver {
             match action {
                 WriterAction::Send { run, places } => {
                     self.open_sessions(places.iter());
-                    self.send_queue.push(&run, places);
+                    self.queue_run(&run, places);
                 }
                 WriterAction::SendConfirmed { confirmed, places } => {
                     self.open_sessions(places.iter());
@@ -345,6 +348,7 @@ impl WriterDriver {
             self.metrics().append_seconds.record(confirmed_at - appended_at);
         }
 
+        self.send_group_if_due();
         self.changed.notify_waiters();
         self.roll_if_full();
     }
@@ -505,6 +509,7 @@ impl Drop for WriterDriver {
 
 mod append;
 mod denials;
+pub(super) mod group;
 mod next_ledger;
 mod sessions;
 mod slow_link;

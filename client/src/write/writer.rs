@@ -19,6 +19,7 @@ use tokio::task::coop::{consume_budget, has_budget_remaining};
 
 use super::WriterStatus;
 use super::confirmations::{Confirmations, PendingAppend};
+use super::driver::group::Sending;
 use super::driver::{NewLedger, WriterDriver};
 use super::{spans, tasks};
 use crate::Error;
@@ -173,10 +174,11 @@ impl LedgerWriter {
 
         // If the budget for unconfirmed entries has room, and no earlier append waits for it, append at once.
         if let Some(charge) = self.try_charge(payload.len()) {
-            return self.driver.lock().append(&payload, charge, span);
+            return self.driver.lock().append(&payload, charge, span, Sending::Prompt);
         }
-        let append =
-            |permit: InFlightPermit| self.driver.lock().append(&payload, permit.into(), span);
+        let append = |permit: InFlightPermit| {
+            self.driver.lock().append(&payload, permit.into(), span, Sending::Prompt)
+        };
         self.with_permit(payload.len(), append).await
     }
 
@@ -191,12 +193,16 @@ impl LedgerWriter {
     }
 
     /// Appends an entry if the budget has room for it, and no other append waits for that.
-    pub(crate) fn try_send(&self, payload: &Bytes) -> Result<PendingAppend, Error> {
+    pub(crate) fn try_send(
+        &self,
+        payload: &Bytes,
+        sending: Sending,
+    ) -> Result<PendingAppend, Error> {
         check_size(payload)?;
         let charge = self.try_charge(payload.len());
         let mut driver = self.driver.lock();
         match charge {
-            Some(charge) => driver.append(payload, charge, spans::begin(payload.len())),
+            Some(charge) => driver.append(payload, charge, spans::begin(payload.len()), sending),
             None => Err(driver.failure().unwrap_or(Error::BudgetFull)),
         }
     }
@@ -214,7 +220,12 @@ impl LedgerWriter {
         permit: InFlightPermit,
     ) -> Result<PendingAppend, Error> {
         check_size(payload)?;
-        self.driver.lock().append(payload, permit.into(), spans::begin(payload.len()))
+        self.driver.lock().append(
+            payload,
+            permit.into(),
+            spans::begin(payload.len()),
+            Sending::Prompt,
+        )
     }
 
     fn try_charge(&self, bytes: usize) -> Option<Charge> {

@@ -34,6 +34,7 @@ SIGNATURES: dict[str, tuple[Any, ...]] = {
     "inkfast_take_over": (_HANDLE, *_LOG, _HANDLE),
     "inkfast_campaign": (_HANDLE, *_LOG, _HANDLE),
     "inkfast_append": (c_int64, _HANDLE, _HANDLE, *_BYTES),
+    "inkfast_append_grouped": (c_int64, _HANDLE, *_BYTES),
     "inkfast_reserve": (_HANDLE, _HANDLE, _NUMBER),
     "inkfast_confirmed": (_HANDLE, _HANDLE, _NUMBER),
     "inkfast_flush": (_HANDLE, _HANDLE),

@@ -3,6 +3,7 @@
 use tracing::Span;
 
 use super::WriterDriver;
+use super::group::Sending;
 use crate::Error;
 use crate::bookies::Charge;
 use crate::clock::unix_time_ms;
@@ -19,6 +20,7 @@ impl WriterDriver {
         payload: &[u8],
         charge: Charge,
         span: Span,
+        sending: Sending,
     ) -> Result<PendingAppend, Error> {
         let (in_flight, _) = self.in_flight.size();
         let had_staged = self.writer.has_staged();
@@ -41,7 +43,10 @@ impl WriterDriver {
         }
         self.in_flight.push(charge, self.timers.appended_at());
         let append = self.confirmations.append(entry, self.ledger(), span);
-        if in_flight < STAGED_FROM {
+        self.join_or_send_group(append.position(), payload.len(), sending);
+        if self.group.is_some() {
+            // The confirmation of the records before the group sends this one.
+        } else if in_flight < STAGED_FROM {
             self.writer.flush();
         } else if !had_staged && self.writer.has_staged() {
             // This is the first staged entry. The timers' task sends it, with those that follow meanwhile.

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Duration, timeout};
 
+use super::group::Sending;
 use super::*;
 use crate::bookies::AddEvent;
 use crate::bookies::test_bookie::{self, BOOKIE};
@@ -25,21 +26,30 @@ impl Service for SilentBookie {
     }
 }
 
+/// Returns a driver whose timers never run.
+fn driver_without_tasks(
+    bookies: &Bookies,
+    requests: mpsc::Sender<MetadataRequest>,
+) -> Arc<Mutex<WriterDriver>> {
+    let value = test_ledger::open_ledger(LedgerId::new(7).unwrap());
+    let created = VersionedLedger { version: MetadataVersion(1), value };
+    let (wake, _woken) = watch::channel(());
+    let timers = Timers::new(bookies.clone(), wake, false);
+    let confirmations = Confirmations::new(0, |_| Ok(()));
+    let ledger = NewLedger { created, unwritable: Vec::new(), confirmations, link: None };
+    WriterDriver::new(bookies, ledger, timers, requests)
+}
+
 #[tokio::test]
 async fn late_answers_of_a_replaced_session_confirm_nothing() {
     let (bookies, _) =
         test_bookie::start(SilentBookie, Deadlines::default(), Budgets::default()).await;
-    let value = test_ledger::open_ledger(LedgerId::new(7).unwrap());
-    let created = VersionedLedger { version: MetadataVersion(1), value };
-    let (wake, _woken) = watch::channel(());
     let (requests, _requested) = mpsc::channel(1);
-    let timers = Timers::new(bookies.clone(), wake, false);
-    let confirmations = Confirmations::new(0, |_| Ok(()));
-    let ledger = NewLedger { created, unwritable: Vec::new(), confirmations, link: None };
-    let driver = WriterDriver::new(&bookies, ledger, timers, requests);
+    let driver = driver_without_tasks(&bookies, requests);
     let mut driver = driver.lock();
     let charge = driver.budget().try_charge(8).unwrap();
-    let _append = driver.append(b"an entry", charge, tracing::Span::none()).unwrap();
+    let _append =
+        driver.append(b"an entry", charge, tracing::Span::none(), Sending::Prompt).unwrap();
     let replaced = driver.sessions[0].unwrap();
     let ended = AddEvent::Ended(Refusal::Unknown("too late".to_owned()));
     driver.on_add_event(0, replaced, BOOKIE, ended);
@@ -151,4 +161,83 @@ async fn the_records_of_many_tasks_share_their_runs() {
     assert!(tokio::spawn(handle_requests).await.unwrap().iter().all(Result::is_ok));
     let runs = bookie.0.load(Ordering::Relaxed);
     assert!(runs < TASKS / 2, "{runs} runs");
+}
+
+/// Reports the payload size of each entry, and acknowledges nothing.
+#[derive(Clone)]
+struct ReportingBookie(mpsc::Sender<usize>);
+
+impl Service for ReportingBookie {
+    async fn serve(&self, _: Arc<Peer>, mut stream: Stream) {
+        while let Ok(Some(frame)) = stream.receiver.next().await {
+            if frame.kind == kind::ENTRY {
+                let run = Run::decode(frame.body).unwrap();
+                let sizes: Vec<_> = run.entries().map(|entry| entry.payload().len()).collect();
+                for size in sizes {
+                    self.0.send(size).await.unwrap();
+                }
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_group_waits_only_for_the_records_before_it() {
+    let (sender, mut sizes) = mpsc::channel(16);
+    let deadlines = Deadlines { add: Duration::from_secs(3600), ..Deadlines::default() };
+    let (bookies, _) =
+        test_bookie::start(ReportingBookie(sender), deadlines, Budgets::default()).await;
+    let (requests, _requested) = mpsc::channel(1);
+    let driver = driver_without_tasks(&bookies, requests.clone());
+    let other = driver_without_tasks(&bookies, requests);
+    let append = |driver: &Mutex<WriterDriver>, size, sending| {
+        let mut driver = driver.lock();
+        let charge = driver.budget().try_charge(size).unwrap();
+        drop(driver.append(&vec![0; size], charge, tracing::Span::none(), sending).unwrap());
+    };
+    let acknowledge = |last| {
+        let mut driver = driver.lock();
+        let tenure = driver.sessions[0].unwrap();
+        let added =
+            AddEvent::Added { first: EntryId::FIRST, last: EntryId::new(last), is_followed: false };
+        driver.on_add_event(0, tenure, BOOKIE, added);
+    };
+    let mut expect = async |expected: &[usize]| {
+        for size in expected {
+            assert_eq!(timeout(Duration::from_secs(30), sizes.recv()).await, Ok(Some(*size)));
+        }
+    };
+
+    // A record that is alone does not wait.
+    append(&driver, 1, Sending::Grouped);
+    expect(&[1]).await;
+
+    // A later record of another writer overtakes a group. A record of 5,000 bytes is queued, and a small one is staged.
+    append(&driver, 5000, Sending::Grouped);
+    append(&driver, 2, Sending::Grouped);
+    append(&other, 3, Sending::Prompt);
+    expect(&[3]).await;
+    acknowledge(0);
+    expect(&[5000, 2]).await;
+
+    // A group is also sent if none of its records is staged.
+    append(&driver, 5001, Sending::Grouped);
+    acknowledge(2);
+    expect(&[5001]).await;
+
+    // An ordinary append sends the group.
+    append(&driver, 4, Sending::Grouped);
+    append(&driver, 5, Sending::Prompt);
+    expect(&[4, 5]).await;
+
+    // A writer that is dropped sends its group.
+    append(&driver, 5002, Sending::Grouped);
+    drop(driver);
+    expect(&[5002]).await;
+
+    // A full group does not wait.
+    for _ in 0..32 {
+        append(&other, 8 << 10, Sending::Grouped);
+    }
+    expect(&[8 << 10]).await;
 }

@@ -4,8 +4,9 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
+import java.util.concurrent.atomic.AtomicInteger;
 
-/** A record that has a position and was sent, but may not be confirmed yet. */
+/** A record that has a position and is in flight, but may not be confirmed yet. */
 public final class Append {
     /** A record with a callback takes at least this many bytes of the budget, as in the native library. */
     private static final int COST_MIN = 1024;
@@ -14,11 +15,13 @@ public final class Append {
 
     private final long position;
     private final int length;
+    /** Counts the threads that are blocked on any append of the writer. */
+    private final AtomicInteger waiters;
     /** What the append takes of the budget between {@link #settle} and {@link #deliver}. */
     int cost;
     /** Completed by the dispatcher. No user code depends on it. */
     private final CompletableFuture<Void> settled = new CompletableFuture<>();
-    private final CompletableFuture<Long> confirmed = new Confirmed();
+    private final CompletableFuture<Long> confirmed;
     /** Set before either future is completed. Null if the record is confirmed. */
     private InkfastException error;
     /** Set after {@link #error}, and a moment before the waiting threads are woken. */
@@ -27,6 +30,11 @@ public final class Append {
     /** A thread that waits for a plain future also runs its callbacks, which a flush would then not wait for. */
     private static final class Confirmed extends CompletableFuture<Long> {
         private final CompletableFuture<Void> done = new CompletableFuture<>();
+        private final AtomicInteger waiters;
+
+        Confirmed(AtomicInteger waiters) {
+            this.waiters = waiters;
+        }
 
         @Override
         public boolean complete(Long value) {
@@ -45,19 +53,34 @@ public final class Append {
 
         @Override
         public Long get() throws InterruptedException, ExecutionException {
-            awaited().get();
+            waiters.incrementAndGet();
+            try {
+                awaited().get();
+            } finally {
+                waiters.decrementAndGet();
+            }
             return super.get();
         }
 
         @Override
         public Long get(long timeout, TimeUnit unit) throws InterruptedException, ExecutionException, TimeoutException {
-            awaited().get(timeout, unit);
+            waiters.incrementAndGet();
+            try {
+                awaited().get(timeout, unit);
+            } finally {
+                waiters.decrementAndGet();
+            }
             return super.get();
         }
 
         @Override
         public Long join() {
-            awaited().join();
+            waiters.incrementAndGet();
+            try {
+                awaited().join();
+            } finally {
+                waiters.decrementAndGet();
+            }
             return super.join();
         }
 
@@ -71,9 +94,11 @@ public final class Append {
         }
     }
 
-    Append(long position, int length) {
+    Append(long position, int length, AtomicInteger waiters) {
         this.position = position;
         this.length = length;
+        this.waiters = waiters;
+        confirmed = new Confirmed(waiters);
     }
 
     /** Returns the position that the record has if it is confirmed. */
@@ -88,7 +113,12 @@ public final class Append {
      */
     public long await() {
         if (!hasOutcome) {
-            Threads.await(settled, Threads.FOREVER);
+            waiters.incrementAndGet();
+            try {
+                Threads.await(settled, Threads.FOREVER);
+            } finally {
+                waiters.decrementAndGet();
+            }
         }
         if (error != null) {
             throw error.withCurrentStack();

@@ -2,12 +2,18 @@ package io.inkfast;
 
 import java.util.ArrayDeque;
 import java.util.Queue;
+import java.util.concurrent.atomic.AtomicInteger;
 
 /**
  * A writer's appends until they have their outcomes. Records are confirmed in order, so one native call for the
  * oldest append serves all. That call keeps the writer reachable.
  */
 final class Confirmations {
+    /** With fewer waiting threads, groups would save too little CPU time to be worth their delay. */
+    static final int MANY_WAITERS = 32;
+
+    /** How many threads are blocked on an append of the writer. */
+    private final AtomicInteger waiters = new AtomicInteger();
     private final Handle writer;
     private final long epoch;
     /** The appends without an outcome, in the order of their positions. */
@@ -26,13 +32,18 @@ final class Confirmations {
 
     /** Adds an append. The caller must have held this object's monitor since before it got the position. */
     synchronized Append add(long position, int length) {
-        var append = new Append(position, length);
+        var append = new Append(position, length, waiters);
         pending.add(append);
         end = position + 1;
         if (!isAsking) {
             askForOldest();
         }
         return append;
+    }
+
+    /** Returns whether so many threads wait for appends that further records should be sent in groups. */
+    boolean hasManyWaiters() {
+        return waiters.get() >= MANY_WAITERS;
     }
 
     synchronized long end() {

@@ -104,7 +104,11 @@ public final class LogWriter implements AutoCloseable {
     private Append send(long reservation, byte[] record, IntFunction<Append> onRefusal) {
         long position;
         synchronized (confirmations) {
-            position = Native.inkfast_append(handle.id, reservation, record, record.length);
+            if (reservation == 0 && confirmations.hasManyWaiters()) {
+                position = Native.inkfast_append_grouped(handle.id, record, record.length);
+            } else {
+                position = Native.inkfast_append(handle.id, reservation, record, record.length);
+            }
             if (position >= 0) {
                 return confirmations.add(position, record.length);
             }

@@ -62,6 +62,7 @@ final class Native {
     static native long inkfast_take_over(long client, byte[] log, long logLength, long options);
     static native long inkfast_campaign(long client, byte[] log, long logLength, long options);
     static native long inkfast_append(long writer, long reservation, byte[] bytes, long length);
+    static native long inkfast_append_grouped(long writer, byte[] bytes, long length);
     static native long inkfast_reserve(long writer, long length);
     static native long inkfast_confirmed(long writer, long position);
     static native long inkfast_flush(long writer);

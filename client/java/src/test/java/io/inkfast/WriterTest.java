@@ -48,6 +48,23 @@ final class WriterTest extends ClusterFixture {
     }
 
     @Test
+    void groupedRecordsAreSentAlthoughNobodyWaitsForThem() throws Exception {
+        try (LogWriter writer = log.takeOver().run()) {
+            stall();
+            Append first = writer.append(bytes("first"));
+            for (int thread = 0; thread < Confirmations.MANY_WAITERS; thread++) {
+                Task.blocked(first::await);
+            }
+            writer.append(bytes("second"));
+            Append third = writer.append(bytes("third"));
+            assertEquals(2, third.position());
+            resume();
+            eventually("the group is confirmed", third.confirmed()::isDone);
+            assertEquals(List.of("first", "second", "third"), texts(writer.read(0)));
+        }
+    }
+
+    @Test
     void futuresCompleteInOrder() throws Exception {
         try (LogWriter writer = log.takeOver().run()) {
             List<CompletableFuture<Boolean>> checks = new ArrayList<>();
