@@ -527,6 +527,29 @@ tests:
       - eval_time: 10m
         alertname: InkfastMemberBehind
         exp_alerts: []
+  - name: the scans of a large cluster stop on one member, and later on the other
+    interval: 1m
+    input_series:
+      - series: 'inkfast_cluster_scan_age_seconds{instance="m1"}'
+        values: 0+60x80
+      - series: 'inkfast_cluster_scan_age_seconds{instance="m2"}'
+        values: 0+60x19 0+60x60
+      - series: 'inkfast_cluster_scan_interval_seconds{instance="m1"}'
+        values: 1200x80
+      - series: 'inkfast_cluster_scan_interval_seconds{instance="m2"}'
+        values: 1200x80
+    alert_rule_test:
+      - eval_time: 75m
+        alertname: InkfastHealthOutdated
+        exp_alerts: []
+      - eval_time: 76m
+        alertname: InkfastHealthOutdated
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: The scan of all ledgers is overdue
+              description: Missing replicas may go unnoticed. Run `inkfast status`, and check the load of the metastore's leader.
+
   - name: an archiver dies
     interval: 1m
     input_series:

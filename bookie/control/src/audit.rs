@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
+use futures::stream::TryStreamExt;
 use inkfast::internal::Connections;
 use inkfast::{Client, Error};
 use inkfast_catalog::CatalogError;
@@ -11,12 +12,15 @@ use inkfast_protocol::messages::{
     CheckReplicas, ReplicaProgress, ReplicaSpans, ReplicasProgress, kind,
 };
 use inkfast_protocol::replica::Progress;
-use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Refusal};
+use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Places, Refusal};
 use inkfast_wire::{Backoff, Frame};
 use tokio::time::{Duration, Instant};
 
 use crate::bookies::{Bookie, Bookies};
 
+/// How many ledgers are verified together. This bounds the memory when no replica has a verdict, as after a recovery of
+/// the metastore.
+const BATCH_LEDGERS: usize = 32_768;
 /// The most spans in one request, unless a single ledger has more.
 const REQUEST_SPANS_MAX: usize = 256;
 /// How long a replica may lag. Entries that are in flight, and small gaps, arrive within this time.
@@ -51,9 +55,12 @@ enum Response {
 }
 
 /// What an audit has found besides the state of the bookies.
+#[derive(Default)]
 pub(crate) struct Findings {
     /// For each open ledger, an entry above all that were confirmed before the audit.
     pub(crate) open_ends: BTreeMap<LedgerId, EntryId>,
+    /// The ledgers that may have an entry without a complete replica.
+    pub(crate) possibly_lost: Vec<LedgerMetadata>,
     /// The error of a ledger whose metadata this release cannot decode.
     pub(crate) undecodable: Option<CatalogError>,
 }
@@ -88,23 +95,74 @@ pub(crate) async fn run(
     let connections = client.bookies().connections();
     join_all(bookies.iter_mut().map(|bookie| probe(connections, bookie))).await;
 
+    let mut findings = Findings::default();
     let mut unverified = Vec::new();
-    let mut visit = |versioned: VersionedLedger| {
-        observe(&versioned.value);
-        // All bookies of an open ledger are asked, because together they tell how far it has got.
-        let mut to_ask = versioned.value.bookies();
-        let is_closed = versioned.value.entry_count().is_some();
-        if is_closed {
-            to_ask.retain(|id| {
-                !bookies.get(*id).is_some_and(|bookie| bookie.has_verdict_on(&versioned))
-            });
+    let mut pages = client.catalog().scan_ledgers();
+    while let Some((ledgers, scan)) = pages.try_next().await? {
+        if scan.undecodable.is_some() {
+            findings.undecodable = scan.undecodable;
         }
-        if !to_ask.is_empty() {
-            unverified.push((versioned.value, to_ask));
+        for versioned in ledgers {
+            observe(&versioned.value);
+            let to_ask = bookies_to_ask(bookies, &versioned);
+            if may_be_lost(bookies, &versioned.value, &to_ask) {
+                findings.possibly_lost.push(versioned.value.clone());
+            }
+            if !to_ask.is_empty() {
+                unverified.push((versioned.value, to_ask));
+            }
         }
-    };
-    let undecodable = client.catalog().for_each_ledger(&mut visit).await?.undecodable;
+        if unverified.len() >= BATCH_LEDGERS {
+            findings.open_ends.extend(verify(connections, bookies, &unverified).await);
+            unverified.clear();
+        }
+    }
+    findings.open_ends.extend(verify(connections, bookies, &unverified).await);
+    bookies.end_audit();
+    Ok(findings)
+}
 
+/// Like [`run`], but asks the bookies only about themselves, and reads no ledger.
+pub(crate) async fn without_ledgers(client: &Client, bookies: &mut Bookies) {
+    let connections = client.bookies().connections();
+    join_all(bookies.iter_mut().map(|bookie| probe(connections, bookie))).await;
+    verify(connections, bookies, &[]).await;
+}
+
+/// Returns the bookies that have to be asked about their replicas of a ledger.
+fn bookies_to_ask(bookies: &Bookies, ledger: &VersionedLedger) -> BTreeSet<BookieId> {
+    // All bookies of an open ledger are asked, because together they tell how far it has got.
+    let mut to_ask = ledger.value.bookies();
+    let is_closed = ledger.value.entry_count().is_some();
+    if is_closed {
+        to_ask.retain(|id| !bookies.get(*id).is_some_and(|bookie| bookie.has_verdict_on(ledger)));
+    }
+    to_ask
+}
+
+/// Returns whether a ledger has a suspect replica, and an entry that only suspect or `unverified` replicas store.
+fn may_be_lost(
+    bookies: &Bookies,
+    ledger: &LedgerMetadata,
+    unverified: &BTreeSet<BookieId>,
+) -> bool {
+    let is_suspect = |id| bookies.get(id).is_some_and(|bookie| bookie.is_suspect(ledger.ledger));
+    if !ledger.bookies().into_iter().any(is_suspect) {
+        return false;
+    }
+    let is_complete = |id| !is_suspect(id) && !unverified.contains(&id);
+    ledger
+        .fixed_fragments()
+        .any(|fixed| ledger.places_without_source(fixed, is_complete) != Places::default())
+}
+
+/// Asks each bookie that is up about its replicas among `unverified`, and records the results in `bookies`. Returns the
+/// ends of the open ledgers.
+async fn verify(
+    connections: &Connections,
+    bookies: &mut Bookies,
+    unverified: &[(LedgerMetadata, BTreeSet<BookieId>)],
+) -> BTreeMap<LedgerId, EntryId> {
     let running =
         bookies.iter().filter(|bookie| !bookie.is_down()).map(|bookie| bookie.id).collect();
     let replicas = unverified.iter().map(|(ledger, to_ask)| (ledger, to_ask.clone())).collect();
@@ -124,13 +182,13 @@ pub(crate) async fn run(
 
     for bookie in bookies.iter_mut() {
         match audit.bookies.remove(&bookie.id) {
-            Some(Response::Checked { is_refilling }) => bookie.is_refilling = is_refilling,
+            Some(Response::Checked { is_refilling }) => bookie.is_refilling |= is_refilling,
             Some(Response::Failed(refusal)) => bookie.unresponsive = Some(refusal),
             // The bookie was not asked, because it is down.
             None => {}
         }
     }
-    Ok(Findings { open_ends, undecodable })
+    open_ends
 }
 
 /// Probes a bookie if it is registered, and records the result in `bookie`. Retries for a moment, because the bookie
@@ -183,15 +241,25 @@ impl<'a> Audit<'a> {
         let began = Instant::now();
         let mut backoff = RECHECK_BACKOFF;
         let mut to_ask = bookies.clone();
+        let mut is_first_round = true;
         loop {
             audit.ask(&to_ask).await;
             to_ask = bookies.intersection(&audit.unsettled()).copied().collect();
 
             // A bookie that is still comparing a large replica has found nothing missing, so it gets more time.
             let time_limit = if audit.is_comparing() { COMPARISON_TIME_MAX } else { LAG_MAX };
-            if to_ask.is_empty() || began.elapsed() >= time_limit {
+            if began.elapsed() >= time_limit {
+                if !is_first_round {
+                    return audit;
+                }
+                // With many ledgers, the first round alone outlasts the limit. Entries that were in flight then are not
+                // missing, so the bookies that have responded get a second round.
+                to_ask.retain(|id| matches!(audit.bookies.get(id), Some(Response::Checked { .. })));
+            }
+            if to_ask.is_empty() {
                 return audit;
             }
+            is_first_round = false;
             backoff.wait().await;
         }
     }

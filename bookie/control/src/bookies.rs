@@ -1,6 +1,7 @@
 //! The bookies with their replicas: what the metastore knows, and what an [audit](crate::audit) has found.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use indexmap::IndexMap;
@@ -12,7 +13,7 @@ use inkfast_catalog::repair::RepairSettings;
 use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_catalog::{Catalog, Registration};
 use inkfast_protocol::log::VersionedLedger;
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Refusal};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion, Refusal};
 
 use crate::text::subject;
 
@@ -34,7 +35,7 @@ pub struct Bookie {
     /// The bookie's entry in the roster.
     pub entry: RosterEntry,
     /// The ledgers that name the bookie, in ascending order.
-    pub ledgers: Vec<LedgerId>,
+    pub ledgers: Arc<Vec<LedgerId>>,
     /// Those of them that are missing entries.
     pub incomplete: IncompleteReplicas,
     /// Why a registered bookie did not respond, if it was asked.
@@ -51,18 +52,45 @@ pub struct Bookie {
     pub why_unregistered: Option<String>,
     /// Whether the bookie has responded that it still refills a data directory.
     pub is_refilling: bool,
-    records: BTreeMap<LedgerId, ReplicaRecord>,
+    /// The version of the record of each of `ledgers`. Only an audit needs them, and frees them when it ends.
+    record_versions: Vec<MetadataVersion>,
 }
 
 impl Bookies {
     /// Reads the roster and the records of all replicas. Only replicas with a mark count as incomplete.
     pub async fn read(catalog: &Catalog) -> Result<Self, Error> {
         let roster = catalog.roster().await?;
-        let read = |(id, entry)| async move {
-            Ok::<_, Error>(Bookie::new(id, entry, catalog.replica_records(id).await?))
-        };
+        let read = |(id, entry)| Bookie::read(catalog, id, entry);
         let bookies = stream::iter(roster.bookies.clone()).map(read);
         let bookies = bookies.buffer_unordered(BOOKIES_IN_FLIGHT_MAX).try_collect().await?;
+        Ok(Self::new(bookies, roster.repair))
+    }
+
+    /// Reads the roster again, and gives each bookie the replicas that it has in `self`. Responses are not kept.
+    pub(crate) async fn with_current_roster(&self, catalog: &Catalog) -> Result<Self, Error> {
+        let roster = catalog.roster().await?;
+        let mut bookies = Vec::new();
+        for (id, entry) in &roster.bookies {
+            let mut bookie = Bookie::new(*id, entry.clone(), BTreeMap::new());
+            if let Some(earlier) = self.get(*id) {
+                bookie.ledgers = Arc::clone(&earlier.ledgers);
+                bookie.incomplete = earlier.incomplete.clone();
+            }
+            // A bookie that is down counts as harmless if it has no ledgers, so that must not be outdated.
+            if !entry.is_running && bookie.ledgers.is_empty() {
+                bookie = Bookie::read(catalog, *id, entry.clone()).await?;
+            }
+            bookies.push(bookie);
+        }
+
+        // A bookie that only ledgers name has no cookie. It still counts as down.
+        for earlier in self.iter() {
+            if earlier.entry.cookie_version == 0 && !roster.bookies.contains_key(&earlier.id) {
+                let mut bookie = Bookie::new(earlier.id, RosterEntry::default(), BTreeMap::new());
+                bookie.ledgers = Arc::clone(&earlier.ledgers);
+                bookies.push(bookie);
+            }
+        }
         Ok(Self::new(bookies, roster.repair))
     }
 
@@ -77,13 +105,22 @@ impl Bookies {
         let unlisted_bookie = || Bookie::new(id, RosterEntry::default(), BTreeMap::new());
         let bookie = self.all.entry(id).or_insert_with(unlisted_bookie);
         if let Err(index) = bookie.ledgers.binary_search(&ledger.ledger) {
-            bookie.ledgers.insert(index, ledger.ledger);
+            Arc::make_mut(&mut bookie.ledgers).insert(index, ledger.ledger);
+            // This version is older than any ledger, and so proves nothing.
+            bookie.record_versions.insert(index, MetadataVersion(0));
         }
 
         // All replicas of a bookie that is down count as unavailable anyway.
         if !bookie.is_down() {
             let missing = MissingEntries { bytes_max: replica_bytes(ledger, id) };
             bookie.incomplete.entry(ledger.ledger).or_insert(missing);
+        }
+    }
+
+    /// Frees what only an audit needs. The bookies cannot be audited again.
+    pub(crate) fn end_audit(&mut self) {
+        for bookie in self.iter_mut() {
+            bookie.record_versions = Vec::new();
         }
     }
 
@@ -126,14 +163,16 @@ impl Bookies {
     pub fn under_replicated(&self) -> BTreeMap<LedgerId, BTreeSet<BookieId>> {
         let mut ledgers = BTreeMap::<_, BTreeSet<_>>::new();
         for bookie in self.iter() {
-            let is_affected = |ledger: &&LedgerId| {
-                !bookie.is_available() || bookie.incomplete.contains_key(*ledger)
-            };
-            for ledger in bookie.ledgers.iter().filter(is_affected) {
-                ledgers.entry(*ledger).or_default().insert(bookie.id);
+            for ledger in bookie.lacking() {
+                ledgers.entry(ledger).or_default().insert(bookie.id);
             }
         }
         ledgers
+    }
+
+    /// Returns the bookies whose replicas of a ledger are unavailable or incomplete.
+    pub fn that_lack(&self, ledger: LedgerId) -> impl Iterator<Item = &Bookie> {
+        self.iter().filter(move |bookie| bookie.lacks(ledger))
     }
 
     /// Returns the ledgers whose replicas on some of the bookies are missing entries, each with an upper bound on the
@@ -162,14 +201,11 @@ impl Bookie {
         entry: RosterEntry,
         records: BTreeMap<LedgerId, ReplicaRecord>,
     ) -> Self {
-        Self {
+        let mut bookie = Self {
             id,
             entry,
-            ledgers: records.keys().copied().collect(),
-            incomplete: records
-                .iter()
-                .filter_map(|(ledger, record)| Some((*ledger, record.missing?)))
-                .collect(),
+            ledgers: Arc::default(),
+            incomplete: IncompleteReplicas::new(),
             unresponsive: None,
             faults: Vec::new(),
             is_only_corrupt: false,
@@ -177,7 +213,63 @@ impl Bookie {
             has_set_aside: false,
             why_unregistered: None,
             is_refilling: false,
-            records,
+            record_versions: Vec::new(),
+        };
+        for (ledger, record) in records {
+            bookie.add_replica(ledger, record);
+        }
+        bookie
+    }
+
+    /// Reads the records of a bookie's replicas, a page at a time.
+    async fn read(catalog: &Catalog, id: BookieId, entry: RosterEntry) -> Result<Self, Error> {
+        let mut bookie = Self::new(id, entry, BTreeMap::new());
+        let mut records = stream::iter(catalog.replica_records(id).await?).map(Ok::<_, Error>);
+        while let Some((ledger, record)) = records.try_next().await? {
+            bookie.add_replica(ledger, record);
+        }
+        Ok(bookie)
+    }
+
+    fn add_replica(&mut self, ledger: LedgerId, record: ReplicaRecord) {
+        // Scans return the ledgers in order, so this is the end.
+        let index = self.ledgers.partition_point(|earlier| *earlier < ledger);
+        Arc::make_mut(&mut self.ledgers).insert(index, ledger);
+        self.record_versions.insert(index, record.version);
+        if let Some(missing) = record.missing {
+            self.incomplete.insert(ledger, missing);
+        }
+    }
+
+    /// Returns whether a ledger names the bookie.
+    pub fn has_replica_of(&self, ledger: LedgerId) -> bool {
+        self.ledgers.binary_search(&ledger).is_ok()
+    }
+
+    /// Returns whether the bookie's replica of a ledger is unavailable or incomplete.
+    pub fn lacks(&self, ledger: LedgerId) -> bool {
+        if self.is_available() {
+            self.incomplete.contains_key(&ledger)
+        } else {
+            self.has_replica_of(ledger)
+        }
+    }
+
+    /// Returns the ledgers that the bookie [lacks](Self::lacks).
+    pub(crate) fn lacking(&self) -> Vec<LedgerId> {
+        if self.is_available() {
+            self.incomplete.keys().copied().collect()
+        } else {
+            self.ledgers.to_vec()
+        }
+    }
+
+    /// Returns whether the bookie's replica is incomplete, or the bookie is down and not expected back.
+    pub(crate) fn is_suspect(&self, ledger: LedgerId) -> bool {
+        if self.entry.is_running {
+            self.incomplete.contains_key(&ledger)
+        } else {
+            self.entry.is_drained || self.entry.is_replaced
         }
     }
 
@@ -213,14 +305,19 @@ impl Bookie {
         self.incomplete.values().map(|missing| missing.bytes_max).sum()
     }
 
-    pub(crate) const fn is_in_use(&self) -> bool {
+    pub(crate) fn is_in_use(&self) -> bool {
         self.entry.is_running || !self.ledgers.is_empty()
     }
 
     /// Returns whether the metastore knows if the bookie's replica of a closed ledger is complete.
     pub(crate) fn has_verdict_on(&self, known: &VersionedLedger) -> bool {
-        self.records
-            .get(&known.value.ledger)
-            .is_some_and(|it| it.missing.is_some() || it.proves(known))
+        assert_eq!(self.record_versions.len(), self.ledgers.len(), "the audit has ended");
+        let ledger = known.value.ledger;
+        let Ok(index) = self.ledgers.binary_search(&ledger) else { return false };
+        let record = ReplicaRecord {
+            version: self.record_versions[index],
+            missing: self.incomplete.get(&ledger).copied(),
+        };
+        record.missing.is_some() || record.proves(known)
     }
 }

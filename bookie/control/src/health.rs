@@ -9,6 +9,10 @@
 //! result in the metastore. For all other replicas, the evaluation queries the bookies, and gives them 1.5 s to catch
 //! up. It therefore reads the metadata of all ledgers, and must be able to reach all bookies.
 //!
+//! A monitor of a large cluster cannot repeat that scan often. In between, it makes a *recheck*, which asks all daemons
+//! again, and judges them by the ledgers and logs of the last scan. A recheck is no evidence that replicas are complete,
+//! so no command uses one.
+//!
 //! # Unhealthy
 //! * Ledgers are under-replicated, because a bookie is down or is missing entries.
 //! * A log that is not sealed could not be taken over (see `failover`), or new logs could not be created. A bookie that
@@ -35,6 +39,7 @@
 //!   metastore has exactly two voters.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures::future::{BoxFuture, FutureExt, join_all, try_join};
 use inkfast::internal::unix_time_ms;
@@ -43,12 +48,14 @@ use inkfast_catalog::rebalances::RebalanceProgress;
 use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_metastore::RemoteMetastore;
+use inkfast_protocol::messages::Load;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata};
+use tokio::time::Instant;
 
-use crate::bookies::Bookies;
+use crate::bookies::{Bookie, Bookies};
 use crate::failover::Obstacle;
 use crate::logs::Logs;
-use crate::text::{NAMED_MAX, Sample, up_to};
+use crate::text::{NAMED_MAX, Sample, subject, up_to};
 use crate::topology::{Misplacement, Topology};
 use crate::{audit, clocks, probe};
 
@@ -81,14 +88,16 @@ pub struct Health {
     pub members: Members,
     /// The bookies.
     pub bookies: Bookies,
-    /// The under-replicated ledgers, each with the bookies that are not available or are missing entries.
-    pub under_replicated: BTreeMap<LedgerId, BTreeSet<BookieId>>,
+    /// When the scan of the ledgers and logs began.
+    pub scanned_at: Instant,
+    /// The ledgers with a bookie that is not available or is missing entries.
+    pub under_replicated: BTreeSet<LedgerId>,
     /// The ledgers with incomplete replicas, each with an upper bound on the missing bytes.
-    pub incomplete: BTreeMap<LedgerId, u64>,
+    pub incomplete: Arc<BTreeMap<LedgerId, u64>>,
     /// For each open ledger, an entry above all that were confirmed before the evaluation.
     pub open_ends: BTreeMap<LedgerId, EntryId>,
     /// The ledgers whose replicas are in the wrong racks or group.
-    pub misplaced: BTreeMap<LedgerId, Misplacement>,
+    pub misplaced: Arc<BTreeMap<LedgerId, Misplacement>>,
     /// The logs that could not be taken over now, each with the reason.
     pub blocked_logs: BTreeMap<String, Obstacle>,
     /// The bookies that have not registered since the metastore was restored from a backup.
@@ -103,6 +112,8 @@ pub struct Health {
     pub rebalances: Vec<RebalanceProgress>,
     /// What needs attention, the most severe first.
     pub findings: Vec<Finding>,
+    /// The findings that only another scan can change.
+    scan_findings: Vec<Finding>,
     /// The error of a ledger whose metadata this release cannot decode.
     undecodable: Option<CatalogError>,
 }
@@ -118,7 +129,7 @@ impl Health {
     }
 
     /// Like [`read`](Self::read), but shows `observe` every ledger, and also returns the logs.
-    pub(crate) fn read_observing<'a>(
+    pub fn read_observing<'a>(
         client: &'a Client,
         store: &'a RemoteMetastore,
         observe: &'a mut (dyn FnMut(&LedgerMetadata) + Send),
@@ -127,7 +138,7 @@ impl Health {
         Self::evaluate(client, store, observe).boxed()
     }
 
-    /// Returns whether all findings are warnings. Then every entry that was confirmed before the evaluation is on
+    /// Returns whether all findings are warnings. Then every entry that was confirmed before the scan is on
     /// all bookies of its write set, and every log that is not sealed can be taken over.
     pub fn is_healthy(&self) -> bool {
         self.findings.iter().all(|finding| finding.severity != Severity::Unhealthy)
@@ -140,6 +151,7 @@ impl Health {
         observe: &mut (dyn FnMut(&LedgerMetadata) + Send),
     ) -> Result<(Self, Logs), Error> {
         let catalog = client.catalog();
+        let scanned_at = Instant::now();
         // If the metastore is electing a leader, these reads wait for it. We ask the members only afterwards, so that a
         // short election is not reported as a problem.
         let (mut bookies, mut logs) = try_join(Bookies::read(catalog), Logs::read(catalog)).await?;
@@ -147,48 +159,120 @@ impl Health {
 
         // The audit scans all ledgers once. The other checks, and the caller's `observe`, share that scan.
         let mut misplaced = misplaced::Search::new(Topology::expected(&roster));
-        let loss_candidates = losses::candidates(&bookies);
-        let mut possibly_lost = Vec::new();
         let mut observe_all = |ledger: &LedgerMetadata| {
-            if loss_candidates.contains(&ledger.ledger) {
-                possibly_lost.push(ledger.clone());
-            }
             misplaced.observe(ledger);
             logs.observe(ledger);
             observe(ledger);
         };
 
-        let (members, audited, loads, mut why_unregistered) = tokio::join!(
-            Members::read(store),
+        let (responses, audited) = tokio::join!(
+            Responses::read(client, store, &roster),
             audit::run(client, &mut bookies, &mut observe_all),
-            clocks::loads(client, &roster),
-            ask_unregistered(client, &roster),
         );
-        for bookie in bookies.iter_mut() {
-            bookie.why_unregistered = why_unregistered.remove(&bookie.id);
-        }
-        let audit::Findings { open_ends, undecodable } = audited?;
-        let members = members?;
-
-        let missing_since_restore = catalog.blocking_since_restore().await?;
-        let (causes, blocked_logs) = causes::find(&members, &bookies, &logs, unix_time_ms());
-        let mut findings = Vec::from_iter(recovery::of_missing(&missing_since_restore));
-        findings.extend(causes);
+        let audit::Findings { open_ends, possibly_lost, undecodable } = audited?;
+        let (members, responses) = responses?;
 
         let losses = losses::find(&possibly_lost, &bookies);
-        findings.extend(losses::findings(&losses, &logs));
-        findings.extend(of_incomplete(catalog, &bookies, &losses).await);
-        findings.extend(misplaced.findings());
-        findings.extend(warnings::of_logs(&logs));
-        findings.extend(warnings::of_restores(&logs, &open_ends));
+        let mut scan_findings = losses::findings(&losses, &logs);
+        scan_findings.extend(of_incomplete(catalog, &bookies, &losses).await);
+        scan_findings.extend(misplaced.findings());
+        scan_findings.extend(warnings::of_logs(&logs));
+        scan_findings.extend(warnings::of_restores(&logs, &open_ends));
 
         let archived_logs = logs.archived(&open_ends);
         let archive_lag = ArchiveLag::read(client, &logs, &archived_logs).await;
-        findings.extend(archive_lag.iter().filter_map(ArchiveLag::warning));
-        findings.extend(warnings::of_clocks(&clocks::readings(&roster, &loads)));
+        scan_findings.extend(archive_lag.iter().filter_map(ArchiveLag::warning));
+
+        let mut health = Self {
+            incomplete: Arc::new(bookies.incomplete(|_| true)),
+            open_ends,
+            misplaced: Arc::new(misplaced.ledgers),
+            missing_since_restore: catalog.blocking_since_restore().await?,
+            archived_logs,
+            archive_lag,
+            scan_findings,
+            undecodable,
+            ..Self::new(members, bookies, scanned_at)
+        };
+        health.judge(catalog, &logs, responses).await?;
+        Ok((health, logs))
+    }
+
+    /// Asks all daemons again, and judges them by the scan that has returned `self` and `logs`.
+    pub async fn recheck(
+        &self,
+        client: &Client,
+        store: &RemoteMetastore,
+        logs: &Logs,
+    ) -> Result<Self, Error> {
+        let mut bookies = self.bookies.with_current_roster(client.catalog()).await?;
+        let roster = bookies.roster();
+        let (responses, ()) = tokio::join!(
+            Responses::read(client, store, &roster),
+            audit::without_ledgers(client, &mut bookies),
+        );
+        let (members, responses) = responses?;
+
+        let mut scan_findings = self.scan_findings.clone();
+        scan_findings.extend(of_returned(&self.bookies, &bookies));
+        let mut health = Self {
+            incomplete: Arc::clone(&self.incomplete),
+            open_ends: self.open_ends.clone(),
+            misplaced: Arc::clone(&self.misplaced),
+            missing_since_restore: self.missing_since_restore.clone(),
+            archived_logs: self.archived_logs.clone(),
+            archive_lag: self.archive_lag.clone(),
+            scan_findings,
+            undecodable: self.undecodable.clone(),
+            ..Self::new(members, bookies, self.scanned_at)
+        };
+        health.judge(client.catalog(), logs, responses).await?;
+        Ok(health)
+    }
+
+    /// Begins with the daemons. The caller adds the results of a scan, and `judge` the rest.
+    fn new(members: Members, bookies: Bookies, scanned_at: Instant) -> Self {
+        Self {
+            members,
+            under_replicated: bookies.iter().flat_map(Bookie::lacking).collect(),
+            bookies,
+            scanned_at,
+            incomplete: Arc::default(),
+            open_ends: BTreeMap::new(),
+            misplaced: Arc::default(),
+            blocked_logs: BTreeMap::new(),
+            missing_since_restore: BTreeSet::new(),
+            first_ledger: 0,
+            archived_logs: Vec::new(),
+            archive_lag: None,
+            rebalances: Vec::new(),
+            findings: Vec::new(),
+            scan_findings: Vec::new(),
+            undecodable: None,
+        }
+    }
+
+    /// Sets the findings and the blocked logs, and reads the few keys that concern the whole cluster.
+    async fn judge(
+        &mut self,
+        catalog: &Catalog,
+        logs: &Logs,
+        responses: Responses,
+    ) -> Result<(), Error> {
+        let Responses { loads, mut why_unregistered } = responses;
+        for bookie in self.bookies.iter_mut() {
+            bookie.why_unregistered = why_unregistered.remove(&bookie.id);
+        }
+
+        let bookies = &self.bookies;
+        let (causes, blocked_logs) = causes::find(&self.members, bookies, logs, unix_time_ms());
+        let mut findings = Vec::from_iter(recovery::of_missing(&self.missing_since_restore));
+        findings.extend(causes);
+        findings.extend_from_slice(&self.scan_findings);
+        findings.extend(warnings::of_clocks(&clocks::readings(&bookies.roster(), &loads)));
         findings.extend(warnings::of_retention(catalog.is_retention_paused().await?, &loads));
-        findings.extend(recovery::of_backup(&bookies, &logs));
-        findings.extend(recovery::of_doubt(&bookies, &logs));
+        findings.extend(recovery::of_backup(bookies, logs));
+        findings.extend(recovery::of_doubt(bookies, logs));
 
         // We read the history last, because a probe makes a bookie report a rollback to the metastore.
         let history = catalog.history().await?;
@@ -197,26 +281,54 @@ impl Health {
             findings = vec![rollback];
         }
 
-        let rebalances = catalog.rebalances().await?;
         findings.sort_by_key(|finding| finding.severity);
-        let health = Self {
-            members,
-            under_replicated: bookies.under_replicated(),
-            incomplete: bookies.incomplete(|_| true),
-            bookies,
-            archived_logs,
-            archive_lag,
-            open_ends,
-            misplaced: misplaced.ledgers,
-            blocked_logs,
-            missing_since_restore,
-            first_ledger: history.point().first_ledger,
-            rebalances,
-            findings,
-            undecodable,
-        };
-        Ok((health, logs))
+        self.findings = findings;
+        self.blocked_logs = blocked_logs;
+        self.first_ledger = history.point().first_ledger;
+        self.rebalances = catalog.rebalances().await?;
+        Ok(())
     }
+}
+
+/// What the bookies have responded outside the audit.
+struct Responses {
+    loads: BTreeMap<BookieId, Load>,
+    why_unregistered: BTreeMap<BookieId, String>,
+}
+
+impl Responses {
+    /// Asks the members and the bookies.
+    async fn read(
+        client: &Client,
+        store: &RemoteMetastore,
+        roster: &Roster,
+    ) -> Result<(Members, Self), Error> {
+        let (members, loads, why_unregistered) = tokio::join!(
+            Members::read(store),
+            clocks::loads(client, roster),
+            ask_unregistered(client, roster),
+        );
+        Ok((members?, Self { loads, why_unregistered }))
+    }
+}
+
+/// Warns of the bookies that are up now, but were down when their replicas were to be checked.
+fn of_returned(scanned: &Bookies, now: &Bookies) -> Option<Finding> {
+    let mut returned = Vec::new();
+    for bookie in now.iter() {
+        let was_down = scanned.get(bookie.id).is_some_and(Bookie::is_down);
+        if was_down && !bookie.is_down() && !bookie.ledgers.is_empty() {
+            returned.push(bookie.name());
+        }
+    }
+    if returned.is_empty() {
+        return None;
+    }
+    Some(Finding::warning(format!(
+        "{} up again, but may still be missing entries: wait for the next scan of the ledgers, or run \
+         `inkfast status`",
+        subject("bookie", &returned)
+    )))
 }
 
 /// Returns why each bookie that responds at its last address is not registered.

@@ -141,6 +141,18 @@ impl Logs {
         if topology.can_follow(&regrouped) { Some(regrouped) } else { None }
     }
 
+    /// Frees the cursors and the earlier segments, which a recheck of the health does not need.
+    pub fn keep_only_takeovers(&mut self) {
+        for log in self.0.values_mut() {
+            log.cursors = Vec::new();
+            // A takeover fails if the log is full, which only its segments show.
+            if log.metadata.segments.len() < SEGMENTS_MAX {
+                log.metadata.segments = log.metadata.segments.last().copied().into_iter().collect();
+                log.counts = vec![log.last_count];
+            }
+        }
+    }
+
     /// Returns the position of a segment's first record.
     pub(crate) fn first_position(&self, log: &str, ledger: LedgerId) -> Option<u64> {
         Some(self.0.get(log)?.metadata.link_of(ledger)?.segment.first)

@@ -4,9 +4,9 @@
 //! A survey adds little to the health evaluation, which reads all ledgers anyway. Rates are the growth of the ledgers
 //! since the previous survey, so a record counts once, however many replicas it has.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::future::{BoxFuture, FutureExt};
 use inkfast::internal::unix_time_ms;
 use inkfast::{Client, Error, LedgerMetadata};
 use inkfast_catalog::access::Subject;
@@ -19,19 +19,22 @@ use crate::health::Health;
 use crate::logs::Logs;
 use crate::permissions::Permissions;
 
-pub use ledgers::{Ledger, Ledgers, Rate};
+use rates::Rates;
+
+pub use ledgers::{Ledger, Ledgers};
 pub use logs::{CursorStats, LogStats};
 pub use totals::Totals;
 
 mod ledgers;
 mod logs;
+mod rates;
 mod sizes;
 mod totals;
 
 /// The first stage of a survey: the health, and the metadata.
 pub struct Census {
     /// The health.
-    pub health: Health,
+    pub health: Arc<Health>,
     ledgers: Ledgers,
     open: Vec<OpenLedger>,
     logs: Logs,
@@ -40,7 +43,7 @@ pub struct Census {
 /// The state of a cluster.
 pub struct Survey {
     /// The health.
-    pub health: Health,
+    pub health: Arc<Health>,
     /// When the sizes were read.
     pub taken_at: Instant,
     /// The same as Unix time.
@@ -53,16 +56,18 @@ pub struct Survey {
     pub cursors: Vec<CursorStats>,
     /// The sums over all ledgers and logs.
     pub totals: Totals,
+    /// What a recheck needs of the logs.
+    takeovers: Logs,
 }
 
 impl Census {
     /// Evaluates the health, and keeps the metadata that it reads.
     pub async fn read(client: &Client, store: &RemoteMetastore) -> Result<Self, Error> {
         let permissions = Permissions::read(client).await?;
-        let mut ledgers = BTreeMap::new();
+        let mut ledgers = Ledgers::default();
         let mut open = Vec::new();
         let mut observe = |ledger: &LedgerMetadata| {
-            ledgers.insert(ledger.ledger, Ledger::new(ledger));
+            ledgers.add(ledger);
 
             // `complete` asks the bookies for the sizes of the `open` ledgers, which needs permission to read them.
             if let Some(open_ledger) = OpenLedger::of(ledger)
@@ -73,7 +78,7 @@ impl Census {
         };
 
         let (health, logs) = Health::read_observing(client, store, &mut observe).await?;
-        Ok(Self { health, ledgers, open, logs })
+        Ok(Self { health: Arc::new(health), ledgers, open, logs })
     }
 
     /// Adds the sizes of open ledgers, and the rates since a previous survey.
@@ -82,7 +87,7 @@ impl Census {
         client: &Client,
         previous: Option<Arc<Survey>>,
     ) -> Result<Survey, Error> {
-        let Self { health, mut ledgers, open, logs } = self;
+        let Self { health, mut ledgers, open, mut logs } = self;
         let taken_at = Instant::now();
         let time_ms = unix_time_ms();
         let previous_ledgers = previous.as_ref().map(|previous| &previous.ledgers);
@@ -91,14 +96,24 @@ impl Census {
         // Summarizing 100,000 logs takes long, so it runs on a blocking thread: a daemon may have only one worker
         // thread.
         let summarize = move || {
-            let total_rate = previous.and_then(|previous| {
+            let rates = previous.map_or_else(Rates::default, |previous| {
                 let elapsed = taken_at - previous.taken_at;
-                ledgers::set_rates(&mut ledgers, &previous.ledgers, elapsed, &health)
+                Rates::between(&previous.ledgers, &ledgers, elapsed, &health)
             });
             let cursors = logs::cursors(&logs, &ledgers);
-            let stats = logs::summarize(&logs, &ledgers, &health);
-            let totals = Totals::new(&health, &ledgers, &stats, total_rate);
-            Survey { health, taken_at, time_ms, ledgers, logs: stats, cursors, totals }
+            let stats = logs::summarize(&logs, &ledgers, &rates, &health);
+            let totals = Totals::new(&health, &ledgers, &stats, rates.total);
+            logs.keep_only_takeovers();
+            Survey {
+                health,
+                taken_at,
+                time_ms,
+                ledgers,
+                logs: stats,
+                cursors,
+                totals,
+                takeovers: logs,
+            }
         };
         let interrupted = |error| Error::Invalid(format!("the survey was interrupted: {error}"));
         spawn_blocking(summarize).await.map_err(interrupted)
@@ -106,6 +121,22 @@ impl Census {
 }
 
 impl Survey {
+    /// Asks all daemons again, and judges them by the ledgers and logs of this survey. The requests do not grow with
+    /// the number of ledgers.
+    pub fn recheck<'a>(
+        &'a self,
+        client: &'a Client,
+        store: &'a RemoteMetastore,
+    ) -> BoxFuture<'a, Result<Health, Error>> {
+        self.health.recheck(client, store, &self.takeovers).boxed()
+    }
+
+    /// Returns how many ledgers, replica records, logs and cursors the survey has read.
+    pub fn scanned_keys(&self) -> usize {
+        let replicas: usize = self.health.bookies.iter().map(|bookie| bookie.ledgers.len()).sum();
+        self.ledgers.count() + replicas + self.logs.len() + self.cursors.len()
+    }
+
     /// Returns the figures of a log.
     pub fn log(&self, name: &str) -> Option<&LogStats> {
         self.logs.binary_search_by(|log| log.log.as_str().cmp(name)).ok().map(|at| &self.logs[at])

@@ -180,7 +180,7 @@ impl Trial<'_> {
                 return self.operator.wait_until_healthy().await;
             }
             tracing::info!(target: "fault", findings = ?health.findings, "the operator waits");
-            for &ledger in health.under_replicated.keys() {
+            for &ledger in &health.under_replicated {
                 let accepted = self.admin.ledger_metadata(ledger).await.unwrap().lost_entries();
                 let remains = self.admin.examine_losses(ledger).await;
                 let has_more = |it: &Remains| {

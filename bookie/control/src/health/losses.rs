@@ -1,13 +1,13 @@
 //! Finds the closed ledgers that may have permanently lost entries, so that only an admin can help.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use inkfast_protocol::{LedgerId, LedgerMetadata, Places};
 use inkfast_wire::shell::CommandLine;
 
 use super::finding::Finding;
-use crate::bookies::{Bookie, Bookies};
+use crate::bookies::Bookies;
 use crate::logs::Logs;
 use crate::text::{NAMED_MAX, counted};
 
@@ -20,27 +20,13 @@ pub(crate) struct Loss {
     entries: RangeInclusive<u64>,
 }
 
-/// Returns the ledgers that [`find`] needs to see. Each has a suspect replica: one that is incomplete, or on a bookie
-/// that is down and not expected back.
-pub(crate) fn candidates(bookies: &Bookies) -> BTreeSet<LedgerId> {
-    let mut candidates = BTreeSet::new();
-    for bookie in bookies.iter() {
-        for ledger in &bookie.ledgers {
-            if is_suspect(bookie, *ledger) {
-                candidates.insert(*ledger);
-            }
-        }
-    }
-    candidates
-}
-
 /// Returns the closed ledgers with an entry whose replicas are all incomplete, or not expected back.
 pub(crate) fn find(ledgers: &[LedgerMetadata], bookies: &Bookies) -> Losses {
     let mut losses = Losses::new();
     for ledger in ledgers.iter().filter(|ledger| ledger.entry_count().is_some()) {
         // A bookie that we know nothing about is no evidence of a loss.
         let may_be_complete =
-            |id| bookies.get(id).is_none_or(|bookie| !is_suspect(bookie, ledger.ledger));
+            |id| bookies.get(id).is_none_or(|bookie| !bookie.is_suspect(ledger.ledger));
 
         // A fragment is affected if one of its places needs an entry that no bookie can supply. The default of `Places`
         // is the empty set.
@@ -105,13 +91,4 @@ pub(crate) fn findings(losses: &Losses, logs: &Logs) -> Vec<Finding> {
         )));
     }
     findings
-}
-
-/// Returns whether a bookie's replica is incomplete, or the bookie is down and not expected back.
-fn is_suspect(bookie: &Bookie, ledger: LedgerId) -> bool {
-    if bookie.entry.is_running {
-        bookie.incomplete.contains_key(&ledger)
-    } else {
-        bookie.entry.is_drained || bookie.entry.is_replaced
-    }
 }

@@ -80,7 +80,8 @@ impl<'a> Outage<'a> {
     /// Describes the outage with its symptoms and remedies, unless only idle bookies are down.
     fn of_bookies(&self, repair_delay: Duration) -> Option<Finding> {
         let cause = self.describe(&self.bookies, &self.members)?;
-        let ledgers: BTreeSet<_> = self.bookies.iter().flat_map(|bookie| &bookie.ledgers).collect();
+        let ledgers: BTreeSet<_> =
+            self.bookies.iter().flat_map(|bookie| bookie.ledgers.iter()).collect();
         let mut symptoms = Vec::new();
         let mut advice =
             "restart each bookie that is down, with `--rejoin-empty` if its disk is lost"

@@ -1,43 +1,59 @@
-//! What a survey keeps of each ledger, and how fast the ledgers grow.
+//! What a survey keeps of each ledger.
+//!
+//! A member holds two surveys while it compares them, and each may have millions of ledgers. Nearly all are closed and
+//! have one fragment. Such a ledger takes 40 bytes, and no allocation of its own.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::HashSet;
+use std::sync::Arc;
 
 use inkfast::{BookieId, LedgerId, LedgerMetadata, LedgerState, Replication};
 
 use crate::ends::Size;
-use crate::health::Health;
 
 /// The ledgers of a survey.
-pub type Ledgers = BTreeMap<LedgerId, Ledger>;
+#[derive(Default)]
+pub struct Ledgers {
+    /// Sorted by id.
+    all: Vec<Ledger>,
+    origins: HashSet<Arc<Origin>>,
+}
 
 /// What a survey keeps of a ledger.
 pub struct Ledger {
-    /// The log that the ledger is a segment of.
-    pub log: Option<Box<str>>,
-    /// The name in its writer's certificate.
-    pub owner: Box<str>,
-    /// Its state.
-    pub state: LedgerState,
+    pub(super) id: LedgerId,
+    origin: Arc<Origin>,
+    contents: Contents,
+}
+
+const _: () = assert!(size_of::<Ledger>() <= 40);
+
+/// What most segments of a log have in common.
+#[derive(PartialEq, Eq, Hash)]
+struct Origin {
+    log: Option<String>,
+    owner: String,
+    replication: Replication,
+}
+
+enum Contents {
+    /// The ledger is closed and has one fragment, so all its replicas have the same size.
+    Uniform {
+        entries: u64,
+        bytes: u64,
+    },
+    Detailed(Box<Details>),
+}
+
+/// The contents of a ledger that may still grow, or has several fragments.
+pub(super) struct Details {
+    state: LedgerState,
     /// None if the ledger is not closed, and none of its bookies has reported it.
-    pub size: Option<Size>,
-    /// None without a size in this survey and the previous one.
-    pub rate: Option<Rate>,
+    pub(super) size: Option<Size>,
     /// The payload bytes that an earlier survey has found.
     pub(super) earlier_bytes: u64,
-    replication: Replication,
     /// The payload bytes before the last fragment.
     length_before: u64,
     replicas: Box<[Replica]>,
-}
-
-/// Writes per second.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Rate {
-    /// Records per second.
-    pub records: f64,
-    /// Payload bytes per second.
-    pub bytes: f64,
 }
 
 struct Replica {
@@ -48,9 +64,56 @@ struct Replica {
     is_current: bool,
 }
 
-impl Ledger {
-    /// Keeps what the metadata says about a ledger. The survey adds the rate, and the size of an open ledger, later.
-    pub(super) fn new(metadata: &LedgerMetadata) -> Self {
+impl Ledgers {
+    /// Keeps what the metadata says about a ledger. The survey adds the size of an open ledger later.
+    pub(super) fn add(&mut self, metadata: &LedgerMetadata) {
+        let mut origin = Arc::new(Origin {
+            log: metadata.log.clone(),
+            owner: metadata.owner.clone(),
+            replication: metadata.replication,
+        });
+        if let Some(shared) = self.origins.get(&origin) {
+            origin = Arc::clone(shared);
+        } else {
+            self.origins.insert(Arc::clone(&origin));
+        }
+
+        // Scans return the ledgers in order, so this is the end.
+        let id = metadata.ledger;
+        let index = self.all.partition_point(|earlier| earlier.id < id);
+        self.all.insert(index, Ledger { id, origin, contents: Contents::new(metadata) });
+    }
+
+    /// Returns the number of ledgers.
+    pub const fn count(&self) -> usize {
+        self.all.len()
+    }
+
+    /// Returns a ledger.
+    pub fn get(&self, id: LedgerId) -> Option<&Ledger> {
+        Some(&self.all[self.index_of(id)?])
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Ledger> {
+        self.all.iter()
+    }
+
+    /// Returns the details of a ledger. Every ledger that is not closed has them.
+    pub(super) fn details_mut(&mut self, id: LedgerId) -> Option<&mut Details> {
+        let index = self.index_of(id)?;
+        match &mut self.all[index].contents {
+            Contents::Uniform { .. } => None,
+            Contents::Detailed(details) => Some(details),
+        }
+    }
+
+    fn index_of(&self, id: LedgerId) -> Option<usize> {
+        self.all.binary_search_by_key(&id, |ledger| ledger.id).ok()
+    }
+}
+
+impl Contents {
+    fn new(metadata: &LedgerMetadata) -> Self {
         let size = match metadata.state {
             LedgerState::Closed { length, .. } => metadata.entry_count().map(|entries| Size {
                 entries,
@@ -59,6 +122,11 @@ impl Ledger {
             }),
             LedgerState::Open | LedgerState::InRecovery => None,
         };
+        if let Some(Size { entries, bytes, .. }) = size
+            && metadata.fragments.len() == 1
+        {
+            return Self::Uniform { entries, bytes };
+        }
 
         let last_fragment = metadata.last_fragment();
         let replica = |bookie| {
@@ -74,85 +142,91 @@ impl Ledger {
                 is_current: size.is_none() && last_fragment.ensemble.contains(&bookie),
             }
         };
-        Self {
-            log: metadata.log.as_deref().map(Box::from),
-            owner: metadata.owner.as_str().into(),
+        Self::Detailed(Box::new(Details {
             state: metadata.state,
             size,
-            rate: None,
             earlier_bytes: 0,
-            replication: metadata.replication,
             length_before: last_fragment.length_before,
             replicas: metadata.bookies().into_iter().map(replica).collect(),
+        }))
+    }
+}
+
+impl Ledger {
+    /// Returns the log that the ledger is a segment of.
+    pub fn log(&self) -> Option<&str> {
+        self.origin.log.as_deref()
+    }
+
+    /// Returns the name in its writer's certificate.
+    pub(super) fn owner(&self) -> &str {
+        &self.origin.owner
+    }
+
+    /// Returns whether the writer may append. A ledger in recovery is neither open nor closed.
+    pub(super) fn is_open(&self) -> bool {
+        self.details().is_some_and(|details| details.state == LedgerState::Open)
+    }
+
+    /// Returns whether the ledger is closed.
+    pub fn is_closed(&self) -> bool {
+        self.details().is_none_or(|details| matches!(details.state, LedgerState::Closed { .. }))
+    }
+
+    /// Returns the size, unless the ledger is not closed, and none of its bookies has reported it.
+    pub fn size(&self) -> Option<Size> {
+        match &self.contents {
+            &Contents::Uniform { entries, bytes } => {
+                Some(Size { entries, bytes, confirmed: entries })
+            }
+            Contents::Detailed(details) => details.size,
         }
     }
 
-    /// Returns the bookies of all fragments.
-    pub fn bookies(&self) -> impl Iterator<Item = BookieId> {
-        self.replicas.iter().map(|replica| replica.bookie)
+    /// Returns the number of bookies in all fragments.
+    pub(super) fn bookie_count(&self) -> usize {
+        match self.details() {
+            Some(details) => details.replicas.len(),
+            None => self.origin.replication.ensemble(),
+        }
     }
 
     /// Returns the bookies of the fragment that is being written.
-    fn current_bookies(&self) -> impl Iterator<Item = BookieId> {
-        self.replicas.iter().filter(|replica| replica.is_current).map(|replica| replica.bookie)
+    pub(super) fn current_bookies(&self) -> impl Iterator<Item = BookieId> {
+        let replicas = self.details().into_iter().flat_map(|details| &details.replicas);
+        replicas.filter(|replica| replica.is_current).map(|replica| replica.bookie)
     }
 
     /// Returns the payload bytes, or a lower bound while no bookie reports them. So an outage does not look like
     /// the progress of a repair.
     pub fn bytes_min(&self) -> u64 {
-        self.size.map_or(self.earlier_bytes, |size| size.bytes)
-    }
-
-    /// Returns about how many payload bytes a complete replica on a bookie has.
-    pub fn bytes_on(&self, bookie: BookieId) -> u64 {
-        let Some(replica) = self.replicas.iter().find(|it| it.bookie == bookie) else { return 0 };
-        let current = if replica.is_current { self.bytes_min() } else { 0 };
-        let bytes = current.saturating_sub(self.length_before).saturating_add(replica.ended_bytes);
-        // Writers choose these lengths. The limit keeps sums from overflowing.
-        bytes.min(1 << 44) * self.replication.write_quorum() as u64
-            / self.replication.ensemble() as u64
-    }
-}
-
-impl Rate {
-    /// Returns the sum, unless a part is unknown.
-    pub(super) fn sum(mut rates: impl Iterator<Item = Option<Self>>) -> Option<Self> {
-        rates.try_fold(Self::default(), |sum, rate| {
-            Some(Self { records: sum.records + rate?.records, bytes: sum.bytes + rate?.bytes })
-        })
-    }
-
-    fn between(before: Size, now: Size, elapsed: Duration) -> Self {
-        let per_second = |from, to: u64| to.saturating_sub(from) as f64 / elapsed.as_secs_f64();
-        Self {
-            records: per_second(before.confirmed, now.confirmed),
-            bytes: per_second(before.bytes, now.bytes),
+        match &self.contents {
+            Contents::Uniform { bytes, .. } => *bytes,
+            Contents::Detailed(details) => {
+                details.size.map_or(details.earlier_bytes, |size| size.bytes)
+            }
         }
     }
-}
 
-/// Sets the rate of each ledger, and returns that of all.
-pub(super) fn set_rates(
-    ledgers: &mut Ledgers,
-    previous: &Ledgers,
-    elapsed: Duration,
-    health: &Health,
-) -> Option<Rate> {
-    for (id, ledger) in ledgers.iter_mut() {
-        let size_before = match previous.get(id) {
-            Some(earlier) => earlier.size,
-            // The ledger is new, so it has grown from nothing.
-            None => Some(Size::default()),
-        };
-        ledger.rate = size_before
-            .zip(ledger.size)
-            .map(|(size_before, size_now)| Rate::between(size_before, size_now, elapsed));
+    /// Returns about how many payload bytes a complete replica has on one of the ledger's bookies.
+    pub fn bytes_on(&self, bookie: BookieId) -> u64 {
+        let mut bytes = self.bytes_min();
+        if let Some(Details { replicas, length_before, .. }) = self.details() {
+            let Some(replica) = replicas.iter().find(|it| it.bookie == bookie) else { return 0 };
+            let current = if replica.is_current { bytes.saturating_sub(*length_before) } else { 0 };
+            bytes = current.saturating_add(replica.ended_bytes);
+        }
+        // Writers choose these lengths. The limit keeps sums from overflowing.
+        let replication = self.origin.replication;
+        bytes.min(1 << 44) * replication.write_quorum() as u64 / replication.ensemble() as u64
     }
 
-    // One unknown rate makes the sum unknown, unless the bookies of that ledger are all down: then nobody writes to it.
-    let is_up = |bookie| health.bookies.get(bookie).is_some_and(|bookie| !bookie.is_down());
-    let is_summed = |ledger: &&Ledger| ledger.rate.is_some() || ledger.current_bookies().any(is_up);
-    Rate::sum(ledgers.values().filter(is_summed).map(|ledger| ledger.rate))
+    fn details(&self) -> Option<&Details> {
+        match &self.contents {
+            Contents::Uniform { .. } => None,
+            Contents::Detailed(details) => Some(details),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -170,15 +244,41 @@ mod tests {
         let mut metadata =
             LedgerMetadata::new(id, WriterId(Uuid::nil()), striped, vec![replaced, kept, other]);
         metadata.change_ensemble(EntryId::new(10), 300, vec![spare, kept, other]);
-        let bytes = |ledger: &Ledger| [replaced, kept, spare].map(|bookie| ledger.bytes_on(bookie));
+        let bytes = |ledgers: &Ledgers| {
+            [replaced, kept, spare].map(|bookie| ledgers.get(id).unwrap().bytes_on(bookie))
+        };
 
-        let mut open = Ledger::new(&metadata);
+        let mut open = Ledgers::default();
+        open.add(&metadata);
         assert_eq!(bytes(&open), [200, 200, 0]);
-        open.earlier_bytes = 600;
+        open.details_mut(id).unwrap().earlier_bytes = 600;
         assert_eq!(bytes(&open), [200, 400, 200], "no bookie reports the size");
-        open.size = Some(Size { entries: 30, bytes: 900, confirmed: 29 });
+        open.details_mut(id).unwrap().size = Some(Size { entries: 30, bytes: 900, confirmed: 29 });
         assert_eq!(bytes(&open), [200, 600, 400]);
+
         metadata.state = LedgerState::Closed { last: Some(EntryId::new(29)), length: 900 };
-        assert_eq!(bytes(&Ledger::new(&metadata)), [200, 600, 400]);
+        let mut closed = Ledgers::default();
+        closed.add(&metadata);
+        assert_eq!(bytes(&closed), [200, 600, 400]);
+    }
+
+    #[test]
+    fn closed_segments_have_no_allocations_of_their_own() {
+        let bookies = [1, 2, 3].map(|id| BookieId(Uuid::from_u128(id)));
+        let striped = Replication::new(3, 2, 2).unwrap();
+        let mut ledgers = Ledgers::default();
+        for id in 0..10 {
+            let id = LedgerId::new(id).unwrap();
+            let mut metadata =
+                LedgerMetadata::new(id, WriterId(Uuid::nil()), striped, bookies.to_vec());
+            metadata.log = Some("orders".to_owned());
+            metadata.state = LedgerState::Closed { last: Some(EntryId::new(29)), length: 900 };
+            ledgers.add(&metadata);
+
+            let ledger = ledgers.get(id).unwrap();
+            assert!(ledger.details().is_none());
+            assert!(Arc::ptr_eq(&ledger.origin, &ledgers.all[0].origin));
+            assert_eq!(ledger.bytes_on(bookies[0]), 600);
+        }
     }
 }

@@ -1,13 +1,13 @@
 //! The figures of each log.
 
 use std::cmp::Reverse;
-use std::collections::{HashMap, HashSet};
 
-use inkfast::{LedgerId, LedgerState};
+use inkfast::LedgerId;
 use inkfast_protocol::log::{LogMetadata, Positions};
 use serde::Serialize;
 
-use super::ledgers::{Ledger, Ledgers, Rate};
+use super::ledgers::{Ledger, Ledgers};
+use super::rates::Rates;
 use crate::health::Health;
 use crate::logs::Logs;
 
@@ -96,37 +96,34 @@ pub(super) fn cursors(logs: &Logs, ledgers: &Ledgers) -> Vec<CursorStats> {
 
 /// Returns the positions of a log, unless no bookie has reported its end.
 fn positions(logs: &Logs, name: &str, log: &LogMetadata, ledgers: &Ledgers) -> Option<Positions> {
-    let last = ledgers.get(&log.last().ledger)?;
-    logs.positions(name, last.size?.confirmed)
+    let last = ledgers.get(log.last().ledger)?;
+    logs.positions(name, last.size()?.confirmed)
 }
 
 /// Returns the figures of all logs, sorted by name.
-pub(super) fn summarize(logs: &Logs, ledgers: &Ledgers, health: &Health) -> Vec<LogStats> {
-    // We sum the rates over the ledgers, not over each log's segments, to include a segment that began after its log
-    // was read.
-    let mut rates_by_log = HashMap::new();
-    for ledger in ledgers.values() {
-        let Some(log) = ledger.log.as_deref() else { continue };
-        let sum = rates_by_log.entry(log).or_insert_with(|| Some(Rate::default()));
-        *sum = Rate::sum([*sum, ledger.rate].into_iter());
-    }
-
-    let down_bookies: HashSet<_> =
-        health.bookies.iter().filter(|it| it.is_down()).map(|it| it.id).collect();
+pub(super) fn summarize(
+    logs: &Logs,
+    ledgers: &Ledgers,
+    rates: &Rates<'_>,
+    health: &Health,
+) -> Vec<LogStats> {
+    let down_bookies: Vec<_> = health.bookies.iter().filter(|it| it.is_down()).collect();
     let is_unavailable = |id: &LedgerId| {
-        ledgers.get(id).is_some_and(|it| it.bookies().all(|bookie| down_bookies.contains(&bookie)))
+        let down_count = down_bookies.iter().filter(|bookie| bookie.has_replica_of(*id)).count();
+        ledgers.get(*id).is_some_and(|ledger| down_count >= ledger.bookie_count())
     };
 
     let stats = |(name, log): (&str, &LogMetadata)| {
         let segment_ids = || log.segments.iter().map(|segment| segment.ledger);
         // The total is unknown if the size of one segment is.
         let bytes = segment_ids()
-            .filter_map(|id| ledgers.get(&id))
-            .try_fold(0, |sum: u64, ledger: &Ledger| Some(sum.saturating_add(ledger.size?.bytes)));
-        let under_replicated =
-            || segment_ids().filter(|id| health.under_replicated.contains_key(id));
-        let last = ledgers.get(&log.last().ledger);
-        let rate = rates_by_log.get(name).copied().flatten();
+            .filter_map(|id| ledgers.get(id))
+            .try_fold(0, |sum: u64, ledger: &Ledger| {
+                Some(sum.saturating_add(ledger.size()?.bytes))
+            });
+        let under_replicated = || segment_ids().filter(|id| health.under_replicated.contains(id));
+        let last = ledgers.get(log.last().ledger);
+        let rate = rates.by_log.get(name).copied().flatten();
 
         // Each of these figures is `None` if the log's end is unknown, or if the log has no such cursor.
         let positions = positions(logs, name, log, ledgers);
@@ -153,8 +150,8 @@ pub(super) fn summarize(logs: &Logs, ledgers: &Ledgers, health: &Health) -> Vec<
             // Positions that were trimmed cannot be archived any more, so they do not count.
             archive_lag: lag(archived_position.map(|position| position.max(log.first()))),
             epoch: log.epoch.get(),
-            writer: last.map(|last| last.owner.to_string()),
-            open: last.is_some_and(|last| last.state == LedgerState::Open),
+            writer: last.map(|last| last.owner().to_owned()),
+            open: last.is_some_and(Ledger::is_open),
             sealed: log.sealed,
             unavailable_segments: under_replicated().filter(is_unavailable).count(),
             under_replicated_segments: under_replicated().count(),

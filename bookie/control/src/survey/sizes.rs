@@ -26,9 +26,9 @@ pub(super) async fn read(
     let is_up = |bookie: &_| health.bookies.get(*bookie).is_some_and(|it| !it.is_down());
     // Set the sizes that are known without a request, and keep the other ledgers in `open`.
     open.retain(|open_ledger| {
-        let Some(ledger) = ledgers.get_mut(&open_ledger.id) else { return false };
+        let Some(ledger) = ledgers.details_mut(open_ledger.id) else { return false };
         let Some(audited_end) = health.open_ends.get(&open_ledger.id) else { return false };
-        let earlier = previous.and_then(|it| it.get(&open_ledger.id));
+        let earlier = previous.and_then(|it| it.get(open_ledger.id));
         ledger.earlier_bytes = earlier.map_or(0, Ledger::bytes_min);
 
         // The previous survey's size still holds if it was all confirmed, and the ledger still ends there.
@@ -38,7 +38,7 @@ pub(super) async fn read(
         // An end of 0 shows that the ledger is empty only if a bookie was up to report it.
         let is_empty =
             *audited_end == EntryId::FIRST && open_ledger.fragment.ensemble.iter().any(is_up);
-        ledger.size = match earlier.and_then(|earlier| earlier.size) {
+        ledger.size = match earlier.and_then(Ledger::size) {
             Some(size) if is_unchanged(&size) => Some(size),
             _ if is_empty => Some(Size::default()),
             _ => None,
@@ -54,7 +54,9 @@ pub(super) async fn read(
             break;
         }
         for (id, end) in query.ends(batch).await {
-            ledgers.entry(id).and_modify(|ledger| ledger.size = Some(end.size));
+            if let Some(ledger) = ledgers.details_mut(id) {
+                ledger.size = Some(end.size);
+            }
         }
     }
 }

@@ -5,8 +5,9 @@ use std::collections::HashMap;
 use inkfast::BookieId;
 use serde::Serialize;
 
-use super::ledgers::{Ledgers, Rate};
+use super::ledgers::Ledgers;
 use super::logs::LogStats;
+use super::rates::Rate;
 use crate::health::Health;
 
 /// How many of the busiest logs are listed.
@@ -41,13 +42,14 @@ impl Totals {
         let mut stored_bytes = HashMap::new();
         let mut missing_bytes = 0;
         let mut has_unknown_size = false;
-        for (id, ledger) in ledgers {
-            for bookie in ledger.bookies() {
-                *stored_bytes.entry(bookie).or_default() += ledger.bytes_on(bookie);
-            }
-            for bookie in health.under_replicated.get(id).into_iter().flatten() {
-                missing_bytes += ledger.bytes_on(*bookie);
-                has_unknown_size |= ledger.size.is_none();
+        for bookie in health.bookies.iter() {
+            let stored = stored_bytes.entry(bookie.id).or_default();
+            for ledger in bookie.ledgers.iter().filter_map(|id| ledgers.get(*id)) {
+                *stored += ledger.bytes_on(bookie.id);
+                if bookie.lacks(ledger.id) {
+                    missing_bytes += ledger.bytes_on(bookie.id);
+                    has_unknown_size |= ledger.size().is_none();
+                }
             }
         }
 
@@ -62,7 +64,7 @@ impl Totals {
         busiest.truncate(BUSIEST_MAX);
         Self {
             logs: logs.len(),
-            ledgers: ledgers.len(),
+            ledgers: ledgers.count(),
             records_per_second: rate.map(|rate| rate.records),
             bytes_per_second: rate.map(|rate| rate.bytes),
             under_replicated_bytes,

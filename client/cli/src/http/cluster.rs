@@ -12,7 +12,7 @@ use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::console::{Parameters, Query, QueryError};
-use super::deadline::{HEALTH_TIMEOUT, timed_out, within};
+use super::deadline::{timed_out, within};
 use super::monitor::{Monitor, Sampling};
 use crate::commands::status::ClusterView;
 use crate::config::endpoint_of;
@@ -22,10 +22,14 @@ use crate::error::CommandError;
 const READY_INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout of a query of the console. A list waits less for each log, so one log cannot fail it.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// The timeout of `/status`, which reads all ledgers. It is just below that of the HTTP connection. An unavailable
+/// metastore fails the request much sooner.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(280);
 /// How many queries of the console run at once. The others wait, each on its own connection.
 const QUERIES_MAX: usize = 4;
 
-type Evaluation = Result<Arc<Health>, String>;
+/// The body of `/status`, or why there is none.
+type Evaluation = Result<String, String>;
 
 /// The cluster of a daemon that has started.
 pub(super) struct Cluster {
@@ -71,10 +75,9 @@ impl Cluster {
         })
     }
 
-    /// Returns the body of `/status`.
-    pub(super) async fn status(&self) -> Result<String, String> {
-        let view = ClusterView::new(&*self.health().await?);
-        serde_json::to_string_pretty(&view).map_err(|error| error.to_string())
+    /// Sets the metrics of the whole cluster, if the daemon exports them.
+    pub(super) fn publish_gauges(&self) {
+        self.monitor.publish_gauges();
     }
 
     /// Returns why the daemon was not ready at the last check.
@@ -111,11 +114,11 @@ impl Cluster {
         self.monitor.run(&self.client, &self.metastore).await;
     }
 
-    /// Returns the result of a health check that began after this call, and so is never stale.
+    /// Returns the body of `/status`, from a health check that began after this call, and so is never stale.
     ///
     /// The lock is held during a check. If B and C call during A's check, both wait. Then B runs a new check, and C
     /// reuses its result.
-    async fn health(&self) -> Evaluation {
+    pub(super) async fn status(&self) -> Evaluation {
         let called_at = Instant::now();
         let mut latest = self.health.lock().await;
         if let Some((began_at, evaluation)) = &*latest
@@ -125,8 +128,11 @@ impl Cluster {
         }
 
         let began_at = Instant::now();
-        let health = within(HEALTH_TIMEOUT, Health::read(&self.client, &self.metastore)).await;
-        let evaluation = health.map(Arc::new);
+        let health = within(STATUS_TIMEOUT, Health::read(&self.client, &self.metastore)).await;
+        let evaluation = health.and_then(|health| {
+            serde_json::to_string_pretty(&ClusterView::new(&health))
+                .map_err(|error| error.to_string())
+        });
         *latest = Some((began_at, evaluation.clone()));
         evaluation
     }

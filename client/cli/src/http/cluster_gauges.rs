@@ -1,10 +1,58 @@
 //! The metrics of the whole cluster.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use inkfast_control::health::{Health, Severity};
 use metrics::gauge;
+use tokio::time::Instant;
 
-/// Sets the gauges. `None` means that the health check itself has failed.
-pub(super) fn publish(health: Option<&Health>) {
+/// How long the result of a check is exported. Only a monitor that hangs has no newer one by then.
+const RESULT_AGE_MAX: Duration = Duration::from_secs(90);
+
+/// The latest result of a scan or a recheck.
+pub(super) struct ClusterGauges {
+    latest: Option<Check>,
+    /// When the last successful scan began, or else the monitor.
+    scanned_at: Instant,
+}
+
+struct Check {
+    began: Instant,
+    ended: Instant,
+    /// `None` if the check has failed.
+    health: Option<Arc<Health>>,
+}
+
+impl ClusterGauges {
+    pub(super) fn new() -> Self {
+        Self { latest: None, scanned_at: Instant::now() }
+    }
+
+    /// Keeps the result of a check, unless a later check has overtaken it. `None` means that the check has failed.
+    pub(super) fn record(&mut self, began: Instant, health: Option<Arc<Health>>) {
+        if self.latest.as_ref().is_some_and(|latest| latest.began > began) {
+            return;
+        }
+        if let Some(health) = &health {
+            self.scanned_at = health.scanned_at;
+        }
+        self.latest = Some(Check { began, ended: Instant::now(), health });
+    }
+
+    /// Sets the gauges.
+    pub(super) fn publish(&self, scan_interval: Duration) {
+        gauge!("inkfast_cluster_scan_age_seconds").set(self.scanned_at.elapsed());
+        gauge!("inkfast_cluster_scan_interval_seconds").set(scan_interval);
+        if let Some(latest) = &self.latest
+            && latest.ended.elapsed() <= RESULT_AGE_MAX
+        {
+            publish_health(latest.health.as_deref());
+        }
+    }
+}
+
+fn publish_health(health: Option<&Health>) {
     let Some(health) = health else {
         // Report only the failure. The other gauges are not updated, and so expire.
         gauge!("inkfast_cluster_problems").set(1.0);

@@ -21,7 +21,7 @@
 //! # States
 //! * `unavailable`: all bookies of one of the log's segments are down, so it can be neither read nor repaired.
 //! * `no failover`: the log could not be taken over now. Its page gives the reason.
-//! * `Outdated`: the last sample was healthy, but the next one is overdue.
+//! * `Outdated`: the last sample was healthy, but the next scan of the ledgers is overdue.
 //! * `unresponsive`: a registered bookie did not report its load within 1 s. The next sample usually shows it as
 //!   `down`.
 //! * `slow`: a bookie's median write latency or its response time exceeds 50 ms, and five times the cluster's median.
@@ -31,6 +31,9 @@
 //! a page is open, the interval is 50 ms per bookie plus 1 ms per ledger: at least 2 s, and at most 15 s on a member or
 //! 60 s on a bookie. Otherwise a member samples every 15 s, and a bookie never. The bookies' counters are read
 //! separately, at an interval of 20 ms per bookie. The history covers one hour, and is lost at a restart.
+//!
+//! In a large cluster, most samples only recheck the daemons, and `monitor/schedule.rs` decides which scan the ledgers.
+//! The figures of ledgers, logs and cursors are those of the last scan, and the front page gives its time.
 //!
 //! All pages share the samples. Only the page of a log sends requests of its own, and a hidden tab sends none.
 //!

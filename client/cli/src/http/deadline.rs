@@ -5,9 +5,6 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-/// The timeout of a health evaluation, which may wait for an election and then for a disk that hangs.
-pub(super) const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// Awaits a read, and describes its failure.
 pub(super) async fn within<T>(
     limit: Duration,

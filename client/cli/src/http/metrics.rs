@@ -146,6 +146,14 @@ fn describe_cluster() {
         "inkfast_cluster_missing_bytes",
         "Upper bound on the bytes that bookies must fetch to catch up, excluding open ledgers"
     );
+    describe_gauge!(
+        "inkfast_cluster_scan_age_seconds",
+        "Age of the scan of all ledgers that the cluster metrics rest on; before the first one, the time since the start"
+    );
+    describe_gauge!(
+        "inkfast_cluster_scan_interval_seconds",
+        "Interval between scans of all ledgers while the cluster is healthy, which grows with their number"
+    );
 }
 
 /// Registers the help texts of the gauges about this process.

@@ -1,26 +1,28 @@
 //! Samples the cluster in the background, and keeps the last hour. Pages read these samples, so the load on the
 //! cluster does not depend on the number of open pages.
+//!
+//! A survey scans all ledgers. Where that is rare or slow, rechecks of the daemons run beside the surveys.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use inkfast::Client;
-use inkfast_control::health::Members;
+use inkfast::{Client, Error};
+use inkfast_control::health::{Health, Members};
 use inkfast_control::survey::{Census, Survey};
 use inkfast_metastore::RemoteMetastore;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use super::cluster_gauges;
-use super::deadline::{HEALTH_TIMEOUT, within};
+use super::cluster_gauges::ClusterGauges;
+use super::deadline::within;
 use crate::output::to_unix_ms;
 
 use events::Events;
 use history::History;
 use loads::{LoadReader, Loads};
-use pace::Pace;
+use pace::{BACKGROUND_INTERVAL, Pace, times};
+use schedule::Schedule;
 use tasks::Tasks;
 
 pub(crate) use pace::Sampling;
@@ -29,24 +31,27 @@ pub(super) mod events;
 pub(super) mod history;
 pub(super) mod loads;
 mod pace;
+mod schedule;
 pub(super) mod tasks;
 
 /// The shortest interval between samples.
 const INTERVAL_MIN: Duration = Duration::from_secs(2);
-/// What each bookie and each ledger add to the interval between surveys.
+/// What each bookie and each ledger add to the interval between rounds.
 const SURVEY_COST_PER_BOOKIE: Duration = Duration::from_millis(50);
 const SURVEY_COST_PER_LEDGER: Duration = Duration::from_millis(1);
 /// What each bookie adds to the interval between requests for the loads.
 const LOAD_COST_PER_BOOKIE: Duration = Duration::from_millis(20);
-/// The timeout of each stage of a survey. An unavailable metastore fails it much sooner.
-const STAGE_TIMEOUT: Duration = Duration::from_secs(300);
+/// The timeout of a recheck, which may wait for an election and then for a disk that hangs.
+const RECHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a request waits for the first survey.
 const FIRST_SURVEY_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long the members may take to respond after a survey has failed.
+/// How long the members may take to respond after a check has failed.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Monitor {
     pace: Pace,
+    schedule: Mutex<Schedule>,
+    gauges: Mutex<ClusterGauges>,
     state: Mutex<State>,
     /// Whether a survey has succeeded or failed since sampling began.
     has_result: watch::Sender<bool>,
@@ -56,14 +61,24 @@ pub(super) struct Monitor {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) survey: Option<Arc<Survey>>,
-    /// Why the attempt after that survey has failed.
+    /// The result of that survey, or of a later recheck.
+    pub(super) checked: Option<Checked>,
+    /// Why the check after that one has failed.
     pub(super) failure: Option<Failure>,
+    /// When the latest check with a result or a failure began.
+    check_began: Option<Instant>,
     /// The Raft entries that each member has applied per second, by its id.
     pub(super) member_loads: loads::MemberLoads,
     pub(super) loads: Loads,
     pub(super) history: History,
     pub(super) events: Events,
     pub(super) tasks: Tasks,
+}
+
+pub(super) struct Checked {
+    pub(super) health: Arc<Health>,
+    pub(super) time_ms: u64,
+    at: Instant,
 }
 
 pub(super) struct Failure {
@@ -76,6 +91,8 @@ impl Monitor {
     pub(super) fn new(sampling: Sampling) -> Self {
         Self {
             pace: Pace::new(sampling),
+            schedule: Mutex::default(),
+            gauges: Mutex::new(ClusterGauges::new()),
             state: Mutex::default(),
             has_result: watch::Sender::new(false),
         }
@@ -100,65 +117,117 @@ impl Monitor {
 
     /// Returns the interval between surveys while a page is open.
     pub(super) fn survey_interval(&self, survey: Option<&Survey>) -> Duration {
+        let scan_interval = self.schedule.lock().interval().unwrap_or_default();
+        self.round_interval(survey).max(scan_interval)
+    }
+
+    /// Returns the interval between checks of the daemons while a page is open.
+    fn round_interval(&self, survey: Option<&Survey>) -> Duration {
         let (bookies, ledgers) =
-            survey.map_or((0, 0), |it| (it.health.bookies.iter().len(), it.ledgers.len()));
+            survey.map_or((0, 0), |it| (it.health.bookies.iter().len(), it.ledgers.count()));
         let cost = times(SURVEY_COST_PER_BOOKIE, bookies) + times(SURVEY_COST_PER_LEDGER, ledgers);
         self.pace.limit(cost.max(INTERVAL_MIN))
     }
 
+    /// Sets the metrics of the whole cluster, if the daemon exports them.
+    pub(super) fn publish_gauges(&self) {
+        if self.is_continuous() {
+            let scan_interval = self.schedule.lock().interval().unwrap_or(BACKGROUND_INTERVAL);
+            self.gauges.lock().publish(scan_interval);
+        }
+    }
+
     /// Samples until it is dropped.
     pub(super) async fn run(&self, client: &Client, store: &RemoteMetastore) {
-        tokio::join!(self.take_surveys(client, store), self.take_loads(client));
+        tokio::join!(
+            self.take_surveys(client, store),
+            self.recheck_daemons(client, store),
+            self.take_loads(client),
+        );
     }
 
     async fn take_surveys(&self, client: &Client, store: &RemoteMetastore) {
         loop {
             let began = self.pace.next_round().await;
-            let previous = self.state().survey.clone();
-            match self.survey(client, store, previous).await {
-                Ok(survey) => self.state().on_survey(survey),
-                Err(error) => {
-                    tracing::debug!(%error, "cannot survey the cluster");
-                    let members = timeout(MEMBERS_TIMEOUT, Members::read(store)).await;
-                    let (mut state, now_ms) = (self.state(), to_unix_ms(SystemTime::now()));
-                    if state.failure.is_none() && state.survey.is_some() {
-                        state.events.on_availability(false, now_ms);
-                    }
-                    state.failure =
-                        Some(Failure { error, members: members.ok().and_then(Result::ok) });
-                    state.history.interrupt_surveys(now_ms);
+            if self.schedule.lock().is_scan_due() {
+                self.schedule.lock().on_scan_begun(began);
+                let surveyed = self.survey(client, store, began).await;
+                self.schedule
+                    .lock()
+                    .on_scan_ended(surveyed.as_ref().ok().map(Survey::scanned_keys));
+                match surveyed {
+                    Ok(survey) => self.state().on_survey(began, survey),
+                    Err(error) => self.on_failure(store, began, error.to_string()).await,
                 }
+                self.has_result.send_replace(true);
             }
-            self.has_result.send_replace(true);
-            let interval = self.survey_interval(self.state().survey.as_deref());
-            self.pace.pause(began, interval).await;
+
+            self.end_round(began).await;
             if self.pace.is_idle() {
                 self.has_result.send_replace(false);
+                *self.schedule.lock() = Schedule::default();
                 self.state().on_idle();
             }
         }
     }
 
+    /// A survey has no deadline, because its work grows with the cluster. Each of its requests has one.
     async fn survey(
         &self,
         client: &Client,
         store: &RemoteMetastore,
-        previous: Option<Arc<Survey>>,
-    ) -> Result<Survey, String> {
-        let mut reading = pin!(within(STAGE_TIMEOUT, Census::read(client, store)));
-        let census = loop {
-            // A slow evaluation counts as a failed one in the metrics. The console still gets its result.
-            let census = timeout(HEALTH_TIMEOUT, &mut reading).await.ok();
-            if self.is_continuous() {
-                cluster_gauges::publish(
-                    census.iter().flatten().next().map(|census| &census.health),
-                );
+        began: Instant,
+    ) -> Result<Survey, Error> {
+        let census = Census::read(client, store).await?;
+        // The metrics do not wait for the sizes, which only the console shows.
+        self.record(began, Some(&census.health));
+        let previous = self.state().survey.clone();
+        census.complete(client, previous).await
+    }
+
+    async fn recheck_daemons(&self, client: &Client, store: &RemoteMetastore) {
+        loop {
+            let began = self.pace.next_round().await;
+            if self.schedule.lock().needs_rechecks() {
+                self.recheck(client, store, began).await;
             }
-            if let Some(census) = census {
-                break census?;
+            self.end_round(began).await;
+        }
+    }
+
+    async fn recheck(&self, client: &Client, store: &RemoteMetastore, began: Instant) {
+        let Some(survey) = self.state().survey.clone() else { return };
+        match within(RECHECK_TIMEOUT, survey.recheck(client, store)).await {
+            Ok(health) => {
+                let health = Arc::new(health);
+                self.record(began, Some(&health));
+                self.state().on_health(began, health, to_unix_ms(SystemTime::now()));
             }
-        };
-        within(STAGE_TIMEOUT, census.complete(client, previous)).await
+            Err(error) => self.on_failure(store, began, error).await,
+        }
+    }
+
+    /// Gives the result of a check to the schedule and the metrics. `None` means that the check has failed.
+    fn record(&self, began: Instant, health: Option<&Arc<Health>>) {
+        if !health.is_some_and(|health| health.is_healthy()) {
+            self.schedule.lock().on_problem();
+        }
+        if self.is_continuous() {
+            self.gauges.lock().record(began, health.cloned());
+        }
+    }
+
+    async fn on_failure(&self, store: &RemoteMetastore, began: Instant, error: String) {
+        tracing::debug!(%error, "cannot check the cluster");
+        self.record(began, None);
+        let members = timeout(MEMBERS_TIMEOUT, Members::read(store)).await;
+        let members = members.ok().and_then(Result::ok);
+        self.state().on_failure(began, Failure { error, members });
+    }
+
+    async fn end_round(&self, began: Instant) {
+        let interval = self.round_interval(self.state().survey.as_deref());
+        self.pace.pause(began, interval).await;
     }
 
     /// Runs apart from the surveys, which wait for bookies that are down.
@@ -179,17 +248,56 @@ impl Monitor {
 }
 
 impl State {
-    fn on_survey(&mut self, survey: Survey) {
-        if let Some(previous) = &self.survey {
-            self.events.compare(previous, &survey);
-            self.member_loads = loads::of_members(previous, &survey);
+    /// Returns the result of the latest check that has succeeded.
+    pub(super) fn health(&self) -> Option<&Arc<Health>> {
+        self.checked.as_ref().map(|checked| &checked.health)
+    }
+
+    fn on_survey(&mut self, began: Instant, survey: Survey) {
+        let survey = Arc::new(survey);
+        let previous = self.survey.replace(Arc::clone(&survey));
+        self.on_health(began, Arc::clone(&survey.health), survey.time_ms);
+        if let Some(previous) = &previous {
+            self.events.compare_surveys(previous, &survey);
         }
         self.history.add_survey(&survey);
-        self.tasks.update(self.survey.as_deref(), &survey);
-        if self.failure.take().is_some() && self.survey.is_some() {
-            self.events.on_availability(true, survey.time_ms);
+        self.tasks.update(previous.as_deref(), &survey);
+    }
+
+    fn on_health(&mut self, began: Instant, health: Arc<Health>, time_ms: u64) {
+        if self.is_overtaken(began) {
+            return;
         }
-        self.survey = Some(Arc::new(survey));
+        if let Some(previous) = &self.checked {
+            self.events.compare_daemons(&previous.health, &health, time_ms);
+            self.member_loads =
+                loads::of_members(&previous.health.members, &health.members, previous.at.elapsed());
+            if self.failure.is_some() {
+                self.events.on_availability(true, time_ms);
+            }
+        }
+        self.check_began = Some(began);
+        self.checked = Some(Checked { health, time_ms, at: Instant::now() });
+        self.failure = None;
+    }
+
+    fn on_failure(&mut self, began: Instant, failure: Failure) {
+        if self.is_overtaken(began) {
+            return;
+        }
+        let now_ms = to_unix_ms(SystemTime::now());
+        if self.failure.is_none() && self.survey.is_some() {
+            self.events.on_availability(false, now_ms);
+        }
+        self.check_began = Some(began);
+        self.failure = Some(failure);
+        self.history.interrupt_surveys(now_ms);
+    }
+
+    /// Returns whether a later check has ended first. A slow survey must not show a daemon as up that a recheck has
+    /// since found down. Its ledgers count from the next recheck on.
+    fn is_overtaken(&self, began: Instant) -> bool {
+        self.check_began.is_some_and(|latest| latest > began)
     }
 
     fn on_loads(&mut self, loads: Loads) {
@@ -200,10 +308,12 @@ impl State {
     /// Forgets what would be outdated at the next visit.
     fn on_idle(&mut self) {
         self.history.interrupt_surveys(to_unix_ms(SystemTime::now()));
-        (self.survey, self.failure, self.member_loads, self.tasks) = Default::default();
+        self.survey = None;
+        self.checked = None;
+        self.failure = None;
+        // A recheck that is still running counts as overtaken.
+        self.check_began = Some(Instant::now());
+        self.member_loads.clear();
+        self.tasks = Tasks::default();
     }
-}
-
-fn times(cost: Duration, count: usize) -> Duration {
-    cost.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX))
 }

@@ -85,6 +85,9 @@ impl Routes {
     /// Sets the gauges whose values are known without waiting, and returns all metrics.
     fn metrics(&self) -> String {
         gauge!("inkfast_ready").set(f64::from(u8::from(self.readiness().is_ok())));
+        if let Some(cluster) = self.cluster.get() {
+            cluster.publish_gauges();
+        }
 
         // A server has `cluster`, and a daemon that is only a client has `client`. Neither is set during the start.
         let identity = match self.cluster.get() {

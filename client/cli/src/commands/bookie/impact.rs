@@ -43,7 +43,7 @@ impl ImpactView {
         let named_bookies = bookies.iter().filter_map(|bookie| audited.get(*bookie));
         // The ledgers of the named bookies that the scan has not reached yet.
         let mut unseen: BTreeSet<_> =
-            named_bookies.flat_map(|bookie| bookie.ledgers.clone()).collect();
+            named_bookies.flat_map(|bookie| bookie.ledgers.iter().copied()).collect();
 
         let mut view = Self::default();
         let mut count_ledger = |stored: VersionedLedger| {

@@ -1,7 +1,7 @@
 //! The health of a cluster, as JSON and as text.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -78,11 +78,10 @@ struct DegradedLedgers {
 impl ClusterView {
     pub(crate) fn new(health: &Health) -> Self {
         // Count the ledgers by how many of their bookies are down: {1: 40, 2: 3} means 40 with one, and 3 with two.
-        let down = health.bookies.iter().filter(|bookie| bookie.is_down());
-        let down: BTreeSet<_> = down.map(|bookie| bookie.id).collect();
+        let down: Vec<_> = health.bookies.iter().filter(|bookie| bookie.is_down()).collect();
         let mut ledgers_by_bookies_down = BTreeMap::<usize, usize>::new();
-        for lacking_bookies in health.under_replicated.values() {
-            let bookies_down = lacking_bookies.intersection(&down).count();
+        for ledger in &health.under_replicated {
+            let bookies_down = down.iter().filter(|bookie| bookie.has_replica_of(*ledger)).count();
             *ledgers_by_bookies_down.entry(bookies_down).or_default() += 1;
         }
         // Leave out the ledgers that have incomplete replicas, but no bookie that is down.

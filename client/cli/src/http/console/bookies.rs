@@ -1,9 +1,10 @@
 //! The details of a bookie, and the counters of all.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::future::join_all;
-use inkfast::{BookieId, Client, LedgerId, LedgerState};
+use inkfast::{BookieId, Client, LedgerId};
 use serde::Serialize;
 
 use super::{Json, PAGE, Parameters, QueryError, json, survey};
@@ -52,7 +53,7 @@ pub(super) fn bookie(monitor: &Monitor, parameters: &Parameters) -> Json {
     let id = BookieId(parameters.get("id", "the id of a bookie")?.ok_or_else(missing)?);
 
     let survey = survey(monitor)?;
-    let health = &survey.health;
+    let health = Arc::clone(monitor.state().health().unwrap_or(&survey.health));
     let not_found = || {
         QueryError::NotFound(format!(
             "the cluster has no bookie {id}: it may have been decommissioned"
@@ -62,15 +63,14 @@ pub(super) fn bookie(monitor: &Monitor, parameters: &Parameters) -> Json {
 
     // A ledger that the survey does not describe is left out of the page.
     let replica_view = |ledger: &LedgerId| {
-        let surveyed = survey.ledgers.get(ledger)?;
-        let lacking_bookies = health.under_replicated.get(ledger);
+        let surveyed = survey.ledgers.get(*ledger)?;
         Some(ReplicaView {
             ledger: ledger.get(),
-            log: surveyed.log.as_deref(),
-            open: !matches!(surveyed.state, LedgerState::Closed { .. }),
-            bytes: if surveyed.size.is_some() { Some(surveyed.bytes_on(id)) } else { None },
-            missing: lacking_bookies.is_some_and(|bookies| bookies.contains(&id)),
-            under_replicated: lacking_bookies.is_some(),
+            log: surveyed.log(),
+            open: !surveyed.is_closed(),
+            bytes: if surveyed.size().is_some() { Some(surveyed.bytes_on(id)) } else { None },
+            missing: bookie.lacks(*ledger),
+            under_replicated: health.under_replicated.contains(ledger),
             misplaced: health.misplaced.contains_key(ledger),
         })
     };

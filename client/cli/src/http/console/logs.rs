@@ -4,7 +4,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use clap::ValueEnum;
 use inkfast::{Client, Error, SegmentInfo};
-use inkfast_control::survey::{CursorStats, LogStats, Survey};
+use inkfast_control::health::Health;
+use inkfast_control::survey::{CursorStats, LogStats};
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 
@@ -59,7 +60,7 @@ struct SegmentView<'a> {
     created_at_ms: u64,
     /// Null if the ledger was deleted.
     ledger: Option<LedgerView<'a>>,
-    /// The bookies whose replicas were unavailable or incomplete in the last survey.
+    /// The bookies whose replicas were unavailable or incomplete at the last check.
     missing_on: Vec<String>,
     misplaced: bool,
 }
@@ -143,6 +144,7 @@ pub(super) async fn log(client: &Client, monitor: &Monitor, parameters: &Paramet
         tokio::try_join!(LogView::read(client, &log, END_TIMEOUT), log.segments(), log.options())?;
     let cursors = CursorsView::read(client, &log, view.positions.as_ref(), view.held_by()).await?;
     let survey = monitor.state().survey.clone();
+    let health = monitor.state().health().cloned();
 
     // Only the newest segments are shown. The earlier ones are just counted.
     let earlier_segments = segments.len().saturating_sub(SEGMENTS_MAX);
@@ -157,7 +159,7 @@ pub(super) async fn log(client: &Client, monitor: &Monitor, parameters: &Paramet
         cursors,
         takeovers: TakeoversView::new(&segments),
         earlier_segments,
-        segments: shown.map(|segment| SegmentView::new(segment, survey.as_deref())).collect(),
+        segments: shown.map(|segment| SegmentView::new(segment, health.as_deref())).collect(),
     })
 }
 
@@ -193,16 +195,18 @@ pub(super) async fn records(client: &Client, parameters: &Parameters) -> Json {
 }
 
 impl<'a> SegmentView<'a> {
-    /// Describes a segment. Without a survey of the cluster, no replica is reported as missing or misplaced.
-    fn new(segment: &'a SegmentInfo, survey: Option<&Survey>) -> Self {
-        let health = survey.map(|survey| &survey.health);
-        let missing_on = health.and_then(|health| health.under_replicated.get(&segment.ledger));
+    /// Describes a segment. Without a check of the cluster, no replica is reported as missing or misplaced.
+    fn new(segment: &'a SegmentInfo, health: Option<&Health>) -> Self {
+        let lacking =
+            health.into_iter().flat_map(|health| health.bookies.that_lack(segment.ledger));
+        let mut missing_on: Vec<_> = lacking.map(|bookie| bookie.id.to_string()).collect();
+        missing_on.sort();
         Self {
             first: segment.first,
             epoch: segment.epoch,
             created_at_ms: to_unix_ms(segment.created_at),
             ledger: segment.metadata.as_ref().map(LedgerView::new),
-            missing_on: missing_on.into_iter().flatten().map(ToString::to_string).collect(),
+            missing_on,
             misplaced: health.is_some_and(|health| health.misplaced.contains_key(&segment.ledger)),
         }
     }

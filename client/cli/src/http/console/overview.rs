@@ -24,9 +24,11 @@ struct Overview<'a> {
     /// Null before the first survey that succeeds.
     surveyed_at_ms: Option<u64>,
     survey_interval_ms: u128,
+    /// When the daemons were last checked. In a large cluster, that happens more often than a survey.
+    checked_at_ms: Option<u64>,
     /// Whether the daemon also records while no page is open.
     continuous: bool,
-    /// Why the last survey has failed. Only the members and the loads are current then.
+    /// Why the last check has failed. Only the members and the loads are current then.
     error: Option<&'a str>,
     findings: Vec<FindingView>,
     metastore: Option<StatusView>,
@@ -71,18 +73,19 @@ struct BookieSummary {
     load: Option<Rates>,
 }
 
-/// Describes the cluster as of the last successful survey. If a later survey has failed, the members and the findings
+/// Describes the cluster as of the last successful check. If a later check has failed, the members and the findings
 /// come from that failure instead.
 pub(super) fn overview(monitor: &Monitor) -> Json {
     let state = monitor.state();
     let survey = state.survey.as_deref();
+    let health = state.health();
     let members = match &state.failure {
         Some(failure) => failure.members.as_ref(),
-        None => survey.map(|survey| &survey.health.members),
+        None => health.map(|health| &health.members),
     };
-    let findings = match (&state.failure, survey) {
-        (None, Some(survey)) => survey.health.findings.clone(),
-        // Without a current survey, only the problems of the metastore's members can be known.
+    let findings = match (&state.failure, health) {
+        (None, Some(health)) => health.findings.clone(),
+        // Without a current check, only the problems of the metastore's members can be known.
         (Some(_), _) | (None, None) => {
             members.map(|members| members.findings()).unwrap_or_default()
         }
@@ -101,18 +104,15 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
         now_ms: to_unix_ms(SystemTime::now()),
         surveyed_at_ms: survey.map(|survey| survey.time_ms),
         survey_interval_ms: monitor.survey_interval(survey).as_millis(),
+        checked_at_ms: state.checked.as_ref().map(|checked| checked.time_ms),
         continuous: monitor.is_continuous(),
         error: state.failure.as_ref().map(|failure| failure.error.as_str()),
         findings: findings.into_iter().map(FindingView::new).collect(),
         metastore: members.map(StatusView::new),
         member_loads: state.member_loads.iter().map(|(id, load)| (id.to_string(), *load)).collect(),
-        bookies: survey
-            .into_iter()
-            .flat_map(|it| it.health.bookies.iter())
-            .map(bookie_summary)
-            .collect(),
+        bookies: health.into_iter().flat_map(|it| it.bookies.iter()).map(bookie_summary).collect(),
         totals: survey.map(|survey| &survey.totals),
-        backups: survey.map(|survey| Backups::new(&survey.health)),
+        backups: health.map(|health| Backups::new(health)),
         tasks: state.tasks.views(),
         events: &state.events,
     })

@@ -1,9 +1,9 @@
-//! Recent changes in the cluster, found by comparing consecutive surveys.
+//! Recent changes in the cluster, found by comparing consecutive checks.
 
 use std::collections::{HashMap, VecDeque};
 
 use inkfast_control::bookies::Bookie;
-use inkfast_control::health::Member;
+use inkfast_control::health::{Health, Member};
 use inkfast_control::survey::Survey;
 use serde::Serialize;
 
@@ -20,7 +20,7 @@ pub(in crate::http) struct Events(VecDeque<Event>);
 
 #[derive(Serialize)]
 struct Event {
-    /// The time of the survey that found it.
+    /// The time of the check that found it.
     time_ms: u64,
     #[serde(flatten)]
     change: Change,
@@ -46,7 +46,7 @@ enum Change {
         log: String,
         epoch: u64,
     },
-    /// Surveys have begun to fail, or succeed again.
+    /// Checks have begun to fail, or succeed again.
     Availability {
         available: bool,
     },
@@ -61,12 +61,11 @@ enum Change {
 
 impl Events {
     pub(super) fn on_availability(&mut self, available: bool, time_ms: u64) {
-        self.0.push_front(Event { time_ms, change: Change::Availability { available } });
-        self.0.truncate(EVENTS_MAX);
+        self.add(vec![Change::Availability { available }], time_ms);
     }
 
-    /// Adds an event for each change between two consecutive surveys.
-    pub(super) fn compare(&mut self, previous: &Survey, survey: &Survey) {
+    /// Adds an event for each change that only a scan can show.
+    pub(super) fn compare_surveys(&mut self, previous: &Survey, survey: &Survey) {
         let mut changes: Vec<_> = survey
             .logs
             .iter()
@@ -74,11 +73,17 @@ impl Events {
             .map(|log| Change::Takeover { log: log.log.clone(), epoch: log.epoch })
             .take(TAKEOVERS_MAX)
             .collect();
-        changes.extend(member_changes(previous, survey));
-        changes.extend(bookie_changes(previous, survey));
+        if !previous.health.under_replicated.is_empty() && survey.health.under_replicated.is_empty()
+        {
+            changes.push(Change::Repaired);
+        }
+        self.add(changes, survey.time_ms);
+    }
 
-        let before = &previous.health;
-        let now = &survey.health;
+    /// Adds an event for each change that a recheck can show too.
+    pub(super) fn compare_daemons(&mut self, before: &Health, now: &Health, time_ms: u64) {
+        let mut changes = member_changes(before, now);
+        changes.extend(bookie_changes(before, now));
         if before.rebalances.is_empty() != now.rebalances.is_empty() {
             changes.push(Change::Rebalance { running: !now.rebalances.is_empty() });
         }
@@ -86,35 +91,34 @@ impl Events {
         if before.first_ledger != now.first_ledger {
             changes.push(Change::Recovered);
         }
-        if !before.under_replicated.is_empty() && now.under_replicated.is_empty() {
-            changes.push(Change::Repaired);
-        }
+        self.add(changes, time_ms);
+    }
 
+    fn add(&mut self, changes: Vec<Change>, time_ms: u64) {
         for change in changes {
-            self.0.push_front(Event { time_ms: survey.time_ms, change });
+            self.0.push_front(Event { time_ms, change });
         }
         self.0.truncate(EVENTS_MAX);
     }
 }
 
 /// Returns a change for each bookie that is new, or has another state than before.
-fn bookie_changes(previous: &Survey, survey: &Survey) -> Vec<Change> {
+fn bookie_changes(previous: &Health, health: &Health) -> Vec<Change> {
     let state = |bookie: &Bookie| BookieView::new(bookie).state;
-    let before: HashMap<_, _> =
-        previous.health.bookies.iter().map(|it| (it.id, state(it))).collect();
-    let changed = survey.health.bookies.iter().filter(|it| before.get(&it.id) != Some(&state(it)));
+    let before: HashMap<_, _> = previous.bookies.iter().map(|it| (it.id, state(it))).collect();
+    let changed = health.bookies.iter().filter(|it| before.get(&it.id) != Some(&state(it)));
     changed
         .map(|it| Change::Bookie { id: it.id.to_string(), name: it.name(), state: state(it) })
         .collect()
 }
 
 /// Returns a change for each member that is new or has become reachable or unreachable, and one for an election.
-fn member_changes(previous: &Survey, survey: &Survey) -> Vec<Change> {
-    let before = &previous.health.members;
-    let now = &survey.health.members;
+fn member_changes(previous: &Health, health: &Health) -> Vec<Change> {
+    let before = &previous.members;
+    let now = &health.members;
     let mut changes = Vec::new();
     for Member { id, address, report, .. } in &now.all {
-        // A member is reachable if the survey got its report.
+        // A member is reachable if the check got its report.
         let is_unchanged = before
             .all
             .iter()

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use inkfast::{BookieId, Client};
-use inkfast_control::survey::Survey;
+use inkfast_control::health::Members;
 use inkfast_protocol::messages::{BUCKETS_PER_DOUBLING, DirectoryLoad, Load};
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
@@ -88,18 +88,18 @@ pub(in crate::http) async fn sample(client: &Client, bookie: BookieId) -> Option
 
 /// Returns how many Raft entries each member has applied per second.
 ///
-/// A member is left out if either survey lacks its applied index, or if that index has decreased.
-pub(super) fn of_members(previous: &Survey, survey: &Survey) -> MemberLoads {
-    let applied_index = |survey: &Survey, id| {
-        let member = survey.health.members.all.iter().find(|member| member.id == id)?;
+/// A member is left out if either check lacks its applied index, or if that index has decreased.
+pub(super) fn of_members(previous: &Members, current: &Members, elapsed: Duration) -> MemberLoads {
+    let applied_index = |members: &Members, id| {
+        let member = members.all.iter().find(|member| member.id == id)?;
         member.report.as_ref().ok()?.status.applied
     };
-    let seconds = (survey.taken_at - previous.taken_at).as_secs_f64();
+    let seconds = elapsed.as_secs_f64();
 
     let mut loads = MemberLoads::new();
-    for member in &survey.health.members.all {
+    for member in &current.all {
         if let Some(before) = applied_index(previous, member.id)
-            && let Some(now) = applied_index(survey, member.id)
+            && let Some(now) = applied_index(current, member.id)
             && now >= before
         {
             loads.insert(member.id, (now - before) as f64 / seconds);

@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-/// The interval while no page is open. The cluster metrics expire if it is much longer.
-const BACKGROUND_INTERVAL: Duration = Duration::from_secs(15);
+/// The interval while no page is open.
+pub(super) const BACKGROUND_INTERVAL: Duration = Duration::from_secs(15);
 /// The longest interval of a daemon that samples only for a page.
 const VISITED_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// The pause after a round that has overrun its interval. Rates over a shorter time would be noise.
@@ -80,6 +80,10 @@ impl Pace {
         // The sender is in `self`.
         let _ = self.visited_at.subscribe().wait_for(is_recent).await;
     }
+}
+
+pub(super) fn times(cost: Duration, count: usize) -> Duration {
+    cost.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX))
 }
 
 fn is_recent(visited_at: &Option<Instant>) -> bool {

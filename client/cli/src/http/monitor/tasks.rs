@@ -66,7 +66,7 @@ impl Tasks {
         let mut previous_tasks = std::mem::take(&mut self.0);
         // Compute the earlier work without the ledgers that were deleted since, so that a deletion is not progress.
         let earlier_work =
-            previous.map(|previous| remaining(previous, |id| survey.ledgers.contains_key(id)));
+            previous.map(|previous| remaining(previous, |id| survey.ledgers.get(*id).is_some()));
         let earlier_work: BTreeMap<_, _> = earlier_work.into_iter().flatten().collect();
 
         for (kind, work) in remaining(survey, |_| true) {
@@ -103,11 +103,12 @@ impl Tasks {
 fn remaining(survey: &Survey, is_included: impl Fn(&LedgerId) -> bool) -> Vec<(Kind, Work)> {
     let Survey { health, ledgers, .. } = survey;
     let rebalances = &health.rebalances;
-    let included_ledger = |id: &LedgerId| if is_included(id) { ledgers.get(id) } else { None };
+    let included_ledger = |id: &LedgerId| if is_included(id) { ledgers.get(*id) } else { None };
 
-    let missing_bytes = health.under_replicated.iter().filter_map(|(id, bookies)| {
-        included_ledger(id)
-            .map(|ledger| bookies.iter().map(|bookie| ledger.bytes_on(*bookie)).sum())
+    let missing_bytes = health.under_replicated.iter().filter_map(|id| {
+        included_ledger(id).map(|ledger| {
+            health.bookies.that_lack(*id).map(|bookie| ledger.bytes_on(bookie.id)).sum()
+        })
     });
     let mut tasks = vec![(Kind::Repair, Work::of_ledgers(missing_bytes))];
 
@@ -154,7 +155,13 @@ impl Task {
         let done = remaining.done.unwrap_or_else(|| self.done().saturating_add(decrease));
 
         // Until there is progress, keep only the newest point, so that the wait does not lower the measured speed.
-        self.done.retain(|(at, _)| done > 0 && now - *at <= WINDOW);
+        if done == 0 {
+            self.done.clear();
+        }
+        // The previous point stays, because the surveys of a large cluster are further apart than the window.
+        while self.done.len() > 1 && now - self.done[0].0 > WINDOW {
+            self.done.pop_front();
+        }
         self.done.push_back((now, done));
         self.remaining = remaining;
     }
@@ -201,5 +208,6 @@ mod tests {
         // Another bookie fails.
         assert_eq!(after(80, 2250), (0.1, Some(180.0)));
         assert_eq!(after(375, 2250), (0.1, None), "no progress for five minutes");
+        assert_eq!(after(1375, 1250), (0.5, Some(1250.0)), "surveys are rare");
     }
 }

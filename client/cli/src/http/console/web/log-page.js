@@ -15,15 +15,15 @@ import {bar, card, facts, figures, note, table, tag} from './widgets.js';
  */
 export function logPage(name) {
   const [top, records] = [html('div', {class: 'stack'}), recordBrowser(name)];
-  /** @type {{details: LogDetails, surveyedAt: number | null} | null} */
+  /** @type {{details: LogDetails, checkedAt: number | null} | null} */
   let known = null;
   return {
     title: name,
     element: html('div', {class: 'stack'}, top, records.element),
     async refresh(overview, signal) {
-      // The daemon reads the log for each request, so the page asks no more often than the cluster is surveyed.
-      if (!known || known.surveyedAt !== overview.surveyed_at_ms || records.isFollowing()) {
-        known = {details: await read('log', {name}, signal), surveyedAt: overview.surveyed_at_ms};
+      // The daemon reads the log for each request, so the page asks no more often than the cluster is checked.
+      if (!known || known.checkedAt !== overview.checked_at_ms || records.isFollowing()) {
+        known = {details: await read('log', {name}, signal), checkedAt: overview.checked_at_ms};
       }
       const {details} = known;
       update(top,

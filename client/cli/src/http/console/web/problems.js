@@ -6,6 +6,8 @@ import {bookieAddress, bookieName, link, logLink, memberAddress, MISPLACED_LOGS,
 
 /** How late a survey may be before its result no longer counts as healthy. */
 const OUTDATED_MS = 10_000;
+/** How much older than the state of the daemons a survey may be before the page gives its time. */
+const OLD_SURVEY_MS = 30_000;
 
 /**
  * Sums up the findings. The page adds no judgement of its own.
@@ -28,15 +30,17 @@ export function health({findings, error, surveyed_at_ms: surveyedAt, now_ms: now
 export const problem = (tone, ...text) => html('li', {class: tone}, ...text);
 
 /** @param {Overview} overview */
-export function problems({findings, error, surveyed_at_ms: surveyedAt, bookies, metastore}) {
+export function problems({findings, error, surveyed_at_ms: surveyedAt, checked_at_ms: checkedAt, bookies, metastore}) {
   const daemons = new Map([
     ...(metastore?.members ?? []).map(({address}) => pair(address, memberAddress(address))),
     ...bookies.flatMap((it) => [pair(it.id, bookieAddress(it.id)), pair(bookieName(it), bookieAddress(it.id))]),
   ]);
   const stale = surveyedAt === null ? '' : `. Bookies and logs are shown as of ${clock(surveyedAt)} UTC.`;
+  const isOld = surveyedAt !== null && checkedAt !== null && checkedAt - surveyedAt > OLD_SURVEY_MS;
   return [
     ...findings.map((it) => problem(it.severity === 'unhealthy' ? 'bad' : 'warn', ...summarized(it, daemons))),
     error === null && surveyedAt === null && problem('info', 'The first survey of the cluster is running.'),
+    error === null && isOld && problem('info', `Ledgers and logs are shown as of ${clock(surveyedAt)} UTC. The state of the daemons is current.`),
     error !== null && problem('bad', `Cannot read the state of the cluster: ${error}${stale}`),
   ];
 }

@@ -4,6 +4,7 @@ export interface Overview {
   now_ms: number;
   surveyed_at_ms: number | null;
   survey_interval_ms: number;
+  checked_at_ms: number | null;
   continuous: boolean;
   error: string | null;
   findings: Finding[];
