@@ -102,7 +102,6 @@ class Soak:
         end = time.monotonic() + self.seconds
         await asyncio.gather(self.servers.run(end), self.clients.run(end))
         await within("the end of the paused commands", asyncio.gather(*self.servers.paused, *self.clients.paused))
-        require(self.servers.dropped or not self.servers.counts["partition"], "no partition has dropped a datagram")
 
         report("verifying")
         self.context.ending.set()

@@ -9,7 +9,7 @@ import signal
 import socket
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
 
@@ -27,7 +27,7 @@ class Daemon:
     name: str
     rack: str
     directory: Path
-    address: str = "127.0.0.1:0"
+    address: str = field(default_factory=network.new_address)
     process: Process | None = None
     # Holds the port while the daemon is down, so that the system gives it to no other program.
     placeholder: socket.socket | None = None
@@ -36,6 +36,10 @@ class Daemon:
     def running(self) -> Process:
         assert self.process, f"{self.name} is down"
         return self.process
+
+    @property
+    def host(self) -> str:
+        return self.address.split(":")[0]
 
     @property
     def port(self) -> int:
@@ -54,8 +58,8 @@ class Cluster:
         self.backups = home / "backups"
         # The names in the clients' certificates.
         self.identities: list[str] = []
-        # The variables of the bookies.
-        self.variables: dict[str, object] = {}
+        # The libraries that each kind of daemon preloads.
+        self.libraries: dict[str, list[str]] = {"metastore": [], "bookie": []}
 
     @property
     def daemons(self) -> list[Daemon]:
@@ -77,17 +81,24 @@ class Cluster:
     async def deploy(self, identities: list[str]) -> None:
         """Follows bookie/docs/deploy.md, with one bookie in the first rack and two in each of the others."""
         self.identities = identities
+        await self._preload(Path(__file__).with_name("host.c"), "metastore", "bookie")
         await self.run("certs", "create", "--dir", self.certs, "--cluster", "soak", command=self.installed)
         await self.run("certs", "create", "--dir", self.certs, "--name", *identities, command=self.installed)
         self.distribute("*")
         await self._create()
 
     async def slow_down_disks(self, source: Path) -> None:
-        """Compiles a library that models a cloud volume, for the bookies to preload."""
-        library = self.home / "volume.so"
-        compiler = await self.supervisor.start("cc", ["cc", "-shared", "-fPIC", "-o", library, source], {})
+        """Gives the bookies a model of a cloud volume."""
+        await self._preload(source, "bookie")
+
+    async def _preload(self, source: Path, *kinds: str) -> None:
+        """Compiles a library, for some kinds of daemons to preload."""
+        library = self.home / f"{source.stem}.so"
+        command: list[object] = ["cc", "-Wall", "-Wextra", "-shared", "-fPIC", "-o", library, source]
+        compiler = await self.supervisor.start("cc", command, {})
         require(await compiler.wait() == 0, compiler.describe_exit())
-        self.variables["LD_PRELOAD"] = library
+        for kind in kinds:
+            self.libraries[kind].append(str(library))
 
     async def rebuild(self) -> None:
         """Destroys all servers with their disks, and creates an empty cluster with the same certificates."""
@@ -147,13 +158,13 @@ class Cluster:
         if daemon.placeholder:
             daemon.placeholder.close()
         command = [self.installed, "start", daemon.kind, *self._options(daemon, joins), *options]
-        variables = dict(self.variables) if daemon.kind == "bookie" else {}
+        variables: dict[str, object] = {"LD_PRELOAD": ":".join(self.libraries[daemon.kind]), "SOAK_HOST": daemon.host}
         if "RUST_LOG" in os.environ:
             # The caller's levels must not turn the audit log off.
             variables["RUST_LOG"] = f"{os.environ['RUST_LOG']},inkfast_audit=info"
         daemon.process = process = await self.supervisor.start(daemon.name, command, variables)
         line = await within(f"the start of {daemon.name}", process.receive())
-        if not (ready := re.match(r"ready .*?(127\.0\.0\.1:\d+)", line or "")):
+        if not (ready := re.match(r"ready .*?(127\.[\d.]+:\d+)", line or "")):
             raise Failure(f"{daemon.name} printed {line!r} instead of `ready`: {process.last_words()}")
         daemon.address = ready[1]
         # The placeholder leaves the port free while a daemon starts, which is when others open sockets too.
@@ -169,7 +180,7 @@ class Cluster:
         status = await process.stop(number)
         require(status == (0 if number == signal.SIGTERM else -number), f"{number.name}: {process.describe_exit()}")
         daemon.placeholder = socket.socket(type=socket.SOCK_DGRAM)
-        daemon.placeholder.bind(("127.0.0.1", daemon.port))
+        daemon.placeholder.bind((daemon.host, daemon.port))
 
     async def attempt(
         self,

@@ -1,16 +1,20 @@
 """Network partitions. The run has a network namespace of its own, whose loopback device silently drops datagrams."""
 
+import itertools
 import os
 import subprocess
 import sys
 from collections.abc import Iterable
+from ipaddress import IPv4Address
 from pathlib import Path
 
 from .processes import report, require
 
-# A UDP port, or None for all of them. A daemon sends from the port on which it listens.
-Port = int | None
-Link = tuple[Port, Port]
+# A link leads from one IP address to another. Each daemon sends from an address of its own: see `host.c`.
+Link = tuple[str, str]
+
+CLIENT_HOST = "127.0.0.1"
+_host_numbers = itertools.count(1)
 
 ISOLATE = ("unshare", "--net", "--map-root-user")
 IS_ISOLATED = "INKFAST_SOAK_IS_ISOLATED"
@@ -42,6 +46,11 @@ def can_partition() -> bool:
     return IS_ISOLATED in os.environ
 
 
+def new_address() -> str:
+    """Returns an address for a daemon, with a loopback IP address of its own and a port that the system picks."""
+    return f"{IPv4Address(CLIENT_HOST) + next(_host_numbers)}:0"
+
+
 def reserve(ports: Iterable[int]) -> None:
     """Keeps the system from picking these ports, if the run has a namespace of its own."""
     if can_partition():
@@ -52,23 +61,24 @@ def reserve(ports: Iterable[int]) -> None:
             report(f"  skipped: reserving ports, so a daemon may find its own in use: {error}")
 
 
-def cut(dropped: Iterable[Link], kept: Iterable[Link] = ()) -> None:
-    """Drops the datagrams from the first to the second port of each link, except on the links that are kept."""
-    rules = [_rule(link, 1, "1:0") for link in kept] + [_rule(link, 2, "1:1") for link in dropped]
-    _tc("-batch", "-", rules="".join(rules))
+def cut(links: Iterable[Link]) -> None:
+    """Drops the datagrams on these links."""
+    _tc("-batch", "-", rules="".join(_rule(source, destination) for source, destination in links))
 
 
-def heal() -> int:
-    """Ends the partition, and returns how many datagrams were dropped in this run."""
+def heal() -> None:
     _tc("filter", "del", "dev", "lo", "parent", "1:")
+
+
+def dropped() -> int:
+    """Returns how many datagrams were dropped in this run."""
     words = _tc("-s", "qdisc", "show", "dev", "lo", "parent", "1:1").split()
     return int(words[words.index("(dropped") + 1].rstrip(","))
 
 
-def _rule(link: Link, priority: int, target: str) -> str:
-    ports = [f"match ip {name} {port} 0xffff" for name, port in zip(("sport", "dport"), link, strict=True) if port]
-    match = " ".join(["match ip protocol 17 0xff", *ports])
-    return f"filter add dev lo parent 1: protocol ip prio {priority} u32 {match} flowid {target}\n"
+def _rule(source: str, destination: str) -> str:
+    match = f"match ip protocol 17 0xff match ip src {source}/32 match ip dst {destination}/32"
+    return f"filter add dev lo parent 1: protocol ip prio 1 u32 {match} flowid 1:1\n"
 
 
 def _tc(*words: str, rules: str = "") -> str:

@@ -147,17 +147,25 @@ class ServerOperator(Operator):
         directions = self.random.choice([("out",), ("in",), ("out", "in"), ("out", "in")])
         report(f"  {' '.join(it.name for it in inside)} from {peers}: {' and '.join(directions)}")
 
-        def links(ports: Sequence[network.Port]) -> list[network.Link]:
-            pairs = [(it.port, port) for it in inside for port in ports]
-            return [pair if direction == "out" else pair[::-1] for pair in pairs for direction in directions]
+        outside = []
+        if peers != "clients":
+            outside += [daemon.host for daemon in daemons if daemon not in inside]
+        if peers != "daemons":
+            outside.append(network.CLIENT_HOST)
+        links = []
+        if "out" in directions:
+            links += [(daemon.host, peer) for daemon in inside for peer in outside]
+        if "in" in directions:
+            links += [(peer, daemon.host) for daemon in inside for peer in outside]
 
-        if peers == "daemons":
-            network.cut(links([it.port for it in daemons if it not in inside]))
-        else:
-            network.cut(links([None]), kept=links([it.port for it in (daemons if peers == "clients" else inside)]))
+        network.cut(links)
+        # Daemons always talk to each other, whereas the clients may have no reason to talk to these ones.
+        if peers != "clients":
+            await until("a datagram that the partition drops", lambda: network.dropped() > self.dropped)
         await asyncio.sleep(1)
         await self.linger(40)
-        self.dropped = network.heal()
+        network.heal()
+        self.dropped = network.dropped()
 
     async def transfer_leader(self) -> None:
         self.pause("metastore", "transfer-leader", self.random.choice(self.cluster.members).address)
