@@ -6,7 +6,7 @@ use std::time::Duration;
 use inkfast::placement::Site;
 use inkfast::{Client, Error};
 use inkfast_catalog::moves::{Intent, Intents};
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Versioned};
 use tokio::time::timeout;
 
 use crate::audit;
@@ -23,6 +23,16 @@ pub(crate) mod plan;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the metadata may change while an intent is written.
 const TRIES_MAX: usize = 16;
+
+/// What has come of an attempt to write the intent of a transfer.
+enum Attempt {
+    /// The ledger was deleted, or names none of the sources.
+    NothingToMove,
+    /// The intent was written at this revision.
+    Written(u64),
+    /// The ledger has another intent, for example that of a second rebalance.
+    Occupied(Versioned<Intent>),
+}
 
 /// Plans a rebalance between the bookies that respond, and returns it with all bookies. Under-replicated ledgers are
 /// left to the repairs. If a ledger is being moved, it counts as if it had arrived.
@@ -67,18 +77,64 @@ impl Planner {
     /// Moves the replicas of a closed ledger from some bookies to others, and waits for that. Fails if it would harm
     /// the ledger's placement, if one of the bookies is unavailable, or if a target gives up. `targets` maps each
     /// source bookie to its target.
+    ///
+    /// If the ledger is already being moved, this waits for that move, and then makes the moves that are left.
     pub async fn transfer(
         &self,
         ledger: LedgerId,
         targets: &BTreeMap<BookieId, BookieId>,
     ) -> Result<(), Error> {
+        for _ in 0..TRIES_MAX {
+            match self.write_intent(ledger, targets, 0).await? {
+                Attempt::NothingToMove => return Ok(()),
+                Attempt::Written(revision) => {
+                    return self.await_own(ledger, targets, revision).await;
+                }
+                Attempt::Occupied(other) => self.await_other(ledger, &other).await?,
+            }
+        }
+        Err(not_moved(ledger, "other moves keep getting in first"))
+    }
+
+    /// Waits until the intent of another planner has changed or is gone. Fails if it makes no progress any more.
+    async fn await_other(&self, ledger: LedgerId, other: &Versioned<Intent>) -> Result<(), Error> {
+        let mut intents = self.intents.clone();
+        let has_changed = |watched: &Intents| {
+            watched.revision >= other.version.0
+                && watched.all.get(&ledger).is_none_or(|intent| intent.version != other.version)
+        };
+        loop {
+            // The watch only shortens the wait. The read below decides, so a timeout is no error.
+            let _ = timeout(CHECK_INTERVAL, intents.wait_for(has_changed)).await;
+            let current = self.client.catalog().intent(ledger).await?;
+            if current.is_none_or(|intent| intent.version != other.version) {
+                return Ok(());
+            }
+            if let Some(obstacle) = self.obstacle(&other.value).await? {
+                return Err(not_moved(ledger, &format!("another move is stuck: {obstacle}")));
+            }
+        }
+    }
+
+    /// Returns why an intent is not carried out: a target has given up, or is down.
+    async fn obstacle(&self, intent: &Intent) -> Result<Option<String>, Error> {
+        if let Some(failure) = intent.failure() {
+            return Ok(Some(failure.to_owned()));
+        }
+        let roster = self.roster.current().await?;
+        let stalled_move = intent.moves.iter().find(|it| !roster.is_running(it.target));
+        Ok(stalled_move.map(|it| format!("bookie {} is down", it.target)))
+    }
+
+    /// Waits for the end of the intent that a transfer has written, and fails unless its moves were made.
+    async fn await_own(
+        &self,
+        ledger: LedgerId,
+        targets: &BTreeMap<BookieId, BookieId>,
+        written_revision: u64,
+    ) -> Result<(), Error> {
         let catalog = self.client.catalog();
         let mut intents = self.intents.clone();
-
-        // Without a revision, nothing was left to move.
-        let Some(written_revision) = self.begin_transfer(ledger, targets, 0).await? else {
-            return Ok(());
-        };
 
         // The intent of a single transfer is marked as a rebalance of 0 bytes.
         let is_ours = |intent: &Intent| intent.rebalance_bytes == Some(0);
@@ -99,11 +155,7 @@ impl Planner {
                 break;
             };
 
-            let roster = self.roster.current().await?;
-            let stalled_move = intent.value.moves.iter().find(|it| !roster.is_running(it.target));
-            let target_down = stalled_move.map(|it| format!("bookie {} is down", it.target));
-            let failure = intent.value.failure().map(str::to_owned);
-            if let Some(obstacle) = failure.or(target_down) {
+            if let Some(obstacle) = self.obstacle(&intent.value).await? {
                 failure_reason = obstacle;
                 // An empty intent cancels the moves.
                 catalog.replace_intent(ledger, intent.version, &Intent::default()).await?;
@@ -121,22 +173,45 @@ impl Planner {
     }
 
     /// Writes the intent of a [transfer](Self::transfer), as part of a rebalance of this size. Returns its revision,
-    /// unless nothing is left to move.
+    /// unless nothing is left to move, or another intent already moves the ledger from all these sources.
     pub async fn begin_transfer(
         &self,
         ledger: LedgerId,
         targets: &BTreeMap<BookieId, BookieId>,
         rebalance_bytes: u64,
     ) -> Result<Option<u64>, Error> {
+        match self.write_intent(ledger, targets, rebalance_bytes).await? {
+            Attempt::NothingToMove => Ok(None),
+            Attempt::Written(revision) => Ok(Some(revision)),
+            Attempt::Occupied(Versioned { value: other, .. }) => {
+                let is_leaving =
+                    |source: &BookieId| other.moves.iter().any(|it| it.source == *source);
+                if other.failure().is_none() && targets.keys().all(is_leaving) {
+                    return Ok(None);
+                }
+                Err(not_moved(ledger, "another move is in progress"))
+            }
+        }
+    }
+
+    /// Plans the moves of a transfer from the current metadata, and writes them unless the ledger has an intent.
+    async fn write_intent(
+        &self,
+        ledger: LedgerId,
+        targets: &BTreeMap<BookieId, BookieId>,
+        rebalance_bytes: u64,
+    ) -> Result<Attempt, Error> {
         let catalog = self.client.catalog();
         for _ in 0..TRIES_MAX {
-            let Some(versioned) = catalog.existing_ledger(ledger).await? else { return Ok(None) };
+            let Some(versioned) = catalog.existing_ledger(ledger).await? else {
+                return Ok(Attempt::NothingToMove);
+            };
             // We pass no intents, because the plan has already allowed for the room that they take.
             let bookies = Targets::new(self.roster.current().await?, &Intents::default());
             let moves = plans::transfer(&bookies, &versioned.value, targets);
             let moves = moves.map_err(|why| not_moved(ledger, &why))?;
             if moves.is_empty() {
-                return Ok(None);
+                return Ok(Attempt::NothingToMove);
             }
 
             let intent = Intent { moves, urgency: 0, rebalance_bytes: Some(rebalance_bytes) };
@@ -145,10 +220,13 @@ impl Planner {
             if let Some(version) =
                 catalog.plan_moves(&versioned, replaced_intent, &intent, &bookies.roster).await?
             {
-                return Ok(Some(version.0));
+                return Ok(Attempt::Written(version.0));
+            }
+            if let Some(other) = catalog.intent(ledger).await? {
+                return Ok(Attempt::Occupied(other));
             }
         }
-        Err(not_moved(ledger, "another move is in progress, or a target is being drained"))
+        Err(not_moved(ledger, "its metadata keeps changing, or a target is being drained"))
     }
 }
 
