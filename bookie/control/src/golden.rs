@@ -19,7 +19,7 @@ use crate::health::{Severity, causes, stop};
 use crate::placement::Due;
 use crate::planner::plans::{self, Targets};
 use crate::recovery::fate::{self, Evidence};
-use crate::repair::due::{FailedTargets, Outages};
+use crate::repair::due::{FailedTargets, Outages, sort_by_urgency};
 use crate::retention::decision::{self, LogState};
 use crate::topology::Topology;
 use crate::withdrawal::Assessment;
@@ -115,10 +115,19 @@ impl Runner {
         let roles = watched.confirmed_by(&roster);
         let targets = Targets::new(roster.into(), &Intents::default());
         let mut lines = Vec::new();
+        let ledgers_by_bookie = bookies.iter().map(|it| (it.id, it.ledgers.to_vec())).collect();
+        let metadata = |id| self.cluster.ledgers.iter().find(|it| it.ledger == id).unwrap();
         for own in &roles.running {
-            for due in roles.due(*own, &bookies) {
+            let mut all_due = roles.due(*own, &ledgers_by_bookie);
+            for due in &mut all_due {
+                let marked = bookies.iter().filter(|it| it.incomplete.contains_key(&due.ledger));
+                let marked = marked.map(|it| it.id).collect();
+                due.rank(&roles, metadata(due.ledger), &marked);
+            }
+            sort_by_urgency(&mut all_due);
+            for due in all_due {
                 let id = due.ledger;
-                let ledger = self.cluster.ledgers.iter().find(|it| it.ledger == id).unwrap();
+                let ledger = metadata(id);
                 let (mut before, mut failed) = (Intent::default(), FailedTargets::default());
                 let mut attempt = || {
                     let planned =
@@ -148,7 +157,7 @@ impl Runner {
         let topology = Topology::running(&roster);
         let targets = Targets::new(roster.into(), &Intents::default());
         let mut due = Due::default();
-        self.cluster.ledgers.iter().for_each(|ledger| due.observe(&topology, ledger, |_| true));
+        self.cluster.ledgers.iter().for_each(|ledger| due.observe(&topology, ledger));
         let moved =
             self.cluster.ledgers.iter().filter(|it| due.moves.contains(&it.ledger)).map(|ledger| {
                 let moves: Vec<_> = plans::improve(&targets, ledger).iter().map(describe).collect();

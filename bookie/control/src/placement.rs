@@ -1,19 +1,20 @@
 //! Plans the moves of misplaced ledgers to better racks, or to their group.
 //!
-//! As with [repairs](crate::repair), each bookie handles the ledgers that it owns. It scans the metadata of all
-//! ledgers when a rack or group becomes writable, and otherwise rarely. The fragment that is being written cannot be
-//! moved, so the log is asked to roll.
+//! One bookie does this for the cluster. It scans the metadata of all ledgers when it gets that role, when a rack or
+//! group becomes writable, and otherwise rarely. The fragment that is being written cannot be moved, so the log is
+//! asked to roll.
 //!
 //! A fragment moves only if all its bookies are running. Without a rack rule, they must also all have a rack label, so
 //! a cluster can be labelled during a rolling restart. A ledger without a log stays misplaced until it is closed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use inkfast::Error;
 use inkfast_catalog::logs::WARNING_SEGMENTS;
 use inkfast_catalog::moves::Intent;
+use inkfast_catalog::roster::Roster;
 use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
@@ -22,13 +23,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::planner::Planner;
 use crate::planner::plans::{self, Targets};
-use crate::repair::owner::owner;
 use crate::repair::{INTERVAL, LEDGERS_MAX};
 use crate::topology::{Misplacement, Topology};
 
 /// The shortest time between two scans, unless the sites change or logs have rolled.
 const SCAN_INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// What each ledger adds to the time between two scans, for each bookie that scans. This bounds the metastore's load.
+/// What each ledger adds to the time between two scans. This bounds the metastore's load.
 const SCAN_INTERVAL_PER_LEDGER: Duration = Duration::from_millis(2);
 /// The backoff between requests to roll one log. Its writer may be unable to reach the better bookies.
 const ROLL_BACKOFF: Backoff = Backoff::from_millis(20_000, 3_600_000);
@@ -39,12 +39,11 @@ const ROLLS_MAX: usize = 2000;
 
 struct Corrections {
     planner: Planner,
-    bookie: BookieId,
     /// For each log that was asked to roll and is still misplaced, when to ask again.
     rolls: BTreeMap<String, (Instant, Backoff)>,
 }
 
-/// The corrections that one bookie makes after a scan.
+/// The corrections that a scan has found necessary.
 #[derive(Debug, Default)]
 pub(crate) struct Due {
     ledger_count: u32,
@@ -55,7 +54,7 @@ pub(crate) struct Due {
 
 /// Corrects placement for as long as the bookie runs.
 pub async fn run(planner: Planner, bookie: BookieId) {
-    let mut corrections = Corrections { planner, bookie, rolls: BTreeMap::new() };
+    let mut corrections = Corrections { planner, rolls: BTreeMap::new() };
     let mut sites = Vec::new();
     let mut next_scan_at = Instant::now();
     loop {
@@ -63,6 +62,11 @@ pub async fn run(planner: Planner, bookie: BookieId) {
 
         // If the roster cannot be read, the next iteration tries again.
         let Ok(roster) = corrections.planner.roster.current().await else { continue };
+        if !is_scanner(&roster, bookie) {
+            // If this bookie gets the role, all sites count as new, because its predecessor may have missed them.
+            sites.clear();
+            continue;
+        }
         let topology = Topology::running(&roster);
 
         // A site is a rack and a group. It is useful if replicas could move there from another site, so without one a
@@ -71,8 +75,7 @@ pub async fn run(planner: Planner, bookie: BookieId) {
         let has_new_site = sites.iter().any(|site| !previous_sites.contains(site));
         let is_scan_due = || !sites.is_empty() && Instant::now() >= next_scan_at;
         if has_new_site || is_scan_due() {
-            let running = roster.select(|entry| entry.is_running).collect();
-            let delay = corrections.round(&topology, &running).await.unwrap_or_else(|error| {
+            let delay = corrections.round(&topology).await.unwrap_or_else(|error| {
                 tracing::debug!(%error, "cannot determine the misplaced ledgers, retrying");
                 SCAN_INTERVAL_MIN
             });
@@ -81,30 +84,34 @@ pub async fn run(planner: Planner, bookie: BookieId) {
     }
 }
 
+/// Returns whether a bookie corrects the placement: it has the highest id among the running bookies of its release.
+///
+/// Each release has its own scanner, because a bookie of 0.1.5 or earlier corrects only a share of the ledgers. If two
+/// bookies plan for one ledger, the metastore accepts one intent.
+fn is_scanner(roster: &Roster, bookie: BookieId) -> bool {
+    let Some(own) = roster.bookies.get(&bookie) else { return false };
+    let release = &own.registration.release;
+    let peers = roster.select(|entry| entry.is_running && entry.registration.release == *release);
+    peers.max() == Some(bookie)
+}
+
 impl Due {
-    /// Decides what a ledger needs from the bookie that owns the ids for which `is_own` holds.
-    pub(crate) fn observe(
-        &mut self,
-        topology: &Topology,
-        ledger: &LedgerMetadata,
-        is_own: impl Fn(LedgerId) -> bool,
-    ) {
+    /// Decides what a ledger needs.
+    pub(crate) fn observe(&mut self, topology: &Topology, ledger: &LedgerMetadata) {
         self.ledger_count = self.ledger_count.saturating_add(1);
         let Some(misplacement) = topology.misplacement(ledger) else { return };
 
         // A fragment is fixed once it cannot grow any more.
         let can_move =
             ledger.fixed_fragments().any(|(fragment, _)| topology.can_improve(ledger, fragment));
-        if can_move && is_own(ledger.ledger) {
+        if can_move {
             self.moves.push(ledger.ledger);
         }
 
         // The fragment that is being written cannot move, so its log should roll, if a new segment is possible.
-        // The owner of a log follows from its name, so that it stays the same after a roll.
         if let Some(log) = &ledger.log
             && ledger.entry_count().is_none()
             && topology.can_improve(ledger, ledger.last_fragment())
-            && is_own(key_of(log))
             && topology.can_follow(ledger)
         {
             self.rolls.insert(log.clone(), (ledger.ledger, misplacement));
@@ -113,17 +120,11 @@ impl Due {
 }
 
 impl Corrections {
-    /// Scans all ledgers, rolls the misplaced logs that this bookie owns, and plans the moves of its misplaced ledgers.
+    /// Scans all ledgers, rolls the misplaced logs, and plans the moves of the misplaced ledgers.
     /// Returns the time until the next round.
-    async fn round(
-        &mut self,
-        topology: &Topology,
-        running: &BTreeSet<BookieId>,
-    ) -> Result<Duration, Error> {
+    async fn round(&mut self, topology: &Topology) -> Result<Duration, Error> {
         let mut due = Due::default();
-        let is_own = |ledger| owner(ledger, running) == Some(self.bookie);
-        let mut observe =
-            |versioned: VersionedLedger| due.observe(topology, &versioned.value, is_own);
+        let mut observe = |versioned: VersionedLedger| due.observe(topology, &versioned.value);
         self.planner.client.catalog().for_each_ledger(&mut observe).await?;
         let Due { ledger_count, moves, rolls } = due;
         let rolled = self.roll_all(rolls).await;
@@ -147,11 +148,7 @@ impl Corrections {
         if rolled > 0 {
             return Ok(Duration::ZERO);
         }
-
-        // Every running bookie scans all ledgers, so the interval grows with both, to bound the metastore's load.
-        let ledger_reads =
-            ledger_count.saturating_mul(u32::try_from(running.len()).unwrap_or(u32::MAX));
-        Ok(SCAN_INTERVAL_MIN.max(SCAN_INTERVAL_PER_LEDGER * ledger_reads))
+        Ok(SCAN_INTERVAL_MIN.max(SCAN_INTERVAL_PER_LEDGER * ledger_count))
     }
 
     /// Writes the intent of a ledger, unless it has one. Returns whether it has written one.
@@ -243,11 +240,6 @@ async fn roll(
         catalog.remove_roll_request(log.value.id, version).await?;
     }
     Ok(has_rolled)
-}
-
-/// Returns the id by which a log is assigned to a bookie. It is a hash of the name, so a roll does not change it.
-fn key_of(log: &str) -> LedgerId {
-    LedgerId::new(crc32c::crc32c(log.as_bytes()).into()).expect("a ledger id has more than 32 bits")
 }
 
 #[cfg(test)]

@@ -3,6 +3,8 @@
 //! There is no coordinator. Each bookie determines which bookies are lost, and plans for the ledgers that it owns. All
 //! bookies compute the owner of a ledger from the roster. While their rosters differ, a ledger may have no owner, which
 //! delays its repair, or two, of whose intents the metastore accepts one.
+//!
+//! A round lists the ledgers of the leaving bookies, and reads only those that this bookie owns and has yet to plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,23 +23,28 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::bookies::Bookies;
 use crate::logs::Logs;
 use crate::planner::Planner;
 use crate::planner::plans::{self, Targets};
 use crate::topology::Topology;
 
-use due::{Due, FailedTargets, Outages, Roles};
+use due::{Due, FailedTargets, Outages, Roles, URGENCY_MIN};
 use owner::owner;
 
 mod abandoned;
 pub(crate) mod due;
-pub(crate) mod owner;
+mod owner;
+mod ranking;
 
 /// How often a bookie looks at its roster for work. That sends no request.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 /// How many ledgers are planned at once.
 pub(crate) const LEDGERS_MAX: usize = 64;
+/// What each key that a round would read again adds to the time before the next one, for each running bookie. So all
+/// bookies together reread at most 20,000 keys per second, as long as no bookie changes its role.
+const PAUSE_PER_KEY: Duration = Duration::from_micros(50);
+/// About how many keys are read to rank and to plan one ledger.
+const KEYS_PER_PLAN: usize = 4;
 
 /// The repairs that one bookie plans.
 struct Repairs {
@@ -54,9 +61,17 @@ struct Repairs {
 struct Round {
     roles: Roles,
     targets: Targets,
-    /// The logs, if a bookie is drained.
+    /// The logs whose segments leave a drained bookie.
     logs: Logs,
     topology: Topology,
+}
+
+/// What a round has left to do.
+struct Backlog {
+    /// How many of this bookie's ledgers name a leaving bookie.
+    due_count: usize,
+    /// About how many keys the next round reads, if nothing changes.
+    key_count: usize,
 }
 
 /// Plans repairs for as long as the bookie runs. `awaiting_end` has the ledgers whose replicas on this bookie cannot
@@ -107,7 +122,8 @@ pub async fn obstacle(
 impl Repairs {
     async fn plan_all(&self) {
         let mut outages = Outages::default();
-        let (mut before, mut due_before) = (Roles::default(), 0);
+        let mut before = Roles::default();
+        let mut due_before = 0;
         // This delays the next round while nothing gets repaired and no bookie changes its role.
         let mut backoff = Backoff::from_millis(2000, 60_000);
         let mut next_at = Instant::now();
@@ -122,12 +138,15 @@ impl Repairs {
                 if !is_new && Instant::now() < next_at {
                     return Ok(());
                 }
-                let due = self.round(&roles).await?;
-                if due < due_before || is_new {
+                let Backlog { due_count, key_count } = self.round(&roles).await?;
+                if due_count < due_before || is_new {
                     backoff.reset();
                 }
-                next_at = Instant::now() + backoff.next_delay();
-                (before, due_before) = (roles, due);
+                let cluster_keys = key_count.saturating_mul(roles.running.len());
+                let pause = PAUSE_PER_KEY * u32::try_from(cluster_keys).unwrap_or(u32::MAX);
+                next_at = Instant::now() + backoff.next_delay().max(pause);
+                before = roles;
+                due_before = due_count;
                 Ok::<_, Error>(())
             };
             if let Err(error) = planned.await {
@@ -157,75 +176,89 @@ impl Repairs {
         cancelled.buffer_unordered(LEDGERS_MAX).collect::<Vec<_>>().await.contains(&true)
     }
 
-    /// Plans for the ledgers that this bookie owns, and returns how many are due. No plan waits for a copy, so a
-    /// ledger that cannot be repaired delays no other.
-    async fn round(&self, watched: &Roles) -> Result<usize, Error> {
-        let (roles, mut due) = self.find_due(watched).await?;
-        let count = due.len();
-        self.failed_targets.lock().keep(&due);
-        let mut failed: BTreeSet<_> = {
-            let intents = self.planner.intents.borrow();
-            let failed = intents.all.iter().filter(|(_, it)| it.value.failure().is_some());
-            let failed = failed.map(|(ledger, _)| *ledger).collect();
-            due.retain(|due| {
-                !intents.all.get(&due.ledger).is_some_and(|it| due.is_covered_by(&it.value))
-            });
-            failed
-        };
-        // The ledger of a failed move may have been deleted since.
-        due.iter().for_each(|due| _ = failed.remove(&due.ledger));
-        let failed =
-            failed.into_iter().filter(|it| owner(*it, &watched.running) == Some(self.bookie));
-        due.extend(failed.map(|ledger| Due { ledger, leaving: BTreeSet::new(), urgency: 1 }));
-        if due.is_empty() {
-            self.awaiting_recovery.lock().clear();
-            return Ok(count);
-        }
+    /// Plans for the ledgers that this bookie owns. No plan waits for a copy, so a ledger that cannot be repaired
+    /// delays no other.
+    async fn round(&self, watched: &Roles) -> Result<Backlog, Error> {
         let catalog = self.planner.client.catalog();
-        let logs =
-            if roles.drained.is_empty() { Logs::default() } else { Logs::read(catalog).await? };
+        let mut ledgers_by_bookie = BTreeMap::new();
+        for bookie in watched.leaving() {
+            ledgers_by_bookie.insert(bookie, catalog.all_ledgers_of(bookie).await?);
+        }
+        let listed_count: usize = ledgers_by_bookie.values().map(Vec::len).sum();
+
+        // The watched roster may be outdated after an outage of the metastore, so a read confirms the roles before any
+        // replica moves.
+        let roles = if listed_count == 0 {
+            Roles::default()
+        } else {
+            watched.confirmed_by(&*catalog.roster().await?)
+        };
+        let due = roles.due(self.bookie, &ledgers_by_bookie);
+        let due_count = due.len();
+        self.failed_targets.lock().keep(&due);
+
+        let mut unplanned = self.unplanned(due, watched);
+        if unplanned.is_empty() {
+            self.awaiting_recovery.lock().clear();
+            return Ok(Backlog { due_count, key_count: listed_count });
+        }
+        let logs = ranking::rank(catalog, &roles, &mut unplanned).await?;
         let targets = self.planner.targets().await?;
         let round = &Round { topology: Topology::running(&targets.roster), roles, targets, logs };
-        let planned = stream::iter(due).map(|due| async move {
-            let mut is_open = false;
-            let planned = self.plan(round, &due, &mut is_open).await;
-            (due.ledger, is_open, planned)
-        });
-        let (mut open, mut failures) = (BTreeSet::new(), BTreeMap::new());
-        for (ledger, is_open, planned) in
-            planned.buffer_unordered(LEDGERS_MAX).collect::<Vec<_>>().await
-        {
-            open.extend((is_open && planned.is_ok()).then_some(ledger));
-            failures.extend(planned.err().map(|error| (ledger, error)));
+
+        let plan = |due: Due| async move { (due.ledger, self.plan(round, &due).await) };
+        let mut outcomes = stream::iter(unplanned).map(plan).buffer_unordered(LEDGERS_MAX);
+        let mut open = BTreeSet::new();
+        let mut failed_count = 0;
+        let mut first_failure = None;
+        while let Some((ledger, must_be_recovered)) = outcomes.next().await {
+            match must_be_recovered {
+                Ok(true) => {
+                    open.insert(ledger);
+                }
+                Ok(false) => {}
+                Err(error) => {
+                    failed_count += 1;
+                    first_failure.get_or_insert((ledger, error));
+                }
+            }
         }
+
         let Roles { lost, drained, .. } = &round.roles;
         let [lost, drained] = [lost, drained]
             .map(|bookies| Vec::from_iter(bookies.iter().map(ToString::to_string)).join(","));
-        tracing::info!(due = count, open = open.len(), %lost, %drained, "repairs planned");
-        if let Some((ledger, error)) = failures.first_key_value() {
-            tracing::warn!(failed = failures.len(), %ledger, %error, "repair not planned, retrying");
+        tracing::info!(due = due_count, open = open.len(), %lost, %drained, "repairs planned");
+        if let Some((ledger, error)) = first_failure {
+            tracing::warn!(failed = failed_count, %ledger, %error, "repair not planned, retrying");
         }
+        let key_count = listed_count + KEYS_PER_PLAN * (failed_count + open.len());
         *self.awaiting_recovery.lock() = open;
-        Ok(count)
+        Ok(Backlog { due_count, key_count })
     }
 
-    /// Returns the ledgers to repair. The watched roster may be outdated after an outage of the metastore, so a read
-    /// confirms the roles before any replica moves.
-    async fn find_due(&self, watched: &Roles) -> Result<(Roles, Vec<Due>), Error> {
-        let catalog = self.planner.client.catalog();
-        for bookie in watched.leaving() {
-            if !catalog.ledgers_of(bookie, None).await?.is_empty() {
-                let bookies = Bookies::read(catalog).await?;
-                let roles = watched.confirmed_by(&bookies.roster());
-                let due = roles.due(self.bookie, &bookies);
-                return Ok((roles, due));
+    /// Returns the due ledgers that their intents do not cover, and this bookie's other ledgers with a failed move.
+    fn unplanned(&self, mut due: Vec<Due>, watched: &Roles) -> Vec<Due> {
+        let intents = self.planner.intents.borrow();
+        due.retain(|due| {
+            !intents.all.get(&due.ledger).is_some_and(|intent| due.is_covered_by(&intent.value))
+        });
+
+        // The ledger of a failed move may have been deleted since. It is not due then, but its intent must go.
+        let included: BTreeSet<_> = due.iter().map(|due| due.ledger).collect();
+        for (&ledger, intent) in &intents.all {
+            if intent.value.failure().is_some()
+                && !included.contains(&ledger)
+                && owner(ledger, &watched.running) == Some(self.bookie)
+            {
+                due.push(Due { ledger, leaving: BTreeSet::new(), urgency: URGENCY_MIN });
             }
         }
-        Ok(Default::default())
+        due
     }
 
     /// Adds the missing moves to a ledger's intent. They replace those that have failed, or that are no repairs.
-    async fn plan(&self, round: &Round, due: &Due, is_open: &mut bool) -> Result<(), Error> {
+    /// Returns whether the ledger must be recovered before its repair can end.
+    async fn plan(&self, round: &Round, due: &Due) -> Result<bool, Error> {
         let catalog = self.planner.client.catalog();
         let before = self.planner.intents.borrow().all.get(&due.ledger).cloned();
         let (version, before) = before.map(|it| (it.version, it.value)).unzip();
@@ -234,22 +267,22 @@ impl Repairs {
             if let Some(version) = version {
                 catalog.replace_intent(due.ledger, version, &Intent::default()).await?;
             }
-            return Ok(());
+            return Ok(false);
         };
         if !due.leaving.is_disjoint(&round.roles.drained)
             && let Some(regrouped) = round.logs.regrouped(&known.value, &round.topology)
         {
             let version = known.version;
             let CasOutcome::Won(_) = catalog.replace(&mut known, version, regrouped).await? else {
-                return Ok(());
+                return Ok(false);
             };
         }
-        *is_open = known.value.must_be_recovered(&due.leaving);
         let failed = self.failed_targets.lock().on_intent(due.ledger, &before);
         let (intent, planned) = due.plan(&round.targets, &known.value, &before, &failed);
         if intent.moves != before.moves {
             catalog.plan_moves(&known, version, &intent, &round.targets.roster).await?;
         }
-        planned
+        planned?;
+        Ok(known.value.must_be_recovered(&due.leaving))
     }
 }

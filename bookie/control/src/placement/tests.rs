@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use inkfast::placement::{
     Candidate, Purpose, Rule, Site, Vacancies, ensemble, improvement, replacements,
 };
+use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_protocol::{
     BookieId, EntryId, LedgerId, LedgerMetadata, LedgerState, Placement, Replication, WriterId,
 };
@@ -12,6 +13,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use uuid::Uuid;
 
+use super::is_scanner;
 use crate::rebalance::plan::{Disk, plan};
 use crate::test_support::bookie;
 use crate::topology::Topology;
@@ -230,4 +232,17 @@ fn ledgers_do_not_move_to_the_first_bookie_with_a_label() {
     let cluster = in_racks("---a");
     let ledger = ledger(1, default_rule(), (0..3).map(bookie).collect(), 0);
     assert_eq!(topology(&cluster).misplacement(&ledger), None);
+}
+
+#[test]
+fn one_running_bookie_of_each_release_scans() {
+    let bookies = [("0.2.0", true), ("0.2.0", true), ("0.2.0", false), ("0.1.5", true)];
+    let mut roster = Roster::default();
+    for (number, (release, is_running)) in bookies.into_iter().enumerate() {
+        let mut entry = RosterEntry { is_running, ..RosterEntry::default() };
+        entry.registration.release = Some(release.to_owned());
+        roster.bookies.insert(bookie(number), entry);
+    }
+    let scanners: Vec<_> = (0..5).filter(|number| is_scanner(&roster, bookie(*number))).collect();
+    assert_eq!(scanners, [1, 3]);
 }

@@ -10,8 +10,10 @@ use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use tokio::time::Instant;
 
 use super::owner::owner;
-use crate::bookies::Bookies;
 use crate::planner::plans::{self, Targets};
+
+/// The urgency of a repair that has failed before. Moves that are no repairs have 0.
+pub(crate) const URGENCY_MIN: u32 = 1;
 
 /// Since when each bookie has been down, as far as this process has seen it.
 #[derive(Default)]
@@ -94,24 +96,23 @@ impl Roles {
         self.lost.union(&self.drained).copied()
     }
 
-    /// Returns the ledgers of leaving bookies that a bookie owns, the most urgent first.
-    pub(crate) fn due(&self, own: BookieId, bookies: &Bookies) -> Vec<Due> {
-        let affected = bookies.under_replicated();
-        let mut leaving = BTreeMap::<_, BTreeSet<_>>::new();
-        for bookie in self.leaving().filter_map(|id| bookies.get(id)) {
-            for ledger in bookie.ledgers.iter().filter(|it| owner(**it, &self.running) == Some(own))
-            {
-                leaving.entry(*ledger).or_default().insert(bookie.id);
+    /// Returns the ledgers of leaving bookies that the bookie `own` owns. They are not [ranked](Due::rank) yet.
+    pub(crate) fn due(
+        &self,
+        own: BookieId,
+        ledgers_by_bookie: &BTreeMap<BookieId, Vec<LedgerId>>,
+    ) -> Vec<Due> {
+        let mut leaving_by_ledger = BTreeMap::<_, BTreeSet<_>>::new();
+        for bookie in self.leaving() {
+            let Some(ledgers) = ledgers_by_bookie.get(&bookie) else { continue };
+            for ledger in ledgers {
+                if owner(*ledger, &self.running) == Some(own) {
+                    leaving_by_ledger.entry(*ledger).or_default().insert(bookie);
+                }
             }
         }
-        let due = leaving.into_iter().map(|(ledger, leaving)| {
-            let count =
-                affected.get(&ledger).map_or(leaving.len(), |it| it.union(&leaving).count());
-            Due { ledger, leaving, urgency: u32::try_from(count + 1).unwrap_or(u32::MAX) }
-        });
-        let mut due = Vec::from_iter(due);
-        due.sort_by_key(|due| Reverse(due.urgency));
-        due
+        let to_due = |(ledger, leaving)| Due { ledger, leaving, urgency: URGENCY_MIN };
+        leaving_by_ledger.into_iter().map(to_due).collect()
     }
 
     /// Returns an intent without its obsolete moves, if it has any.
@@ -139,7 +140,30 @@ impl Roles {
     }
 }
 
+/// Sorts ledgers so that the most urgent come first.
+pub(crate) fn sort_by_urgency(due: &mut [Due]) {
+    due.sort_by_key(|due| Reverse(due.urgency));
+}
+
 impl Due {
+    /// Sets the urgency. `marked` has the bookies whose replicas of the ledger are marked as incomplete.
+    ///
+    /// For example, a ledger is on A, B and C, and A is lost. Its urgency is 2, or 3 if B is also down or marked.
+    pub(crate) fn rank(
+        &mut self,
+        roles: &Roles,
+        ledger: &LedgerMetadata,
+        marked: &BTreeSet<BookieId>,
+    ) {
+        self.urgency = URGENCY_MIN;
+        for bookie in ledger.bookies() {
+            let is_down = !roles.running.contains(&bookie);
+            if is_down || self.leaving.contains(&bookie) || marked.contains(&bookie) {
+                self.urgency += 1;
+            }
+        }
+    }
+
     /// Returns whether an intent replaces all leaving bookies, and has not failed.
     pub(crate) fn is_covered_by(&self, intent: &Intent) -> bool {
         let is_source = |bookie: &BookieId| intent.moves.iter().any(|it| it.source == *bookie);
@@ -155,7 +179,7 @@ impl Due {
         failed: &BTreeSet<BookieId>,
     ) -> (Intent, Result<(), Error>) {
         // A repair that has failed may fail again, so it gets the lowest urgency and does not delay other ledgers.
-        let urgency = if before.failure().is_none() { self.urgency } else { 1 };
+        let urgency = if before.failure().is_none() { self.urgency } else { URGENCY_MIN };
         let kept = before.moves.iter().filter(|it| before.urgency > 0 && it.failure().is_none());
         let mut intent = Intent { moves: kept.cloned().collect(), urgency, rebalance_bytes: None };
         intent.prune(ledger);
