@@ -135,7 +135,7 @@ impl Bookie {
         let mut maintenance = start_maintenance(&replicas, config.scrub_rate);
         // Retention reports the policies that it cannot enforce to the service.
         let (report_unenforced, unenforced) = watch::channel(Vec::new());
-        maintenance.extend(start_repairs(replicas.clone(), report_unenforced));
+        maintenance.extend(start_repairs(replicas.clone(), catalog.clone(), report_unenforced));
         let service = serve_clients(
             endpoint.clone(),
             metastore.clone(),
@@ -426,6 +426,7 @@ fn repair_client(endpoint: &Endpoint, metastore: &RemoteMetastore, config: &Conf
 /// Starts the tasks that complete, move and remove replicas, and the retention of logs.
 fn start_repairs(
     replicas: OwnReplicas,
+    foreground: Catalog,
     unenforced: watch::Sender<Vec<UnenforcedPolicy>>,
 ) -> [Task; 8] {
     let OwnReplicas { client, bookie, directories, .. } = replicas.clone();
@@ -436,7 +437,7 @@ fn start_repairs(
     let placement = placement::run(planner.clone(), bookie);
     let claims = Claims::default();
     let (abandon, abandoned) = mpsc::channel(ABANDONED_PULLS_MAX);
-    let pulls = pulls::run(replicas.clone(), planner.clone(), claims.clone(), abandon);
+    let pulls = pulls::run(replicas.clone(), foreground, planner.clone(), claims.clone(), abandon);
     let removal = moved_replicas::run(replicas.clone(), claims, abandoned);
     let operator = read_only::run(planner.roster.clone(), bookie, directories);
     let repairs = repair::run(planner, bookie, awaiting_end);

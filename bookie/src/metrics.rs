@@ -276,6 +276,10 @@ fn describe() {
         "inkfast_bookie_logs_held_by_cursors",
         "Logs with expired records that a cursor has not passed. Only the bookie that enforces retention counts them"
     );
+    describe_counter!(
+        "inkfast_bookie_move_conflicts_total",
+        "Moves to this bookie whose publication failed because the metadata had changed. They are retried"
+    );
     describe_gauge!("inkfast_bookie_free_bytes", Unit::Bytes, "Free space on the file system");
     describe_gauge!("inkfast_bookie_capacity_bytes", Unit::Bytes, "Capacity of the file system");
     describe_gauge!(

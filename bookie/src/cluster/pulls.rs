@@ -12,11 +12,13 @@ use std::time::Duration;
 use futures::future::{AbortHandle, abortable};
 use futures::stream::{FuturesUnordered, StreamExt};
 use inkfast::Error;
+use inkfast_catalog::Catalog;
 use inkfast_catalog::moves::{Intent, Intents, Move, Outcome};
 use inkfast_catalog::roster::Roster;
 use inkfast_control::planner::Planner;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{BookieId, LedgerId, MetadataVersion, Versioned};
+use metrics::counter;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -34,6 +36,8 @@ const BYTES_MAX: u64 = 16 << 20;
 const PAUSE_PER_INTENT: Duration = Duration::from_micros(20);
 /// The time before a pull is repeated, because the metadata has changed.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(50);
+/// From this many conflicts of one ledger on, each doubling of their number is logged.
+const LOGGED_CONFLICTS_MIN: u64 = 4;
 /// How long a pull waits for the erasure of its ledger.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time before a pull is repeated after an error of the metastore.
@@ -47,6 +51,18 @@ struct Pulls {
     running: BTreeMap<LedgerId, (Pull, AbortHandle)>,
     /// The version of each intent for which this process has nothing left to do.
     done: BTreeMap<LedgerId, MetadataVersion>,
+    /// How many publications of each ledger with an intent have conflicted.
+    conflicts: BTreeMap<LedgerId, u64>,
+}
+
+/// How a pull has ended.
+enum End {
+    /// The moves of the intent with this version were published.
+    Published(MetadataVersion),
+    /// The entries were fetched, but the ledger, the intent or the bookie's own records have changed.
+    Conflict,
+    /// The pull has failed, or was cancelled.
+    Abandoned,
 }
 
 #[derive(Clone, Copy)]
@@ -57,8 +73,12 @@ struct Pull {
 }
 
 /// Pulls replicas for as long as the bookie runs. Sends `abandoned` the ledgers whose pulled entries may be spare.
+///
+/// `foreground` is the catalog that also publishes the bookie's durable batches. Publications take turns with those, so
+/// they must not wait behind the scans of the background work.
 pub(crate) async fn run(
     replicas: OwnReplicas,
+    foreground: Catalog,
     planner: Planner,
     claims: Claims,
     abandoned: mpsc::Sender<LedgerId>,
@@ -69,7 +89,10 @@ pub(crate) async fn run(
         queue: Default::default(),
         running: Default::default(),
         done: Default::default(),
+        conflicts: Default::default(),
     };
+    let conflicts_total =
+        counter!("inkfast_bookie_move_conflicts_total", "bookie" => replicas.bookie.to_string());
     let abandoned = &abandoned;
     let mut tasks = FuturesUnordered::new();
     let mut latest_roster: Option<Arc<Roster>> = None;
@@ -81,31 +104,38 @@ pub(crate) async fn run(
             // The intent may have been removed since the pull was queued.
             let Some(intent) = intents.borrow().all.get(&pull.ledger).cloned() else { continue };
             let ledger = pull.ledger;
-            let version = intent.version;
-            let (pulling, abort_handle) = abortable(replicas.pull(ledger, intent, &claims));
+            let (pulling, abort_handle) =
+                abortable(replicas.pull(ledger, intent, &claims, &foreground));
             pulls.running.insert(ledger, (pull, abort_handle));
-            // The task returns the version of the intent if it has published the replica.
             tasks.push(async move {
-                match pulling.await {
-                    Ok(Ok(true)) => return (ledger, Some(version)),
+                let (end, retry_pause) = match pulling.await {
+                    Ok(Ok(end @ End::Published(_))) => return (ledger, end),
+                    Ok(Ok(end)) => (end, CONFLICT_PAUSE),
                     Ok(Err(error)) => {
                         tracing::warn!(%ledger, %error, "cannot record a move, retrying");
-                        sleep(ERROR_PAUSE).await;
+                        (End::Abandoned, ERROR_PAUSE)
                     }
-                    // The replica was not published, or the pull was aborted.
-                    Ok(Ok(false)) | Err(_) => sleep(CONFLICT_PAUSE).await,
-                }
+                    Err(_aborted) => (End::Abandoned, CONFLICT_PAUSE),
+                };
+                sleep(retry_pause).await;
                 // The send cannot fail, because the receiver lives as long as the bookie.
                 let _ = abandoned.send(ledger).await;
-                (ledger, None)
+                (ledger, end)
             });
         }
 
         tokio::select! {
-            Some((ledger, published_version)) = tasks.next() => {
+            Some((ledger, end)) = tasks.next() => {
                 pulls.running.remove(&ledger);
-                if let Some(version) = published_version {
-                    pulls.done.insert(ledger, version);
+                match end {
+                    End::Published(version) => {
+                        pulls.done.insert(ledger, version);
+                    }
+                    End::Conflict => {
+                        conflicts_total.increment(1);
+                        pulls.on_conflict(ledger);
+                    }
+                    End::Abandoned => {}
                 }
             }
             Ok(()) = intents.changed() => {}
@@ -167,6 +197,7 @@ impl Pulls {
         self.done.retain(|ledger, version| {
             intents.all.get(ledger).is_some_and(|intent| intent.version == *version)
         });
+        self.conflicts.retain(|ledger, _| intents.all.contains_key(ledger));
 
         // The queue is taken from its end: the most urgent ledger first, and among equals the oldest.
         self.queue.clear();
@@ -185,6 +216,18 @@ impl Pulls {
             if !intents.all.get(ledger).is_some_and(is_wanted) {
                 handle.abort();
             }
+        }
+    }
+
+    /// Notes that the publication of a ledger has conflicted, and warns if that keeps happening.
+    fn on_conflict(&mut self, ledger: LedgerId) {
+        let conflicts = self.conflicts.entry(ledger).or_default();
+        *conflicts += 1;
+        if *conflicts >= LOGGED_CONFLICTS_MIN && conflicts.is_power_of_two() {
+            tracing::warn!(
+                %ledger, conflicts = *conflicts,
+                "move keeps conflicting, retrying: check the latency of the metastore"
+            );
         }
     }
 
@@ -207,21 +250,22 @@ impl Pulls {
 }
 
 impl OwnReplicas {
-    /// Pulls the bookie's replica of a ledger, and publishes it or records why it has failed. Returns whether it was
-    /// published. The ledger is claimed throughout, so that its entries cannot be erased before the publication.
+    /// Pulls the bookie's replica of a ledger, and publishes it or records why it has failed. The ledger is
+    /// claimed throughout, so that its entries cannot be erased before the publication.
     async fn pull(
         &self,
         ledger: LedgerId,
         intent: Versioned<Intent>,
         claims: &Claims,
-    ) -> Result<bool, Error> {
+        foreground: &Catalog,
+    ) -> Result<End, Error> {
         // A timeout is recorded below, like any other failure of the move.
         let claim = timeout(CLAIM_TIMEOUT, claims.wait_for(ledger)).await;
         let catalog = self.client.catalog();
         // If the ledger was deleted, we only clear its intent.
         let Some(metadata) = catalog.existing_ledger(ledger).await? else {
             catalog.replace_intent(ledger, intent.version, &Intent::default()).await?;
-            return Ok(false);
+            return Ok(End::Abandoned);
         };
 
         let is_read_only = *self.directories.read_only_by_operator().borrow();
@@ -234,7 +278,8 @@ impl OwnReplicas {
         };
         let Err(error) = fetched else {
             let target = (self.bookie, self.process);
-            return Ok(catalog.publish_moves(target, &metadata, &intent).await?);
+            let is_published = foreground.publish_moves(target, &metadata, &intent).await?;
+            return Ok(if is_published { End::Published(intent.version) } else { End::Conflict });
         };
 
         tracing::warn!(%ledger, %error, "cannot pull a replica");
@@ -245,7 +290,7 @@ impl OwnReplicas {
             }
         }
         catalog.replace_intent(ledger, intent.version, &failed_intent).await?;
-        Ok(false)
+        Ok(End::Abandoned)
     }
 
     /// Fetches the entries of the bookie's moves that it does not have yet.

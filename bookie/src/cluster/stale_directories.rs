@@ -24,7 +24,7 @@ use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_metastore::Version;
 use inkfast_protocol::BookieId;
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use crate::directories::LedgerDirectories;
@@ -33,6 +33,8 @@ use crate::directories::open_directory::OpenDirectory;
 /// How often the durable batches are published, if they have changed and the metastore is available. If a directory is
 /// rolled back, but not past its last published batch, the loss of later entries goes unnoticed.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// How long the durable batches wait for the moves that are being published, which take about four round trips.
+const MOVES_TIMEOUT: Duration = Duration::from_secs(4);
 /// A start warns if the published durable batch is older than this, unless the bookie has stopped gracefully.
 const BATCH_AGE_MAX: Duration = Duration::from_secs(10);
 
@@ -184,6 +186,10 @@ pub(crate) async fn publish_batches(
             () = sleep(INTERVAL) => {}
             _ = &mut stop => is_stopping = true,
         }
+        // A move to this bookie is conditional on the keys that we write, so the two take turns. After the timeout
+        // we write anyway, and the moves are retried. A bookie that stops has no time to wait.
+        let patience = if is_stopping { Duration::ZERO } else { MOVES_TIMEOUT };
+        let _paused = timeout(patience, catalog.pause_publications()).await;
         for (directory, state) in directories.open_directories().zip(&mut states) {
             match publish_batch(&catalog, bookie, directory, state, is_stopping).await {
                 Ok(Published::Replaced) => return Err(replaced(directory.path())),

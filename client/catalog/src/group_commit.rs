@@ -70,21 +70,7 @@ impl GroupCommit {
             // One transaction is at fault, and the metastore has written nothing of the others
             // either.
             Err(Error::Conflict { key, found: actual_version }) if group.len() > 1 => {
-                let is_violated = |condition: &Condition| {
-                    if condition.key() != key {
-                        return false;
-                    }
-                    match condition {
-                        Condition::Absent { .. } => actual_version.is_some(),
-                        Condition::At { version, .. } => actual_version != Some(*version),
-                    }
-                };
-                // Callers infer from a conflict that the conditions before it hold. So a transaction gets this
-                // conflict only if it concerns its first condition.
-                let (failed, mut undecided): (Vec<_>, Vec<_>) =
-                    group.into_iter().partition(|pending| {
-                        pending.transaction.conditions.first().is_some_and(is_violated)
-                    });
+                let (failed, mut undecided) = split_by_conflict(group, &key, actual_version);
                 for pending in failed {
                     pending.end(Err(Error::Conflict { key: key.clone(), found: actual_version }));
                 }
@@ -156,6 +142,36 @@ impl Pending {
         // The caller may have dropped its future.
         let _ = self.outcome.send(outcome);
     }
+}
+
+/// Splits a group into the transactions that would have had its conflict alone too, and the others.
+///
+/// The metastore names the first condition that fails, and callers infer that the conditions before it hold. For
+/// example, three transactions have the conditions (A, B, X), (A, B, Y) and (Z, B), and B has failed. So A holds, and
+/// the first two fail. The third is undecided, because it may have to fail on Z. A caller therefore puts the
+/// conditions first that its transactions share.
+fn split_by_conflict(
+    group: Vec<Pending>,
+    key: &str,
+    actual_version: Option<Version>,
+) -> (Vec<Pending>, Vec<Pending>) {
+    let is_violated = |condition: &Condition| {
+        if condition.key() != key {
+            return false;
+        }
+        match condition {
+            Condition::Absent { .. } => actual_version.is_some(),
+            Condition::At { version, .. } => actual_version != Some(*version),
+        }
+    };
+    let merged = group.iter().flat_map(|pending| &pending.transaction.conditions);
+    let held: Vec<_> = merged.take_while(|condition| condition.key() != key).cloned().collect();
+
+    group.into_iter().partition(|pending| {
+        let conditions = &pending.transaction.conditions;
+        let Some(index) = conditions.iter().position(is_violated) else { return false };
+        conditions[..index].iter().all(|earlier| held.contains(earlier))
+    })
 }
 
 /// Merges the transactions of a group. They are copied, since they may have to be committed singly.
@@ -238,6 +254,18 @@ mod tests {
         });
         let conflict = |key: &str| Err(Error::Conflict { key: key.into(), found: Some(changed) });
         assert_eq!(join_all(all).await, [conflict("9"), conflict("1")]);
+    }
+
+    #[test]
+    fn a_conflict_of_any_shared_condition_fails_the_group_at_once() {
+        let group = [["a", "b", "x"], ["a", "b", "y"], ["z", "b", "a"]].map(|keys| {
+            let conditions = keys.map(|key| Condition::Absent { key: key.into() }).into();
+            let (outcome, _) = oneshot::channel();
+            Pending { transaction: Transaction { conditions, writes: Vec::new() }, outcome }
+        });
+        let (failed, undecided) = split_by_conflict(group.into(), "b", Some(Version::new(1)));
+        assert_eq!(failed.len(), 2);
+        assert_eq!(undecided[0].transaction.conditions[0].key(), "z");
     }
 
     #[tokio::test]

@@ -93,6 +93,7 @@ pub struct Catalog {
     /// must not be grouped with changes of those ledgers.
     replica_commits: GroupCommit,
     own_registrations: Arc<Mutex<BTreeMap<BookieId, RegistrationReads>>>,
+    publications: Arc<moves::Publications>,
     ledger_ids: Arc<Coalescer<LedgerId>>,
     registrations: Arc<Coalescer<Registrations>>,
     rosters: Arc<Coalescer<Arc<roster::Roster>>>,
@@ -108,6 +109,7 @@ impl Catalog {
             replica_commits: GroupCommit::new(Arc::clone(&store)),
             own_registrations: Arc::default(),
             store,
+            publications: Arc::default(),
             ledger_ids: Arc::default(),
             registrations: Arc::default(),
             rosters: Arc::default(),

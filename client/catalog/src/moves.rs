@@ -5,14 +5,19 @@
 //! 3. The source [erases](crate::erasure) its replica.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures::future::try_join;
 use inkfast_metastore::limits::TRANSACTION_OPERATIONS_MAX;
-use inkfast_metastore::{Change, Condition, KeyValue, Transaction};
+use inkfast_metastore::{Change, Condition, KeyValue, Transaction, Version};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{BookieId, LedgerId, MetadataVersion, Versioned};
+use inkfast_wire::sync::Mutex;
+use tokio::sync::{RwLock, RwLockWriteGuard};
 use uuid::Uuid;
 
+use crate::coalescer::Coalescer;
+use crate::directories::DirectoryState;
 use crate::ledgers::replacement;
 use crate::roster::Roster;
 use crate::store::{at, ledger_in, metadata_version, provided, store_version, unless_conflict};
@@ -34,6 +39,16 @@ pub struct Intents {
     /// The intent of each ledger that has one.
     pub all: BTreeMap<LedgerId, Versioned<Intent>>,
 }
+
+/// What the concurrent publications of a catalog share.
+#[derive(Default)]
+pub(crate) struct Publications {
+    /// Each publication holds this for reading, from its read of the directories until its commit has ended.
+    gate: RwLock<()>,
+    directory_reads: Mutex<BTreeMap<BookieId, DirectoryReads>>,
+}
+
+type DirectoryReads = Arc<Coalescer<Vec<(Uuid, Version, DirectoryState)>>>;
 
 impl Intents {
     /// Applies an item of a [subscription](Catalog::subscribe_to_intents).
@@ -111,8 +126,8 @@ impl Catalog {
         unapplied.apply(&known.value, |_| true);
         assert!(unapplied.moves.is_empty(), "{intent:?} would harm {:?}", known.value);
 
-        let mut transaction =
-            provided([at(Key::Ledger(ledger), Some(store_version(known.version)))]);
+        // The conditions on the targets come first, because the plans of a group commit share them.
+        let mut transaction = Transaction::new();
         for target in BTreeSet::from_iter(intent.moves.iter().map(|it| it.target)) {
             let Some(entry) = roster.bookies.get(&target) else { return Ok(None) };
             let cookie_version = store_version(MetadataVersion(entry.cookie_version));
@@ -120,6 +135,7 @@ impl Catalog {
             let not_drained = at(Key::Drain(target), None);
             transaction.conditions.extend([exists, not_drained]);
         }
+        transaction.conditions.push(at(Key::Ledger(ledger), Some(store_version(known.version))));
         self.try_commit(with_intent(transaction, ledger, before, intent)).await
     }
 
@@ -147,6 +163,7 @@ impl Catalog {
         ledger: &VersionedLedger,
         intent: &Versioned<Intent>,
     ) -> Result<bool, CatalogError> {
+        let _in_progress = self.publications.gate.read().await;
         let Some(transaction) = self.publication(target, ledger, intent).await? else {
             return Ok(false);
         };
@@ -155,6 +172,15 @@ impl Catalog {
             return Ok(true);
         }
         Ok(self.try_commit(transaction).await?.is_some())
+    }
+
+    /// Waits for the [publications](Self::publish_moves) that this catalog and its clones have begun, and delays
+    /// further ones until the result is dropped.
+    ///
+    /// A bookie calls this before it rewrites the records of its directories, which would make those publications
+    /// conflict. Only their progress depends on that, and not their safety.
+    pub async fn pause_publications(&self) -> RwLockWriteGuard<'_, ()> {
+        self.publications.gate.write().await
     }
 
     /// Returns the transaction that records a bookie's moves as pulled, and applies all pulled moves that can take
@@ -200,17 +226,27 @@ impl Catalog {
         } else {
             replacement(stored_ledger, &new_metadata, &BTreeSet::new())?
         };
-        transaction.conditions.push(registered);
+        // The conditions on the targets come first, because the publications of a group commit share them.
+        let mut conditions = vec![registered];
         for (_, unchanged) in identities.into_values() {
-            transaction.conditions.extend(unchanged);
+            conditions.extend(unchanged);
         }
+        conditions.append(&mut transaction.conditions);
+        transaction.conditions = conditions;
         Ok(Some(with_intent(transaction, ledger, Some(stored_intent.version), &intent)))
     }
 
     /// Returns a number that rises with each start of a bookie and each new disk. Also returns the conditions that it
     /// stays the same, and that the bookie is not drained.
     async fn identity(&self, bookie: BookieId) -> Result<(u64, Vec<Condition>), CatalogError> {
-        let directories = self.directories_of(bookie).await?;
+        // Concurrent calls for one bookie share a read, which begins after each of them.
+        let reads = Arc::clone(self.publications.directory_reads.lock().entry(bookie).or_default());
+        let catalog = self.clone();
+        let read = move |caller_count| async move {
+            Ok(vec![catalog.directories_of(bookie).await?; caller_count])
+        };
+        let directories = reads.call(read).await?;
+
         let incarnations = directories.iter().map(|(.., state)| state.incarnation).sum();
         let unchanged = directories
             .iter()

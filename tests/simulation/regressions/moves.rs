@@ -1,4 +1,4 @@
-//! Replicas that move back and forth, swap their places, or leave their group.
+//! Replicas that move back and forth, swap their places, leave their group, or meet a slow metastore.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,11 +9,14 @@ use inkfast::{Client, CreateOptions, LedgerId, LedgerMetadata, LogOptions, Repli
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::planner::Planner;
 use inkfast_control::withdrawal::Withdrawal;
+use inkfast_metastore::{DEFAULT_TIMEOUT, RemoteMetastore};
+use inkfast_wire::Endpoint;
 use tokio::time::sleep;
+use uuid::Uuid;
 
 use super::placement::start;
 use crate::process::simulate;
-use crate::scenario::METASTORE;
+use crate::scenario::{METASTORE, Scenario};
 
 const ENTRIES: usize = 20;
 
@@ -201,5 +204,79 @@ fn ledgers_that_cannot_be_repaired_delay_no_other() {
         scenario.run_for(10);
         let repaired: [usize; 2] = scenario.ensemble(machine, ledger);
         assert!(!repaired.contains(&lost));
+    });
+}
+
+/// Returns how many entries of the metastore's log have changed no key, such as transactions with a conflict.
+fn fruitless_entries(scenario: &mut Scenario, machine: usize) -> u64 {
+    let config = scenario.cluster.configs(machine).admin;
+    scenario.finish(scenario.begin(machine, async move {
+        let endpoint = Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None);
+        let store = RemoteMetastore::new(&endpoint.unwrap(), config.metastore, DEFAULT_TIMEOUT);
+        let (_, status) = store.status().await.remove(0);
+        let status = status.unwrap();
+        status.applied.unwrap() - status.revision.get()
+    }))
+}
+
+/// A move is conditional on the key of its target's directory, which the target rewrites every 2 s while it writes.
+#[test]
+fn a_busy_target_publishes_its_moves_to_a_slow_metastore() {
+    simulate("regressions::moves::a_busy_target_publishes_its_moves_to_a_slow_metastore", || {
+        let (mut scenario, machine, ids) = start(&[(None, None); 4]);
+        scenario.cluster.stop(4);
+        scenario.run_for(1);
+        scenario.as_admin(machine, async |client| {
+            join_all((0..200).map(|_| write(&client, [3, 3, 3]))).await;
+        });
+        scenario.cluster.start(4);
+        scenario.cluster.stop(1);
+        scenario.run_for(5);
+        for bookie in 2..=4 {
+            scenario.cluster.change_link(METASTORE, bookie, |link| link.distance_ms = 300);
+        }
+
+        let fruitless_before = fruitless_entries(&mut scenario, machine);
+        let left = scenario.as_admin(machine, async move |client| {
+            let writer = client.create_ledger(CreateOptions::default()).await.unwrap();
+            let settings = RepairSettings { delay_ms: Some(1000), bytes_per_second: None };
+            client.catalog().set_repair_settings(&settings).await.unwrap();
+            let mut left = Vec::new();
+            for _second in 0..60 {
+                writer.append("a record").await.unwrap().await.unwrap();
+                sleep(Duration::from_secs(1)).await;
+                left.push(client.catalog().all_ledgers_of(ids[&1]).await.unwrap().len());
+                if left.ends_with(&[0]) {
+                    break;
+                }
+            }
+            left
+        });
+        let fruitless = fruitless_entries(&mut scenario, machine) - fruitless_before;
+        println!("{fruitless} entries changed no key; ledgers left after each second: {left:?}");
+        assert!(left.ends_with(&[0]));
+        // The writer has allocated a ledger id.
+        assert!(fruitless <= 1);
+    });
+}
+
+#[test]
+fn rebalances_that_plan_the_same_move_all_succeed() {
+    simulate("regressions::moves::rebalances_that_plan_the_same_move_all_succeed", || {
+        let (mut scenario, machine, ids) = start(&[(None, None); 2]);
+        let ledger = scenario.as_admin(machine, async |client| write(&client, [1, 1, 1]).await);
+        let [source] = scenario.ensemble(machine, ledger);
+        let target = 3 - source;
+        // The first move is still in progress when the others begin.
+        scenario.cluster.change_link(METASTORE, target, |link| link.distance_ms = 300);
+        scenario.as_admin(machine, async move |client| {
+            let planner = Planner::new(&client);
+            let targets = [(ids[&source], ids[&target])].into();
+            assert!(planner.begin_transfer(ledger, &targets, 1).await.unwrap().is_some());
+            assert_eq!(planner.begin_transfer(ledger, &targets, 1).await.unwrap(), None);
+            planner.transfer(ledger, &targets).await.unwrap();
+            let bookies = client.ledger_metadata(ledger).await.unwrap().bookies();
+            assert_eq!(bookies, [ids[&target]].into());
+        });
     });
 }
