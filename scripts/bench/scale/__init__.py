@@ -1,0 +1,1 @@
+"""The benchmark of a cluster with many bookies or many ledgers."""

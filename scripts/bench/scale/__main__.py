@@ -1,0 +1,92 @@
+"""Fills a cluster with ledgers, operates it beside a writer and a standby, and prints what each step costs.
+
+The cluster has three members and three racks, and denies access by default. Each ledger is a segment with one record
+of 1 KiB. The run fails if a step fails, or if a confirmed record cannot be read afterwards. The traffic is that of the
+whole loopback interface, so use a quiet machine or a network namespace. The two sizes of interest are:
+
+  scripts/bench/scale/run --bookies 30 --ledgers 100000
+  scripts/bench/scale/run --bookies 3 --ledgers 1000000
+"""
+
+import argparse
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from processes import TARGET, Processes, note
+
+import inkfast
+
+from . import tenants
+from .cluster import Cluster
+from .meter import HEADER, Meter
+from .service import Service
+from .steps import STEPS, Bench
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="scripts/bench/scale/run",
+        description=__doc__,
+        epilog="steps:\n" + "\n".join(f"  {name:10} {step.__doc__}" for name, step in STEPS.items()),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("--bookies", type=int, default=30, help="default: 30")
+    parser.add_argument("--ledgers", type=int, default=100_000, help="default: 100000")
+    parser.add_argument("--steps", nargs="+", choices=STEPS, default=list(STEPS), metavar="STEP", help="default: all")
+    parser.add_argument("--seconds", type=int, default=120, help="the limit of `idle` and `rebalance`; default: 120")
+    parser.add_argument("--port", type=int, default=24000, help="the first of the daemons' ports; default: 24000")
+    parser.add_argument("--dir", type=Path, help="keeps the cluster here, and continues with one that is there")
+    arguments = parser.parse_args()
+    if arguments.bookies < 3:
+        parser.error("--bookies must be at least 3")
+    if arguments.ledgers < 1 or arguments.ledgers % tenants.SEGMENTS_PER_LOG != 0:
+        parser.error(f"--ledgers must be a positive multiple of {tenants.SEGMENTS_PER_LOG}")
+    return arguments
+
+
+def measure(arguments: argparse.Namespace, home: Path) -> None:
+    logs = Path(tempfile.mkdtemp(prefix="logs-", dir=home))
+    note(f"starting the cluster, whose processes log to {logs}")
+    with Processes(logs) as processes, Meter() as meter:
+        cluster = Cluster(processes, meter, Path(os.environ["INKFAST"]), home, arguments.port)
+        cluster.deploy(arguments.bookies)
+        with Service(cluster.grant("service", "service")) as service:
+            log_count = arguments.ledgers // tenants.SEGMENTS_PER_LOG
+            bench = Bench(cluster, cluster.grant("tenants", "tenant-*"), log_count, arguments.seconds)
+            service.wait_for_append()
+            print(HEADER, flush=True)
+            for name in arguments.steps:
+                meter.reset()
+                service.longest_pause = 0.0
+                result = STEPS[name](bench)
+                service.wait_for_append()
+                print(meter.row(name, service.longest_pause, result), flush=True)
+        note(f"verified {service.verify():,} records of the writer and the standby")
+        note(f"verified {tenants.verify(bench.config, log_count):,} records of the other logs")
+
+
+def main() -> None:
+    arguments = parse_arguments()
+    if arguments.dir:
+        arguments.dir.mkdir(parents=True, exist_ok=True)
+        measure(arguments, arguments.dir.resolve())
+        return
+    TARGET.mkdir(parents=True, exist_ok=True)
+    home = Path(tempfile.mkdtemp(prefix="scale-", dir=TARGET))
+    measure(arguments, home)
+    # After a failure, the directory remains for the diagnosis.
+    shutil.rmtree(home)
+
+
+if __name__ == "__main__":
+    # The exception ends the servers.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    try:
+        main()
+    except (OSError, RuntimeError, subprocess.SubprocessError, inkfast.Error) as error:
+        sys.exit(f"error: {error}")

@@ -1,0 +1,91 @@
+"""The logs whose segments make the cluster large. Each segment has one record."""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+from processes import TIMEOUT, note
+
+import inkfast
+import inkfast.aio
+
+from .cluster import DEADLINE
+
+SEGMENTS_PER_LOG = 100
+RECORD_BYTES = 1024
+TENANTS = 10
+LOGS_IN_FLIGHT = 250
+# Only the logs of the first tenant get a policy that deletes records.
+EXPIRING_PREFIX = "tenant-0/"
+
+
+def record_at(log: inkfast.aio.Log, position: int) -> bytes:
+    return f"{log.name} {position}".encode().ljust(RECORD_BYTES)
+
+
+def sum_over_logs(config: Path, numbers: range, visit: Callable[[inkfast.aio.Log], Awaitable[int]]) -> int:
+    """Visits the logs with these numbers concurrently, and adds up the results."""
+    remaining = iter(numbers)
+
+    async def work(client: inkfast.aio.Client) -> int:
+        total = 0
+        for number in remaining:
+            total += await visit(client.log(f"tenant-{number % TENANTS}/log-{number}"))
+        return total
+
+    async def run() -> int:
+        # This client saturates the machine, so it must not take a slow server for a failed one.
+        async with await inkfast.aio.connect(config, add_deadline=60, metastore_deadline=TIMEOUT) as client:
+            return sum(await asyncio.gather(*(work(client) for _ in range(LOGS_IN_FLIGHT))))
+
+    return asyncio.run(run())
+
+
+def fill(config: Path, log_count: int) -> int:
+    """Writes the segments that the logs do not have yet, and returns their number."""
+
+    async def fill_log(log: inkfast.aio.Log) -> int:
+        try:
+            start = await log.end()
+        except inkfast.NotFound:
+            start = 0
+        end = start
+        deadline = time.monotonic() + DEADLINE
+        while end < SEGMENTS_PER_LOG:
+            try:
+                async with await log.take_over() as writer:
+                    end = await writer.flush()
+                    if end < SEGMENTS_PER_LOG:
+                        await writer.append(record_at(log, end))
+                        end += 1
+            except (inkfast.Unavailable, inkfast.UnknownOutcome) as error:
+                if time.monotonic() > deadline:
+                    raise
+                note(f"repeating a segment of {log.name}: {error}")
+                await asyncio.sleep(1)
+        return end - start
+
+    return sum_over_logs(config, range(log_count), fill_log)
+
+
+def expiring_segments(config: Path, log_count: int) -> int:
+    """Returns how many segments the first tenant has, apart from the last one of each log."""
+
+    async def count(log: inkfast.aio.Log) -> int:
+        return SEGMENTS_PER_LOG - 1 - await log.first()
+
+    return sum_over_logs(config, range(0, log_count, TENANTS), count)
+
+
+def verify(config: Path, log_count: int) -> int:
+    """Checks the records of all logs, and returns their number."""
+
+    async def verify_log(log: inkfast.aio.Log) -> int:
+        first = await log.first() if log.name.startswith(EXPIRING_PREFIX) else 0
+        expected = [record_at(log, position) for position in range(first, SEGMENTS_PER_LOG)]
+        if [record.data async for record in log.read(first)] != expected:
+            raise RuntimeError(f"log {log.name} has other records than were written")
+        return len(expected)
+
+    return sum_over_logs(config, range(log_count), verify_log)
