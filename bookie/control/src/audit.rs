@@ -20,7 +20,7 @@ use crate::bookies::{Bookie, Bookies};
 
 /// How many ledgers are verified together. This bounds the memory when no replica has a verdict, as after a recovery of
 /// the metastore.
-const BATCH_LEDGERS: usize = 32_768;
+pub(crate) const BATCH_LEDGERS: usize = 32_768;
 /// The most spans in one request, unless a single ledger has more.
 const REQUEST_SPANS_MAX: usize = 256;
 /// How long a replica may lag. Entries that are in flight, and small gaps, arrive within this time.
@@ -158,7 +158,7 @@ fn may_be_lost(
 
 /// Asks each bookie that is up about its replicas among `unverified`, and records the results in `bookies`. Returns the
 /// ends of the open ledgers.
-async fn verify(
+pub(crate) async fn verify(
     connections: &Connections,
     bookies: &mut Bookies,
     unverified: &[(LedgerMetadata, BTreeSet<BookieId>)],
