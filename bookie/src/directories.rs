@@ -65,6 +65,8 @@ struct Shared {
     corruption: Mutex<Option<String>>,
     /// The revision of the mirror of the catalog, while that is kept up to date.
     mirrored: watch::Sender<Option<u64>>,
+    /// Whether the mirror is getting the changes now. If not, deletions may still wait for it to resume.
+    is_mirror_current: AtomicBool,
     /// Whether a directory has a mirror that was set aside.
     has_set_aside: AtomicBool,
     /// Ends the mirror's pause between two writes.
@@ -155,6 +157,7 @@ impl LedgerDirectories {
             unavailable: unavailable.iter().map(ToString::to_string).collect(),
             corruption: Mutex::default(),
             mirrored: watch::Sender::default(),
+            is_mirror_current: AtomicBool::new(false),
             has_set_aside: AtomicBool::new(false),
             mirror_awaited: Notify::new(),
             assignments: Mutex::default(),
@@ -360,9 +363,13 @@ impl LedgerDirectories {
         self.0.mirror_awaited.notified().await;
     }
 
-    /// Returns whether the mirror is kept up to date.
+    /// Returns whether the mirror is complete, and is getting the changes.
     pub(crate) fn has_mirror(&self) -> bool {
-        self.0.mirrored.borrow().is_some()
+        self.0.is_mirror_current.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_mirror_current(&self, is_current: bool) {
+        self.0.is_mirror_current.store(is_current, Ordering::Relaxed);
     }
 
     /// Returns whether a directory has a mirror that was set aside.

@@ -182,6 +182,10 @@ impl Metastore for MemoryMetastore {
 
 #[async_trait]
 impl ChangeSource for MemoryWatch {
+    fn seen(&self) -> Version {
+        self.watcher.seen()
+    }
+
     async fn next(&mut self) -> Result<Vec<Change>, Error> {
         loop {
             if let Ok(batch) = timeout(EXPIRY_INTERVAL, self.watcher.next()).await {

@@ -5,7 +5,7 @@ use std::fmt::{self, Debug, Formatter};
 use async_trait::async_trait;
 
 use crate::error::Error;
-use crate::keys::Change;
+use crate::keys::{Change, Version};
 
 /// A stream of changes to the keys with a prefix.
 ///
@@ -39,6 +39,9 @@ pub struct Watch(Box<dyn ChangeSource>);
 pub(crate) trait ChangeSource: Send + Sync {
     /// See [`Watch::next`].
     async fn next(&mut self) -> Result<Vec<Change>, Error>;
+
+    /// See [`Watch::seen`].
+    fn seen(&self) -> Version;
 }
 
 impl Watch {
@@ -54,6 +57,13 @@ impl Watch {
     /// call. After [`Error::Unavailable`], the next call resumes where the watch left off.
     pub async fn next(&mut self) -> Result<Vec<Change>, Error> {
         self.0.next().await
+    }
+
+    /// Returns the revision up to which every change was returned. While [`next`](Self::next) waits, this passes
+    /// the revisions without a change for this watch within seconds, unless the watch shares a relay.
+    #[doc(hidden)]
+    pub fn seen(&self) -> Version {
+        self.0.seen()
     }
 }
 

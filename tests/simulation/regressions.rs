@@ -14,6 +14,7 @@ mod mass_failover;
 mod metastore_leader;
 mod metastore_links;
 mod metastore_start;
+mod mirrors;
 mod monitor;
 mod moves;
 mod overload;

@@ -1,30 +1,37 @@
 //! Keeps the bookie's [mirror](inkfast_catalog::mirror) of the catalog up to date.
+//!
+//! The bookie scans the catalog into a new file when it starts, when it has missed changes, and when the file is
+//! bloated. In the last case, the old file gets all changes too, until the new one replaces it.
 
+use std::io;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use inkfast::Error;
 use inkfast_catalog::Catalog;
 use inkfast_catalog::history::History;
+use inkfast_catalog::mirror::MirrorBatch;
+use inkfast_catalog::mirror_feed::{MirrorEvent, MirrorFeed};
 use inkfast_wire::Backoff;
-use prost::Message;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use super::history::HistoryCheck;
 use crate::directories::LedgerDirectories;
 use crate::directories::mirror_file::MirrorWriter;
+use crate::directories::open_directory::OpenDirectory;
 
 /// The usual time between two writes, which share the disk with the journal.
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);
-/// After a batch of this size, more changes may be waiting, and are written at once.
-const BACKLOG_BYTES: usize = 8 << 10;
 
 /// Mirrors the catalog for as long as the bookie runs.
 pub(crate) async fn run(catalog: Catalog, history: HistoryCheck, directories: LedgerDirectories) {
-    let mut backoff = Backoff::from_millis(1000, 30_000);
+    let mut backoff = Backoff::from_millis(200, 30_000);
     loop {
-        match write_mirror(&catalog, &history, &directories).await {
-            // The mirror is due to be rewritten, which the next iteration does at once.
-            Ok(()) => backoff.reset(),
+        let outcome = follow(&catalog, &history, &directories).await;
+        directories.set_mirror_current(false);
+        match outcome {
+            Ok(Followed { was_complete: true }) => backoff.reset(),
+            Ok(Followed { was_complete: false }) => {}
             Err(why) => {
                 // `None` says that the mirror is not kept up to date, so nobody waits for it.
                 let last_mirrored = directories.set_mirrored(None);
@@ -32,67 +39,171 @@ pub(crate) async fn run(catalog: Catalog, history: HistoryCheck, directories: Le
                 if last_mirrored.is_some() {
                     tracing::warn!(why, "cannot mirror the catalog, retrying");
                 }
-                backoff.wait().await;
             }
         }
+        backoff.wait().await;
     }
 }
 
-/// Writes a new mirror, and appends changes to it until it is bloated, the feed ends, or the metastore is restored.
-async fn write_mirror(
+/// How far a feed has got before its end.
+struct Followed {
+    was_complete: bool,
+}
+
+/// Writes mirrors until changes were missed, or the metastore is restored.
+async fn follow(
     catalog: &Catalog,
     check: &HistoryCheck,
     directories: &LedgerDirectories,
-) -> Result<(), String> {
-    // We keep the old mirror until the metastore has passed the check, however long that takes.
-    let retry_any_error = |_: &Error| true;
-    let initial_history = verify(check, retry_any_error).await?;
+) -> Result<Followed, String> {
+    let mut mirror = Mirror::start(catalog, check, directories).await?;
+    while mirror.step().await?.is_continue() {}
+    Ok(Followed { was_complete: mirror.current.is_some() })
+}
 
-    // We prefer a writable directory, but write the mirror even if all are low on space. That is when operators add
-    // bookies, and a restore must know those bookies.
-    let directory = directories.open_directories().min_by_key(|directory| directory.is_read_only());
-    let directory = directory.ok_or("no data directory is usable")?;
-    let write_error = |error| format!("cannot write to {}: {error}", directory.path().display());
-    // If the old mirror has changes that a restore has lost, it is set aside before we replace it.
-    directories.follow_restore(&initial_history, directory.path()).await.map_err(write_error)?;
-    let mut writer = directory.on_disk(MirrorWriter::create).await.map_err(write_error)?;
+/// The files that one feed is written to.
+struct Mirror<'a> {
+    check: &'a HistoryCheck,
+    directories: &'a LedgerDirectories,
+    feed: MirrorFeed,
+    /// The first ledger id since the last restore, when the feed began.
+    first_ledger: u64,
+    /// The file that a recovery would read; none before the first scan is complete.
+    current: Option<OpenMirror<'a>>,
+    /// The file of the running scan.
+    new: Option<OpenMirror<'a>>,
+    next_write_at: Instant,
+}
 
-    let mut feed = catalog.mirror();
-    // This history covers only the batches so far, so it lags behind that of the metastore.
-    let mut mirrored_history = History::default();
-    while !writer.is_bloated()
-        && let Some(batch) = feed.next().await.map_err(|error| error.to_string())?
-    {
-        // We verify the history for every batch, because the watch may have reconnected to a rolled-back or restored
-        // metastore. Only an outage is retried here: after a rollback, this batch must not be written.
-        let current_history = verify(check, Error::is_metastore_unavailable).await?;
-        let was_restored =
-            current_history.point().first_ledger != initial_history.point().first_ledger;
-        if was_restored {
-            break;
-        }
+struct OpenMirror<'a> {
+    directory: &'a OpenDirectory,
+    writer: MirrorWriter,
+}
 
-        batch.advance(&mut mirrored_history);
-        let revision = batch.revision;
-        let is_small = batch.encoded_len() < BACKLOG_BYTES;
-        let append = move |_| {
-            writer.append(&batch)?;
-            Ok(writer)
+impl<'a> Mirror<'a> {
+    async fn start(
+        catalog: &Catalog,
+        check: &'a HistoryCheck,
+        directories: &'a LedgerDirectories,
+    ) -> Result<Self, String> {
+        // We keep the old mirror until the metastore has passed the check, however long that takes.
+        let retry_any_error = |_: &Error| true;
+        let history = verify(check, retry_any_error).await?;
+        let mut mirror = Self {
+            check,
+            directories,
+            feed: catalog.mirror_feed(history.clone()),
+            first_ledger: history.point().first_ledger,
+            current: None,
+            new: None,
+            next_write_at: Instant::now(),
         };
-        writer = directory.on_disk(append).await.map_err(write_error)?;
-
-        // Batches have the revision 0 until they add up to a consistent copy of the catalog.
-        let is_consistent = revision > 0;
-        if is_consistent {
-            check.on_mirrored(mirrored_history.point());
-            directories.set_mirrored(Some(revision));
-        }
-        if is_consistent && is_small {
-            // There is no backlog, so we let changes accumulate, unless someone waits for the mirror.
-            let _ = timeout(WRITE_INTERVAL, directories.mirror_awaited()).await;
-        }
+        mirror.start_scan(&history).await?;
+        Ok(mirror)
     }
-    Ok(())
+
+    async fn start_scan(&mut self, history: &History) -> Result<(), String> {
+        // We prefer a writable directory, but write the mirror even if all are low on space. That is when operators add
+        // bookies, and a restore must know those bookies.
+        let directory = self.directories.open_directories().min_by_key(|it| it.is_read_only());
+        let directory = directory.ok_or("no data directory is usable")?;
+        let describe = |error| write_error(directory, &error);
+        // If the old mirror has changes that a restore has lost, it is set aside before we replace it.
+        self.directories.follow_restore(history, directory.path()).await.map_err(describe)?;
+        let writer = directory.on_disk(MirrorWriter::create).await.map_err(describe)?;
+        self.new = Some(OpenMirror { directory, writer });
+        self.feed.start_scan();
+        Ok(())
+    }
+
+    /// Handles the next event of the feed. Breaks if a new feed must begin.
+    async fn step(&mut self) -> Result<ControlFlow<()>, String> {
+        // We let changes accumulate, unless someone waits for the mirror.
+        let pause = async {
+            let _ = timeout_at(self.next_write_at, self.directories.mirror_awaited()).await;
+        };
+        let event = self.feed.next(pause).await.map_err(|error| error.to_string())?;
+        if matches!(event, MirrorEvent::Interrupted | MirrorEvent::Ended(_)) {
+            self.directories.set_mirror_current(false);
+        }
+
+        // We verify the history for every event, because the watch may have reconnected to a rolled-back or restored
+        // metastore. Only an outage is retried here: after a rollback, this batch must not be written.
+        let history = verify(self.check, Error::is_metastore_unavailable).await?;
+        let was_restored = history.point().first_ledger != self.first_ledger;
+        if was_restored {
+            return Ok(ControlFlow::Break(()));
+        }
+
+        match event {
+            MirrorEvent::Interrupted => {}
+            MirrorEvent::Ended(error) => {
+                tracing::info!(%error, "the mirror has missed changes, scanning the catalog again");
+                return Ok(ControlFlow::Break(()));
+            }
+            MirrorEvent::Connected => {
+                // The feed may be ahead of what the check has seen, by changes that are not mirrored. If a rollback has
+                // undone only those, the watch would skip the changes that now have their revisions.
+                if !history.includes(self.feed.point()) {
+                    return Ok(ControlFlow::Break(()));
+                }
+                self.directories.set_mirror_current(self.current.is_some());
+            }
+            MirrorEvent::Page(batch) => self.append_to_new(batch).await?,
+            MirrorEvent::Changes(batch) => {
+                self.append_to_current(batch.clone()).await?;
+                self.append_to_new(batch).await?;
+                self.next_write_at = Instant::now() + WRITE_INTERVAL;
+            }
+            MirrorEvent::ScanComplete(batch) => {
+                let replaced = self.current.take();
+                self.current = self.new.take();
+                self.append_to_current(batch).await?;
+                if let Some(OpenMirror { directory, writer }) = replaced {
+                    // Closing the replaced file frees its blocks, which may take a while.
+                    directory.on_disk(move |_| drop(writer)).await;
+                }
+            }
+        }
+
+        let is_bloated = self.current.as_ref().is_some_and(|file| file.writer.is_bloated());
+        if is_bloated && self.new.is_none() {
+            self.start_scan(&history).await?;
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Appends the feed's latest batch to the current file, if there is one, and publishes its revision.
+    async fn append_to_current(&mut self, batch: MirrorBatch) -> Result<(), String> {
+        let Some(file) = self.current.take() else { return Ok(()) };
+        let point = self.feed.point();
+        assert_eq!(batch.revision, point.revision, "the batch is the feed's latest");
+        self.current = Some(file.append(batch).await?);
+        self.check.on_mirrored(point);
+        self.directories.set_mirrored(Some(point.revision));
+        self.directories.set_mirror_current(true);
+        Ok(())
+    }
+
+    /// Appends a batch to the new file, if there is one. The revision 0 says that the file is not consistent yet.
+    async fn append_to_new(&mut self, batch: MirrorBatch) -> Result<(), String> {
+        let Some(file) = self.new.take() else { return Ok(()) };
+        self.new = Some(file.append(MirrorBatch { revision: 0, ..batch }).await?);
+        Ok(())
+    }
+}
+
+impl OpenMirror<'_> {
+    async fn append(self, batch: MirrorBatch) -> Result<Self, String> {
+        let Self { directory, mut writer } = self;
+        let appended = directory.on_disk(move |_| writer.append(&batch).map(|()| writer)).await;
+        let writer = appended.map_err(|error| write_error(directory, &error))?;
+        Ok(Self { directory, writer })
+    }
+}
+
+fn write_error(directory: &OpenDirectory, error: &io::Error) -> String {
+    format!("cannot write to {}: {error}", directory.path().display())
 }
 
 /// Checks the metastore's history, and repeats that after some errors.
@@ -103,5 +214,79 @@ async fn verify(check: &HistoryCheck, is_retried: fn(&Error) -> bool) -> Result<
             Err(error) if is_retried(&error) => backoff.wait().await,
             verified => return verified.map_err(|error| error.to_string()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use inkfast_catalog::Key;
+    use inkfast_catalog::mirror::Snapshot;
+    use inkfast_disk::{Executor, MemoryDisk};
+    use inkfast_metastore::state::RECENT_BYTES_MAX;
+    use inkfast_metastore::{MemoryMetastore, Metastore, Transaction, VALUE_BYTES_MAX};
+    use prost::Message;
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::directories::mirror_file::MirrorReader;
+    use crate::directories::ownership::Directory;
+    use crate::journal;
+    use crate::memory_budget::MIN_BYTES;
+    use crate::store::no_ledger_ids;
+
+    /// Returns the revision and the number of keys that a recovery would read.
+    fn recoverable(disk: &MemoryDisk) -> (u64, usize) {
+        let (_, mut reader) = MirrorReader::open(disk, None).unwrap();
+        let mut snapshot = Snapshot::default();
+        while let Some((_, batch)) = reader.next() {
+            snapshot.apply(MirrorBatch::decode(batch).unwrap());
+        }
+        (snapshot.revision, snapshot.keys.len())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_mirror_is_current_during_a_rewrite_but_not_after_missed_changes() {
+        let disk = MemoryDisk::new();
+        journal::create(&disk, Uuid::nil()).unwrap();
+        let directory = Directory { path: "d".into(), disk: Arc::new(disk.clone()) };
+        let usable = vec![(directory, Uuid::nil())];
+        let executor = Executor::Inline;
+        let opened =
+            LedgerDirectories::open(usable, vec![], None, MIN_BYTES, executor, no_ledger_ids());
+        let directories = opened.await.unwrap().directories;
+        let store = Arc::new(MemoryMetastore::new());
+        let check = HistoryCheck::load(store.clone(), Vec::new(), executor).await;
+        let put = async |log: &str, bytes: usize| {
+            let write = Transaction::new().put(Key::Log(log.into()), vec![0; bytes]);
+            store.commit(write).await.unwrap().get()
+        };
+
+        put("unchanged", 1).await;
+        let catalog = Catalog::new(store.clone());
+        let mut mirror = Mirror::start(&catalog, &check, &directories).await.unwrap();
+        while mirror.new.is_some() {
+            assert!(!directories.has_mirror());
+            assert!(mirror.step().await.unwrap().is_continue());
+        }
+        while mirror.new.is_none() {
+            put("busy", VALUE_BYTES_MAX).await;
+            assert!(mirror.step().await.unwrap().is_continue());
+        }
+
+        let revision = put("during the rewrite", 1).await;
+        while mirror.new.is_some() {
+            assert!(mirror.step().await.unwrap().is_continue());
+            assert_eq!(recoverable(&disk), (revision, 3));
+            assert!(directories.has_mirror());
+        }
+
+        for _ in 0..=RECENT_BYTES_MAX / VALUE_BYTES_MAX {
+            put("busy", VALUE_BYTES_MAX).await;
+        }
+        assert!(mirror.step().await.unwrap().is_break());
+        assert!(!directories.has_mirror());
+        assert_eq!(recoverable(&disk), (revision, 3));
     }
 }

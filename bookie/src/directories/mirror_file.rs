@@ -30,12 +30,15 @@ const HEADER_BYTES: usize = 16;
 const MAGIC: &[u8; 8] = b"inkf-mir";
 const VERSION: u32 = 1;
 const PREAMBLE_BYTES: usize = MAGIC.len() + size_of::<u32>();
+/// A new mirror is synced in steps of this size. One sync of a large file would stall the journal on the same disk.
+const SYNC_STEP_BYTES: u64 = 1 << 20;
 
 /// Writes a new mirror.
 pub(crate) struct MirrorWriter {
     disk: Arc<dyn Disk>,
     file: Arc<dyn DiskFile>,
     bytes: u64,
+    synced_bytes: u64,
     /// The size at which the file became consistent, and replaced the one before.
     first_bytes: Option<u64>,
 }
@@ -53,7 +56,7 @@ impl MirrorWriter {
         }
         let file = disk.create(NEW_FILE)?;
         file.write_at(0, &[&MAGIC[..], &VERSION.to_le_bytes()].concat())?;
-        Ok(Self { file, disk, bytes: PREAMBLE_BYTES as u64, first_bytes: None })
+        Ok(Self { file, disk, bytes: PREAMBLE_BYTES as u64, synced_bytes: 0, first_bytes: None })
     }
 
     /// Appends a batch, durably if it has a revision. After an error, a new mirror must begin.
@@ -66,14 +69,15 @@ impl MirrorWriter {
         self.file.write_at(self.bytes, &record)?;
         self.bytes += record.len() as u64;
 
-        // The revision 0 means that the mirror is not consistent yet, so there is nothing worth syncing.
-        if batch.revision == 0 {
-            return Ok(());
+        // The revision 0 means that the mirror is not consistent yet.
+        let is_consistent = batch.revision > 0;
+        if is_consistent || self.bytes - self.synced_bytes >= SYNC_STEP_BYTES {
+            self.file.sync_data()?;
+            self.synced_bytes = self.bytes;
         }
-        self.file.sync_data()?;
         // The first batch with a revision makes the new mirror consistent, so it replaces the old one.
         let has_replaced_old = self.first_bytes.is_some();
-        if !has_replaced_old {
+        if is_consistent && !has_replaced_old {
             self.disk.rename(NEW_FILE, FILE)?;
             self.disk.sync_names()?;
             self.first_bytes = Some(self.bytes);

@@ -60,6 +60,7 @@ pub mod leaders;
 mod ledgers;
 pub mod logs;
 pub mod mirror;
+pub mod mirror_feed;
 pub mod moves;
 pub mod processes;
 pub mod unwritable;

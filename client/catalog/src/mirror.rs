@@ -1,29 +1,22 @@
 //! The mirror: a copy of the catalog that each bookie keeps up to date, for a restore of the metastore.
 //!
-//! It is a sequence of batches. The first ones are the pages of a scan, and the others the changes since that scan
-//! began. The keys are consistent after each batch that has a revision.
+//! It is a sequence of batches from a [feed](crate::mirror_feed): all changes since a scan began, and the pages of that
+//! scan between the first of them. The keys are consistent after each batch that has a revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures::stream::{StreamExt, TryStreamExt};
-use inkfast_metastore::{KeyValue, Page, Version};
+use inkfast_metastore::{KeyValue, Version};
 use inkfast_protocol::{BookieId, LedgerId};
-use tokio::time::{Duration, timeout};
 
 use crate::history::{self, History, with_start};
 pub use crate::proto::MirrorBatch;
 use crate::proto::{ClientAccess, MirrorRow};
-use crate::subscription::{Subscription, Update};
 use crate::value::Value;
-use crate::{Catalog, CatalogError, Key, Kind, Listing, Registration};
-
-/// How long a scan waits for the changes that were made during it. Some revisions change no key, and so never
-/// arrive; the next scan then finds the metastore idle.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::{Key, Kind, Registration};
 
 /// Leased keys do not outlive a restore, the bookies verify all replicas again, and moves are planned again.
-const SKIPPED: [Kind; 4] = [Kind::Replica, Kind::Intent, Kind::Leader, Kind::Rebalance];
+pub(crate) const SKIPPED: [Kind; 4] = [Kind::Replica, Kind::Intent, Kind::Leader, Kind::Rebalance];
 
 /// The keys of the catalog at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,105 +29,8 @@ pub struct Snapshot {
     pub registered: Option<BTreeSet<BookieId>>,
 }
 
-/// The revision to watch from, or changes: each with its revision, and its row if the key is mirrored.
-type MirrorUpdate = Update<Version, (Version, Option<MirrorRow>)>;
-
-/// Produces the batches of one mirror.
-pub struct MirrorFeed {
-    catalog: Catalog,
-    updates: Subscription<MirrorUpdate>,
-    /// None until the watch has a revision to start from.
-    pages: Option<Listing<Page>>,
-    /// The revision of the latest page.
-    scanned_at: Version,
-    /// The revision up to which all changes were returned.
-    followed_to: Version,
-    is_consistent: bool,
-}
-
-impl Catalog {
-    /// Begins a new mirror.
-    pub fn mirror(&self) -> MirrorFeed {
-        let read_revision = async |catalog: Self| {
-            // Only the current revision is needed, so any key would do. The feed scans the keys later.
-            let (_, revision) = catalog.get_at(Key::FirstLedger).await?;
-            Ok((Update::Snapshot(revision), revision))
-        };
-        // The empty prefix covers all keys with one watch, so that no transaction is split.
-        let updates = self.subscribe(vec![String::new()], read_revision, |changes| {
-            let rows =
-                changes.into_iter().map(|change| (change.revision, row(change.key, change.now)));
-            Some(Update::Changes(rows.collect()))
-        });
-        MirrorFeed {
-            catalog: self.clone(),
-            updates,
-            pages: None,
-            scanned_at: Version::new(0),
-            followed_to: Version::new(0),
-            is_consistent: false,
-        }
-    }
-}
-
-impl MirrorFeed {
-    /// Waits for the next batch. Returns `None` if changes were missed, so that a new mirror must begin. Not
-    /// cancel-safe.
-    pub async fn next(&mut self) -> Result<Option<MirrorBatch>, CatalogError> {
-        // The first call fixes the revision to watch from before it scans, so that no change during the scan is missed.
-        if self.pages.is_none() {
-            let Update::Snapshot(revision) = self.updates.next().await? else { return Ok(None) };
-            self.followed_to = revision;
-            self.pages = Some(self.catalog.pages_except("", &SKIPPED).fuse().boxed());
-        }
-
-        // The first batches are the pages of the scan.
-        if let Some(pages) = &mut self.pages
-            && let Some(Page { entries, more, revision }) = pages.try_next().await?
-        {
-            self.scanned_at = revision;
-            let rows = entries
-                .into_iter()
-                .filter_map(|entry| row(entry.key.clone(), Some(entry)))
-                .collect();
-            // Before the last page, revision 0 says that the keys are not consistent yet.
-            let batch = if more { MirrorBatch::new(0, rows) } else { self.batch(rows) };
-            return Ok(Some(batch));
-        }
-
-        // All later batches are changes.
-        loop {
-            let update = if self.is_consistent {
-                self.updates.next().await?
-            } else {
-                // The scan's revision never arrives if it has changed no key, so this wait is limited.
-                match timeout(CATCH_UP_TIMEOUT, self.updates.next()).await {
-                    Ok(update) => update?,
-                    Err(_elapsed) => return Ok(None),
-                }
-            };
-            // Another snapshot means that the watch has started over, and may have missed changes.
-            let Update::Changes(changes) = update else { return Ok(None) };
-            if let Some((revision, _)) = changes.last() {
-                self.followed_to = *revision;
-            }
-            let rows: Vec<_> = changes.into_iter().filter_map(|(_, row)| row).collect();
-            // Even a batch without rows is needed while it may be the first consistent one.
-            if !rows.is_empty() || !self.is_consistent {
-                return Ok(Some(self.batch(rows)));
-            }
-        }
-    }
-
-    /// Notes whether the changes have caught up with the scan, and returns a batch that has a revision if so.
-    fn batch(&mut self, rows: Vec<MirrorRow>) -> MirrorBatch {
-        self.is_consistent = self.followed_to >= self.scanned_at;
-        MirrorBatch::new(if self.is_consistent { self.followed_to.get() } else { 0 }, rows)
-    }
-}
-
 impl MirrorBatch {
-    fn new(revision: u64, mut rows: Vec<MirrorRow>) -> Self {
+    pub(crate) fn new(revision: u64, mut rows: Vec<MirrorRow>) -> Self {
         let registrations =
             rows.extract_if(.., |it| it.key.starts_with(Kind::Registration.prefix()));
         let emptied = |row: MirrorRow| MirrorRow { value: row.value.map(|_| Bytes::new()), ..row };
@@ -256,13 +152,4 @@ impl Snapshot {
     fn with_prefix(&self, prefix: &'static str) -> impl Iterator<Item = (&String, &Bytes)> {
         self.keys.range(prefix.to_owned()..).take_while(move |(key, _)| key.starts_with(prefix))
     }
-}
-
-fn row(key: String, now: Option<KeyValue>) -> Option<MirrorRow> {
-    // Most keys are skipped, and need not be parsed.
-    let is_skipped = SKIPPED.iter().any(|kind| key.starts_with(kind.prefix()));
-    if is_skipped || Key::parse(&key).is_none() {
-        return None;
-    }
-    Some(MirrorRow { key, value: now.map(|entry| with_start(entry).value) })
 }

@@ -7,7 +7,7 @@ use inkfast_protocol::writer::CasOutcome;
 use inkfast_protocol::{BookieId, LedgerId, MetadataVersion};
 
 use crate::value::Value;
-use crate::{Catalog, CatalogError, Key, Kind};
+use crate::{Catalog, CatalogError, Key};
 
 /// A stream that reads the metastore a page at a time. Keys that are written meanwhile may be missed.
 pub type Listing<T> = BoxStream<'static, Result<T, CatalogError>>;
@@ -48,31 +48,11 @@ impl Catalog {
 
     /// Returns all pages of the keys with a prefix: at least one.
     pub(crate) fn pages(&self, prefix: impl Into<String>) -> Listing<Page> {
-        self.pages_except(prefix, &[])
-    }
-
-    /// Like [`pages`](Self::pages), but jumps over most keys of the `skipped` kinds. Up to a page of each such kind is
-    /// still returned, which the caller must ignore.
-    pub(crate) fn pages_except(
-        &self,
-        prefix: impl Into<String>,
-        skipped: &'static [Kind],
-    ) -> Listing<Page> {
-        // If a page has ended within a skipped kind, the next one starts after all keys of that kind.
-        let jump_over_skipped = move |mut scan: Scan| {
-            let last_key = scan.after.as_deref().unwrap_or_default();
-            if let Some(kind) = skipped.iter().find(|kind| last_key.starts_with(kind.prefix())) {
-                // The prefix followed by the highest character sorts after the keys of the kind.
-                scan.after = Some(format!("{}{}", kind.prefix(), char::MAX));
-            }
-            scan
-        };
-
         // The stream's state holds the scan for the next page, or `None` after the last page.
         let read_page = move |(catalog, scan): (Self, Option<Scan>)| async move {
             let Some(scan) = scan else { return Ok(None) };
             let page = catalog.store.scan(scan.clone()).await?;
-            let next = next_scan(scan, &page).map(jump_over_skipped);
+            let next = next_scan(scan, &page);
             Ok(Some((page, (catalog, next))))
         };
         stream::try_unfold((self.clone(), Some(Scan::new(prefix))), read_page).boxed()

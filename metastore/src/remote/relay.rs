@@ -108,6 +108,10 @@ async fn relay(
 
 #[async_trait]
 impl ChangeSource for RelayedWatch {
+    fn seen(&self) -> Version {
+        self.watcher.seen()
+    }
+
     /// Waits for the next changes, or for the relay's failure. Changes that the relay has already published come first.
     async fn next(&mut self) -> Result<Vec<Change>, Error> {
         let mut failure = self.relay.failure.clone();

@@ -138,11 +138,6 @@ impl RemoteWatch {
         })
     }
 
-    /// Returns the revision up to which every change was returned.
-    pub(super) const fn seen(&self) -> Version {
-        self.seen
-    }
-
     /// Returns the open watch, and opens it at the leader if it is closed.
     async fn opened(&mut self) -> Result<&mut OpenWatch, Error> {
         if let State::Closed = self.state {
@@ -177,6 +172,10 @@ impl RemoteWatch {
 
 #[async_trait]
 impl ChangeSource for RemoteWatch {
+    fn seen(&self) -> Version {
+        self.seen
+    }
+
     /// Waits for a batch that has changes. After a temporary failure or a failover, reopens the watch from `seen`.
     async fn next(&mut self) -> Result<Vec<Change>, Error> {
         let mut backoff = BACKOFF;

@@ -205,7 +205,7 @@ impl State {
 
     /// Appends a change to the recent ones, which are grouped by revision.
     fn remember(&mut self, change: Change) {
-        let bytes = change_bytes(&change);
+        let bytes = change.bytes();
         self.recent_changes += 1;
         self.recent_bytes += bytes;
         match self.recent.back_mut() {
@@ -251,7 +251,7 @@ impl State {
         watcher.pending = None;
         for revision in self.recent.range(start..) {
             let matching = revision.changes.iter().filter(|change| change.key.starts_with(prefix));
-            let matching_bytes = matching.clone().map(change_bytes).sum::<usize>();
+            let matching_bytes = matching.clone().map(Change::bytes).sum::<usize>();
             // An empty batch accepts a revision of any size, because a revision is never split.
             let is_batch_full = !batch.is_empty() && batch_bytes + matching_bytes > BATCH_BYTES_MAX;
             if is_batch_full || searched_changes >= SEARCHED_CHANGES_MAX {
@@ -295,9 +295,13 @@ impl State {
     }
 }
 
-fn change_bytes(change: &Change) -> usize {
-    let now = change.now.as_ref().map_or(0, |now| now.key.len() + now.value.len());
-    change.key.len() + now + OPERATION_BYTES
+impl Change {
+    /// Returns the size of the change, as it counts towards the limits of a feed.
+    #[doc(hidden)]
+    pub fn bytes(&self) -> usize {
+        let now = self.now.as_ref().map_or(0, |now| now.key.len() + now.value.len());
+        self.key.len() + now + OPERATION_BYTES
+    }
 }
 
 /// Reads the changes of a prefix. It is registered until it is dropped.

@@ -116,7 +116,7 @@ fn recent_changes_and_batches_are_bounded_in_bytes() {
     }
     let state = feed.0.lock();
     assert!(state.recent_bytes <= RECENT_BYTES_MAX, "{}", state.recent_bytes);
-    let bytes = state.recent.iter().flat_map(|revision| &revision.changes).map(change_bytes);
+    let bytes = state.recent.iter().flat_map(|revision| &revision.changes).map(Change::bytes);
     assert_eq!(bytes.sum::<usize>(), state.recent_bytes);
 }
 
