@@ -1,16 +1,21 @@
 //! Subscriptions: a read of the catalog that a watch keeps up to date.
 //!
-//! This is the only place that starts and restarts watches. After any error of a watch, the subscription
-//! reads again and watches from the revision of that read. So it survives restarts and restores of the
-//! metastore, which forget the changes since older revisions.
+//! After any error of a watch, the subscription reads again and watches from the revision of that read. So it survives
+//! restarts and restores of the metastore, which forget the changes since older revisions.
+//!
+//! A busy metastore also forgets them during a long read, or while the caller works through the result. That would
+//! repeat for ever. So after the first time, the subscription opens its watches before it reads, and queues their
+//! changes. It does not begin that way, because that costs a request and tasks, and most subscriptions read one key.
 
 use futures::future::{select_all, try_join_all};
 use futures::stream::{self, BoxStream, StreamExt};
 use inkfast_metastore::{Change, Error as StoreError, Version, Watch};
 use inkfast_wire::Backoff;
 
-use crate::CatalogError;
-use crate::{Catalog, METASTORE_BACKOFF};
+use crate::{Catalog, CatalogError, Key, METASTORE_BACKOFF};
+use read_ahead::ReadAhead;
+
+mod read_ahead;
 
 /// The backoff after a failed watch. A subscription that cannot get its watches, for example because the
 /// process has too many, polls at the maximum delay.
@@ -38,6 +43,8 @@ struct Subscriber<T, R> {
     backoff: Backoff,
     /// Whether it has backed off since its watches last started. Only the first refusal is a warning.
     is_retrying: bool,
+    /// Whether the watches open before each read, because they have once opened too late.
+    watches_first: bool,
 }
 
 /// What a subscriber does next.
@@ -46,7 +53,15 @@ enum Step {
     BackOff,
     /// Starts watches from the revision of the last read.
     Watch(Version),
-    Wait(Vec<Watch>),
+    Wait(Watches),
+}
+
+/// One watch for each prefix.
+enum Watches {
+    /// They have opened at the revision of the read.
+    Direct(Vec<Watch>),
+    /// They have opened before the read, so they also have changes that the read includes.
+    Queued { watches: Vec<ReadAhead>, read_at: Version },
 }
 
 impl Catalog {
@@ -94,6 +109,7 @@ impl Catalog {
             step,
             backoff: WATCH_BACKOFF,
             is_retrying: false,
+            watches_first: false,
         };
 
         let items = stream::unfold(subscriber, |mut subscriber| async move {
@@ -124,11 +140,8 @@ where
         loop {
             match &mut self.step {
                 // Boxed, so that a subscription is small while it waits.
-                Step::Read => match Box::pin((self.read)(self.catalog.clone())).await {
-                    Ok((item, revision)) => {
-                        self.step = Step::Watch(revision);
-                        return Ok(item);
-                    }
+                Step::Read => match Box::pin(self.read_item()).await {
+                    Ok(item) => return Ok(item),
                     Err(error) if error.is_metastore_unavailable() => {
                         tracing::debug!(prefixes = ?self.prefixes, %error, "read failed, retrying");
                         read_backoff.wait().await;
@@ -144,19 +157,17 @@ where
                     self.step = Step::Read;
                 }
                 Step::Watch(revision) => {
-                    let store = &self.catalog.store;
-                    let revision = *revision;
-                    let watches = self.prefixes.iter().map(|prefix| store.watch(prefix, revision));
-                    match try_join_all(watches).await {
-                        Ok(watches) => {
-                            self.step = Step::Wait(watches);
-                            self.backoff.reset();
-                            self.is_retrying = false;
+                    match open_watches(&self.catalog, &self.prefixes, *revision).await {
+                        Ok(watches) => self.wait_for(Watches::Direct(watches)),
+                        Err(error) => {
+                            if error == StoreError::Compacted {
+                                self.watches_first = true;
+                            }
+                            self.restart(&error);
                         }
-                        Err(error) => self.restart(&error),
                     }
                 }
-                Step::Wait(watches) => match next_changes(watches).await.map(self.item_of) {
+                Step::Wait(watches) => match watches.next().await.map(self.item_of) {
                     Ok(Some(item)) => return Ok(item),
                     // `item_of` cannot make an item of these changes alone, so a new read makes it.
                     Ok(None) => self.step = Step::Read,
@@ -164,6 +175,35 @@ where
                 },
             }
         }
+    }
+
+    /// Makes the read, and chooses the next step if it succeeds.
+    async fn read_item(&mut self) -> Result<T, CatalogError> {
+        let mut early_watches = None;
+        if self.watches_first {
+            // Only the current revision is needed, so any key would do.
+            let (_, now) = self.catalog.get_at(Key::FirstLedger).await?;
+            // A failure does not prevent the read. The watches are then tried again after it.
+            if let Ok(watches) = open_watches(&self.catalog, &self.prefixes, now).await {
+                early_watches = Some((now, watches.into_iter().map(ReadAhead::start).collect()));
+            }
+        }
+
+        let (item, read_at) = (self.read)(self.catalog.clone()).await?;
+        match early_watches {
+            // Watches that have opened after the revision of the read would miss changes.
+            Some((opened_at, watches)) if opened_at <= read_at => {
+                self.wait_for(Watches::Queued { watches, read_at });
+            }
+            _ => self.step = Step::Watch(read_at),
+        }
+        Ok(item)
+    }
+
+    fn wait_for(&mut self, watches: Watches) {
+        self.step = Step::Wait(watches);
+        self.backoff.reset();
+        self.is_retrying = false;
     }
 
     /// Logs the failure of a watch, and schedules a new read after a backoff.
@@ -181,9 +221,30 @@ where
     }
 }
 
-/// Waits for the next changes of any of the watches.
-async fn next_changes(watches: &mut [Watch]) -> Result<Vec<Change>, StoreError> {
-    select_all(watches.iter_mut().map(|watch| Box::pin(watch.next()))).await.0
+async fn open_watches(
+    catalog: &Catalog,
+    prefixes: &[String],
+    after: Version,
+) -> Result<Vec<Watch>, StoreError> {
+    try_join_all(prefixes.iter().map(|prefix| catalog.store.watch(prefix, after))).await
+}
+
+impl Watches {
+    /// Waits for the next changes of any of the watches.
+    async fn next(&mut self) -> Result<Vec<Change>, StoreError> {
+        match self {
+            Self::Direct(watches) => {
+                select_all(watches.iter_mut().map(|watch| Box::pin(watch.next()))).await.0
+            }
+            Self::Queued { watches, read_at } => {
+                let waits = watches.iter_mut().map(|watch| Box::pin(watch.next_after(*read_at)));
+                let (changes, index, _) = select_all(waits).await;
+                // This watch goes last, so that a queue that is never empty does not starve the others.
+                watches.rotate_left(index + 1);
+                changes
+            }
+        }
+    }
 }
 
 #[cfg(test)]
@@ -194,7 +255,7 @@ mod tests {
     use futures::FutureExt;
     use inkfast_metastore::state::RECENT_BYTES_MAX;
     use inkfast_metastore::{MemoryMetastore, Transaction, VALUE_BYTES_MAX};
-    use tokio::time::{Duration, Instant, timeout};
+    use tokio::time::{Duration, Instant, sleep, timeout};
 
     use super::*;
 
@@ -230,6 +291,27 @@ mod tests {
             put(&catalog, key, 1).await;
             assert_eq!(keys.next().now_or_never().unwrap().unwrap(), count);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_read_that_outlasts_the_recent_changes_is_repeated_only_once() {
+        let catalog = Catalog::new(Arc::new(MemoryMetastore::new()));
+        let slow_read = |catalog: Catalog| async move {
+            put(&catalog, "a/before", 1).await;
+            let (_, revision) = catalog.all_under("a/").await?;
+            put(&catalog, "a/during", 1).await;
+            for _ in 0..=RECENT_BYTES_MAX / VALUE_BYTES_MAX {
+                sleep(Duration::from_millis(100)).await;
+                put(&catalog, "other", VALUE_BYTES_MAX).await;
+            }
+            Ok((Update::Snapshot(()), revision))
+        };
+        let mut keys = catalog.subscribe(vec!["a/".into()], slow_read, |changes| {
+            Some(Update::Changes(changes.into_iter().map(|change| change.key).collect()))
+        });
+        assert_eq!(next(&mut keys).await.unwrap(), Update::Snapshot(()));
+        assert_eq!(next(&mut keys).await.unwrap(), Update::Snapshot(()));
+        assert_eq!(next(&mut keys).await.unwrap(), Update::Changes(vec!["a/during".to_owned()]));
     }
 
     #[tokio::test(start_paused = true)]
