@@ -22,6 +22,8 @@ use crate::directories::open_directory::OpenDirectory;
 const METASTORE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most entries that one response lists.
 const LISTED_MAX: usize = 1 << 16;
+/// How much of a mirror is read and sent in one step. A large mirror may have millions of small batches.
+const MIRROR_STEP_BYTES: usize = 64 << 10;
 
 impl BookieService {
     /// Reports what a restore can get from this bookie. With `fence_below`, first fences the writers of all lower
@@ -105,16 +107,22 @@ impl BookieService {
     /// If the request names a mirror that was set aside, sends that one instead.
     pub(super) async fn send_mirror(&self, request: &Frame, mut stream: Stream) -> Served {
         let ReadMirror { set_aside } = request.decode()?;
-        let mut mirror = self.newest_mirror(set_aside).await;
-        while let Some((_, mut reader, directory)) = mirror {
-            // The reader moves to the disk's executor for each batch, and comes back with it.
-            let (batch, reader) = directory.on_disk(move |_| (reader.next(), reader)).await;
-            let Some((revision, batch)) = batch else { break };
+        if let Some((_, mut reader, directory)) = self.newest_mirror(set_aside).await {
+            loop {
+                // The reader moves to the disk's executor for each step, and comes back with the batches.
+                let batches;
+                (batches, reader) =
+                    directory.on_disk(move |_| (next_batches(&mut reader), reader)).await;
+                if batches.is_empty() {
+                    break;
+                }
 
-            let mut frames = FrameBatch::default();
-            frames.push(kind::MIRROR_BATCH, &batch);
-            send(&mut stream.sender, &mut frames).await?;
-            mirror = Some((revision, reader, directory));
+                let mut frames = FrameBatch::default();
+                for batch in &batches {
+                    frames.push(kind::MIRROR_BATCH, batch);
+                }
+                send(&mut stream.sender, &mut frames).await?;
+            }
         }
         stream.sender.finish();
         Ok(())
@@ -136,6 +144,19 @@ impl BookieService {
         }
         mirrors.into_iter().max_by_key(|(revision, ..)| *revision)
     }
+}
+
+/// Reads the batches of one step; none at the end of the mirror.
+fn next_batches(reader: &mut MirrorReader) -> Vec<Bytes> {
+    let mut batches = Vec::new();
+    let mut bytes = 0;
+    while bytes < MIRROR_STEP_BYTES
+        && let Some((_, batch)) = reader.next()
+    {
+        bytes += FRAME_HEADER_BYTES + batch.len();
+        batches.push(batch);
+    }
+    batches
 }
 
 /// Returns the total payload size of a ledger up to and including an entry; none if that is unreadable.

@@ -9,7 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::future::join_all;
+use futures::future::{FutureExt, join_all};
+use futures::stream::{self, StreamExt};
 use inkfast::Error;
 use inkfast_protocol::BookieId;
 use inkfast_protocol::messages::SurveyResult;
@@ -17,6 +18,9 @@ use inkfast_wire::Endpoint;
 
 use super::connection::{Connection, Samples};
 use super::facts::{Facts, Inventory, Listing, Response, Target, WhichMirror};
+
+/// How many bookies list their ledgers at once. Each reads its index for every ledger.
+const LISTING_BOOKIES_MAX: usize = 16;
 
 /// The connections of a recovery, and the facts that have arrived on them.
 #[derive(Default)]
@@ -82,12 +86,15 @@ impl Gatherer {
         // Each replica is listed with a sample of its entry ids, which is needed only if the replica has moved. Without
         // a mirror, any replica may have moved.
         let samples = if self.facts.has_mirror() { Samples::KeepIfMoved } else { Samples::KeepAll };
-        let mut listing = Listing { fenced_below: fence_below, ..Listing::default() };
+        let mut reads = Vec::new();
         for (connection, survey) in self.connections.values().zip(surveys) {
-            let inventory = match survey {
-                Ok(survey) => read_inventory(connection, survey, samples).await,
-                Err(error) => Err(error),
-            };
+            let read = async move { read_inventory(connection, survey?, samples).await };
+            reads.push(read.map(move |inventory| (connection, inventory)).boxed());
+        }
+
+        let mut listing = Listing { fenced_below: fence_below, ..Listing::default() };
+        let mut inventories = stream::iter(reads).buffer_unordered(LISTING_BOOKIES_MAX).boxed();
+        while let Some((connection, inventory)) = inventories.next().await {
             match inventory {
                 Ok(inventory) => listing.add(connection.peer.id, inventory),
                 Err(error) => {
@@ -95,6 +102,7 @@ impl Gatherer {
                 }
             }
         }
+        drop(inventories);
 
         self.connections.retain(|id, _| listing.has_bookie(*id));
         listing

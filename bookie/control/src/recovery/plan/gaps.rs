@@ -53,9 +53,10 @@ impl Plan {
 
     /// Returns the bookies in the last ensembles of open ledgers. The recovery needs them to find the last entries.
     fn bookies_of_open_ledgers(&self) -> BTreeSet<BookieId> {
+        let orphans = BTreeSet::from_iter(&self.report.orphans);
         let mut in_open_ledger = BTreeSet::new();
         for metadata in self.open_ledgers() {
-            let is_in_lost_and_found = self.report.orphans.contains(&metadata.ledger);
+            let is_in_lost_and_found = orphans.contains(&metadata.ledger);
             for &bookie in &metadata.last_fragment().ensemble {
                 // A decommissioned bookie will never respond, so the ledger's last entries may be missed. A log needs
                 // a gap for that, but a ledger in lost+found is in no log.
