@@ -26,6 +26,9 @@ use crate::raft::types::SnapshotMeta;
 
 /// The most bytes of encoded rows in a chunk. A larger row has a chunk of its own.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
+/// A received state is synced in steps of this size. So the last sync, which has a deadline, takes no longer for a
+/// large state than for a small one.
+const SYNC_STEP_BYTES: u64 = 16 << 20;
 /// The most bytes of an encoded row: key, value, and their metadata.
 const ROW_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX + 256;
 /// The most bytes beside the rows: the totals, and the message that carries the chunk.
@@ -191,23 +194,34 @@ pub(crate) struct SnapshotWriter {
     database: Database,
     /// The totals of the rows so far.
     pub(crate) totals: Totals,
+    next_sync_at_bytes: u64,
     has_ended: bool,
 }
 
 impl SnapshotWriter {
     pub(crate) fn create(disk: &dyn Disk, name: &str) -> Result<Self, Error> {
         let database = state_store::create(disk, name)?;
-        Ok(Self { database, totals: Totals::default(), has_ended: false })
+        Ok(Self {
+            database,
+            totals: Totals::default(),
+            next_sync_at_bytes: SYNC_STEP_BYTES,
+            has_ended: false,
+        })
     }
 
-    /// Adds the rows of a chunk without a sync.
+    /// Adds the rows of a chunk, usually without a sync.
     pub(crate) fn add(&mut self, chunk: Bytes) -> Result<(), StateError> {
         if self.has_ended {
             return Err(StateError("the snapshot has data after its last chunk".into()));
         }
 
         let Chunk { rows: added, end } = Chunk::decode(chunk).map_err(state_error)?;
-        state_store::write(&self.database, Durability::None, |rows, _| {
+        let mut durability = Durability::None;
+        if self.totals.bytes >= self.next_sync_at_bytes {
+            durability = Durability::Immediate;
+            self.next_sync_at_bytes = self.totals.bytes + SYNC_STEP_BYTES;
+        }
+        state_store::write(&self.database, durability, |rows, _| {
             for Row { key, value } in &added {
                 rows.insert(key, value)?;
             }
