@@ -8,7 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use inkfast_metastore::limits::PAGE_ENTRIES_MAX;
 use inkfast_metastore::{Change, Condition, KeyValue, Transaction, Version};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::replica::is_verified;
@@ -22,7 +24,7 @@ pub use crate::proto::MissingEntries;
 use crate::store::{at, ledger_in, metadata_version, store_version, unless_conflict};
 use crate::subscription::{Subscription, Update};
 use crate::value::Value;
-use crate::{Catalog, CatalogError, Key, Kind};
+use crate::{Catalog, CatalogError, Key, Kind, Listing};
 
 /// How many replicas are marked at once when a bookie has lost its disk.
 const MARKS_IN_FLIGHT_MAX: usize = 256;
@@ -55,14 +57,18 @@ impl Catalog {
         self.replace_and_mark(known, version, metadata, &BTreeSet::new()).await
     }
 
+    /// Scans the records of a bookie's replicas, in the order of their ledgers.
+    pub fn scan_replicas(&self, bookie: BookieId) -> Listing<(LedgerId, ReplicaRecord)> {
+        let parse = |found: KeyValue| Ok((ledger_in(&found.key)?, ReplicaRecord::parse(&found)?));
+        self.entries(Kind::Replica.within(&bookie)).map(move |found| parse(found?)).boxed()
+    }
+
     /// Returns the records of all replicas of a bookie.
     pub async fn replica_records(
         &self,
         bookie: BookieId,
     ) -> Result<BTreeMap<LedgerId, ReplicaRecord>, CatalogError> {
-        let parse = |found: KeyValue| Ok((ledger_in(&found.key)?, ReplicaRecord::parse(&found)?));
-        let entries = self.entries(Kind::Replica.within(&bookie));
-        entries.map(move |found| parse(found?)).try_collect().await
+        self.scan_replicas(bookie).try_collect().await
     }
 
     /// Returns the record of a replica; none if the ledger does not name the bookie.
@@ -96,23 +102,51 @@ impl Catalog {
     }
 
     /// Returns the ledgers whose replica on a bookie is not proven complete, and the revision to watch the ledgers
-    /// from.
+    /// from. Reads only the bookie's own ledgers.
     pub(crate) async fn unverified_replicas(
         &self,
         bookie: BookieId,
     ) -> Result<(Vec<LedgerId>, Version), CatalogError> {
-        let records = self.replica_records(bookie).await?;
+        // The revision comes first. Suppose that ledger 5 moves to the bookie when the scan has reached ledger 2,000.
+        // The scan misses it, so the watch must report it. The cookie itself is not needed.
+        let (_, revision) = self.get_at(Key::Cookie(bookie)).await?;
+
         let mut unverified = Vec::new();
-        let mut visit = |ledger: VersionedLedger| {
-            let record = records.get(&ledger.value.ledger);
-            if ledger.value.bookies().contains(&bookie)
-                && !record.is_some_and(|record| record.proves(&ledger))
-            {
-                unverified.push(ledger.value.ledger);
-            }
-        };
-        let revision = self.for_each_ledger(&mut visit).await?.revision;
+        let mut batches = self.scan_replicas(bookie).try_chunks(PAGE_ENTRIES_MAX);
+        while let Some(records) = batches.try_next().await.map_err(|failed| failed.1)? {
+            let ledgers = self.unverified_among(bookie, &records).await?;
+            unverified.extend(ledgers.iter().map(|metadata| metadata.ledger));
+        }
         Ok((unverified, revision))
+    }
+
+    /// Reads the ledgers of up to a page of a bookie's records, and returns those whose replica the record does not
+    /// prove complete. Skips a ledger that has left the bookie meanwhile, or that this release cannot decode.
+    pub async fn unverified_among(
+        &self,
+        bookie: BookieId,
+        records: &[(LedgerId, ReplicaRecord)],
+    ) -> Result<Vec<LedgerMetadata>, CatalogError> {
+        assert!(records.len() <= PAGE_ENTRIES_MAX, "too many reads at once");
+        // Concurrent reads share their requests.
+        let keys = Vec::from_iter(records.iter().map(|(id, _)| Key::Ledger(*id).to_string()));
+        let found = try_join_all(keys.iter().map(|key| self.store.get(key))).await?;
+
+        let mut unverified = Vec::new();
+        for ((_, record), stored) in records.iter().zip(found) {
+            let Some(stored) = stored else { continue };
+            match LedgerMetadata::versioned(&stored) {
+                Ok(ledger) => {
+                    if ledger.value.bookies().contains(&bookie) && !record.proves(&ledger) {
+                        unverified.push(ledger.value);
+                    }
+                }
+                Err(error) => {
+                    tracing::warn!(key = stored.key, %error, "skipping ledger with unreadable metadata");
+                }
+            }
+        }
+        Ok(unverified)
     }
 
     /// Replaces the mark with this version. Returns the new version, or none if the mark has changed, and

@@ -120,3 +120,15 @@ async fn only_bookies_that_the_ledger_names_are_marked() {
         None
     );
 }
+
+#[tokio::test]
+async fn unverified_replicas_are_found_on_all_pages_and_behind_unreadable_metadata() {
+    let (catalog, bookie, unreadable) = catalog_with_mark().await;
+    let corruption = Transaction::new().put(Key::Ledger(unreadable.ledger), vec![0xff]);
+    catalog.commit(corruption).await.unwrap();
+    let mut ledgers = Vec::new();
+    for _ in 0..=PAGE_ENTRIES_MAX {
+        ledgers.push(create_ledger(&catalog).await.value.ledger);
+    }
+    assert_eq!(catalog.unverified_replicas(bookie).await.unwrap().0, ledgers);
+}
