@@ -224,7 +224,7 @@ impl Bookie {
     /// Reads the records of a bookie's replicas, a page at a time.
     async fn read(catalog: &Catalog, id: BookieId, entry: RosterEntry) -> Result<Self, Error> {
         let mut bookie = Self::new(id, entry, BTreeMap::new());
-        let mut records = stream::iter(catalog.replica_records(id).await?).map(Ok::<_, Error>);
+        let mut records = catalog.scan_replicas(id);
         while let Some((ledger, record)) = records.try_next().await? {
             bookie.add_replica(ledger, record);
         }
