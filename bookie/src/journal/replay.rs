@@ -18,7 +18,7 @@ use super::limits::APPEND_BYTES_MAX;
 use super::position::{JournalPosition, RecordLocation, SegmentNumber};
 use super::record::{FLAG_LAST, KIND_DROPPED, RecordHeader};
 use super::scan::{ScannedRecord, SegmentScan};
-use super::segment::{self, Segment};
+use super::segment::{self, Segment, SegmentWithList};
 use super::segment_header::SegmentEnds;
 use super::segment_writer::{JournalSettings, SegmentWriter};
 use super::spares;
@@ -43,7 +43,8 @@ pub fn newest_readable_segment(
     journal: Uuid,
 ) -> Result<Option<ReplayStart>, JournalError> {
     for &number in segment::list(disk)?.iter().rev() {
-        let Some(segment) = Segment::open(disk, journal, number)? else { continue };
+        let Some(opened) = Segment::open_with_list(disk, journal, number)? else { continue };
+        let SegmentWithList { segment, earlier } = opened;
         let mut scan = SegmentScan::new(&segment, None)?;
         if segment.start < scan.len
             && let Some(first_record) = scan.record_at(segment.start)?
@@ -51,7 +52,7 @@ pub fn newest_readable_segment(
             // A position has the sequence number of the batch before it.
             let sequence = first_record.header.batch.sequence.saturating_sub(1);
             let position = JournalPosition { segment: number, offset: segment.start, sequence };
-            return Ok(Some(ReplayStart { position, segments: segment.earlier.clone() }));
+            return Ok(Some(ReplayStart { position, segments: earlier }));
         }
     }
     Ok(None)
@@ -76,7 +77,7 @@ pub fn open(
     // The newest valid header has the ends of all earlier segments.
     let mut newest = None;
     for number in present.range(first_replayed..).rev() {
-        newest = Segment::open(&*disk, settings.journal, *number)?;
+        newest = Segment::open_with_list(&*disk, settings.journal, *number)?;
         if newest.is_some() {
             break;
         }
@@ -93,7 +94,7 @@ pub fn open(
     if let Some(newest) = &newest
         && replay.segments.keys().any(|number| !present.contains(number))
     {
-        replay.exclude_dropped(newest)?;
+        replay.exclude_dropped(&newest.segment)?;
     }
 
     // The number of a missing segment is not used again: its file may come back.
@@ -107,7 +108,7 @@ pub fn open(
             continue;
         }
         // The newest header says where this segment ends, if it was written after this segment.
-        let later_segment = newest.as_ref().filter(|newest| number < newest.number);
+        let later_segment = newest.as_ref().filter(|newest| number < newest.segment.number);
         let known_end = later_segment.and_then(|later| later.earlier.get(&number).copied());
         let Some(segment) = Segment::open(&*disk, settings.journal, number)? else {
             replay.skip_headless(&*disk, number, known_end)?;
@@ -141,11 +142,11 @@ pub fn open(
 /// Without a valid header, the list of `start` counts, which may be much older.
 fn expected_segments(
     start: Option<&ReplayStart>,
-    newest: Option<&Segment>,
+    newest: Option<&SegmentWithList>,
     last_file: SegmentNumber,
 ) -> SegmentEnds {
     let (listed_at, mut segments) = match (newest, start) {
-        (Some(newest), _) => (newest.number, newest.earlier.clone()),
+        (Some(newest), _) => (newest.segment.number, newest.earlier.clone()),
         (None, Some(start)) => (start.position.segment, start.segments.clone()),
         (None, None) => (SegmentNumber::FIRST, SegmentEnds::new()),
     };

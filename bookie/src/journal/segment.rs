@@ -22,6 +22,12 @@ pub(super) struct Segment {
     pub(super) seed: ChecksumSeed,
     /// The offset of its first record.
     pub(super) start: u32,
+}
+
+/// A segment with the list in its header. The list grows with the journal, to 0.7 MB of memory at 8 TB, so it is no
+/// part of a [`Segment`], of which readers keep hundreds.
+pub(super) struct SegmentWithList {
+    pub(super) segment: Segment,
     /// The earlier segments that its header lists.
     pub(super) earlier: SegmentEnds,
 }
@@ -91,7 +97,7 @@ impl Segment {
         disk.rename(spares::FRESH, &number.to_string()).map_err(retry)?;
         // No retry: a second sync may succeed although the rename is lost.
         disk.sync_names().map_err(failed)?;
-        Ok(Self::new(header, file, record::length(encoded.bytes())))
+        Ok(Self::new(&header, file, record::length(encoded.bytes())))
     }
 
     /// Opens a segment. Returns none if its header is damaged: then no record in it can be checked.
@@ -101,6 +107,15 @@ impl Segment {
         journal: Uuid,
         number: SegmentNumber,
     ) -> Result<Option<Self>, JournalError> {
+        Ok(Self::open_with_list(disk, journal, number)?.map(|opened| opened.segment))
+    }
+
+    /// Like [`open`](Self::open), but keeps the header's list of earlier segments.
+    pub(super) fn open_with_list(
+        disk: &dyn Disk,
+        journal: Uuid,
+        number: SegmentNumber,
+    ) -> Result<Option<SegmentWithList>, JournalError> {
         let file = disk.open(&number.to_string()).map_err(JournalError::io("open", number))?;
         // This call only refuses a file that is too long.
         file_bytes(&*file, number)?;
@@ -140,14 +155,15 @@ impl Segment {
             format!("the segment was written as {}; restore that file name", header.number)
         } else {
             let records_start = record::length(&bytes);
-            return Ok(Some(Self::new(header, file, records_start)));
+            let segment = Self::new(&header, file, records_start);
+            return Ok(Some(SegmentWithList { segment, earlier: header.earlier }));
         };
         Err(JournalError::refused(number, why))
     }
 
-    fn new(header: SegmentHeader, file: Arc<dyn DiskFile>, start: u32) -> Self {
-        let SegmentHeader { journal, number, earlier } = header;
-        Self { number, file, seed: ChecksumSeed::new(journal, number), start, earlier }
+    fn new(header: &SegmentHeader, file: Arc<dyn DiskFile>, start: u32) -> Self {
+        let SegmentHeader { journal, number, .. } = *header;
+        Self { number, file, seed: ChecksumSeed::new(journal, number), start }
     }
 }
 
@@ -174,8 +190,8 @@ pub(crate) fn extents(
     let present = list(disk)?;
     let mut known_ends = SegmentEnds::new();
     for number in present.iter().rev() {
-        if let Some(segment) = Segment::open(disk, journal, *number)? {
-            known_ends = segment.earlier;
+        if let Some(newest) = Segment::open_with_list(disk, journal, *number)? {
+            known_ends = newest.earlier;
             break;
         }
     }
@@ -228,10 +244,10 @@ mod tests {
         let earlier: SegmentEnds = earlier.collect();
         let number = SegmentNumber(100_000);
         let created = Segment::create(&disk, JOURNAL, number, &earlier).ok().unwrap();
-        let opened = Segment::open(&disk, JOURNAL, number).unwrap().unwrap();
+        let opened = Segment::open_with_list(&disk, JOURNAL, number).unwrap().unwrap();
         assert_eq!(opened.earlier, earlier);
-        assert_eq!(opened.start, created.start);
-        assert!(opened.start > 3 * record::length(&[0; BLOCK_BYTES]));
+        assert_eq!(opened.segment.start, created.start);
+        assert!(opened.segment.start > 3 * record::length(&[0; BLOCK_BYTES]));
     }
 
     #[test]
