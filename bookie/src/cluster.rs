@@ -11,6 +11,7 @@ pub(crate) mod own_replicas;
 pub(crate) mod predecessor;
 pub(crate) mod pulls;
 pub(crate) mod read_only;
+mod refill_order;
 pub(crate) mod registration;
 pub(crate) mod replica_checks;
 pub(crate) mod stale_directories;

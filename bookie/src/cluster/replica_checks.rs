@@ -18,13 +18,13 @@ use inkfast_catalog::CatalogError;
 use inkfast_catalog::incomplete::ReplicaUpdate;
 use inkfast_catalog::subscription::Update;
 use inkfast_control::audit::confirmed_ends;
-use inkfast_control::bookies::Bookies;
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
 use inkfast_wire::Backoff;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::own_replicas::{Completion, OwnReplicas};
+use super::refill_order::by_urgency;
 use crate::store::Store;
 
 /// The shortest time between two rounds of checks. Changes of that time are handled together.
@@ -180,21 +180,20 @@ impl Checks {
             self.awake.insert(ledger);
         }
 
-        let mut due = self.due();
-        let due_refills = due.iter().filter(|ledger| self.to_refill.contains(ledger)).count();
+        let due = self.due();
+        let (mut retries, mut first_attempts): (Vec<_>, _) =
+            due.into_iter().partition(|ledger| self.is_retry(*ledger));
+
         // The order costs reads of the catalog, so we sort only for several refills. If the reads fail, any order will
         // do.
-        if due_refills > 1
-            && let Ok(bookies) = Bookies::read(self.replicas.client.catalog()).await
+        let refills = first_attempts.iter().filter(|ledger| self.to_refill.contains(ledger));
+        if refills.count() > 1
+            && let Ok(sorted) = by_urgency(self.replicas.client.catalog(), &first_attempts).await
         {
-            let missing = bookies.under_replicated();
-            let missing_replicas = |ledger: &LedgerId| missing.get(ledger).map_or(0, BTreeSet::len);
-            due.sort_by_key(|ledger| std::cmp::Reverse(missing_replicas(ledger)));
+            first_attempts = sorted;
         }
 
         // Checks that have failed take turns behind the others, and end the round when a whole batch fails again.
-        let (mut retries, first_attempts): (Vec<_>, _) =
-            due.into_iter().partition(|ledger| self.is_retry(*ledger));
         retries.sort_by_key(|ledger| self.pending[ledger].retry_at);
         for batch in first_attempts.chunks(BATCH_LEDGERS) {
             self.check(batch).await;
