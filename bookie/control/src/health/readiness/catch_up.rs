@@ -1,0 +1,172 @@
+//! Whether a bookie has the entries that it missed before its start.
+//!
+//! The check reads only the bookie's own ledgers, except at the bookie's first start.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::TryStreamExt;
+use inkfast::{Client, Error};
+use inkfast_catalog::roster::Roster;
+use inkfast_metastore::limits::PAGE_ENTRIES_MAX;
+use inkfast_protocol::{BookieId, LedgerMetadata};
+use tokio::time::{Duration, Instant};
+
+use crate::audit::{self, BATCH_LEDGERS, audited_bookies};
+use crate::bookies::{Bookie, Bookies};
+use crate::text::counted;
+
+/// A check that has failed is repeated after this time for each replica that it has read: 3 s for 30,000.
+const PAUSE_PER_REPLICA: Duration = Duration::from_micros(100);
+const NOT_CHECKED: &str = "the bookie's replicas could not be checked";
+
+/// The result of the last check.
+#[derive(Clone, Debug)]
+pub(super) enum CatchUp {
+    Unknown,
+    Behind {
+        why: String,
+        recheck_at: Instant,
+    },
+    /// This is final, so that a ready bookie needs no metastore.
+    Done,
+}
+
+struct Check<'a> {
+    client: &'a Client,
+    bookie: BookieId,
+    replicas_read: usize,
+}
+
+impl CatchUp {
+    /// Fails with the reason unless the bookie has caught up.
+    pub(super) async fn check(&mut self, client: &Client, bookie: BookieId) -> Result<(), String> {
+        match self {
+            Self::Done => return Ok(()),
+            Self::Behind { why, recheck_at } if Instant::now() < *recheck_at => {
+                return Err(why.clone());
+            }
+            Self::Behind { .. } | Self::Unknown => {}
+        }
+
+        let mut check = Check { client, bookie, replicas_read: 0 };
+        let why = match check.obstacle().await {
+            Ok(None) => {
+                *self = Self::Done;
+                return Ok(());
+            }
+            Ok(Some(why)) => why,
+            Err(error) => error.to_string(),
+        };
+        let pause = PAUSE_PER_REPLICA * u32::try_from(check.replicas_read).unwrap_or(u32::MAX);
+        *self = Self::Behind { why: why.clone(), recheck_at: Instant::now() + pause };
+        Err(why)
+    }
+}
+
+impl Check<'_> {
+    /// Returns why the bookie has not caught up, or `None` if it has.
+    async fn obstacle(&mut self) -> Result<Option<String>, Error> {
+        let roster = self.client.catalog().roster().await?;
+        let mut probed = select(&roster, [self.bookie].into());
+        audit::without_ledgers(self.client, &mut probed).await;
+        let Some(own) = probed.get(self.bookie).filter(|own| own.is_available()) else {
+            return Ok(Some(NOT_CHECKED.to_owned()));
+        };
+
+        let Some(incomplete_count) = self.count_incomplete(&roster).await? else {
+            return Ok(Some(NOT_CHECKED.to_owned()));
+        };
+        if incomplete_count > 0 {
+            let ledgers = counted(incomplete_count, "ledger");
+            return Ok(Some(format!("fetching the missing entries of {ledgers}")));
+        }
+        if own.is_refilling {
+            return Ok(Some("refilling a data directory".to_owned()));
+        }
+
+        // A new bookie may stand in for one that was lost, whose replicas it has yet to get.
+        let directories = self.client.catalog().directories_of(self.bookie).await?;
+        let is_new = directories.iter().all(|(_, _, state)| state.incarnation <= 1);
+        if is_new {
+            let count = self.count_under_replicated(&roster).await?;
+            if count > 0 {
+                let ledgers = counted(count, "under-replicated ledger");
+                return Ok(Some(format!("the bookie is new, and the cluster has {ledgers}")));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Counts the bookie's replicas that are marked or fail an audit. Returns `None` if the bookie does not respond.
+    async fn count_incomplete(&mut self, roster: &Roster) -> Result<Option<usize>, Error> {
+        let catalog = self.client.catalog();
+        let mut incomplete_count = 0;
+        let mut unverified = Vec::new();
+        let mut pages = catalog.scan_replicas(self.bookie).try_chunks(PAGE_ENTRIES_MAX);
+        while let Some(records) = pages.try_next().await.map_err(|failed| failed.1)? {
+            self.replicas_read += records.len();
+            let (marked, unmarked): (Vec<_>, Vec<_>) =
+                records.into_iter().partition(|(_, record)| record.missing.is_some());
+            incomplete_count += marked.len();
+            unverified.extend(catalog.unverified_among(self.bookie, &unmarked).await?);
+
+            if unverified.len() >= BATCH_LEDGERS {
+                let batch = std::mem::take(&mut unverified);
+                let Some(failed_count) = self.audit(roster, batch).await else { return Ok(None) };
+                incomplete_count += failed_count;
+            }
+        }
+        let Some(failed_count) = self.audit(roster, unverified).await else { return Ok(None) };
+        Ok(Some(incomplete_count + failed_count))
+    }
+
+    /// Returns in how many of some ledgers the bookie misses entries, or `None` if it does not respond.
+    async fn audit(&self, roster: &Roster, ledgers: Vec<LedgerMetadata>) -> Option<usize> {
+        let mut involved = BTreeSet::from([self.bookie]);
+        let mut replicas = Vec::new();
+        for ledger in ledgers {
+            // Suppose that the bookie has the entries 0 to 4 of an open ledger, and 5 to 9 were confirmed while it was
+            // down. Only the ledger's other bookies can tell that. The end of a closed ledger is in its metadata.
+            let is_closed = ledger.entry_count().is_some();
+            let to_ask = if is_closed { [self.bookie].into() } else { ledger.bookies() };
+            involved.extend(&to_ask);
+            replicas.push((ledger, to_ask));
+        }
+
+        let mut bookies = select(roster, involved);
+        audit::verify(self.client.bookies().connections(), &mut bookies, &replicas).await;
+        let own = bookies.get(self.bookie).filter(|own| own.is_available())?;
+        Some(own.incomplete.len())
+    }
+
+    /// Counts under-replicated ledgers. While a bookie that is down has some, as during its whole repair, only those
+    /// are counted. It takes an audit of the whole cluster to show that there are none.
+    async fn count_under_replicated(&mut self, roster: &Roster) -> Result<usize, Error> {
+        let mut unavailable = BTreeSet::new();
+        for (bookie, entry) in &roster.bookies {
+            if !entry.is_running {
+                let ledgers = self.client.catalog().all_ledgers_of(*bookie).await?;
+                self.replicas_read += ledgers.len();
+                unavailable.extend(ledgers);
+            }
+        }
+        if !unavailable.is_empty() {
+            return Ok(unavailable.len());
+        }
+
+        let bookies = audited_bookies(self.client).await?;
+        self.replicas_read += bookies.iter().map(|bookie| bookie.ledgers.len()).sum::<usize>();
+        Ok(bookies.under_replicated().len())
+    }
+}
+
+/// Returns some bookies of the roster, without their replicas.
+fn select(roster: &Roster, ids: BTreeSet<BookieId>) -> Bookies {
+    let mut bookies = Vec::new();
+    for id in ids {
+        if let Some(entry) = roster.bookies.get(&id) {
+            bookies.push(Bookie::new(id, entry.clone(), BTreeMap::new()));
+        }
+    }
+    Bookies::new(bookies, roster.repair)
+}
