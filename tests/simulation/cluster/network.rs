@@ -27,6 +27,11 @@ impl Cluster {
         self.world.network.sent_bytes(self.ip(machine))
     }
 
+    /// Returns the UDP payload that one machine has sent to another so far.
+    pub(crate) fn bytes_between(&self, from: usize, to: usize) -> u64 {
+        self.world.network.bytes_between(self.ip(from), self.ip(to))
+    }
+
     /// Permanently drops what one machine sends to another between the ports that are open now, as a stale NAT entry
     /// does. A new port on either side is not affected.
     pub(crate) fn drop_flows(&self, from: usize, to: usize) {

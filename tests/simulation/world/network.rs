@@ -35,6 +35,8 @@ struct State {
     /// The queue of each link from a sender to a receiver.
     queues: BTreeMap<(IpAddr, IpAddr), LinkQueue>,
     interfaces: BTreeMap<IpAddr, Interface>,
+    /// What each machine has sent to each other one, whether or not it has arrived.
+    bytes_between: BTreeMap<(IpAddr, IpAddr), u64>,
     /// The pairs of a sending and a receiving socket between which nothing arrives.
     dropped_flows: BTreeSet<(SocketAddr, SocketAddr)>,
     /// The address of each host name.
@@ -95,6 +97,7 @@ impl Network {
             links: BTreeMap::new(),
             queues: BTreeMap::new(),
             interfaces: BTreeMap::new(),
+            bytes_between: BTreeMap::new(),
             dropped_flows: BTreeSet::new(),
             dns: BTreeMap::new(),
             checksum: 0,
@@ -124,6 +127,10 @@ impl Network {
     /// Returns the bytes that have left a machine's interface.
     pub(crate) fn sent_bytes(&self, machine: IpAddr) -> u64 {
         self.state().interfaces.get(&machine).map_or(0, |interface| interface.sent_bytes)
+    }
+
+    pub(crate) fn bytes_between(&self, from: IpAddr, to: IpAddr) -> u64 {
+        self.state().bytes_between.get(&(from, to)).copied().unwrap_or_default()
     }
 
     /// Permanently drops the flows from the open sockets of one machine to those of another.
@@ -215,6 +222,8 @@ impl Network {
         let mut state = self.state();
         // A process that was killed sends nothing more, whatever its destructors try.
         if state.sockets.contains_key(&from) {
+            let link = (from.ip(), transmit.destination.ip());
+            *state.bytes_between.entry(link).or_default() += transmit.contents.len() as u64;
             let segment_bytes = transmit.segment_size.unwrap_or(transmit.contents.len());
             for contents in transmit.contents.chunks(segment_bytes.max(1)) {
                 let to = transmit.destination;
