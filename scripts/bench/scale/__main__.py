@@ -1,8 +1,9 @@
 """Fills a cluster with ledgers, operates it beside a writer and a standby, and prints what each step costs.
 
-The cluster has three members and three racks, and denies access by default. Each ledger is a segment with one record
-of 1 KiB. The run fails if a step fails, or if a confirmed record cannot be read afterwards. The traffic is that of the
-whole loopback interface, so use a quiet machine or a network namespace. The two sizes of interest are:
+The cluster has three members and three racks, and denies access by default. Writers create some of the ledgers, with
+one record of 1 KiB each. The others are empty, and exist only in the metastore. The run fails if a step fails, or if a
+confirmed record cannot be read afterwards. The traffic is that of the whole loopback interface, so use a quiet machine
+or a network namespace. The two sizes of interest are:
 
   scripts/bench/scale/run --bookies 30 --ledgers 100000
   scripts/bench/scale/run --bookies 3 --ledgers 1000000
@@ -37,6 +38,7 @@ def parse_arguments() -> argparse.Namespace:
     )
     parser.add_argument("--bookies", type=int, default=30, help="default: 30")
     parser.add_argument("--ledgers", type=int, default=100_000, help="default: 100000")
+    parser.add_argument("--written", type=int, default=10_000, help="how many of them have a record; default: 10000")
     parser.add_argument("--steps", nargs="+", choices=STEPS, default=list(STEPS), metavar="STEP", help="default: all")
     parser.add_argument("--seconds", type=int, default=120, help="the limit of `idle` and `rebalance`; default: 120")
     parser.add_argument("--port", type=int, default=24000, help="the first of the daemons' ports; default: 24000")
@@ -44,8 +46,9 @@ def parse_arguments() -> argparse.Namespace:
     arguments = parser.parse_args()
     if arguments.bookies < 3:
         parser.error("--bookies must be at least 3")
-    if arguments.ledgers < 1 or arguments.ledgers % tenants.SEGMENTS_PER_LOG != 0:
-        parser.error(f"--ledgers must be a positive multiple of {tenants.SEGMENTS_PER_LOG}")
+    for count in (arguments.ledgers, arguments.written):
+        if count < 1 or count % tenants.SEGMENTS_PER_LOG != 0:
+            parser.error(f"--ledgers and --written must be positive multiples of {tenants.SEGMENTS_PER_LOG}")
     return arguments
 
 
@@ -57,7 +60,9 @@ def measure(arguments: argparse.Namespace, home: Path) -> None:
         cluster.deploy(arguments.bookies)
         with Service(cluster.grant("service", "service")) as service:
             log_count = arguments.ledgers // tenants.SEGMENTS_PER_LOG
-            bench = Bench(cluster, cluster.grant("tenants", "tenant-*"), log_count, arguments.seconds)
+            written_log_count = min(log_count, arguments.written // tenants.SEGMENTS_PER_LOG)
+            config = cluster.grant("tenants", "tenant-*")
+            bench = Bench(cluster, config, log_count, written_log_count, arguments.seconds)
             service.wait_for_append()
             print(HEADER, flush=True)
             for name in arguments.steps:
@@ -67,7 +72,8 @@ def measure(arguments: argparse.Namespace, home: Path) -> None:
                 service.wait_for_append()
                 print(meter.row(name, service.longest_pause, result), flush=True)
         note(f"verified {service.verify():,} records of the writer and the standby")
-        note(f"verified {tenants.verify(bench.config, log_count):,} records of the other logs")
+        count = tenants.verify(config, range(written_log_count), tenants.SEGMENTS_PER_LOG)
+        note(f"verified {count:,} records of the other logs")
 
 
 def main() -> None:

@@ -63,7 +63,7 @@ class Cluster:
         self._meter = meter
         self._command = command
         self._home = home
-        self._certs = home / "certs"
+        self.certs = home / "certs"
         self._first_port = first_port
         self._process_numbers = itertools.count()
         self.members = [self._daemon("metastore", number) for number in range(MEMBERS)]
@@ -82,8 +82,8 @@ class Cluster:
 
     def deploy(self, bookie_count: int) -> None:
         """Starts the daemons, including any further bookies that an earlier run has left."""
-        if not self._certs.exists():
-            self.run("certs", "create", "--dir", self._certs)
+        if not self.certs.exists():
+            self.run("certs", "create", "--dir", self.certs)
         self.start(*self.members)
         existing_count = len(list(self._home.glob("bookie-*")))
         self.add_bookies(max(bookie_count, existing_count))
@@ -100,15 +100,15 @@ class Cluster:
 
     def grant(self, identity: str, pattern: str) -> Path:
         """Returns the configuration of a client that may read and write only the matching logs."""
-        if not (self._certs / f"client-{identity}.pem").exists():
-            self.run("certs", "create", "--dir", self._certs, "--name", identity)
+        if not (self.certs / f"client-{identity}.pem").exists():
+            self.run("certs", "create", "--dir", self.certs, "--name", identity)
         self.run("access", "grant", identity, pattern, "--read", "--write")
         return self._write_config(identity, f'identity = "{identity}"\n')
 
     def start(self, *daemons: Daemon) -> None:
         """Starts daemons at once, and waits until all are ready."""
         for daemon in daemons:
-            options = ["--dir", daemon.directory, "--certs", self._certs, "--rack", daemon.rack]
+            options = ["--dir", daemon.directory, "--certs", self.certs, "--rack", daemon.rack]
             options += ["--listen", daemon.address, "--http", daemon.address]
             members = ",".join(member.address for member in self.members if member is not daemon)
             if daemon.kind == "bookie":

@@ -2,14 +2,16 @@
 
 import shutil
 import signal
+import socket
 import subprocess
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from . import tenants
+from . import padding, tenants
 from .cluster import DEADLINE, Cluster, Daemon, wait_until
+from .metastore import Metastore
 
 # A killed daemon stays down for this many seconds, which is longer than a bookie's lease.
 OUTAGE_SECONDS = 15
@@ -21,6 +23,8 @@ class Bench:
     # The configuration of the tenants' client.
     config: Path
     log_count: int
+    # The logs with lower numbers have a record in each segment, and the others only in the last one.
+    written_log_count: int
     seconds: int
 
 
@@ -29,11 +33,32 @@ def since(began: float) -> str:
 
 
 def fill(bench: Bench) -> str:
-    """Writes the ledgers, and gives each log a retention policy that deletes nothing yet."""
-    count = tenants.fill(bench.config, bench.log_count)
-    bench.cluster.run("log", "retain", "--matching", "tenant-*", "--age", "1y", "--yes")
+    """Writes the ledgers that have records."""
+    count = tenants.fill(bench.config, range(bench.written_log_count), tenants.SEGMENTS_PER_LOG)
     bench.cluster.wait_for_health()
     return f"{count:,} ledgers written"
+
+
+def pad(bench: Bench) -> str:
+    """Adds the empty ledgers, and gives each log a retention policy that deletes nothing yet."""
+    cluster = bench.cluster
+    numbers = range(bench.written_log_count, bench.log_count)
+    missing = numbers[tenants.count_existing(bench.config, numbers) :]
+    racks: dict[str, list[str]] = {}
+    for listed in cluster.query("bookie", "list"):
+        racks.setdefault(listed["rack"], []).append(listed["id"])
+    # Running bookies would verify each new replica, which takes longer than to create it.
+    for bookie in cluster.bookies:
+        bookie.kill()
+    with socket.socket(type=socket.SOCK_DGRAM) as udp:
+        metastore = Metastore(udp, cluster.leader().address, cluster.certs)
+        padding.create_logs(metastore, missing, list(racks.values()))
+    cluster.start(*cluster.bookies)
+    # Retention deletes empty segments only together with a later record.
+    tenants.fill(bench.config, numbers, record_count=1)
+    cluster.run("log", "retain", "--matching", "tenant-*", "--age", "1y", "--yes")
+    cluster.wait_for_health()
+    return f"{len(missing) * tenants.SEGMENTS_PER_LOG:,} ledgers added while the bookies were stopped"
 
 
 def idle(bench: Bench) -> str:
@@ -121,7 +146,7 @@ def retention(bench: Bench) -> str:
     count = tenants.expiring_segments(bench.config, bench.log_count)
     began = time.monotonic()
     pattern = f"{tenants.EXPIRING_PREFIX}*"
-    bench.cluster.run("log", "retain", "--matching", pattern, "--bytes", tenants.RECORD_BYTES, "--yes")
+    bench.cluster.run("log", "retain", "--matching", pattern, "--age", "1s", "--yes")
     wait_until("retention", lambda: tenants.expiring_segments(bench.config, bench.log_count) == 0)
     result = f"{count:,} segments trimmed in {since(began)}"
     bench.cluster.wait_for_health()
@@ -145,6 +170,7 @@ def recover(bench: Bench) -> str:
 
 STEPS: dict[str, Callable[[Bench], str]] = {
     "fill": fill,
+    "pad": pad,
     "idle": idle,
     "status": status,
     "bookie": crash_bookie,

@@ -1,4 +1,4 @@
-"""The logs whose segments make the cluster large. Each segment has one record."""
+"""The logs whose segments make the cluster large. Each written segment has one record."""
 
 import asyncio
 import time
@@ -20,6 +20,10 @@ LOGS_IN_FLIGHT = 250
 EXPIRING_PREFIX = "tenant-0/"
 
 
+def log_name(number: int) -> str:
+    return f"tenant-{number % TENANTS}/log-{number}"
+
+
 def record_at(log: inkfast.aio.Log, position: int) -> bytes:
     return f"{log.name} {position}".encode().ljust(RECORD_BYTES)
 
@@ -31,7 +35,7 @@ def sum_over_logs(config: Path, numbers: range, visit: Callable[[inkfast.aio.Log
     async def work(client: inkfast.aio.Client) -> int:
         total = 0
         for number in remaining:
-            total += await visit(client.log(f"tenant-{number % TENANTS}/log-{number}"))
+            total += await visit(client.log(log_name(number)))
         return total
 
     async def run() -> int:
@@ -42,8 +46,8 @@ def sum_over_logs(config: Path, numbers: range, visit: Callable[[inkfast.aio.Log
     return asyncio.run(run())
 
 
-def fill(config: Path, log_count: int) -> int:
-    """Writes the segments that the logs do not have yet, and returns their number."""
+def fill(config: Path, numbers: range, record_count: int) -> int:
+    """Adds segments until each of these logs has this many records. Returns how many it has added."""
 
     async def fill_log(log: inkfast.aio.Log) -> int:
         try:
@@ -52,11 +56,11 @@ def fill(config: Path, log_count: int) -> int:
             start = 0
         end = start
         deadline = time.monotonic() + DEADLINE
-        while end < SEGMENTS_PER_LOG:
+        while end < record_count:
             try:
                 async with await log.take_over() as writer:
                     end = await writer.flush()
-                    if end < SEGMENTS_PER_LOG:
+                    if end < record_count:
                         await writer.append(record_at(log, end))
                         end += 1
             except (inkfast.Unavailable, inkfast.UnknownOutcome) as error:
@@ -66,26 +70,37 @@ def fill(config: Path, log_count: int) -> int:
                 await asyncio.sleep(1)
         return end - start
 
-    return sum_over_logs(config, range(log_count), fill_log)
+    return sum_over_logs(config, numbers, fill_log)
+
+
+def count_existing(config: Path, numbers: range) -> int:
+    async def count(log: inkfast.aio.Log) -> int:
+        try:
+            await log.first()
+        except inkfast.NotFound:
+            return 0
+        return 1
+
+    return sum_over_logs(config, numbers, count)
 
 
 def expiring_segments(config: Path, log_count: int) -> int:
     """Returns how many segments the first tenant has, apart from the last one of each log."""
 
     async def count(log: inkfast.aio.Log) -> int:
-        return SEGMENTS_PER_LOG - 1 - await log.first()
+        return (await log.info()).segments - 1
 
     return sum_over_logs(config, range(0, log_count, TENANTS), count)
 
 
-def verify(config: Path, log_count: int) -> int:
-    """Checks the records of all logs, and returns their number."""
+def verify(config: Path, numbers: range, record_count: int) -> int:
+    """Checks that these logs have all records that have not expired, and returns their number."""
 
     async def verify_log(log: inkfast.aio.Log) -> int:
         first = await log.first() if log.name.startswith(EXPIRING_PREFIX) else 0
-        expected = [record_at(log, position) for position in range(first, SEGMENTS_PER_LOG)]
+        expected = [record_at(log, position) for position in range(first, record_count)]
         if [record.data async for record in log.read(first)] != expected:
             raise RuntimeError(f"log {log.name} has other records than were written")
         return len(expected)
 
-    return sum_over_logs(config, range(log_count), verify_log)
+    return sum_over_logs(config, numbers, verify_log)

@@ -1,0 +1,129 @@
+"""A minimal admin client of the metastore. The field numbers are those of metastore/src/messages.proto."""
+
+import importlib
+import io
+import os
+import select
+import socket
+import struct
+import time
+from pathlib import Path
+
+from processes import TIMEOUT
+
+PROTOCOL_VERSION = 3
+WRITES_PER_TRANSACTION = 1000
+# A frame begins with its length, which includes the following byte for its kind.
+FRAME_HEADER = struct.Struct("<IB")
+HANDSHAKE_STREAM = 0
+REQUEST_STREAM = 4
+
+
+def varint(value: int) -> bytes:
+    encoded = bytearray()
+    while value > 127:
+        encoded.append(value & 127 | 128)
+        value >>= 7
+    encoded.append(value)
+    return bytes(encoded)
+
+
+def read_varint(source: io.BytesIO) -> int:
+    byte = source.read(1)[0]
+    if byte < 128:
+        return byte
+    return byte & 127 | read_varint(source) << 7
+
+
+def integer(field: int, value: int) -> bytes:
+    """Encodes a protobuf field with an integer."""
+    return varint(field << 3) + varint(value)
+
+
+def nested(field: int, value: bytes) -> bytes:
+    """Encodes a protobuf field with bytes, a string or a message."""
+    return varint(field << 3 | 2) + varint(len(value)) + value
+
+
+class Metastore:
+    """A connection to the leader. It repeats no request, so a change of the leader is an error."""
+
+    def __init__(self, udp: socket.socket, address: str, certs: Path) -> None:
+        # These are imported by name, so that the type check does not need the package.
+        configuration = importlib.import_module("aioquic.quic.configuration")
+        connection = importlib.import_module("aioquic.quic.connection")
+        self._events = importlib.import_module("aioquic.quic.events")
+
+        settings = configuration.QuicConfiguration(alpn_protocols=["inkfast"], server_name="metastore.inkfast.inkfast")
+        settings.load_verify_locations(str(certs / "ca.pem"))
+        settings.load_cert_chain(certs / "admin.pem", certs / "admin.key")
+        host, port = address.split(":")
+        self._udp = udp
+        self._udp.connect((host, int(port)))
+        self._received = b""
+        self._quic = connection.QuicConnection(configuration=settings)
+        self._quic.connect(udp.getpeername(), time.monotonic())
+        hello = integer(1, PROTOCOL_VERSION) + integer(2, PROTOCOL_VERSION) + nested(4, os.urandom(16))
+        self._send(HANDSHAKE_STREAM, hello)
+        self._receive()
+
+    def allocate_ledgers(self, count: int) -> range:
+        self._request(nested(5, nested(1, b"ledgers") + integer(2, count)))
+        allocated = self._response(4)
+        # The range's length and the tag of its start come first. The start is present, because ledger 0 exists.
+        allocated.read(2)
+        start = read_varint(allocated)
+        return range(start, start + count)
+
+    def put(self, values: dict[str, bytes]) -> None:
+        """Writes keys in concurrent transactions, and waits for all of them."""
+        writes = [nested(2, nested(1, key.encode()) + nested(2, nested(1, values[key]))) for key in sorted(values)]
+        starts = range(0, len(writes), WRITES_PER_TRANSACTION)
+        for start in starts:
+            self._request(nested(4, b"".join(writes[start : start + WRITES_PER_TRANSACTION])))
+        for _ in starts:
+            self._response(3)
+
+    def _request(self, body: bytes) -> None:
+        request_id = nested(15, os.urandom(16))
+        self._send(REQUEST_STREAM, body + request_id)
+
+    def _response(self, expected_field: int) -> io.BytesIO:
+        response = io.BytesIO(self._receive())
+        if read_varint(response) >> 3 != expected_field:
+            raise RuntimeError(f"the metastore has refused a request: {response.getvalue()!r}")
+        return response
+
+    def _send(self, stream: int, body: bytes) -> None:
+        frame = FRAME_HEADER.pack(len(body) + 1, 1) + body
+        self._quic.send_stream_data(stream, frame, end_stream=stream == HANDSHAKE_STREAM)
+
+    def _receive(self) -> bytes:
+        length, _ = FRAME_HEADER.unpack(self._read(FRAME_HEADER.size))
+        return self._read(length - 1)
+
+    def _read(self, count: int) -> bytes:
+        deadline = time.monotonic() + TIMEOUT
+        while len(self._received) < count:
+            if time.monotonic() > deadline:
+                raise RuntimeError(f"the metastore has not responded for {TIMEOUT} s")
+            self._exchange_datagrams()
+        data = self._received[:count]
+        self._received = self._received[count:]
+        return data
+
+    def _exchange_datagrams(self) -> None:
+        for datagram, _ in self._quic.datagrams_to_send(time.monotonic()):
+            self._udp.send(datagram)
+        wait = min(max(self._quic.get_timer() - time.monotonic(), 0.001), 0.5)
+        if not select.select([self._udp], [], [], wait)[0]:
+            self._quic.send_ping(0)
+        while select.select([self._udp], [], [], 0)[0]:
+            self._quic.receive_datagram(*self._udp.recvfrom(65536), time.monotonic())
+        if self._quic.get_timer() <= time.monotonic():
+            self._quic.handle_timer(time.monotonic())
+        while event := self._quic.next_event():
+            if isinstance(event, self._events.StreamDataReceived):
+                self._received += event.data
+            elif isinstance(event, self._events.ConnectionTerminated):
+                raise RuntimeError(f"the connection to the metastore was closed: {event.reason_phrase}")
