@@ -114,3 +114,53 @@ fn a_policy_that_cannot_be_enforced_is_reported() {
         assert!(!is_reported(&mut scenario));
     });
 }
+
+#[test]
+fn sweeps_read_sizes_only_after_a_change() {
+    simulate("regressions::control_plane::sweeps_read_sizes_only_after_a_change", || {
+        const SEGMENTS: u64 = 100;
+        const SWEEPS: u64 = 6;
+        let (mut scenario, []) = Scenario::start(3);
+        let operator = scenario.cluster.shape.operator();
+        scenario.as_admin(operator, async |client| {
+            for _ in 0..SEGMENTS {
+                let writer = client.log("orders").take_over().await.unwrap();
+                writer.append("record").await.unwrap().await.unwrap();
+                writer.close().await.unwrap();
+            }
+        });
+
+        let sent_bytes = |scenario: &Scenario| -> u64 {
+            let cluster = &scenario.cluster;
+            cluster.shape.bookies().map(|bookie| cluster.bytes_between(0, bookie)).sum()
+        };
+        let mut bytes_of_sweeps = |policy: Retention| {
+            scenario.as_admin(operator, async move |client| {
+                client.log("orders").set_retention(policy).await.unwrap();
+            });
+            scenario.run_for(10);
+            let before = sent_bytes(&scenario);
+            scenario.run_for(5 * SWEEPS);
+            sent_bytes(&scenario) - before
+        };
+        let by_age = bytes_of_sweeps(Retention::default().with_age(Duration::from_secs(3600)));
+        let by_size = bytes_of_sweeps(Retention::default().with_bytes(1 << 30));
+        // A ledger's metadata takes over 100 bytes.
+        assert!(by_size < by_age + SWEEPS * SEGMENTS * 30, "{by_size} bytes, and {by_age} by age");
+
+        // A lower limit and the close of a segment both leave the log's metadata unchanged.
+        scenario.as_admin(operator, async |client| {
+            let log = client.log("orders");
+            log.set_retention(Retention::default().with_bytes(1)).await.unwrap();
+            sleep(Duration::from_secs(3)).await;
+            assert_eq!(log.first().await.unwrap(), SEGMENTS - 1);
+
+            let writer = log.take_over().await.unwrap();
+            writer.append("record").await.unwrap().await.unwrap();
+            sleep(Duration::from_secs(3)).await;
+            writer.close().await.unwrap();
+            sleep(Duration::from_secs(3)).await;
+            assert_eq!(log.first().await.unwrap(), SEGMENTS);
+        });
+    });
+}

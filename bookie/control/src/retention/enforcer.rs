@@ -16,7 +16,7 @@ use inkfast_protocol::messages::UnenforcedPolicy;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use super::visit::{Cleanup, Findings, Visit};
+use super::visit::{Cleanup, Findings, SizeState, Visit};
 use crate::clocks;
 use crate::roster::RosterWatch;
 
@@ -56,6 +56,8 @@ pub(super) struct Enforcer {
     held: BTreeMap<String, String>,
     /// The logs whose policies cannot be enforced, each with the time since when and the last reason.
     failing: BTreeMap<String, (Instant, String)>,
+    /// The logs that were within their size limits at their last visits.
+    within_size_limit: BTreeMap<String, SizeState>,
     /// Whether the metastore has responded to the last sweep.
     is_current: bool,
     tasks: JoinSet<()>,
@@ -87,6 +89,7 @@ impl Enforcer {
             abandoned: BTreeMap::new(),
             held: BTreeMap::new(),
             failing: BTreeMap::new(),
+            within_size_limit: BTreeMap::new(),
             is_current: false,
             tasks: JoinSet::new(),
         }
@@ -171,6 +174,8 @@ impl Enforcer {
         self.due.extend(policies.into_iter().map(|(name, _)| name));
         self.due.extend(mem::take(&mut self.unfinished));
         self.due.extend(self.held.keys().cloned());
+        // The other logs no longer have a policy.
+        self.within_size_limit.retain(|log, _| self.due.contains(log));
 
         if Instant::now() >= self.full_at {
             self.due.append(&mut catalog.logs_to_visit().await?);
@@ -183,7 +188,9 @@ impl Enforcer {
     /// Reads some logs, reads the clocks once for all of them, acts on each log, and remembers the outcomes.
     async fn visit(&mut self, names: &[String], roster: &Roster) {
         let client = &self.client;
-        let reads = names.iter().map(|name| Visit::read(client, name));
+        let reads = names
+            .iter()
+            .map(|name| Visit::read(client, name, self.within_size_limit.get(name).copied()));
         let visits: Vec<_> =
             stream::iter(reads.collect::<Vec<_>>()).buffered(VISITS_MAX).collect().await;
 
@@ -241,9 +248,13 @@ impl Enforcer {
     fn note_findings(
         &mut self,
         log: &str,
-        Findings { held_by, abandoned, is_unfinished, obstacle }: Findings,
+        Findings { held_by, abandoned, is_unfinished, obstacle, within_size_limit }: Findings,
     ) {
         self.note_obstacle(log, obstacle);
+        match within_size_limit {
+            Some(state) => self.within_size_limit.insert(log.to_owned(), state),
+            None => self.within_size_limit.remove(log),
+        };
         let before = self.held.remove(log);
         if let Some(cursor) = held_by {
             if before.as_ref() != Some(&cursor) {

@@ -6,11 +6,11 @@ use inkfast::internal::Segments;
 use inkfast::{Client, Error, Log};
 use inkfast_catalog::cursors::is_archive_cursor;
 use inkfast_catalog::retention::expiry::Clocks;
-use inkfast_catalog::retention::{CloseTimes, CloseTimesOutcome, StoredPolicy};
+use inkfast_catalog::retention::{CloseTimes, CloseTimesOutcome, LogRetention, StoredPolicy};
 use inkfast_catalog::rolls::RollRequest;
 use inkfast_catalog::roster::Roster;
 use inkfast_metastore::Version;
-use inkfast_protocol::LedgerId;
+use inkfast_protocol::{LedgerId, MetadataVersion};
 use inkfast_wire::shell::CommandLine;
 
 use super::decision::{Action, LogState, decide};
@@ -28,6 +28,16 @@ pub(super) struct Visit {
     roll: Option<(Version, RollRequest)>,
     /// Whether this visit has ended the last segment.
     has_ended: bool,
+    /// The state in which the previous visit found the log within its size limit.
+    within_size_limit: Option<SizeState>,
+}
+
+/// What determines whether a log exceeds its size limit. Closed segments do not grow.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct SizeState {
+    log_version: MetadataVersion,
+    closed_end: u64,
+    limit_bytes: u64,
 }
 
 /// What a visit has found.
@@ -40,6 +50,8 @@ pub(super) struct Findings {
     pub(super) is_unfinished: bool,
     /// Why the policy cannot be enforced.
     pub(super) obstacle: Option<String>,
+    /// The state of the log, if it has a size limit and no expired records.
+    pub(super) within_size_limit: Option<SizeState>,
 }
 
 /// Work that may take long, and so runs beside the visits.
@@ -50,14 +62,26 @@ pub(super) enum Cleanup {
 }
 
 impl Visit {
-    pub(super) async fn read(client: &Client, name: &str) -> Result<Option<Self>, Error> {
+    pub(super) async fn read(
+        client: &Client,
+        name: &str,
+        within_size_limit: Option<SizeState>,
+    ) -> Result<Option<Self>, Error> {
         let catalog = client.catalog();
         let log = client.log(name);
         let Some(known) = catalog.log(name).await? else { return Ok(None) };
         let policy = catalog.retention(name, known.value.id).await?;
         let roll = catalog.roll_request(known.value.id).await?;
         let segments = Segments::read(&log, known).await?;
-        Ok(Some(Self { client: client.clone(), log, segments, policy, roll, has_ended: false }))
+        Ok(Some(Self {
+            client: client.clone(),
+            log,
+            segments,
+            policy,
+            roll,
+            has_ended: false,
+            within_size_limit,
+        }))
     }
 
     pub(super) fn needs_clocks(&self) -> bool {
@@ -144,9 +168,25 @@ impl Visit {
             && !log.deleting
             && log.restored.is_none()
         {
+            // A size limit costs a read of each segment that it keeps. If nothing has changed since it last deleted
+            // nothing, it is left out. Leaving out a limit can only keep more records.
+            let mut limits = policy.limits();
+            let size_state = limits.bytes.map(|limit_bytes| SizeState {
+                log_version: self.segments.log.version,
+                closed_end: self.segments.closed().end(),
+                limit_bytes,
+            });
+            if size_state == self.within_size_limit {
+                limits.bytes = None;
+            }
+            let to_check = LogRetention::new(self.log.name(), limits);
+
             // The cursors and the pause are read after the policy. The trim is conditional on the policy's version,
             // which a rewind of a cursor and a restore both change.
-            let expiry = self.segments.expiry(&self.log, policy, clocks).await?;
+            let expiry = self.segments.expiry(&self.log, &to_check, clocks).await?;
+            if expiry.expired_before == log.first() {
+                findings.within_size_limit = size_state;
+            }
             delete_before = expiry.delete_before;
             let archiver = if expiry.waits_for_archiver { policy.limits().archiver } else { None };
             findings.obstacle = archive_obstacle(expiry.held_by.as_deref(), archiver);
