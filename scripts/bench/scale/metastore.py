@@ -9,10 +9,13 @@ import struct
 import time
 from pathlib import Path
 
-from processes import TIMEOUT
+from processes import TIMEOUT, note
+
+from .cluster import Cluster
 
 PROTOCOL_VERSION = 3
 WRITES_PER_TRANSACTION = 1000
+TRIES_MAX = 10
 # A frame begins with its length, which includes the following byte for its kind.
 FRAME_HEADER = struct.Struct("<IB")
 HANDSHAKE_STREAM = 0
@@ -45,10 +48,8 @@ def nested(field: int, value: bytes) -> bytes:
     return varint(field << 3 | 2) + varint(len(value)) + value
 
 
-class Metastore:
-    """A connection to the leader. It repeats no request, so a change of the leader is an error."""
-
-    def __init__(self, udp: socket.socket, address: str, certs: Path) -> None:
+class Connection:
+    def __init__(self, address: str, certs: Path) -> None:
         # These are imported by name, so that the type check does not need the package.
         configuration = importlib.import_module("aioquic.quic.configuration")
         connection = importlib.import_module("aioquic.quic.connection")
@@ -58,40 +59,23 @@ class Metastore:
         settings.load_verify_locations(str(certs / "ca.pem"))
         settings.load_cert_chain(certs / "admin.pem", certs / "admin.key")
         host, port = address.split(":")
-        self._udp = udp
+        self._udp = socket.socket(type=socket.SOCK_DGRAM)
         self._udp.connect((host, int(port)))
         self._received = b""
         self._quic = connection.QuicConnection(configuration=settings)
-        self._quic.connect(udp.getpeername(), time.monotonic())
+        self._quic.connect(self._udp.getpeername(), time.monotonic())
         hello = integer(1, PROTOCOL_VERSION) + integer(2, PROTOCOL_VERSION) + nested(4, os.urandom(16))
         self._send(HANDSHAKE_STREAM, hello)
         self._receive()
 
-    def allocate_ledgers(self, count: int) -> range:
-        self._request(nested(5, nested(1, b"ledgers") + integer(2, count)))
-        allocated = self._response(4)
-        # The range's length and the tag of its start come first. The start is present, because ledger 0 exists.
-        allocated.read(2)
-        start = read_varint(allocated)
-        return range(start, start + count)
-
-    def put(self, values: dict[str, bytes]) -> None:
-        """Writes keys in concurrent transactions, and waits for all of them."""
-        writes = [nested(2, nested(1, key.encode()) + nested(2, nested(1, values[key]))) for key in sorted(values)]
-        starts = range(0, len(writes), WRITES_PER_TRANSACTION)
-        for start in starts:
-            self._request(nested(4, b"".join(writes[start : start + WRITES_PER_TRANSACTION])))
-        for _ in starts:
-            self._response(3)
-
-    def _request(self, body: bytes) -> None:
-        request_id = nested(15, os.urandom(16))
-        self._send(REQUEST_STREAM, body + request_id)
-
-    def _response(self, expected_field: int) -> io.BytesIO:
-        response = io.BytesIO(self._receive())
-        if read_varint(response) >> 3 != expected_field:
-            raise RuntimeError(f"the metastore has refused a request: {response.getvalue()!r}")
+    def call(self, requests: list[bytes], expected_field: int) -> io.BytesIO:
+        """Sends requests at once, and waits for all responses. Returns the last one, after its field's tag."""
+        for request in requests:
+            self._send(REQUEST_STREAM, request)
+        for _ in requests:
+            response = io.BytesIO(self._receive())
+            if read_varint(response) >> 3 != expected_field:
+                raise ConnectionError(f"the member has refused a request: {response.getvalue()!r}")
         return response
 
     def _send(self, stream: int, body: bytes) -> None:
@@ -126,4 +110,39 @@ class Metastore:
             if isinstance(event, self._events.StreamDataReceived):
                 self._received += event.data
             elif isinstance(event, self._events.ConnectionTerminated):
-                raise RuntimeError(f"the connection to the metastore was closed: {event.reason_phrase}")
+                raise ConnectionError(f"the connection to the metastore was closed: {event.reason_phrase}")
+
+
+class Metastore:
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._connection: Connection | None = None
+
+    def allocate_ledgers(self, count: int) -> range:
+        allocated = self._call([nested(5, nested(1, b"ledgers") + integer(2, count))], expected_field=4)
+        # The range's length and the tag of its start come first. The start is present, because ledger 0 exists.
+        allocated.read(2)
+        start = read_varint(allocated)
+        return range(start, start + count)
+
+    def put(self, values: dict[str, bytes]) -> None:
+        """Writes keys in concurrent transactions, and waits for all of them."""
+        writes = [nested(2, nested(1, key.encode()) + nested(2, nested(1, values[key]))) for key in sorted(values)]
+        transactions = []
+        for start in range(0, len(writes), WRITES_PER_TRANSACTION):
+            transactions.append(nested(4, b"".join(writes[start : start + WRITES_PER_TRANSACTION])))
+        self._call(transactions, expected_field=3)
+
+    def _call(self, bodies: list[bytes], expected_field: int) -> io.BytesIO:
+        """Repeats the requests, with the same ids, if the leader changes."""
+        requests = [body + nested(15, os.urandom(16)) for body in bodies]
+        for _ in range(TRIES_MAX):
+            try:
+                if self._connection is None:
+                    self._connection = Connection(self._cluster.leader().address, self._cluster.certs)
+                return self._connection.call(requests, expected_field)
+            except ConnectionError as error:
+                note(f"connecting to the leader again: {error}")
+                self._connection = None
+                time.sleep(3)
+        raise RuntimeError(f"a request to the metastore has failed {TRIES_MAX} times")

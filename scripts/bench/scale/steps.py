@@ -2,7 +2,6 @@
 
 import shutil
 import signal
-import socket
 import subprocess
 import time
 from collections.abc import Callable
@@ -50,9 +49,7 @@ def pad(bench: Bench) -> str:
     # Running bookies would verify each new replica, which takes longer than to create it.
     for bookie in cluster.bookies:
         bookie.kill()
-    with socket.socket(type=socket.SOCK_DGRAM) as udp:
-        metastore = Metastore(udp, cluster.leader().address, cluster.certs)
-        padding.create_logs(metastore, missing, list(racks.values()))
+    padding.create_logs(Metastore(cluster), missing, list(racks.values()))
     cluster.start(*cluster.bookies)
     # Retention deletes empty segments only together with a later record.
     tenants.fill(bench.config, numbers, record_count=1)
