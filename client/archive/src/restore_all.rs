@@ -1,6 +1,6 @@
 //! Restores all logs of a lost cluster, with the settings from a backup of its metastore.
 //!
-//! 1. Each name in the archive or the backup gets a [plan](planner).
+//! 1. For each name in the archive or the backup, the [`facts`] are gathered, and give a [`decision`].
 //! 2. The ACLs are restored, so that no client finds a log that it may not use.
 //! 3. All logs are created and locked, so that no application takes one for new.
 //! 4. The logs are [copied](crate::restore), several at a time.
@@ -25,10 +25,12 @@ use crate::archiver::Pattern;
 use crate::restore::Restore;
 
 pub use choice::has_id;
-use planner::{Job, Planner};
+use decision::{Decision, Job, decide};
+use facts::{Facts, Live, Shared};
 
 mod choice;
-mod planner;
+mod decision;
+mod facts;
 
 /// How many logs are planned or copied at once. Each takes up to three times the size of an object in memory.
 const LOGS_MAX: usize = 16;
@@ -130,30 +132,32 @@ impl<'a> RestoreAll<'a> {
             outcomes.insert(path.clone(), Outcome::Failed(error.clone()));
         }
 
-        let planner =
-            Planner { client, archive, archive_id: archive.id().await?, backup, selection };
-        let plan_name =
-            |name: String| async move { (planner.plan(&name, contents).await, name) }.boxed();
+        let cluster = client.cluster_id();
+        let shared = Shared { cluster, archive: archive.id().await?, contents, backup, selection };
+        let plan_name = |name: String| {
+            async move { (examine(client, archive, shared, &name).await, name) }.boxed()
+        };
         let plans = stream::iter(Vec::from_iter(names.into_iter().map(plan_name)));
         let mut plans = plans.buffer_unordered(LOGS_MAX);
         let mut jobs = Vec::new();
         let mut done = 0;
-        while let Some((planned, name)) = plans.next().await {
-            match planned {
-                Ok(Some((outcome, job))) => {
-                    outcomes.insert(name, outcome);
-                    if let Some(job) = job {
-                        jobs.push(job);
-                    }
-                }
-                // All logs with this name are empty, so there is nothing to report.
-                Ok(None) => {}
-                Err(error) => {
-                    outcomes.insert(name, Outcome::Failed(error));
-                }
-            }
+        while let Some((decision, name)) = plans.next().await {
             done += 1;
             report(done, total);
+            let outcome = match decision {
+                Ok(Decision::Ignore) => continue,
+                Ok(Decision::Deleted) => Outcome::Deleted,
+                Ok(Decision::Present) => Outcome::Present(None),
+                Ok(Decision::Lacks(what)) => Outcome::Present(Some(what)),
+                Ok(Decision::Occupied) => Outcome::Failed(occupied()),
+                Ok(Decision::Restore(job)) => {
+                    let summary = job.summary.clone();
+                    jobs.push(*job);
+                    Outcome::Planned(summary)
+                }
+                Err(error) => Outcome::Failed(error),
+            };
+            outcomes.insert(name, outcome);
         }
 
         let is_whole = patterns.is_empty() || patterns.iter().any(Pattern::is_any);
@@ -199,8 +203,10 @@ impl<'a> RestoreAll<'a> {
     /// Creates and locks the logs. Returns the restores that have begun, and records the outcomes of the other logs.
     async fn create_logs(&mut self, jobs: Vec<Job>) -> Vec<Restore> {
         let client = self.client;
-        let begin =
-            |job: Job| async move { (job.log.name().to_owned(), job.begin(client).await) }.boxed();
+        let begin = |job: Job| {
+            let name = job.summary.source.name.clone();
+            async move { (name, create_log(client, job).await) }.boxed()
+        };
 
         let mut restores = Vec::new();
         let creations = stream::iter(Vec::from_iter(jobs.into_iter().map(begin)));
@@ -272,4 +278,48 @@ impl<'a> RestoreAll<'a> {
         };
         self.has_failures() && !self.outcomes.values().any(fits)
     }
+}
+
+/// Gathers the facts about a name, and decides. A log that is to be restored also gets the time of its last record.
+async fn examine(
+    client: &Client,
+    archive: &Archive,
+    shared: Shared<'_>,
+    name: &str,
+) -> Result<Decision, Error> {
+    let facts = Facts::gather(client, archive, shared, name).await?;
+    let mut decision = decide(&facts)?;
+
+    if let Decision::Restore(job) = &mut decision {
+        // The restore checks this again when it begins, but a dry run has to report the failure too.
+        if let Some(unfinished) = &facts.live {
+            job.plan.check_continues(&client.log(name), &unfinished.metadata).await?;
+        }
+        let source = (&job.summary.source, shared.selection.branch);
+        let last = job.plan.positions().end.saturating_sub(1);
+        job.summary.time = facts.lineage.time_at(archive, source, last).await?;
+    }
+    Ok(decision)
+}
+
+/// Creates a log, or finds it unfinished. Returns `None` if another restore has finished it since it was planned.
+async fn create_log(client: &Client, job: Job) -> Result<Option<Restore>, Error> {
+    let name = job.summary.source.name.as_str();
+    let log = client.log(name).with_options(job.options);
+    if let Some(restore) = Restore::begin(client, log, job.plan, job.saved.as_ref()).await? {
+        return Ok(Some(restore));
+    }
+    match Live::read(client, name, None).await? {
+        Some(live) if live.origin.is_some() => Ok(None),
+        _ => Err(occupied()),
+    }
+}
+
+/// Returns the error for a name that belongs to a log that was not restored.
+fn occupied() -> Error {
+    Error::Invalid(
+        "another log has this name, probably because a writer has started too early: stop that, save its records if \
+         they matter, delete the log, and repeat the command"
+            .to_owned(),
+    )
 }

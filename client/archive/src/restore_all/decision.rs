@@ -1,0 +1,253 @@
+//! Decides what happens to one name, from its [facts](super::facts). It does no I/O.
+//!
+//! Suppose that the archive has positions 0..100 of log 12, and that the backup has log 12 too.
+//!
+//! | Under that name, the cluster has | Decision |
+//! |---|---|
+//! | no log, or an unfinished restore | restore log 12 |
+//! | log 12, or a log that was restored from it up to 100 | present |
+//! | a log that was restored from it up to 60 | present, but lacks records |
+//! | a log that a writer has created | occupied |
+//!
+//! The scripts in `testscripts` show the other cases.
+
+use inkfast::internal::LogIdentity;
+use inkfast::placement::Rule;
+use inkfast::{Error, LogOptions};
+use inkfast_catalog::backup::SavedLog;
+
+use super::Summary;
+use super::facts::{Facts, Live, Shared};
+use crate::restore::{Ending, RestorePlan};
+
+/// What happens to a name.
+pub(super) enum Decision {
+    /// Only empty folders have the name, so there is nothing to report.
+    Ignore,
+    /// The log was deleted before the backup.
+    Deleted,
+    /// The cluster has the log already.
+    Present,
+    /// The cluster has a restored log, which lacks something that this restore would have given it.
+    Lacks(&'static str),
+    /// The cluster has a log that only occupies the name.
+    Occupied,
+    /// The log is created, or its unfinished restore is continued.
+    Restore(Box<Job>),
+}
+
+/// A log that is to be restored.
+pub(super) struct Job {
+    pub(super) plan: RestorePlan,
+    /// The backup's settings, if they apply to the log.
+    pub(super) saved: Option<SavedLog>,
+    pub(super) options: LogOptions,
+    /// Whether the log is still to get a policy.
+    pub(super) adds_policy: bool,
+    /// This lacks the time of the last record, which has to be read from the archive.
+    pub(super) summary: Summary,
+}
+
+/// Decides about a name. An error means that the user has to choose a log, or to repair the archive.
+pub(super) fn decide(facts: &Facts) -> Result<Decision, Error> {
+    let lineage = &facts.lineage;
+    let id = facts.shared.selection.id.as_deref();
+    if facts.live.is_none() {
+        for log in facts.folders {
+            lineage.outline(log).check_names()?;
+        }
+    }
+
+    let candidates = facts.candidates();
+    if candidates.archived.is_empty() && facts.saved.is_none() {
+        return Ok(if facts.live.is_some() { Decision::Present } else { Decision::Ignore });
+    }
+    if let Some(live) = &facts.live
+        && live.metadata.restoring.is_none()
+    {
+        return Ok(compare(facts, live));
+    }
+
+    lineage.check_origins()?;
+    // The links decide which of several logs is the newest.
+    if id.is_none() && facts.folders.len() > 1 {
+        lineage.check_links()?;
+    }
+    match candidates.choose(id)? {
+        Some(source) => Ok(Decision::Restore(Box::new(job(facts, source)?))),
+        None => Ok(Decision::Deleted),
+    }
+}
+
+/// Compares a complete log of the cluster with what a restore would have created. The log is left alone in any case.
+fn compare(facts: &Facts, live: &Live) -> Decision {
+    assert!(live.metadata.restoring.is_none(), "an unfinished log is continued, not compared");
+    let selection = facts.shared.selection;
+    let source = match facts.candidates().choose(selection.id.as_deref()) {
+        Ok(Some(source)) if source != live.identity => source,
+        // The choice is the live log itself, or all archived logs were deleted before the backup.
+        Ok(_) => return Decision::Present,
+        // The user would have to choose, and has done so for an earlier restore.
+        Err(_) if live.origin.is_some() => return Decision::Present,
+        Err(_) => return Decision::Occupied,
+    };
+    let Some(origin) = &live.origin else { return Decision::Occupied };
+
+    // The earlier restore may have had options that this one lacks, such as the choice among two histories.
+    let Ok((plan, saved)) = plan(facts, &source) else { return Decision::Present };
+    let link = plan.link(plan.positions().end);
+    if link.log != origin.log || link.end > origin.end {
+        return Decision::Lacks("some archived records");
+    }
+
+    if let Some(saved) = &saved {
+        let settings = live.settings.as_ref().expect("the settings of a restored log were read");
+        let lacks_seal = matches!(plan.ending, Ending::Seal { .. }) && !live.metadata.sealed;
+        let has_rule = settings.rule == options(Some(saved), selection.options).rule();
+        if lacks_seal || !settings.has_all_saved || !has_rule {
+            return Decision::Lacks("some settings of the backup");
+        }
+    }
+    Decision::Present
+}
+
+/// Plans the restore of a log up to the selected position. Returns the backup's settings too, if they apply.
+fn plan(facts: &Facts, source: &LogIdentity) -> Result<(RestorePlan, Option<SavedLog>), Error> {
+    let before = facts.before.clone()?;
+    facts.candidates().plan(source, before, facts.shared.selection.branch)
+}
+
+/// Returns the job that restores the chosen log. Fails if that would leave out records that probably exist.
+fn job(facts: &Facts, source: LogIdentity) -> Result<Job, Error> {
+    let selection = facts.shared.selection;
+    let (plan, saved) = plan(facts, &source)?;
+    if facts.live.is_none() {
+        let first = plan.positions().start;
+        let begins_late = saved.as_ref().is_some_and(|saved| saved.metadata.first() < first);
+        check_nothing_is_hidden(facts, &source, begins_late)?;
+    }
+
+    if let Some(saved) = &saved
+        && selection.id.is_none()
+        && is_elsewhere(facts.shared, saved)
+        && !has_records(facts, &source, &plan)
+    {
+        return Err(Error::Invalid(format!(
+            "the backup says that the log is in another archive: restore it from there, or without records by \
+             repeating the command with its name and --id {}",
+            source.id
+        )));
+    }
+
+    let live_settings = facts.live.as_ref().and_then(|live| live.settings.as_ref());
+    let has_policy = live_settings.is_some_and(|settings| settings.has_policy);
+    Ok(Job {
+        options: options(saved.as_ref(), selection.options),
+        adds_policy: saved.as_ref().is_some_and(SavedLog::has_policy) && !has_policy,
+        summary: summarize(facts, source, &plan, saved.as_ref()),
+        plan,
+        saved,
+    })
+}
+
+/// Returns whether a log has objects of its own, or one of its origins has the last record of the plan.
+fn has_records(facts: &Facts, source: &LogIdentity, plan: &RestorePlan) -> bool {
+    let last = plan.positions().end.saturating_sub(1);
+    let index = facts.lineage.index(source, facts.shared.selection.branch);
+    facts.lineage.has_objects(source) || index.next_record(last) == Some(last)
+}
+
+/// Returns whether the backup says that a log was copied to other archives only, or was restored from others.
+fn is_elsewhere(shared: Shared, saved: &SavedLog) -> bool {
+    let sources = &shared.backup.expect("a saved log is from a backup").restored_archives;
+    let has_history = saved.origin.as_ref().is_some_and(|origin| origin.end > 0);
+    let is_from_others = has_history && !sources.is_empty() && !sources.contains(&shared.archive);
+    saved.is_only_archived_elsewhere(shared.archive) || is_from_others
+}
+
+/// Fails if records of a log or of its origins may be renamed, or in an unreadable folder. `begins_late` says that the
+/// archive lacks the first records that the backup knows.
+fn check_nothing_is_hidden(
+    facts: &Facts,
+    log: &LogIdentity,
+    begins_late: bool,
+) -> Result<(), Error> {
+    let lineage = &facts.lineage;
+    let contents = facts.shared.contents;
+    let may_lack_records = begins_late || !lineage.has_objects(log);
+    for log in lineage.origins(log).map(|origin| origin.log).chain([log.clone()]) {
+        contents.all_named(&log.name)?;
+        lineage.outline(&log).check_names()?;
+        if may_lack_records {
+            contents.check_not_renamed(&log)?;
+        }
+    }
+    Ok(())
+}
+
+/// Describes the log that a plan creates.
+fn summarize(
+    facts: &Facts,
+    source: LogIdentity,
+    plan: &RestorePlan,
+    saved: Option<&SavedLog>,
+) -> Summary {
+    let lineage = &facts.lineage;
+    let end = plan.positions().end;
+
+    let mut longer_origin = None;
+    if let Some(origin) = lineage.origins(&source).next()
+        && origin.log.name == source.name
+        && origin.end < lineage.outline(&origin.log).index.positions().end
+    {
+        longer_origin = Some(origin.log);
+    }
+
+    let after_hole = lineage.index(&source, facts.shared.selection.branch).after_last_hole(end);
+    let is_cut_by_hole = match (after_hole, saved) {
+        (Some(after_hole), Some(saved)) => after_hole > saved.metadata.first(),
+        _ => false,
+    };
+
+    Summary {
+        longer_origin,
+        may_lack_snapshot: saved.is_some_and(|saved| may_lack_snapshot(saved, end)),
+        is_cut_by_hole,
+        warnings: lineage.warnings(),
+        source,
+        positions: plan.positions(),
+        records: plan.records(),
+        time: None,
+        has_settings: saved.is_some(),
+        is_sealed: matches!(plan.ending, Ending::Seal { .. }),
+        has_gap: plan.ending != Ending::Seal { has_gap: false },
+    }
+}
+
+/// Returns whether the backup has a trim by the application, and is newer than the records before `end`.
+fn may_lack_snapshot(saved: &SavedLog, end: u64) -> bool {
+    let first = saved.metadata.first();
+    let policy = saved.policy();
+    let limits = policy.limits();
+    let is_trimmed_by_policy = limits.age_ms.is_some() || limits.bytes.is_some();
+    let is_backup_newer = end <= first || end < saved.end();
+    !is_trimmed_by_policy && first > 0 && end > 0 && is_backup_newer
+}
+
+/// Returns the options of a saved log, with the replication and the placement of `given` if there are any.
+fn options(saved: Option<&SavedLog>, given: Option<LogOptions>) -> LogOptions {
+    let mut own = LogOptions::default();
+    if let Some(saved) = saved {
+        if let Some(stored) = saved.options.as_ref().and_then(LogOptions::of_stored) {
+            own = stored;
+        } else if let Some(last_ledger) = &saved.last {
+            own = LogOptions::of_rule(Rule::of(last_ledger));
+        }
+    }
+    match given {
+        Some(given) => {
+            given.with_segment_bytes(own.segment_bytes).with_segment_age(own.segment_age)
+        }
+        None => own,
+    }
+}
