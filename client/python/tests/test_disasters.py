@@ -68,7 +68,8 @@ class DisastersTest(TestCase):
                         database.query("create table state as select 0 as number, 0 as data")
                     self.shell(cluster, setup)
                 else:
-                    restore = block("disaster-recovery.md", "The whole cluster")
+                    procedure = block("disaster-recovery.md", "The whole cluster")
+                    [restore] = [line for line in procedure.splitlines(True) if "archive restore" in line]
                     self.shell(cluster, f"{certify}{restore}{archive}\ninkfast metastore resume-retention")
                     self.assertEqual(log.cursors()["billing"], committed)
                     self.assertGreater(log.first(), 0)

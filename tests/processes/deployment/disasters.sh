@@ -17,6 +17,29 @@ has_new_backup() {
     [ -n "$(find /mnt/backups -name '*.backup' -mmin -60 ! -name manual.backup)" ]
 }
 
+# The service `shop` on the machine `app` starts only if its first record follows the accepted gap directly.
+install_application() {
+    install_machine app 5
+    cat >shop/run <<'END'
+set -eu
+export INKFAST_CONFIG=/etc/shop/client.toml
+echo running | inkfast log write orders
+[ "$(inkfast log read orders --from "$1")" = running ]
+echo ready
+exec sleep infinity
+END
+    cat >shop.service <<'END'
+User=inkfast
+Group=inkfast
+EnvironmentFile=/etc/shop-gap.env
+ExecStart=/bin/sh /etc/shop/run $ACCEPTED_GAP
+END
+    ssh app mkdir /etc/shop
+    scp shop/* app:/etc/shop/
+    scp shop.service app:/etc/systemd/system/
+    ssh app chown -R inkfast /etc/shop
+}
+
 deploy_with_archive
 if ssh n1 chown -R inkfast /mnt/archive; then fail "root is not squashed"; fi
 follow disaster-recovery.md Rehearse
@@ -48,24 +71,29 @@ is_archived refunds "$(inkfast log read refunds --last 1 --headers | cut -f 1)" 
 
 step "only a scheduled backup has the last grant"
 install_shop
-inkfast access grant shop refunds --write
+inkfast access grant shop orders --write
 as_root find /mnt/backups -name '*.backup' -exec touch -d '2 hours ago' {} +
 ssh n1 systemctl restart inkfast-metastore
 await "a member has written a backup" has_new_backup
 
 for machine in n1 n2 n3; do destroy_host $machine; done
 scheduled=(/mnt/backups/*-*.backup)
-deploy
+for machine in n1 n2 n3; do install_machine $machine; done
+install_application
 
 step "a restore stops if it may not read the newest backup"
 as_root chmod g-r "${scheduled[-1]}"
+# The block runs in the background, because its `set -e` would have no effect before a `||`.
+follow disaster-recovery.md "The whole cluster" &>printed &
 status=0
-printed=$(inkfast archive restore /mnt/archive --all --settings /mnt/backups 2>&1) || status=$?
-[[ $status = 1 && $printed == *error:*"${scheduled[-1]}"* ]] || fail "the restore has exited with $status: $printed"
+wait $! || status=$?
+[[ $status = 1 && $(<printed) == *error:*"${scheduled[-1]}"* ]] || fail "the block has exited with $status: $(<printed)"
 as_root chmod g+r "${scheduled[-1]}"
 
 follow disaster-recovery.md "The whole cluster"
-echo next | as_shop log write refunds
-follow deploy.md "Set up the archive" 2
+[ "$(inkfast log read orders --last 1)" = running ] || fail "the application has not written"
+inkfast metastore backup --inspect /mnt/backups
+inkfast log retain --matching '*'
 inkfast metastore resume-retention
+inkfast log read refunds --to 9 | cmp - <(seq 10) || fail "records are missing"
 INKFAST_ARCHIVE=/mnt/archive expect_records_and_gap

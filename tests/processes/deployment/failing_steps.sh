@@ -9,7 +9,7 @@ steps_run() {
         run() { echo step >>steps; (($(wc -l <steps) != failing)); }
         inkfast() { run; }; ssh() { run; }; scp() { run; }; kubectl() { run; }; openssl() { :; }
         cargo() { run; }; groupadd() { run; }; useradd() { run; }; sysctl() { run; }; install() { run; }
-        tee() { cat >/dev/null; run; }
+        mv() { run; }; chmod() { run; }; tee() { cat >/dev/null; run; }
         eval "$0"
         [[ $- != *e* ]] && cat steps' "$1") || fail "this block closes the shell, or leaves -e set: $1"
 }

@@ -11,9 +11,10 @@ for number in 1 2 3 4; do echo "$(address_of $((256 + number))) n$number"; done 
 as_root env -C /mnt bash -ec "$(block deploy.md "Set up the file server")"
 
 # Boots a machine with what the page assumes, and nothing else. As on Debian, its own name is 127.0.1.1.
+# The second argument is the machine's number, if its name has none.
 install_machine() {
     sed "s/.* $1\$/127.0.1.1 $1/" "$names" >"$hosts/$1.names"
-    create_host "$1" $((256 + ${1#n})) "$hosts/$1.names"
+    create_host "$1" $((256 + ${2:-${1#n}})) "$hosts/$1.names"
     on "$1" install -Dt /etc/systemd/system "$repository"/scripts/systemd/*
     on "$1" install "$lib/systemctl" "$lib/sysctl" /usr/local/bin
     # With root_squash, root can neither read nor change these directories. So root sees empty, read-only ones, and
