@@ -25,8 +25,23 @@ pub struct Source {
     pub(crate) log: LogIdentity,
     /// Which of two histories counts.
     pub(crate) branch: Option<Branch>,
-    /// The log's origins, the nearest first.
-    pub(crate) origins: Vec<Origin>,
+    pub(crate) origins: Origins,
+}
+
+/// The chain of a log's origins, as far as the bucket shows it.
+#[derive(Clone, Debug)]
+pub(crate) struct Origins {
+    /// The origins that can be listed, the nearest first.
+    pub(crate) listed: Vec<Origin>,
+    pub(crate) refused: Option<RefusedOrigins>,
+}
+
+/// The rest of a chain of origins, which a refusal hides.
+#[derive(Clone, Debug)]
+pub(crate) struct RefusedOrigins {
+    /// They may have records of the log before this position.
+    pub(crate) end: u64,
+    pub(crate) refusal: Error,
 }
 
 /// Some archived logs, with all of their origins.
@@ -67,25 +82,17 @@ impl Lineage {
         Self { is_skimmed: true, ..Self::default() }.with(archive, logs).await
     }
 
-    /// Returns the chain of a log's origins, which begins with `origin`. An origin is left out if the bucket refuses
-    /// its listing or its objects.
+    /// Returns the chain of a log's origins, which begins with `origin`.
     pub(crate) async fn origins_of(
         archive: &Archive,
         log: &LogIdentity,
         origin: Option<Origin>,
-    ) -> Result<Vec<Origin>, Error> {
+    ) -> Result<Origins, Error> {
         let mut lineage = Self { is_skimmed: true, ..Self::default() };
         // The caller has supplied the link, so the log's own folder need not be read.
         lineage.folders.insert(log.clone(), Folder::empty(log, origin));
         lineage.read_origins(archive, log).await?;
-        if let Err(error) = lineage.check_origins().and_then(|()| lineage.check_links()) {
-            tracing::warn!(log = log.name, %error, "the records of the log's origin are left out");
-        }
-
-        // `source` omits the origins whose listing was refused, but not those whose objects were.
-        let mut origins = lineage.source(log, None).origins;
-        origins.retain(|origin| lineage.folders[&origin.log].refusal.is_none());
-        Ok(origins)
+        Ok(lineage.source(log, None).origins)
     }
 
     /// Reads a log, unless it is known, and its origins. `backup_origin` is used only if the log's objects name no
@@ -216,8 +223,23 @@ impl Lineage {
 
     /// Returns where the records of one of the logs are. `branch` chooses among two histories.
     pub fn source(&self, log: &LogIdentity, branch: Option<Branch>) -> Source {
-        let origins = self.origins(log).filter(|it| !self.unlisted.contains_key(&it.log)).collect();
+        let listed = self.origins(log).filter(|it| !self.unlisted.contains_key(&it.log)).collect();
+        let origins = Origins { listed, refused: self.refused_origins(log) };
         Source { log: log.clone(), branch, origins }
+    }
+
+    /// Returns the refusal at which the chain of a log's origins ends, if any: that of the oldest known log's listing, or
+    /// that of its objects, which would name its own origin.
+    fn refused_origins(&self, log: &LogIdentity) -> Option<RefusedOrigins> {
+        let (oldest, end) = match self.origins(log).last() {
+            Some(origin) => (origin.log, origin.end),
+            None => (log.clone(), self.folders.get(log)?.outline.index.positions().end),
+        };
+        let refusal = match self.unlisted.get(&oldest) {
+            Some(refusal) => refusal,
+            None => self.folders.get(&oldest)?.refusal.as_ref()?,
+        };
+        Some(RefusedOrigins { end, refusal: refusal.clone() })
     }
 
     /// Returns the time of the first record in a log's own folder, if that is known.

@@ -15,8 +15,8 @@ use inkfast::{ArchiveSource, Error, Record};
 use tokio::task::JoinSet;
 
 use crate::Archive;
-use crate::index::{Index, Part, Plan};
-use crate::lineage::{Lineage, Source};
+use crate::index::{Index, Part, Plan, is_gap};
+use crate::lineage::{Lineage, Origins, RefusedOrigins, Source};
 use crate::listing::Listing;
 use crate::names::ObjectName;
 use crate::object::ObjectRecords;
@@ -34,7 +34,8 @@ struct Reader {
     /// The log itself, as if it were its own origin, and then the origins that are known.
     folders: Vec<Folder>,
     /// The future that finds the log's origins, or `None` once it has run.
-    origins: Option<BoxFuture<'static, Result<Vec<Origin>, Error>>>,
+    origins: Option<BoxFuture<'static, Result<Origins, Error>>>,
+    refused: Option<RefusedOrigins>,
     /// The positions that follow the parts.
     rest: Range<u64>,
     /// What is left of the current object.
@@ -82,7 +83,7 @@ impl Reader {
         archive: &Archive,
         log: LogIdentity,
         branch: Option<Branch>,
-        origins: BoxFuture<'static, Result<Vec<Origin>, Error>>,
+        origins: BoxFuture<'static, Result<Origins, Error>>,
         positions: Range<u64>,
     ) -> Batches {
         let reader = Self {
@@ -90,6 +91,7 @@ impl Reader {
             // The log itself is searched first, like an origin that shares all positions.
             folders: vec![Folder { origin: Origin { log, end: u64::MAX, branch }, listing: None }],
             origins: Some(origins),
+            refused: None,
             rest: positions,
             records: Box::new(std::iter::empty()),
             fetches: VecDeque::new(),
@@ -158,12 +160,32 @@ impl Reader {
                     return Err(error);
                 }
             }
-            return Err(obstacle);
+            return Err(self.refusal_behind(&obstacle).unwrap_or(obstacle));
         }
 
         self.parts = parts.into_iter();
         self.rest.start = end;
         Ok(())
+    }
+
+    /// Returns the bucket's refusal if that may be why the next record was not found. Programs skip records after
+    /// `Trimmed` and `Lost`, so those errors must mean that the archive does not have them.
+    fn refusal_behind(&self, obstacle: &Error) -> Option<Error> {
+        let RefusedOrigins { end, refusal } = self.refused.as_ref()?;
+        let position = self.rest.start;
+        if position >= *end {
+            return None;
+        }
+        let (log, next_found) = match obstacle {
+            Error::Trimmed { log, first } => (log, *first),
+            // No origin fills a gap of the log itself.
+            Error::Lost { log, from, to } if !is_gap(&(*from..*to)) => (log, *to),
+            _ => return None,
+        };
+        Some(Error::Invalid(format!(
+            "cannot look for the records of log {log} from position {position} and before {} in its origin: {refusal}",
+            next_found.min(*end)
+        )))
     }
 
     /// Lists the objects around the next position: in the log's folder, and then in its origins until one has the
@@ -181,7 +203,9 @@ impl Reader {
             if depth > 0
                 && let Some(find_origins) = self.origins.take()
             {
-                for origin in find_origins.await? {
+                let origins = find_origins.await?;
+                self.refused = origins.refused;
+                for origin in origins.listed {
                     self.folders.push(Folder { origin, listing: None });
                 }
             }

@@ -177,8 +177,8 @@ impl ArchivedRecords {
 }
 
 impl GivenUp {
-    /// Returns a batch from the archive if its records belong to the segment. If the archive fails, or has no records or
-    /// those of another epoch, fails with [`Error::Lost`] for a range that ends at `end` at the latest.
+    /// Returns a batch from the archive if its records belong to the segment. If the archive has no records, or those
+    /// of another epoch, fails with [`Error::Lost`] for a range that ends at `end` at the latest.
     fn check(
         &mut self,
         batch: Result<Option<Vec<Record>>, Error>,
@@ -205,10 +205,15 @@ impl GivenUp {
                 | Error::Diverged { to, .. },
             ) => to,
             Ok(None) => return Ok(None),
-            Err(error) => {
-                tracing::warn!(log = self.log, %error, "lost records cannot be read from the archive");
-                end
+            // A failure does not show that the archive lacks the records, and a program would skip them after `Lost`.
+            Err(Error::Invalid(why)) => {
+                return Err(Error::Invalid(format!(
+                    "no bookie has the records of log {} from position {} and before {end}, and reading them from the \
+                     archive has failed: {why}",
+                    self.log, self.next
+                )));
             }
+            Err(error) => return Err(error),
         };
         Err(Error::Lost { log: self.log.clone(), from: self.next, to: resume_at })
     }
@@ -228,7 +233,14 @@ mod tests {
         assert!(matches!(other, Err(Error::Lost { from: 6, to: 9, .. })), "{other:?}");
         let absent = given_up.check(Err(Error::Trimmed { log: String::new(), first: 8 }), 9);
         assert!(matches!(absent, Err(Error::Lost { from: 6, to: 8, .. })), "{absent:?}");
+    }
+
+    #[test]
+    fn records_are_not_lost_because_the_bucket_fails_or_refuses() {
+        let mut given_up = GivenUp { log: "orders".to_owned(), next: 4, epoch: 2, copied_end: 0 };
         let down = given_up.check(Err(Error::ArchiveUnavailable(String::new())), 9);
-        assert!(matches!(down, Err(Error::Lost { from: 6, to: 9, .. })), "{down:?}");
+        assert!(matches!(down, Err(Error::ArchiveUnavailable(_))), "{down:?}");
+        let refused = given_up.check(Err(Error::Invalid(String::new())), 9);
+        assert!(matches!(refused, Err(Error::Invalid(_))), "{refused:?}");
     }
 }

@@ -211,8 +211,14 @@ fn a_restored_log_is_read_without_the_permission_for_its_origin() {
         let read = run("archive read s3://logs/prod shop");
         assert!(read.stderr.contains(warning), "{read}");
         assert!(read.expect_success() == lines(100..300));
-        let error = run("log read shop --from 0 --archive s3://logs/prod").expect_failure(1);
-        assert!(error.contains("position 100"), "{error}");
+        for line in [
+            "log read shop --from 0 --archive s3://logs/prod",
+            "archive read s3://logs/prod shop --from 0",
+        ] {
+            // The error follows the warnings, and must not say that the records are trimmed.
+            let output = run(line).expect_failure(1);
+            assert!(output.lines().last().unwrap().contains("AccessDenied"), "{line}: {output}");
+        }
         let search = run("archive read s3://logs/prod shop --since 1h");
         assert!(search.expect_failure(1).contains("AccessDenied"));
     }
