@@ -47,6 +47,7 @@ mod campaign;
 mod chain;
 mod consumer;
 mod cursor;
+mod first_new;
 mod info;
 mod leader;
 mod new_writer;
@@ -217,6 +218,7 @@ impl Log {
     /// Like [`tail`](Self::tail), but starts at the end of the log as of the stream's first poll or,
     /// during an outage, as of the moment when the servers respond again. To skip no record after some moment, get
     /// the [`end`](Self::end) then, and tail from it. If the log does not exist, waits for it to be created.
+    /// It also waits for a restore from an archive, and then skips the restored records and the gap after them.
     pub fn tail_new(&self) -> Records {
         self.reader().tail_new()
     }

@@ -5,6 +5,8 @@ use std::task::Poll;
 
 use futures::FutureExt;
 use inkfast::{Error, Start};
+use inkfast_archive::Archive;
+use inkfast_archive::internal::{Archiver, Lineage, Restore, RestorePlan};
 use tokio::time::timeout;
 
 use crate::{TIMEOUT, start};
@@ -24,6 +26,48 @@ async fn a_tail_can_wait_for_its_log() {
     writer.append("a").await.unwrap().await.unwrap();
     let first = timeout(TIMEOUT, consumer).await.unwrap().unwrap().unwrap();
     assert_eq!((first.position, first.bytes), (0, "a".into()));
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_tail_that_waits_for_a_restore_gets_only_new_records() {
+    let (cluster, client) = start(3).await;
+    let first_new_record = |name| {
+        let mut tail = client.log(name).tail_new();
+        tokio::spawn(async move { tail.next().await.unwrap() })
+    };
+    let before_restore = ["gap", "no-gap"].map(|name| (name, first_new_record(name)));
+
+    // Meanwhile, these tails begin to wait.
+    let writer = client.log("orders").take_over().await.unwrap();
+    writer.append("old").await.unwrap().await.unwrap();
+    writer.close().await.unwrap();
+    let home = tempfile::TempDir::new().unwrap();
+    let archive = Archive::open(home.path().to_str().unwrap()).unwrap();
+    archive.init().await.unwrap();
+    let archiver = Archiver::new(client.clone(), archive.clone(), vec!["*".parse().unwrap()], 0);
+    archiver.unwrap().pass(None, &|_| {}).await.unwrap();
+    let archived = archive.logs("orders").await.unwrap();
+    let lineage = Lineage::read(&archive, &archived).await.unwrap();
+    let admin = inkfast::Client::connect(cluster.admin_config()).await.unwrap();
+
+    for (name, before_restore) in before_restore {
+        let mut plan = RestorePlan::new(&lineage, &archived[0], None, (None, None)).unwrap();
+        if name == "no-gap" {
+            plan.leave_no_gap();
+        }
+        let restore = Restore::begin(&admin, admin.log(name), plan, None).await.unwrap();
+        let during_restore = first_new_record(name);
+        client.log(name).end().await.unwrap_err();
+        restore.unwrap().run(&archive, |_| {}, std::future::pending::<()>()).await.unwrap();
+
+        let writer = client.log(name).take_over().await.unwrap();
+        writer.append("new").await.unwrap().await.unwrap();
+        for tail in [before_restore, during_restore] {
+            let record = timeout(TIMEOUT, tail).await.unwrap().unwrap();
+            assert_eq!(record.unwrap().bytes, "new", "{name}");
+        }
+    }
     cluster.stop().await;
 }
 

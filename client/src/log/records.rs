@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use super::Log;
 use super::archived::{ArchivedRecords, GivenUp};
 use super::chain::{Chain, read_segment};
+use super::first_new;
 use super::read_ahead::ReadAhead;
 use super::record::Record;
 use super::segment_end::{Continuation, Reached, decide};
@@ -28,6 +29,8 @@ pub(super) enum Next {
     First,
     /// The next record that is written.
     End,
+    /// The first new record of a log that was missing, or being restored, when the read began.
+    FirstNew,
     At(u64),
 }
 
@@ -211,7 +214,14 @@ impl Scan {
     /// If the segment has no such record, `decide` says whether the read ends, fails, waits or tries again.
     async fn try_open_segment(&mut self) -> Result<Opened, Error> {
         if let Next::End = self.next {
-            self.next = Next::At(end_once_created(&self.chain.log).await?);
+            self.next = match self.chain.log.end().await {
+                Ok(end) => Next::At(end),
+                Err(Error::LogNotFound(_) | Error::Restoring(_)) => Next::FirstNew,
+                Err(error) => return Err(error),
+            };
+        }
+        if let Next::FirstNew = self.next {
+            self.next = Next::At(first_new::wait(&self.chain).await?);
         }
 
         // The metadata is current if it was read just now, and not taken from an earlier try or the cache.
@@ -227,7 +237,7 @@ impl Scan {
             Next::At(position) => position,
             // A range such as `..10` is an error, and not empty, if all its records were trimmed.
             _ if self.end.is_some_and(|end| 0 < end && end <= log.first()) => return Err(trimmed()),
-            Next::First | Next::End => log.first(),
+            Next::First | Next::End | Next::FirstNew => log.first(),
         };
         let end = self.end.map(|end| end.min(self.limit));
         if end.is_some_and(|end| end <= position) {
@@ -414,14 +424,6 @@ impl Scan {
             };
             return Ok(());
         }
-    }
-}
-
-/// Returns the position of the next record. If the log does not exist yet, waits for its creation and returns 0.
-async fn end_once_created(log: &Log) -> Result<u64, Error> {
-    match log.end().await {
-        Err(Error::LogNotFound(_)) => created(log).await.map(|()| 0),
-        end => end,
     }
 }
 
