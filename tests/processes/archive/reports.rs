@@ -47,6 +47,45 @@ fn records_are_found_by_their_original_times() {
 }
 
 #[test]
+fn a_time_before_a_restore_leads_to_the_original_records_or_a_warning() {
+    let (cluster, objects) = archived();
+    let [at_100, at_200] = [100, 200].map(|position| time_of(&cluster, position).1);
+    run(&cluster, "log delete orders --yes").expect_success();
+    let restore = "archive restore ./bucket orders";
+    assert_notes(
+        &cluster,
+        &format!("{restore} --all --dry-run --until 2999-01-01"),
+        "in the future",
+    );
+    assert_notes(&cluster, &format!("{restore} --from 150 --until 2999-01-01"), "in the future");
+    run(&cluster, "archive copy ./bucket orders").expect_success();
+
+    assert_prints(&cluster, &format!("archive read ./bucket orders --until {at_100}"), 0..100);
+    let earlier = json(&cluster, &format!("{restore} --as earlier --until {at_100}"));
+    assert_eq!((&earlier["first"], &earlier["next"]), (&json!(0), &json!(100)));
+    assert_fails(&cluster, &format!("{restore} --as none --until 2020-01-01"), "before --until");
+
+    let warning = "have the time of its restore";
+    assert_notes(&cluster, "log read orders --since 1h -n 1", warning);
+    let assert_sets = |log: &str, arguments: &str, position: u64, warns: bool| {
+        let outcome = run(&cluster, &format!("log cursors {log} --set replay {arguments} -o json"));
+        assert_eq!(outcome.stderr.contains(warning), warns, "{arguments}: {outcome}");
+        let cursors: Vec<Value> = serde_json::from_slice(&outcome.expect_success()).unwrap();
+        let cursor = cursors.iter().find(|it| it["cursor"] == "replay").unwrap();
+        assert_eq!(cursor["position"], position, "{arguments}");
+    };
+    assert_sets("orders", &format!("{at_200} --archive ./bucket"), 200, false);
+    // The cursor stays within the restored records.
+    assert_sets("orders", &format!("{at_100} --archive ./bucket"), 150, false);
+    assert_sets("earlier", &format!("{at_200} --archive ./bucket"), 100, false);
+    assert_sets("orders", "0s", 300, false);
+    assert_sets("orders", &at_200, 150, true);
+    assert_sets("orders", &format!("{at_200} --archive ./unmounted"), 150, true);
+    fs::remove_file(&objects[1]).unwrap();
+    assert_sets("orders", &format!("{at_200} --archive ./bucket"), 150, true);
+}
+
+#[test]
 fn what_is_not_understood_is_reported_and_ends_no_listing() {
     let (cluster, objects) = archived();
     assert_notes(&cluster, "archive copy ./bucket orders *-eu", "a * counts only at the end");

@@ -28,6 +28,7 @@ pub(crate) mod options;
 pub(crate) mod order;
 pub(crate) mod policy;
 pub(crate) mod properties;
+mod restored_times;
 mod retain;
 mod selection;
 mod stats;
@@ -272,12 +273,18 @@ impl TailArgs {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
         let log = self.source.archive.attach(client)?.log(&self.name);
         let mut printer = Printer::new(&self.source.format);
-        let from = match self.source.start_position(client, &log, self.from).await? {
-            Some(from) => from,
-            // Print the `--last` records, if any, and continue from the position after them.
-            None => printer.print_last(&log, self.source.last.unwrap_or(0)).await?,
+        let from = self.source.start_position(client, &log, self.from).await?;
+        let records = if let Some(from) = from {
+            log.tail(from)
+        } else if let Some(count) = self.source.last {
+            let end = printer.print_last(&log, count).await?;
+            log.tail(end)
+        } else {
+            // The command fails for a missing log, for which `tail_new` would wait.
+            log.first().await?;
+            log.tail_new()
         };
-        printer.print_all(log.tail(from)).await
+        printer.print_all(records).await
     }
 }
 
@@ -292,6 +299,12 @@ impl SourceArgs {
         let Some(since) = self.since else { return Ok(from) };
         let time = time_before(since);
         let first = log.position_at(time).await?;
+        if let Some(origin) =
+            for_advice(restored_times::copied_from(client, log, first)).await.flatten()
+        {
+            let advice = "`inkfast archive read` finds them by their original times";
+            restored_times::warn(log, &origin, advice);
+        }
         // The archive is needed only for a warning, so it is opened to fail fast.
         if let Some(archive) = self.archive.open_without_patience()? {
             warn_of_archived_records(client, &archive, log.name(), time, first).await;

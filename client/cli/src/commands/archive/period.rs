@@ -10,7 +10,7 @@ use inkfast_archive::internal::Lineage;
 use super::with_advice;
 use crate::error::CommandError;
 use crate::input::parse_time;
-use crate::output::note;
+use crate::output::{date, note, to_unix_ms};
 
 #[derive(clap::Args)]
 pub(super) struct PeriodArgs {
@@ -26,6 +26,23 @@ pub(super) struct PeriodArgs {
 impl PeriodArgs {
     pub(super) fn is_given(&self) -> bool {
         self.since.is_some() || self.until.is_some()
+    }
+
+    /// Warns of a time in the future, which is usually a local time that was read as UTC.
+    pub(super) fn warn_of_future(&self) {
+        let now = SystemTime::now();
+        for (option, time) in [("--since", self.since), ("--until", self.until)] {
+            if let Some(time) = time
+                && time > now
+            {
+                note(format_args!(
+                    "warning: {option} {} is in the future, and so after all records: times are in UTC, where it is \
+                     now {}; for a local time, add its offset, as in 2026-12-30T22:55:00+01:00",
+                    date(to_unix_ms(time)),
+                    date(to_unix_ms(now))
+                ));
+            }
+        }
     }
 
     /// Returns the first position of the period and the position after it, each `None` if its option was not given.
@@ -48,6 +65,7 @@ impl PeriodArgs {
         {
             return Err(CommandError::Usage("--since is later than --until: swap them".to_owned()));
         }
+        self.warn_of_future();
 
         let position_at = async |time| {
             lineage.position_at(archive, (log, branch), time).await.map_err(with_advice)
@@ -71,6 +89,12 @@ impl PeriodArgs {
             ));
         }
         let Some(until) = until else { return Ok((since, None)) };
+        if index.end_before(until).is_none() {
+            note(format_args!(
+                "warning: the archive has no record of log {} before --until; `inkfast archive list` shows its times",
+                log.name
+            ));
+        }
 
         // If `until` follows a gap of the log, end before the gap, which has no records. If it follows a hole of
         // the archive, keep the hole in the range, because records of the period may be missing there.
@@ -80,4 +104,21 @@ impl PeriodArgs {
         let start = since.unwrap_or(0);
         Ok((since, Some(end.max(start))))
     }
+}
+
+/// Returns where a range without a start begins if it ends before a restored log's own records, and `None` otherwise.
+///
+/// If a log was restored from position 20 on, its folder begins there, and so does a range by default. A range that
+/// ends at 10 would then be empty, so it begins with the oldest record of the log's origins instead.
+pub(super) fn start_in_origins(
+    lineage: &Lineage,
+    log: &LogIdentity,
+    branch: Option<Branch>,
+    end: Option<u64>,
+) -> Option<u64> {
+    let own_start = lineage.outline(log).index.positions().start;
+    if end? > own_start {
+        return None;
+    }
+    Some(lineage.index(log, branch).positions().start)
 }

@@ -6,7 +6,7 @@ use inkfast::internal::{Branch, LogIdentity};
 use inkfast_archive::Archive;
 use inkfast_archive::internal::Lineage;
 
-use super::period::PeriodArgs;
+use super::period::{PeriodArgs, start_in_origins};
 use super::{HistoryArgs, UrlArg, with_advice};
 use crate::commands::records::{FormatArgs, Printer, check_range};
 use crate::error::CommandError;
@@ -20,7 +20,8 @@ pub(crate) struct ReadArgs {
     name: String,
     #[command(flatten)]
     history: HistoryArgs,
-    /// The first position to print [default: the oldest archived record]
+    /// The first position to print [default: the oldest archived record; for a restored log, the oldest of its own,
+    /// unless the range ends before that]
     #[arg(long, value_name = "N", conflicts_with = "since")]
     from: Option<u64>,
     /// The last position to print [default: the newest archived record]
@@ -45,12 +46,15 @@ impl ReadArgs {
         let (lineage, log) = self.history.choose(&archive, &self.name, needs_full_listing).await?;
 
         let (since, until) = self.period.positions(&archive, &lineage, &log, branch).await?;
-        let from =
-            self.from.or(since).unwrap_or_else(|| lineage.outline(&log).index.positions().start);
         // `--to` is inclusive, whereas `end` is exclusive.
         let end = match self.to {
             Some(last) => last.saturating_add(1),
             None => until.unwrap_or(u64::MAX),
+        };
+        let own_start = lineage.outline(&log).index.positions().start;
+        let from = match self.from.or(since) {
+            Some(from) => from,
+            None => start_in_origins(&lineage, &log, branch, Some(end)).unwrap_or(own_start),
         };
         let limited_end = end.min(from.saturating_add(self.limit.unwrap_or(u64::MAX)));
 

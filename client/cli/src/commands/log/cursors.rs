@@ -10,14 +10,20 @@ use inkfast_control::survey::CursorStats;
 use inkfast_protocol::log::Positions;
 use serde::Serialize;
 
+use super::restored_times;
 use super::stats::{readable, survey};
 use super::view::figure;
 use crate::commands::advice::for_advice;
+use crate::commands::archive::ArchiveOption;
 use crate::error::CommandError;
 use crate::input::parse_time;
 use crate::output::{Output, note, table};
 
+const ARCHIVE_HELP: &str = "Takes the original times of a restored log's records from this archive, for --set \
+                            [default: the variable INKFAST_ARCHIVE]";
+
 #[derive(clap::Args)]
+#[command(mut_arg("archive", |option| option.help(ARCHIVE_HELP)))]
 pub(crate) struct CursorsArgs {
     /// The name of the log [default: all logs, with the largest lag first]
     name: Option<String>,
@@ -28,6 +34,8 @@ pub(crate) struct CursorsArgs {
     /// Deletes a cursor, so that it no longer holds back the retention policy
     #[arg(long, value_name = "CURSOR", requires = "name", conflicts_with = "set")]
     delete: Option<String>,
+    #[command(flatten)]
+    archive: ArchiveOption,
     #[command(flatten)]
     output: Output,
 }
@@ -147,7 +155,7 @@ impl CursorsArgs {
         let mut moved_to = None;
         if let Some((cursor, target)) = self.target()? {
             check_owner(client, &log, cursor).await?;
-            let position = target.position(&log, cursor).await?;
+            let position = target.position(client, &log, cursor, &self.archive).await?;
             set(&log, cursor, position).await?;
             match cursors_before.get(cursor) {
                 Some(previous) => {
@@ -197,7 +205,13 @@ impl CursorsArgs {
 
 impl Target {
     /// Returns the position that the target stands for. Refuses `end` and times for the cursor of an archive.
-    async fn position(self, log: &Log, cursor: &str) -> Result<u64, CommandError> {
+    async fn position(
+        self,
+        client: &Client,
+        log: &Log,
+        cursor: &str,
+        archive: &ArchiveOption,
+    ) -> Result<u64, CommandError> {
         if is_archive_cursor(cursor) && matches!(self, Self::End | Self::Time(_)) {
             return Err(CommandError::Failed(format!(
                 "{cursor} is the cursor of an archive, and retention deletes the records before it: pass a number that \
@@ -214,7 +228,7 @@ impl Target {
                 return Err(CommandError::Usage(why.to_owned()));
             }
             Self::Time(time) => {
-                let position = log.position_at(time).await?;
+                let position = restored_times::position_at(client, log, archive, time).await?;
                 // If the time leads to the first record of a trimmed log, deleted records may match it too.
                 if position > 0
                     && let Some(first) = for_advice(log.first()).await
