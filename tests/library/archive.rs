@@ -1,11 +1,12 @@
 //! Races of the archiver.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use inkfast::{Client, LogOptions, Replication};
 use inkfast_archive::Archive;
-use inkfast_archive::internal::{Archiver, Copied};
+use inkfast_archive::internal::{Archiver, Copied, folder_id};
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
@@ -56,6 +57,43 @@ async fn an_archiver_reports_records_that_stay_unconfirmed() {
     drop(writer.append("on two bookies").await.unwrap());
     timeout(TIMEOUT, async { while !unconfirmed().await.contains("orders") {} }).await.unwrap();
     cluster.resume_bookie(0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trim_is_noted_once_and_only_with_the_end_of_all_stored_records() {
+    let ((mut cluster, client), home) = (start(3).await, TempDir::new().unwrap());
+    let options = LogOptions::default().with_replication(Replication::new(3, 3, 3).unwrap());
+    let log = client.log("orders").with_options(options);
+    append(&log.take_over().await.unwrap(), 3).await;
+    let writer = log.take_over().await.unwrap();
+    append(&writer, 1).await;
+    let archive = Archive::open(home.path().to_str().unwrap()).unwrap();
+    archive.init().await.unwrap();
+    // Each pass has a new archiver, which remembers nothing.
+    let notes_after_pass = async || {
+        let patterns = vec!["*".parse().unwrap()];
+        let archiver = Archiver::new(client.clone(), archive.clone(), patterns, 0).unwrap();
+        let pass = archiver.pass(None, &|_| {}).await.unwrap();
+        assert!(pass.failed.is_empty(), "{pass:?}");
+        let id = folder_id(&archive.logs("orders").await.unwrap()[0]);
+        let files = fs::read_dir(home.path().join("trims/orders").join(id)).unwrap();
+        BTreeSet::from_iter(files.map(|file| file.unwrap().file_name().into_string().unwrap()))
+    };
+    let note = |first: u64, end: u64| format!("{first:020}-{end:020}");
+
+    cluster.pause_bookie(0).await;
+    drop(writer.append("on two bookies").await.unwrap());
+    let is_stored = async { while !log.end_and_unconfirmed().await.unwrap().1 {} };
+    timeout(TIMEOUT, is_stored).await.unwrap();
+    log.trim(3).await.unwrap();
+    assert_eq!(notes_after_pass().await, [note(0, 0)].into());
+
+    cluster.resume_bookie(0);
+    assert_eq!(log.take_over().await.unwrap().close().await.unwrap(), 5);
+    assert_eq!(notes_after_pass().await, [note(0, 0), note(3, 5)].into());
+    let writer = log.take_over().await.unwrap();
+    append(&writer, 1).await;
+    assert_eq!(notes_after_pass().await, [note(0, 0), note(3, 5)].into());
 }
 
 #[tokio::test(flavor = "multi_thread")]

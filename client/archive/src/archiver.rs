@@ -11,13 +11,14 @@ use std::time::Duration;
 use std::{fmt, mem};
 
 use futures::stream::{self, StreamExt, TryStreamExt};
-use inkfast::{Client, Error, Role};
+use inkfast::{Client, Error, LedgerId, Role};
 use inkfast_catalog::history::ROLLED_BACK;
 use inkfast_metastore::Version;
 use inkfast_protocol::log::check_name;
 use inkfast_wire::sync::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
+use uuid::Uuid;
 
 use crate::Archive;
 
@@ -49,7 +50,17 @@ pub struct Archiver {
     copies: Semaphore,
     /// What this process has last done to each log, by its name.
     written: Mutex<BTreeMap<String, Written>>,
+    /// The first position that this process has last noted for each log, by its name.
+    noted: Mutex<BTreeMap<String, Noted>>,
     probes: Probes,
+}
+
+/// A first position of which an archive has a note.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Noted {
+    archive: Uuid,
+    log: LedgerId,
+    first: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -121,6 +132,7 @@ impl Archiver {
             paid_at: Mutex::new(Instant::now()),
             copies: Semaphore::new(COPIES_MAX),
             written: Mutex::default(),
+            noted: Mutex::default(),
             probes: Probes::default(),
         })
     }
@@ -142,6 +154,7 @@ impl Archiver {
         names.retain(|name| self.patterns.iter().any(|pattern| pattern.matches(name)));
         // Forget the logs that no longer exist.
         self.written.lock().retain(|name, _| names.contains(name));
+        self.noted.lock().retain(|name, _| names.contains(name));
         self.probes.retain(&names);
 
         let mut pass = Pass { logs: names.len(), ..Pass::default() };

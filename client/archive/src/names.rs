@@ -4,6 +4,7 @@
 //! archive                                                            the marker
 //! logs/<name>/<cluster id>-<log id>/<first>-<end>-<epoch>-<BLAKE3>   an object
 //! logs/<name>/<cluster id>-<log id>/0-epoch-<epoch>-<first>          an empty object that marks a divergence
+//! trims/<name>/<cluster id>-<log id>/<first>-<end>                   an empty object that notes a trim
 //! ```
 //!
 //! Numbers have 20 digits. In `<name>`, each byte other than `a-z0-9_-` is `=` and two hexadecimal digits. A longer name
@@ -16,6 +17,8 @@ use uuid::Uuid;
 
 pub(crate) const MARKER: &str = "archive";
 pub(crate) const LOGS: &str = "logs";
+/// The notes of trims are outside [`LOGS`], where earlier releases would report them as stray files.
+const TRIMS: &str = "trims";
 const NAME_BYTES_MAX: usize = 180;
 const EPOCH_START: &str = "0-epoch-";
 const CUT: &str = "=-";
@@ -54,8 +57,35 @@ impl fmt::Display for EpochStart {
     }
 }
 
+/// A first position that a log has had. Notes and their names are ordered by that position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TrimNote {
+    pub(crate) first: u64,
+    /// A position after all records that were confirmed at the time of the trim.
+    pub(crate) end: u64,
+}
+
+impl TrimNote {
+    /// The note that is true of every log. It shows that the log's archiver notes trims.
+    pub(crate) const UNTRIMMED: Self = Self { first: 0, end: 0 };
+
+    /// Parses `<first>-<end>`. Returns `None` for any other name.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (first, end) = text.split_once('-')?;
+        let note = Self { first: first.parse().ok()?, end: end.parse().ok()? };
+        // The round trip rejects numbers that do not have 20 digits.
+        if note.first <= note.end && note.to_string() == text { Some(note) } else { None }
+    }
+}
+
+impl fmt::Display for TrimNote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:020}-{:020}", self.first, self.end)
+    }
+}
+
 impl ObjectName {
-    /// Returns the text that sorts directly before the objects that begin at a position.
+    /// Returns the text that sorts directly before the objects or notes that begin at a position.
     pub(crate) fn prefix(first: u64) -> String {
         format!("{first:020}")
     }
@@ -105,7 +135,12 @@ pub fn folder(log: &LogIdentity) -> String {
     format!("{LOGS}/{}/{}", escape(&log.name), folder_id(log))
 }
 
-/// Returns the last part of that path, which tells logs of one name apart.
+/// Returns the path of the folder with the notes of a log's trims.
+pub(crate) fn trims_folder(log: &LogIdentity) -> String {
+    format!("{TRIMS}/{}/{}", escape(&log.name), folder_id(log))
+}
+
+/// Returns the last part of these paths, which tells logs of one name apart.
 pub fn folder_id(log: &LogIdentity) -> String {
     format!("{}-{:020}", log.cluster, log.id)
 }

@@ -186,22 +186,39 @@ fn cluster_to_lose() -> Cluster {
 }
 
 #[test]
-fn a_restore_warns_if_the_snapshot_behind_a_trim_is_not_archived() {
+fn a_trim_comes_back_only_with_the_snapshot_that_follows_it() {
     let cluster = Cluster::start(3);
-    append(&cluster, "orders", 10);
-    for line in ["archive init ./bucket", "archive copy ./bucket orders"] {
-        run(&cluster, line).expect_success();
+    let succeed = |line: &str| drop(run(&cluster, line).expect_success());
+    succeed("archive init ./bucket");
+    // Each log gets a snapshot at 10..12, but only one is archived again after that.
+    for name in ["behind", "current"] {
+        append(&cluster, name, 10);
+        succeed(&format!("archive copy ./bucket {name}"));
+        append(&cluster, name, 2);
+        succeed(&format!("log trim {name} --before 10 --consumed"));
     }
-    append(&cluster, "orders", 2);
-    for line in [
-        "log trim orders --before 10 --consumed",
-        "metastore backup saved.backup",
-        "log delete orders --yes",
-    ] {
-        run(&cluster, line).expect_success();
-    }
-    let restore = "archive restore ./bucket --all --settings saved.backup --dry-run";
-    assert_notes(&cluster, restore, "may begin after its last complete snapshot");
+    succeed("archive copy ./bucket current");
+    succeed("metastore backup saved.backup");
+    succeed("log delete behind --yes");
+    succeed("log delete current --yes");
+
+    // Returns the planned positions, and whether the command warns of a missing snapshot.
+    let plan = |selection: &str| {
+        let restore = "archive restore ./bucket --all --settings saved.backup --dry-run -o json";
+        let outcome = run(&cluster, &format!("{restore} {selection}"));
+        let warns = outcome.stderr.contains("may begin after its last complete snapshot");
+        let view: Value = serde_json::from_slice(&outcome.expect_success()).unwrap();
+        let position = |field: &str| view["logs"][0][field].as_u64().unwrap();
+        (position("first")..position("next"), warns)
+    };
+    assert_eq!(plan("behind"), (0..10, false));
+    assert_eq!(plan("current"), (10..12, false));
+    assert_eq!(plan("current --before 11"), (0..11, false));
+
+    // An archive of 0.1.5 has no notes.
+    fs::remove_dir_all(cluster.home().join("bucket/trims")).unwrap();
+    assert_eq!(plan("behind"), (10..10, true));
+    assert_eq!(plan("current"), (10..12, false));
 }
 
 #[test]

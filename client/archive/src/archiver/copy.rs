@@ -5,6 +5,9 @@
 //! 3. Only then read the log's metadata and records. A restore of the metastore before this is seen, and one after it
 //!    changes the cursor's version.
 //! 4. Store an object, and read it back. Only then move the cursor, on the condition of its version.
+//!
+//! A restore trusts the [notes of trims](crate::trims). For those, the log's first position is read in step 1, and its
+//! end only afterwards. The note is stored before any object, so that no log seems archived by an earlier release.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -14,7 +17,7 @@ use bytes::Bytes;
 use futures::future::{FutureExt, try_join};
 use futures::stream::{Peekable, StreamExt};
 use inkfast::internal::{LogIdentity, Origin};
-use inkfast::{Error, LogReader, Records};
+use inkfast::{Error, LedgerId, LogReader, Records};
 use inkfast_catalog::cursors::archive_cursor;
 use inkfast_metastore::Version;
 use inkfast_protocol::log::{LogMetadata, RestoreCause, VersionedLog};
@@ -23,11 +26,11 @@ use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use super::probes::probe;
-use super::{Archiver, Copied, Written};
+use super::{Archiver, Copied, Noted, Written};
 use crate::archive::compute;
 use crate::index::is_gap;
 use crate::listing::Listing;
-use crate::names::{EpochStart, ObjectName, folder};
+use crate::names::{EpochStart, ObjectName, TrimNote, folder};
 use crate::object::ObjectBuilder;
 
 /// How often a pass starts a log again, because the cursor was created or has changed.
@@ -137,6 +140,11 @@ impl LogCopy<'_> {
         if has_unconfirmed {
             self.unconfirmed.lock().insert(self.name.to_owned());
         }
+        // A log that has never had a record leaves nothing in the archive.
+        if end > 0 {
+            let note = trim_note(progress.log.value.first(), end, has_unconfirmed);
+            self.note_trim(&reader, progress.log.value.id, note).await?;
+        }
         if end <= progress.position {
             return Ok(Ending::Finished);
         }
@@ -197,6 +205,32 @@ impl LogCopy<'_> {
             )));
         }
         Ok(Ending::Finished)
+    }
+
+    /// Stores a note for the log with this id, unless this process has just noted the same first position.
+    async fn note_trim(
+        &self,
+        reader: &LogReader,
+        id: LedgerId,
+        mut note: TrimNote,
+    ) -> Result<(), Error> {
+        let noted = Noted { archive: self.archive, log: id, first: note.first };
+        if self.archiver.noted.lock().get(self.name) == Some(&noted) {
+            return Ok(());
+        }
+
+        // The end was read by the log's name, and `pin` fails if another log has got that name. If a restore of the
+        // metastore has undone the trim, the end may be from before the trim too.
+        if reader.pin().await?.value.first() < note.first {
+            note = TrimNote::UNTRIMMED;
+        }
+        let log = self.archiver.client.log(self.name).identity(id)?;
+        self.archiver.archive.note_trim(self.archive, &log, note).await?;
+        self.archiver
+            .noted
+            .lock()
+            .insert(self.name.to_owned(), Noted { first: note.first, ..noted });
+        Ok(())
     }
 
     /// Awaits a read from the bookies. Returns `None` if it takes longer than `patience`, not counting the time in
@@ -403,6 +437,20 @@ impl LogCopy<'_> {
     }
 }
 
+/// Decides what to note about a log's first position. `end` is what readers see, and was read after `first`.
+/// `has_unconfirmed` means that the bookies store later records.
+///
+/// Suppose that a writer appends a snapshot at 50..55, trims before 50, and crashes before it tells the bookies that the
+/// last two records are confirmed. Readers then see the end 53, and the note 50..53 would let a restore return a part of
+/// the snapshot. So the trim is noted only in a later pass, in which readers see all that the bookies store.
+const fn trim_note(first: u64, end: u64, has_unconfirmed: bool) -> TrimNote {
+    // The end is lower than the first position if the log was replaced between the two reads.
+    if first == 0 || has_unconfirmed || end < first {
+        return TrimNote::UNTRIMMED;
+    }
+    TrimNote { first, end }
+}
+
 /// Decides whether the cursor may pass positions that could not be read. `log` was read after the cursor. `position` is
 /// the cursor's. `is_provisional` means that a recovery of the metastore may still replace the log's last segment, and
 /// find the records that seem lost.
@@ -426,7 +474,6 @@ fn after_error(
 
 #[cfg(test)]
 mod tests {
-    use inkfast_protocol::LedgerId;
     use inkfast_protocol::log::{GAP, Segment};
 
     use super::*;

@@ -11,11 +11,14 @@ use uuid::Uuid;
 use crate::lineage::Lineage;
 use crate::names::folder_id;
 use crate::restore::{Ending, RestorePlan};
+use crate::trims::TrimNotes;
 
 /// The logs that have had one name.
 pub(super) struct Candidates<'a> {
     /// The lineage of all these logs.
     pub(super) lineage: &'a Lineage,
+    /// The notes of the log that is chosen, and of its origins.
+    pub(super) notes: &'a TrimNotes,
     /// The id of the archive.
     pub(super) archive: Uuid,
     /// The logs that have objects in the archive.
@@ -101,11 +104,7 @@ impl Candidates<'_> {
         let index = lineage.index(log, branch);
         let end = index.positions().end.min(before.unwrap_or(u64::MAX));
 
-        // Begin where the backup or the folder begins, but after the last hole.
-        let wanted_first = match settings {
-            Some((saved, shared_end)) => saved.metadata.first().min(shared_end),
-            None => lineage.outline(log).index.positions().start,
-        };
+        let wanted_first = self.wanted_first(log, branch, end);
         let first = wanted_first.max(index.after_last_hole(end).unwrap_or(0));
         let mut plan = match index.next_record(first).filter(|first| *first < end) {
             Some(first_record) => {
@@ -140,6 +139,20 @@ impl Candidates<'_> {
         Ok((plan, Some(saved)))
     }
 
+    /// Returns where a log that is restored up to `end` begins, unless the archive has a hole after that position.
+    pub(super) fn wanted_first(&self, log: &LogIdentity, branch: Option<Branch>, end: u64) -> u64 {
+        let Some((saved, shared_end)) = self.settings_of(log) else {
+            return self.lineage.outline(log).index.positions().start;
+        };
+        let saved_first = saved.metadata.first().min(shared_end);
+        let has_records = !self.lineage.index(log, branch).is_empty();
+        if is_trimmed_by_program(saved) && has_records && !self.notes.is_empty() {
+            // The backup may have a trim whose snapshot was not archived any more.
+            return saved_first.min(self.notes.justified_first(self.lineage, log, branch, end));
+        }
+        saved_first
+    }
+
     /// Returns the backup's log if `log` is that log or descends from it, and the position up to which both have the
     /// same records.
     fn settings_of(&self, log: &LogIdentity) -> Option<(&SavedLog, u64)> {
@@ -150,6 +163,13 @@ impl Candidates<'_> {
         let link = self.lineage.origins(log).find(|origin| origin.log == *identity)?;
         Some((saved, link.end))
     }
+}
+
+/// Returns whether a log was trimmed, and has no limit of age or size. A trim for such a limit needs no later records.
+pub(super) fn is_trimmed_by_program(saved: &SavedLog) -> bool {
+    let policy = saved.policy();
+    let limits = policy.limits();
+    saved.metadata.first() > 0 && limits.age_ms.is_none() && limits.bytes.is_none()
 }
 
 /// Returns whether a text is the id of a log, with or without that of its cluster.

@@ -17,6 +17,7 @@ use inkfast::{Error, LogOptions};
 use inkfast_catalog::backup::SavedLog;
 
 use super::Summary;
+use super::choice::is_trimmed_by_program;
 use super::facts::{Facts, Live, Shared};
 use crate::restore::{Ending, RestorePlan};
 
@@ -203,15 +204,14 @@ fn summarize(
         longer_origin = Some(origin.log);
     }
 
-    let after_hole = lineage.index(&source, facts.shared.selection.branch).after_last_hole(end);
-    let is_cut_by_hole = match (after_hole, saved) {
-        (Some(after_hole), Some(saved)) => after_hole > saved.metadata.first(),
-        _ => false,
-    };
+    let branch = facts.shared.selection.branch;
+    let wanted_first = facts.candidates().wanted_first(&source, branch, end);
+    let after_hole = lineage.index(&source, branch).after_last_hole(end).unwrap_or(0);
+    let is_cut_by_hole = saved.is_some() && after_hole > wanted_first;
 
     Summary {
         longer_origin,
-        may_lack_snapshot: saved.is_some_and(|saved| may_lack_snapshot(saved, end)),
+        may_lack_snapshot: saved.is_some_and(|saved| may_lack_snapshot(facts, saved, end)),
         is_cut_by_hole,
         warnings: lineage.warnings(),
         source,
@@ -224,14 +224,11 @@ fn summarize(
     }
 }
 
-/// Returns whether the backup has a trim by the application, and is newer than the records before `end`.
-fn may_lack_snapshot(saved: &SavedLog, end: u64) -> bool {
-    let first = saved.metadata.first();
-    let policy = saved.policy();
-    let limits = policy.limits();
-    let is_trimmed_by_policy = limits.age_ms.is_some() || limits.bytes.is_some();
-    let is_backup_newer = end <= first || end < saved.end();
-    !is_trimmed_by_policy && first > 0 && end > 0 && is_backup_newer
+/// Returns whether the backup has a trim by the log's program, and is newer than the records before `end`. That matters
+/// only if the archive has no notes of the log's trims.
+fn may_lack_snapshot(facts: &Facts, saved: &SavedLog, end: u64) -> bool {
+    let is_backup_newer = end <= saved.metadata.first() || end < saved.end();
+    facts.notes.is_empty() && is_trimmed_by_program(saved) && end > 0 && is_backup_newer
 }
 
 /// Returns the options of a saved log, with the replication and the placement of `given` if there are any.

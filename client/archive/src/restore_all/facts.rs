@@ -10,10 +10,11 @@ use inkfast_protocol::log::LogMetadata;
 use uuid::Uuid;
 
 use super::Selection;
-use super::choice::Candidates;
+use super::choice::{Candidates, is_trimmed_by_program};
 use crate::Archive;
 use crate::contents::Contents;
 use crate::lineage::Lineage;
+use crate::trims::TrimNotes;
 
 /// The facts that all names share.
 #[derive(Clone, Copy)]
@@ -36,6 +37,8 @@ pub(super) struct Facts<'a> {
     pub(super) saved: Option<(LogIdentity, &'a SavedLog)>,
     /// The lineage of `folders` and `saved`.
     pub(super) lineage: Lineage,
+    /// The notes of the log that will be chosen. They are read only if the backup has a trim by the log's program.
+    pub(super) notes: TrimNotes,
     pub(super) live: Option<Live>,
     /// The first position not to restore. An error means that the search for the selected time has failed.
     pub(super) before: Result<Option<u64>, Error>,
@@ -78,7 +81,13 @@ impl<'a> Facts<'a> {
             lineage.add(archive, log, origin).await?;
         }
 
-        let mut facts = Self { shared, folders, saved, lineage, live, before: Ok(None) };
+        let notes = TrimNotes::default();
+        let mut facts = Self { shared, folders, saved, lineage, notes, live, before: Ok(None) };
+        if saved_log.is_some_and(is_trimmed_by_program)
+            && let Ok(Some(log)) = facts.candidates().choose(shared.selection.id.as_deref())
+        {
+            facts.notes = TrimNotes::read(archive, &facts.lineage, &log).await?;
+        }
         facts.before = facts.find_before(archive).await;
         Ok(facts)
     }
@@ -121,6 +130,7 @@ impl<'a> Facts<'a> {
         }
         Candidates {
             lineage: &self.lineage,
+            notes: &self.notes,
             archive: self.shared.archive,
             archived,
             backup: self.shared.backup,

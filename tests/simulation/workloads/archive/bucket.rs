@@ -24,7 +24,8 @@ impl Objects {
     /// Returns the epoch and the position of each record of a log, by the names of the objects.
     pub(super) fn records(&self, log: u64) -> BTreeSet<(u64, u64)> {
         let (folder_end, objects) = (format!("-{log:020}/"), self.0.lock());
-        let names = objects.keys().filter_map(|path| Some(path.split_once(&folder_end)?.1));
+        let paths = objects.keys().filter(|path| path.starts_with("logs/"));
+        let names = paths.filter_map(|path| Some(path.split_once(&folder_end)?.1));
         let names = names.filter(|name| !name.contains("epoch"));
         let records = names.flat_map(|name| {
             let [first, end, epoch] = [0, 21, 42].map(|at| name[at..at + 20].parse().unwrap());

@@ -6,6 +6,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::lineage::tests::{Sketch, lineage, log};
+use crate::names::TrimNote;
 
 /// Returns a backup of the cluster 1 at the time 15, before the id 15. It has the log 12 from position 40, with a cursor
 /// at 90, unless that was deleted.
@@ -28,11 +29,16 @@ fn backup(has_log: bool) -> Backup {
 
 /// Returns the id, the positions and the cursors of the log that comes back.
 fn restored(backup: &Backup, logs: &[Sketch]) -> String {
+    restored_with_notes(backup, logs, &TrimNotes::default())
+}
+
+fn restored_with_notes(backup: &Backup, logs: &[Sketch], notes: &TrimNotes) -> String {
     let lineage = lineage(logs);
     let archived = logs.iter().map(|it| log(it.0)).filter(|it| lineage.has_objects(it)).collect();
     let saved = backup.logs.get("log").map(|saved| (log(12), saved));
     let candidates = Candidates {
         lineage: &lineage,
+        notes,
         archive: Uuid::nil(),
         archived,
         backup: Some(backup),
@@ -65,5 +71,17 @@ fn a_log_of_another_cluster_counts_only_if_it_is_later_than_the_backup() {
     for mut backup in [backup(true), backup(false)] {
         backup.restored_archives = vec![Uuid::max()];
         assert_eq!(restored(&backup, &[(12, (0, 0), None), earlier]), "undecided");
+    }
+}
+
+#[test]
+fn a_log_begins_at_a_justified_trim_and_at_most_where_the_backup_begins() {
+    let mut notes = TrimNotes::default();
+    for (first, end) in [(20, 25), (40, 45), (60, 65)] {
+        notes.insert(&log(12), TrimNote { first, end });
+    }
+    for (end, first) in [(24, 0), (40, 20), (44, 20), (45, 40), (100, 40)] {
+        let restored = restored_with_notes(&backup(true), &[(12, (0, end), None)], &notes);
+        assert_eq!(restored, format!("12 {first}..{end} Some([90])"));
     }
 }
