@@ -76,10 +76,10 @@ pub struct Summary {
     pub source: LogIdentity,
     /// The log that it was restored from, if that has the same name and later records.
     pub longer_origin: Option<LogIdentity>,
-    /// Whether the backup has a trim that is newer than the last archived record. The snapshot that has allowed the trim
-    /// may then be missing.
+    /// Whether the backup has a trim that is newer than the last archived record, and the archive has no notes of the
+    /// log's trims. The snapshot that has allowed the trim may then be missing.
     pub may_lack_snapshot: bool,
-    /// Whether a hole in the archive has moved the first position beyond that of the backup.
+    /// Whether a hole in the archive has moved the first position beyond that of the last restored trim.
     pub is_cut_by_hole: bool,
     /// What the folders of the log's name and of its origins have that could not be used.
     pub warnings: Vec<String>,

@@ -43,6 +43,8 @@ pub(crate) struct RestoreArgs {
     /// if that is later. A sealed log is sealed again, after a gap if the archive lacks its last records. A log that
     /// only the backup has gets its settings and a gap.
     ///
+    /// A log without a limit of age or size begins earlier if its last trim may depend on a snapshot that is not restored.
+    ///
     /// A log that was created after the backup gets all its own records after the last hole, and no settings. Without
     /// --settings, so does every log.
     ///
