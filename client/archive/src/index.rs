@@ -151,6 +151,11 @@ impl Index {
         self.parts.is_empty()
     }
 
+    /// Returns the highest epoch that has a record.
+    pub(crate) fn highest_epoch(&self) -> Option<u64> {
+        self.parts.iter().map(|part| part.object.epoch).max()
+    }
+
     /// Returns whether an epoch that is lower than this one has a record at or after a position.
     pub(crate) fn has_lower_epoch(&self, epoch: u64, position: u64) -> bool {
         self.parts.iter().any(|part| part.object.epoch < epoch && position < part.positions.end)

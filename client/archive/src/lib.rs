@@ -103,6 +103,7 @@ pub mod internal {
     pub use crate::archiver::{Archiver, Copied, Pass, Pattern};
     pub use crate::bucket::{Bucket, BucketError, Entry, open_bucket};
     pub use crate::contents::Contents;
+    pub use crate::epochs::UsedIds;
     pub use crate::index::{Divergence, Index};
     pub use crate::lineage::{Lineage, Source};
     pub use crate::listing::Outline;
@@ -117,6 +118,7 @@ mod archive;
 mod archiver;
 mod bucket;
 mod contents;
+mod epochs;
 mod index;
 mod lineage;
 mod listing;

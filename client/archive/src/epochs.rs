@@ -1,0 +1,186 @@
+//! Keeps epochs rising when logs are restored into another cluster, because other systems use them as fencing tokens.
+//!
+//! An epoch is a ledger id, and a new cluster issues those from 0. So before a restore creates a log, it *leaps*: it
+//! allocates and discards the ids up to well beyond those of the other clusters.
+//!
+//! A restore of the metastore continues at a number that it takes from the clock, and relies on all earlier ids being
+//! lower. So a leap stays below that *clock number* if it can.
+
+use std::collections::BTreeSet;
+
+use futures::future::try_join_all;
+use inkfast::internal::{LogIdentity, unix_time_ms};
+use inkfast::{Client, Error};
+use inkfast_catalog::backup::Backup;
+use inkfast_catalog::{Catalog, CatalogError};
+use inkfast_metastore::limits::SEQUENCE_BLOCK_MAX;
+use inkfast_metastore::state::LEAP;
+use uuid::Uuid;
+
+use crate::index::Index;
+
+/// The Unix time in milliseconds at which the clock number was 0: the beginning of 2026.
+const CLOCK_START_MS: u64 = 1_767_225_600_000;
+/// How fast the clock number grows.
+const NUMBERS_PER_MS: u64 = 1 << 11;
+/// How far a real id can be ahead of the clock number, because of wrong clocks and repeated restores: a day.
+const AHEAD_MAX: u64 = 24 * 3600 * 1000 * NUMBERS_PER_MS;
+/// The margin above an id that has reached the clock number. The clock passes it in half a second.
+const MARGIN_MIN: u64 = 1 << 20;
+/// How many blocks of ids are allocated at once.
+const BLOCKS_MAX: u64 = 64;
+
+/// Ledger ids that an archive or a backup shows to have been issued, each with its cluster.
+#[derive(Clone, Debug, Default)]
+pub struct UsedIds(BTreeSet<(Uuid, u64)>);
+
+/// What a restore does about the ids of other clusters.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Leap {
+    /// The lowest id that the cluster may issue from now on.
+    floor: Option<u64>,
+    /// The highest id that was ignored, because no cluster can have issued it yet.
+    impossible: Option<u64>,
+}
+
+impl UsedIds {
+    /// Adds the id of a log, which is that of its first ledger.
+    pub fn add_log(&mut self, log: &LogIdentity) {
+        self.0.insert((log.cluster, log.id));
+    }
+
+    /// Adds the id and the highest epoch of a log. The index must not include the log's origins.
+    pub fn add_index(&mut self, index: &Index) {
+        self.add_log(&index.log);
+        if let Some(epoch) = index.highest_epoch() {
+            self.0.insert((index.log.cluster, epoch));
+        }
+    }
+
+    /// Adds the ids that a backup's cluster had issued.
+    pub fn add_backup(&mut self, backup: &Backup) {
+        self.0.insert((backup.cluster, backup.next_ledger));
+    }
+
+    /// Adds all ids of another set.
+    pub fn merge(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+
+    /// Makes all later epochs of the client's cluster higher than these ids. Returns a warning if they may still be
+    /// lower. A repeated call does not leap again.
+    pub async fn raise_epochs(&self, client: &Client) -> Result<Option<String>, Error> {
+        let leap = self.decide(client.cluster_id(), clock_number(unix_time_ms()));
+        if let Some(floor) = leap.floor {
+            match skip_ids_below(client.catalog(), floor).await {
+                Ok(()) => {}
+                Err(CatalogError::PermissionDenied(why)) => {
+                    return Ok(Some(format!(
+                        "epochs may be lower than in the earlier cluster, because the metastore has refused to raise \
+                         them ({why}): repeat the command with an admin certificate before any writer starts"
+                    )));
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(leap.impossible.map(|id| {
+            format!(
+                "epochs stay below {id}, which the archive or the backup has, because no cluster can have reached that \
+                 number yet: check this machine's clock, or reset the fencing tokens that other systems have stored"
+            )
+        }))
+    }
+
+    /// Decides how far `own_cluster` leaps. Its own ids need no leap, because they only rise.
+    ///
+    /// If a lost cluster has archived epoch 39, the new one continues at 39 + 2^32, which leaves room for the epochs
+    /// that were never archived. If the lost cluster's metastore was recovered a minute ago, its ids are only 123
+    /// million below the clock number, and the new cluster continues at the clock number.
+    ///
+    /// A leap cannot be undone. So an id far beyond the clock number, as in a corrupt name, is ignored: it could use
+    /// up all ids of the cluster.
+    fn decide(&self, own_cluster: Option<Uuid>, clock_number: u64) -> Leap {
+        let mut leap = Leap::default();
+        for &(cluster, id) in &self.0 {
+            if Some(cluster) == own_cluster {
+                continue;
+            }
+            if id > clock_number + AHEAD_MAX {
+                leap.impossible = leap.impossible.max(Some(id));
+                continue;
+            }
+            let floor = clock_number.clamp(id + MARGIN_MIN, id + LEAP);
+            assert!(floor > id, "an epoch could be issued again");
+            leap.floor = leap.floor.max(Some(floor));
+        }
+        leap
+    }
+}
+
+/// Returns the number at which a metastore continues if it is restored at a Unix time in milliseconds.
+const fn clock_number(time_ms: u64) -> u64 {
+    time_ms.saturating_sub(CLOCK_START_MS) * NUMBERS_PER_MS
+}
+
+/// Discards the cluster's unused ledger ids below `floor`.
+async fn skip_ids_below(catalog: &Catalog, floor: u64) -> Result<(), CatalogError> {
+    let mut next = catalog.skip_ledger_ids(1).await?;
+    while next < floor {
+        // A round covers at most half of a long distance, so that two restores at once do not leap twice as far.
+        let distance = floor - next;
+        let step = if distance > MARGIN_MIN { distance / 2 } else { distance };
+        let block_size = step.min(SEQUENCE_BLOCK_MAX);
+        let block_count = (step / block_size).min(BLOCKS_MAX);
+
+        let blocks = (0..block_count).map(|_| catalog.skip_ledger_ids(block_size));
+        for end in try_join_all(blocks).await? {
+            next = next.max(end);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use inkfast_metastore::MemoryMetastore;
+
+    use super::*;
+    use crate::index::tests::index;
+
+    const OWN: Uuid = Uuid::from_u128(101);
+    const LOST: Uuid = Uuid::from_u128(102);
+    const CLOCK: u64 = 1 << 46;
+
+    #[test]
+    fn a_leap_passes_the_possible_ids_of_other_clusters() {
+        for (ids, floor, impossible) in [
+            (vec![(OWN, 39)], None, None),
+            (vec![(LOST, 2), (LOST, 39), (OWN, 50)], Some(39 + LEAP), None),
+            (vec![(LOST, CLOCK - LEAP / 2)], Some(CLOCK), None),
+            (vec![(LOST, CLOCK + LEAP)], Some(CLOCK + LEAP + MARGIN_MIN), None),
+            (vec![(LOST, 39), (LOST, u64::MAX)], Some(39 + LEAP), Some(u64::MAX)),
+        ] {
+            let ids = UsedIds(BTreeSet::from_iter(ids));
+            assert_eq!(ids.decide(Some(OWN), CLOCK), Leap { floor, impossible }, "{ids:?}");
+        }
+    }
+
+    #[test]
+    fn the_highest_epoch_counts_even_if_it_is_not_the_last() {
+        let mut ids = UsedIds::default();
+        ids.add_index(&index(&[(0, 10, 5 * LEAP), (10, 20, 7)]));
+        assert_eq!(ids.decide(Some(OWN), CLOCK).floor, Some(6 * LEAP));
+    }
+
+    #[tokio::test]
+    async fn a_long_leap_ends_at_its_floor_and_is_not_repeated() {
+        let catalog = Catalog::new(Arc::new(MemoryMetastore::new()));
+        let floor = 300 * SEQUENCE_BLOCK_MAX + 7;
+        skip_ids_below(&catalog, floor).await.unwrap();
+        assert_eq!(catalog.next_ledger_id().await.unwrap().get(), floor);
+        skip_ids_below(&catalog, floor).await.unwrap();
+        assert_eq!(catalog.next_ledger_id().await.unwrap().get(), floor + 2);
+    }
+}
