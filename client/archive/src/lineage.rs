@@ -14,6 +14,7 @@ use inkfast::Error;
 use inkfast::internal::{Branch, LogIdentity, Origin};
 
 use crate::Archive;
+use crate::epochs::UsedIds;
 use crate::index::Index;
 use crate::listing::{Listing, Outline};
 use crate::names::ObjectName;
@@ -301,6 +302,15 @@ impl Lineage {
     /// Returns the Unix time of a log's last record in milliseconds, or 0 if that is unknown.
     pub fn time_ms(&self, log: &LogIdentity) -> u64 {
         self.folders.get(log).map_or(0, |folder| folder.time_ms)
+    }
+
+    /// Returns the ledger ids that the logs are known to have used.
+    pub fn used_ids(&self) -> UsedIds {
+        let mut used = UsedIds::default();
+        for folder in self.folders.values() {
+            used.add_index(&folder.outline.index);
+        }
+        used
     }
 
     /// Returns the position after the last record that any of the logs has.
