@@ -62,15 +62,15 @@
 //! | the end of a log that is being restored | `Restoring`, which is retryable; a tail waits |
 //! | two histories | `Diverged`, with the positions and the two epochs |
 //!
-//! Lost entries inside a segment are read from the archive too, and stay `Lost` if it fails. A gap between two writers
-//! stays `Lost`, because the later writer never saw those records.
+//! Lost entries inside a segment are read from the archive too, and stay `Lost` only if it lacks them. A gap between two
+//! writers stays `Lost`, because the later writer never saw those records.
 //!
 //! # Restored logs
 //! A restored log is a new log, which the archiver copies to a folder of its own once the restore has ended. Reads from
 //! a position and later restores take earlier records from its origin, with their original epochs and timestamps. They
-//! take none after the last record that the restore has copied. If the bucket refuses to list the origin, they warn and
-//! leave its records out, but a search by time and `restore --all` fail. A client's read does the same if the bucket
-//! refuses the origin's objects, so it reports `Trimmed` for them.
+//! take none after the last record that the restore has copied. If the bucket refuses the origin, a read that needs its
+//! records fails with `Invalid`, and so does a search by time. If it refuses the origin's listing, `restore --all` fails,
+//! and a single restore warns and leaves those records out.
 //!
 //! Until the next writer has left its gap, a read that reaches the end fails with `Lost`, and the log's policy deletes
 //! nothing. The gap ends beyond every position that the archive or the backup knows under the old or the new name.
