@@ -40,14 +40,11 @@ struct Replica {
     start: u64,
     /// An operator has accepted the gaps that end at this position or before.
     accepted_gap: u64,
+    /// Whether this instance knows that the log has existed. If so, it never creates the log.
+    has_seen_log: bool,
 }
 
 impl Replica {
-    async fn tail(&mut self, log: &Log) -> Result<(), Error> {
-        log.created().await?;
-        self.follow(log, |position| log.tail(position)).await
-    }
-
     /// Applies the records from `position` on.
     async fn follow(&mut self, log: &Log, read: impl Fn(u64) -> Records) -> Result<(), Error> {
         self.skip_trimmed(log).await?;
@@ -82,6 +79,7 @@ impl Replica {
                 first => break first?,
             }
         };
+        self.has_seen_log = true;
         let is_trimmed = self.position < first;
         if is_trimmed {
             // The trimmed records may have deleted keys. The remaining ones hold the whole state.
@@ -101,13 +99,16 @@ struct Leader {
 impl Leader {
     /// Follows the log as a warm standby, until this instance is the leader.
     async fn elect(log: &Log, address: &'static str, mut replica: Replica) -> Result<Self, Error> {
+        if !replica.has_seen_log {
+            create_if_missing(log).await?;
+        }
         let writer = tokio::select! {
-            writer = log.campaign(address) => writer?,
-            Err(error) = replica.tail(log) => return Err(error),
+            writer = log.campaign(address).only_existing() => writer?,
+            Err(error) = replica.follow(log, |position| log.tail(position)) => return Err(error),
         };
         if replica.position > writer.flush().await? {
-            // The log was deleted, and the campaign has created another one.
-            replica = Replica::default();
+            // The log was deleted, and another program has created one with its name.
+            return Err(Error::LogDeleted(log.name().to_owned()));
         }
         replica.follow(log, |position| writer.read(position..)).await?;
         let last_snapshot = replica.state.get(SNAPSHOT_KEY).map_or(0, |it| it.cast_unsigned());
@@ -187,6 +188,22 @@ impl Leader {
         drop(self.writer.append(end).await?);
         self.writer.ensure_linearizable().await?;
         self.writer.log().trim_consumed(begin).await.map(drop)
+    }
+}
+
+/// Creates the log at the service's first start. It fences no writer.
+async fn create_if_missing(log: &Log) -> Result<(), Error> {
+    loop {
+        let create = async { log.take_over().after(None).await?.close().await };
+        match create.await {
+            // The log exists already.
+            Err(error) if error.is_fenced() => return Ok(()),
+            Err(error) if error.is_retryable() => {
+                println!("retrying to create the log: {error}");
+                sleep(Duration::from_secs(1)).await;
+            }
+            outcome => return outcome.map(drop),
+        }
     }
 }
 

@@ -70,8 +70,8 @@ public final class Driver {
 
     private List<?> run() {
         return switch (words.get(0)) {
-            case "take" -> lead(takeOver());
-            case "campaign" -> lead(client.log(words.get(2)).campaign(bytes(words.get(3))));
+            case "take" -> lead(configure(client.log(words.get(2)).takeOver(), from(3)));
+            case "campaign" -> lead(configure(client.log(words.get(2)).campaign(bytes(words.get(3))), from(4)));
             case "epoch" -> List.of(writer().epoch());
             case "append" -> List.of(writer().append(bytes(words.get(2))).await());
             case "large" -> List.of(writer().append(new byte[(int) number(2)]).await());
@@ -157,15 +157,16 @@ public final class Driver {
         };
     }
 
-    private TakeOver takeOver() {
-        TakeOver takeOver = client.log(words.get(2)).takeOver();
+    private TakeOver configure(TakeOver plain, List<String> options) {
+        TakeOver takeOver = plain;
         List<String> stored = new ArrayList<>();
-        for (String option : from(3)) {
+        for (String option : options) {
             String[] parts = option.split("=", 2);
             switch (parts[0]) {
                 case "after" -> takeOver = parts[1].equals("none")
                         ? takeOver.after(OptionalLong.empty())
                         : takeOver.after(writers.get(parts[1]).epoch());
+                case "only_existing" -> takeOver = takeOver.onlyExisting();
                 case "announce" -> takeOver = takeOver.announce(bytes(parts[1]));
                 default -> stored.add(option);
             }

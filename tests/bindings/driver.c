@@ -335,7 +335,8 @@ int main(void) {
         char *text;
         size_t length;
         results = open_memstream(&text, &length);
-        inkfast_handle options = options_from(is("take") ? 3 : is("set_options") ? 2 : WORDS_MAX - 1);
+        int first_option = is("campaign") ? 4 : is("take") ? 3 : is("set_options") ? 2 : WORDS_MAX - 1;
+        inkfast_handle options = options_from(first_option);
         int outcome = execute(options);
         inkfast_free(options);
         fclose(results);

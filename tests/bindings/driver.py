@@ -96,13 +96,16 @@ class Driver:
             arguments["after"] = None if after == "none" else self.writers[after].epoch
         if (announce := options.pop("announce", None)) is not None:
             arguments["announce"] = announce.encode()
+        if options.pop("only_existing", None):
+            arguments["only_existing"] = True
         if options:
             arguments["options"] = log_options(options)
         self.writers[writer] = await resolve(self.log(log).take_over(**arguments))
         return [self.writers[writer].start]
 
-    async def do_campaign(self, writer, log, text):
-        self.writers[writer] = await resolve(self.log(log).campaign(text.encode()))
+    async def do_campaign(self, writer, log, text, *words):
+        only_existing = "only_existing" in parse_options(words)
+        self.writers[writer] = await resolve(self.log(log).campaign(text.encode(), only_existing=only_existing))
         return [self.writers[writer].start]
 
     async def do_epoch(self, writer):

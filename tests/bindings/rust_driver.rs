@@ -64,10 +64,17 @@ impl State {
                 if let Some(text) = option(options, "announce") {
                     take_over = take_over.announce(text.to_owned());
                 }
+                if option(options, "only_existing").is_some() {
+                    take_over = take_over.only_existing();
+                }
                 self.add_writer(writer, take_over.await?)
             }
-            ["campaign", writer, name, text] => {
-                self.add_writer(writer, log(name).campaign(text.to_owned()).await?)
+            ["campaign", writer, name, text, ref options @ ..] => {
+                let mut campaign = log(name).campaign(text.to_owned());
+                if option(options, "only_existing").is_some() {
+                    campaign = campaign.only_existing();
+                }
+                self.add_writer(writer, campaign.await?)
             }
             ["outcome", name, writer, position] => one(snake_case(
                 log(name).outcome(self.writers[writer].epoch(), number(position)).await?,

@@ -188,3 +188,22 @@ async fn commands_share_records_and_are_confirmed_one_by_one() {
     assert!(matches!(foreign.commands(), Err(Error::Invalid(_))));
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn a_standby_of_an_existing_log_does_not_replace_a_deleted_one() {
+    let (cluster, client) = start(3).await;
+    let log = client.log("orders");
+    let leader = log.campaign("leader").await.unwrap();
+    let standby = tokio::spawn(log.campaign("standby").only_existing());
+    leader.append("record").await.unwrap().await.unwrap();
+
+    log.delete().await.unwrap();
+    let refusal = match timeout(TIMEOUT, standby).await.unwrap().unwrap() {
+        Err(refusal) => refusal,
+        // A deletion first fences the leader, so the standby can win the old log just before that is deleted.
+        Ok(_) => log.take_over().only_existing().await.unwrap_err(),
+    };
+    assert!(matches!(refusal, Error::LogNotFound(_)), "{refusal}");
+    assert!(matches!(log.first().await, Err(Error::LogNotFound(_))));
+    cluster.stop().await;
+}

@@ -158,7 +158,8 @@ inkfast_call inkfast_metrics(inkfast_handle client);
  * the position of the next record; and the client's `close_deadline` and `unconfirmed_bytes`.
  *
  * Options: `after`, the epoch that the log must have, or the flag `only_new`; `announce` (bytes) and its `lease`,
- * from 0.5 s to 24 h; and the options of a log, as in inkfast_set_options. */
+ * from 0.5 s to 24 h; and the options of a log, as in inkfast_set_options. With the flag `only_existing`, the call
+ * fails with INKFAST_LOG_NOT_FOUND instead of creating the log. */
 inkfast_call inkfast_take_over(inkfast_handle client, const void *log, uint64_t log_length, inkfast_handle options);
 /* Like inkfast_take_over, but first waits until no writer has an announcement, and retries while servers are
  * unavailable. `announce` is required, and `after` and `only_new` are not allowed. */

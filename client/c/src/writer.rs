@@ -75,6 +75,7 @@ fn read_takeover(
     if is_campaign && announcement.is_none() {
         return Err(Failure::invalid("a campaign needs the option `announce`"));
     }
+    let is_only_existing = options.flag("only_existing")?;
     // An option that does not apply is left unread, so that `Options::read` rejects it.
     let is_only_new = !is_campaign && options.flag("only_new")?;
     let expected_epoch = if is_campaign || is_only_new { None } else { options.number("after")? };
@@ -88,6 +89,9 @@ fn read_takeover(
             if let Some(lease) = lease {
                 campaign = campaign.with_lease(lease);
             }
+            if is_only_existing {
+                campaign = campaign.only_existing();
+            }
             return campaign.boxed();
         }
 
@@ -97,6 +101,9 @@ fn read_takeover(
             take_over = take_over.after(None);
         } else if let Some(epoch) = expected_epoch {
             take_over = take_over.after(epoch);
+        }
+        if is_only_existing {
+            take_over = take_over.only_existing();
         }
         if let Some(announcement) = announcement {
             take_over = take_over.announce(announcement);

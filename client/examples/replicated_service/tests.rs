@@ -75,3 +75,18 @@ async fn a_gap_stops_the_service_until_it_is_accepted() {
     }
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn a_standby_does_not_replace_a_deleted_log() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let log = cluster.client().await.unwrap().log("counters");
+    let first = Leader::elect(&log, "first", Replica::default()).await.unwrap();
+    let mut standby = Replica::default();
+    standby.follow(&log, |position| first.writer.read(position..)).await.unwrap();
+    log.delete().await.unwrap();
+
+    let refusal = Leader::elect(&log, "second", standby).await.err();
+    assert!(matches!(refusal, Some(Error::LogNotFound(_))), "{refusal:?}");
+    assert!(matches!(log.first().await, Err(Error::LogNotFound(_))));
+    cluster.stop().await;
+}

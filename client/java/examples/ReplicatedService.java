@@ -12,6 +12,7 @@ import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.OptionalLong;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.BooleanSupplier;
@@ -56,6 +57,8 @@ public final class ReplicatedService implements AutoCloseable {
         private long position;
         /** The position at which the replay began. */
         private long start;
+        /** Whether this instance knows that the log has existed. If so, it never creates the log. */
+        boolean hasSeenLog;
 
         Replica() {
             this(0);
@@ -92,6 +95,7 @@ public final class ReplicatedService implements AutoCloseable {
             while (true) {
                 try {
                     long first = log.first();
+                    hasSeenLog = true;
                     boolean isTrimmed = position < first;
                     if (isTrimmed) {
                         // The trimmed records may have deleted keys. The remaining ones hold the whole state.
@@ -134,14 +138,16 @@ public final class ReplicatedService implements AutoCloseable {
 
     /** Follows the log as a warm standby, until this instance is the leader. */
     static ReplicatedService elect(Log log, String address, Replica replica) {
-        CompletableFuture<LogWriter> campaign = log.campaign(address.getBytes(UTF_8)).runAsync();
+        if (!replica.hasSeenLog) {
+            createIfMissing(log);
+        }
+        CompletableFuture<LogWriter> campaign = log.campaign(address.getBytes(UTF_8)).onlyExisting().runAsync();
         try {
-            log.awaitCreated();
             replica.follow(log, log::tail, campaign::isDone);
             LogWriter writer = campaign.join();
             if (replica.position > writer.start()) {
-                // The log was deleted, and the campaign has created another one.
-                replica.restartAt(0);
+                throw new IllegalStateException(
+                        "log " + log.name() + " was deleted, and another program has created one with its name");
             }
             replica.follow(log, writer::read, () -> false);
             ReplicatedService leader = new ReplicatedService(writer, replica.state);
@@ -159,6 +165,22 @@ public final class ReplicatedService implements AutoCloseable {
             campaign.cancel(false);
             campaign.thenAccept(LogWriter::abort);
             throw error;
+        }
+    }
+
+    /** Creates the log at the service's first start. It fences no writer. */
+    private static void createIfMissing(Log log) {
+        while (true) {
+            try {
+                log.takeOver().after(OptionalLong.empty()).run().close();
+                return;
+            } catch (InkfastException.Fenced error) {
+                // The log exists already.
+                return;
+            } catch (InkfastException.Unavailable error) {
+                System.err.println("retrying to create the log: " + error.getMessage());
+                LockSupport.parkNanos(Duration.ofSeconds(1).toNanos());
+            }
         }
     }
 

@@ -40,13 +40,19 @@ public final class ReplicatedServiceTest {
 
     private static void aGapStopsTheServiceUntilItIsAccepted(Log log, TestCluster cluster, String archive)
             throws Exception {
-        try (var first = ReplicatedService.elect(log, "first", new ReplicatedService.Replica())) {
+        var replica = new ReplicatedService.Replica();
+        try (var first = ReplicatedService.elect(log, "first", replica)) {
             first.add("a", 1, "visits", 1).join();
         }
         inkfast(cluster, "archive", "init", archive);
         inkfast(cluster, "archive", "copy", archive, log.name());
         inkfast(cluster, "log", "delete", log.name(), "--yes");
-        inkfast(cluster, "archive", "restore", archive, log.name());
+        try {
+            ReplicatedService.elect(log, "first", replica);
+            ReplicatedService.check(false, "an instance does not replace its deleted log");
+        } catch (InkfastException.NotFound error) {
+            inkfast(cluster, "archive", "restore", archive, log.name());
+        }
         try {
             ReplicatedService.elect(log, "refused", new ReplicatedService.Replica());
             ReplicatedService.check(false, "a gap stops the service");

@@ -24,17 +24,15 @@ Changes = dict[str, int | None]
 class Replica:
     """The state that the records before a position give."""
 
-    def __init__(self, accepted_gap: int = 0) -> None:
+    def __init__(self, accepted_gap: int = 0, has_seen_log: bool = False) -> None:
         """An operator has accepted the gaps that end at the position `accepted_gap` or before."""
         self.state: State = {}
         self.position = 0
         # The position at which the replay began.
         self.start = 0
         self.accepted_gap = accepted_gap
-
-    async def tail(self, log: aio.Log) -> None:
-        await log.created()
-        await self.follow(log, log.tail)
+        # An instance that knows that the log has existed never creates it.
+        self.has_seen_log = has_seen_log
 
     async def follow(self, log: aio.Log, read: Callable[[int], aio.Reader[inkfast.Record]]) -> None:
         """Applies the records from `position` on."""
@@ -65,6 +63,7 @@ class Replica:
                 first = await log.first()
             except inkfast.Unavailable:
                 await asyncio.sleep(RETRY_SECONDS)
+        self.has_seen_log = True
         is_trimmed = self.position < first
         if is_trimmed:
             # The trimmed records may have deleted keys. The remaining ones hold the whole state.
@@ -89,8 +88,10 @@ class Leader:
     @classmethod
     async def elect(cls, log: aio.Log, address: bytes, replica: Replica) -> Leader:
         """Follows the log as a warm standby, until this instance is the leader."""
-        campaign = asyncio.create_task(log.campaign(address))
-        tail = asyncio.create_task(replica.tail(log))
+        if not replica.has_seen_log:
+            await create_if_missing(log)
+        campaign = asyncio.create_task(log.campaign(address, only_existing=True))
+        tail = asyncio.create_task(replica.follow(log, log.tail))
         try:
             await asyncio.wait([campaign, tail], return_when=asyncio.FIRST_COMPLETED)
             if tail.done():
@@ -101,8 +102,7 @@ class Leader:
             tail.cancel()
         try:
             if replica.position > writer.start:
-                # The log was deleted, and the campaign has created another one.
-                replica = Replica()
+                raise RuntimeError(f"log {log.name} was deleted, and another program has created one with its name")
             await replica.follow(log, writer.read)
             leader = cls(log, writer, dict(replica.state))
             if replica.accepted_gap > 0:
@@ -159,6 +159,21 @@ class Leader:
         await self.writer.submit_commands([encode((SNAPSHOT_KEY, begin))])
         await self.writer.ensure_linearizable()
         await self.log.trim_consumed(begin)
+
+
+async def create_if_missing(log: aio.Log) -> None:
+    """Creates the log at the service's first start. It fences no writer."""
+    while True:
+        try:
+            writer = await log.take_over(after=None)
+            await writer.close()
+            return
+        except inkfast.Fenced:
+            # The log exists already.
+            return
+        except inkfast.Unavailable as error:
+            print(f"retrying to create the log: {error}")
+            await asyncio.sleep(1)
 
 
 def apply(state: State, changes: Changes) -> None:

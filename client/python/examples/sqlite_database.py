@@ -47,6 +47,8 @@ OUTSIDE_A_BLOCK = "outside `with database.transaction()`, a write would not reac
 logger = logging.getLogger(__name__)
 # A program may respond to a failed call by creating a new database, which must then not wait for the one that is open.
 databases_with_a_failed_call: dict[tuple[Path, str], "Database"] = {}
+# If one of these logs is missing, it was deleted, and this process must not replace it with an empty one.
+seen_logs: set[tuple[Path, str]] = set()
 
 
 def refusal(reason: str) -> sqlite3.DatabaseError:
@@ -256,6 +258,7 @@ class Database:
         """Follows a log as a standby, and returns when this instance has become the primary.
 
         Raises `Lost` if the log ends with a gap, as after a restore, unless `accepted_gap` is the end of that gap.
+        Raises `NotFound` if the log was deleted after this process has seen it.
         """
         self.key = (Path(config).resolve(), log)
         if previous := databases_with_a_failed_call.pop(self.key, None):
@@ -272,9 +275,12 @@ class Database:
             with contextlib.suppress(inkfast.NotFound, inkfast.Trimmed, inkfast.Lost), self.log.read() as records:
                 if (first := records.next()) and not first.data.startswith(MAGIC):
                     raise ValueError(f"the log {log} holds something other than a database")
+            if self.key not in seen_logs:
+                create_if_missing(self.log)
+                seen_logs.add(self.key)
             replica = Replica(self.file)
             with following(config, log, replica):
-                self.writer = self.log.campaign(name.encode(), lease=lease)
+                self.writer = self.log.campaign(name.encode(), only_existing=True, lease=lease)
             replica.follow(self.log, lambda position: self.log.read(position, self.writer.start))
             if replica.gap and (replica.needs_snapshot or replica.gap.end > accepted_gap):
                 raise replica.gap
@@ -440,6 +446,20 @@ class Database:
             self.pending_trim = None
 
 
+def create_if_missing(log: inkfast.Log) -> None:
+    """Creates the log of a new database. It fences no writer."""
+    while True:
+        try:
+            log.take_over(after=None).close()
+            return
+        except inkfast.Fenced:
+            # The log exists already.
+            return
+        except inkfast.Unavailable as error:
+            logger.warning("failed to create the log, retrying: %r", error)
+            time.sleep(1)
+
+
 @contextlib.contextmanager
 def following(config: str | Path, name: str, replica: Replica) -> Iterator[None]:
     """Applies new records in another thread, so that few are left to apply after a takeover."""
@@ -447,7 +467,6 @@ def following(config: str | Path, name: str, replica: Replica) -> Iterator[None]
     def follow(log: inkfast.Log) -> None:
         while True:
             try:
-                log.created()
                 replica.follow(log, log.tail)
                 return
             except inkfast.Error as error:

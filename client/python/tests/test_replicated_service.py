@@ -48,6 +48,17 @@ class ReplicatedServiceTest(TestCase):
 
         self.play(scenario)
 
+    def test_a_standby_does_not_replace_a_deleted_log(self):
+        async def scenario(log, elect):
+            first, standby = await elect(Replica()), Replica()
+            await standby.follow(log, first.writer.read)
+            await log.delete()
+            with self.assertRaises(inkfast.NotFound):
+                await elect(standby)
+
+        self.play(scenario)
+        self.assertRaises(inkfast.NotFound, self.log.first)
+
     def test_a_gap_stops_the_service_until_it_is_accepted(self):
         async def scenario(_, elect):
             first = await elect(Replica())

@@ -216,6 +216,7 @@ class SqliteTest(TestCase):
             command("archive", "copy", archive, name)
             command("archive", "check", archive)
             command("log", "delete", name, "--yes")
+            self.assertRaises(inkfast.NotFound, self.open)
             command("archive", "restore", archive, name, "--from", "3")
             with self.assertRaises(inkfast.Lost) as refusal:
                 self.open()

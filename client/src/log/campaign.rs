@@ -11,7 +11,7 @@ use inkfast_catalog::access::Right;
 use inkfast_protocol::log::check_name;
 use inkfast_wire::Backoff;
 
-use super::new_writer::warn_of_failed_attempt;
+use super::new_writer::{Conditions, warn_of_failed_attempt};
 use super::take_over::Request;
 use super::{Log, LogWriter};
 use crate::Error;
@@ -54,8 +54,17 @@ pub struct Campaign {
 impl Campaign {
     pub(super) const fn new(log: Log, announcement: Bytes) -> Self {
         let announcement = Some(announcement);
-        let request = Request { announcement, lease: None, is_campaign: true, after: None };
+        let conditions = Conditions { is_campaign: true, only_existing: false };
+        let request = Request { announcement, lease: None, conditions, after: None };
         Self { log, request, running: None }
+    }
+
+    /// Fails with [`Error::LogNotFound`] instead of creating the log, also if the log is deleted during the wait.
+    ///
+    /// Use it once the program has seen its log. Otherwise a standby replaces a deleted log with an empty one at once.
+    pub const fn only_existing(mut self) -> Self {
+        self.request.conditions.only_existing = true;
+        self
     }
 
     /// Sets the [lease](super::TakeOver::with_lease) of the announcement. Default: 5 s.

@@ -23,12 +23,20 @@ use crate::turn::Turn;
 use crate::warnings::{Cause, warn_once};
 use crate::{Error, MetastoreError};
 
+/// What a takeover requires besides the log's epoch.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Conditions {
+    /// Whether the takeover fails with [`Error::Fenced`] if the log's writer is announced.
+    pub(super) is_campaign: bool,
+    /// Whether the takeover fails with [`Error::LogNotFound`] instead of creating the log.
+    pub(super) only_existing: bool,
+}
+
 /// A takeover in progress.
 pub(super) struct NewWriter {
     turn: Turn,
     announcer: Option<Announcer>,
-    /// Whether the takeover must not fence a writer that is announced.
-    is_campaign: bool,
+    conditions: Conditions,
     /// The options in force: those of the handle, or else the stored ones.
     options: LogOptions,
     /// What is logged about the options if the takeover succeeds.
@@ -66,11 +74,11 @@ impl Responder for NewWriter {
 impl NewWriter {
     /// Begins a takeover. `turn` is its slot among the client's concurrent takeovers. The options and the facts about
     /// the log are placeholders until `read_log` sets them.
-    pub(super) fn new(turn: Turn, announcer: Option<Announcer>, is_campaign: bool) -> Self {
+    pub(super) fn new(turn: Turn, announcer: Option<Announcer>, conditions: Conditions) -> Self {
         Self {
             turn,
             announcer,
-            is_campaign,
+            conditions,
             options: LogOptions::default(),
             warning: None,
             predecessor: None,
@@ -99,6 +107,12 @@ impl NewWriter {
         let stored = log.client.catalog().log(&log.name).await?;
         // A log whose deletion has begun passes on neither its epoch nor its options.
         let live = stored.as_ref().filter(|stored| !stored.value.deleting);
+        // A takeover creates the log only after a read has found none. If the log is deleted after this read, the
+        // commit conflicts, and the takeover reads the log again.
+        if live.is_none() && self.conditions.only_existing {
+            return Err(log.error(LogError::NotFound));
+        }
+
         self.last = stored.as_ref().map(|stored| LastSegment::new(&stored.value));
         self.predecessor = live.map(|live| live.value.epoch);
         let inherited = match live {
@@ -124,7 +138,7 @@ impl NewWriter {
     /// Fails a campaign's attempt if the client reaches too few bookies. Before it fails, it waits until another attempt
     /// is worthwhile, so that the campaigns of many logs do not poll the metastore.
     async fn check_candidate(&mut self, log: &Log) -> Result<(), Error> {
-        if !self.is_campaign {
+        if !self.conditions.is_campaign {
             return Ok(());
         }
         let connections = log.client.connections();
@@ -153,7 +167,7 @@ impl NewWriter {
         self.check_candidate(log).await?;
         let began_at = Instant::now();
         // A campaign's recovery has a premise, which the metastore checks: that the writer is still not announced.
-        let premise = if self.is_campaign
+        let premise = if self.conditions.is_campaign
             && let Some(epoch) = self.predecessor
         {
             let Some(vacancy) = log.client.catalog().vacancy(&log.name, epoch).await? else {
@@ -192,7 +206,7 @@ impl NewWriter {
             Some(last) => prepare_next(log, &self.options, last).await?,
             None => prepare_ledger(log, &self.options).await?,
         };
-        if self.is_campaign {
+        if self.conditions.is_campaign {
             reachability::check_ledger(log.client.connections(), &prepared).await?;
         }
 

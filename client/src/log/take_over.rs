@@ -12,7 +12,7 @@ use inkfast_protocol::log;
 use tokio::time::Duration;
 
 use super::announcer::Announcer;
-use super::new_writer::NewWriter;
+use super::new_writer::{Conditions, NewWriter};
 use super::operations::carry_out;
 use super::{Log, LogWriter, parse_epoch};
 use crate::Error;
@@ -61,8 +61,7 @@ pub(super) struct Request {
     pub(super) after: Option<Option<u64>>,
     pub(super) announcement: Option<Bytes>,
     pub(super) lease: Option<Duration>,
-    /// Whether the takeover fails with [`Error::Fenced`] if the log's writer is announced.
-    pub(super) is_campaign: bool,
+    pub(super) conditions: Conditions,
 }
 
 impl TakeOver {
@@ -76,6 +75,13 @@ impl TakeOver {
     /// Of several standbys that race, one therefore wins, and none takes the log from the new leader.
     pub fn after(mut self, epoch: impl Into<Option<u64>>) -> Self {
         self.request.after = Some(epoch.into());
+        self
+    }
+
+    /// Fails with [`Error::LogNotFound`] instead of creating the log. Use it once the program has seen its log, so that
+    /// it does not replace a deleted log with an empty one. It cannot be combined with `after(None)`.
+    pub fn only_existing(mut self) -> Self {
+        self.request.conditions.only_existing = true;
         self
     }
 
@@ -114,8 +120,13 @@ impl fmt::Debug for TakeOver {
 }
 
 impl Request {
-    /// Fails if the announcement is too large.
+    /// Fails if the announcement is too large, or if the conditions contradict each other.
     pub(super) fn check(&self) -> Result<(), Error> {
+        if self.conditions.only_existing && self.after == Some(None) {
+            let why = "a takeover cannot require both a new log and an existing one: remove one condition";
+            return Err(Error::Invalid(why.to_owned()));
+        }
+
         let bytes = self.announcement.as_ref().map_or(0, Bytes::len);
         if bytes > ANNOUNCEMENT_BYTES_MAX {
             let why = format!(
@@ -150,10 +161,10 @@ impl Request {
 
     /// Waits for a turn among the client's takeovers, carries out the operation, and starts the writer.
     async fn take(self, log: Log, operation: log::TakeOver) -> Result<LogWriter, Error> {
-        let Self { announcement, lease, is_campaign, .. } = self;
+        let Self { announcement, lease, conditions, .. } = self;
         let deadline = log.client.connections().deadlines().recovery;
         // A campaign waits without a timeout. Any other takeover gets `None` if its deadline passes.
-        let turn = if is_campaign {
+        let turn = if conditions.is_campaign {
             Some(Turn::of_campaign(log.client.takeovers()).await)
         } else {
             Turn::within(log.client.takeovers(), deadline).await
@@ -168,7 +179,7 @@ impl Request {
         let lease = lease.unwrap_or(LEASE).max(LEASE_MIN);
         let announcer = announcement.map(|bytes| Announcer::new(log.clone(), bytes, lease));
         let deadline_used = turn.waited;
-        let mut writer = NewWriter::new(turn, announcer, is_campaign);
+        let mut writer = NewWriter::new(turn, announcer, conditions);
         let outcome = log
             .client
             .runtime()

@@ -50,6 +50,7 @@ class BaseLog(Generic[W, C]):
         self,
         *,
         after: int | EllipsisType | None = ...,
+        only_existing: bool = False,
         announce: Buffer | None = None,
         lease: Duration | None = None,
         options: LogOptions | None = None,
@@ -58,10 +59,11 @@ class BaseLog(Generic[W, C]):
         """Becomes the log's only writer: creates the log if necessary, and fences the previous writer.
 
         With `after`, it raises `Fenced` unless the log has that epoch; None means that the log must not exist.
+        With `only_existing`, it raises `NotFound` instead of creating the log.
         `announce` is published to `leaders` until the writer closes, or until `lease` seconds after a crash.
         `options` replace the log's stored options.
         """
-        native = _writer_options(lease, options) | _convert.options(_convert.data, announce=announce)
+        native = _writer_options(only_existing, lease, options) | _convert.options(_convert.data, announce=announce)
         if after is None:
             native["only_new"] = 1
         elif not isinstance(after, EllipsisType):
@@ -74,12 +76,16 @@ class BaseLog(Generic[W, C]):
         self,
         announce: Buffer,
         *,
+        only_existing: bool = False,
         lease: Duration | None = None,
         options: LogOptions | None = None,
         timeout: Timeout = None,
     ) -> Operation[W]:
-        """Waits until no writer has an announcement, and then takes over. Retries while servers are unavailable."""
-        native = _writer_options(lease, options) | {"announce": _convert.data("announce", announce)}
+        """Waits until no writer has an announcement, and then takes over. Retries while servers are unavailable.
+
+        With `only_existing`, it raises `NotFound` instead of creating the log, also after a deletion during the wait.
+        """
+        native = _writer_options(only_existing, lease, options) | {"announce": _convert.data("announce", announce)}
         return self._call(
             lambda it: self._writer_type(it, self.name), lib.inkfast_campaign, options=native, timeout=timeout
         )
@@ -229,8 +235,13 @@ def _reader(result: Result) -> Handle:
     return Handle(result.number("reader"))
 
 
-def _writer_options(lease: Duration | None, options: LogOptions | None) -> Options:
-    return _convert.options(_convert.milliseconds, lease=lease) | ({} if options is None else _encode_options(options))
+def _writer_options(only_existing: bool, lease: Duration | None, options: LogOptions | None) -> Options:
+    native = _convert.options(_convert.milliseconds, lease=lease)
+    if _convert.flag("only_existing", only_existing):
+        native["only_existing"] = 1
+    if options is not None:
+        native |= _encode_options(options)
+    return native
 
 
 def _encode_options(options: LogOptions) -> Options:

@@ -26,6 +26,14 @@ public final class TakeOver {
         return epoch.isPresent() ? after(epoch.getAsLong()) : with(options.without("after").with("only_new", true));
     }
 
+    /**
+     * Fails with {@link InkfastException.NotFound} instead of creating the log, also if the log is deleted while a
+     * campaign waits. Use it once the program has seen its log.
+     */
+    public TakeOver onlyExisting() {
+        return with(options.with("only_existing", true));
+    }
+
     /** Publishes some bytes, such as an address, to {@link Log#leaders} for as long as the writer lives. */
     public TakeOver announce(byte[] announcement) {
         return with(options.with("announce", announcement));
