@@ -27,6 +27,8 @@ mod writing;
 /// Fences the writers of all ledgers that exist or ever did, in a state that no metastore serves
 /// yet. The caller has moved its sequences past all ids that were given out.
 pub fn fence_writers(rows: &mut impl RowsMut) -> Result<(), StateError> {
+    raise_revision_to_ledger_ids(rows)?;
+
     // Bookies refuse the writers of all ledgers below the first id that this records.
     begin_generation(rows)?;
 
@@ -46,6 +48,19 @@ pub fn fence_writers(rows: &mut impl RowsMut) -> Result<(), StateError> {
         let restored = (!log.sealed).then_some(RestoreCause::BackupAlone);
         Ok(Some(LogMetadata { restored, ..log }.encode()?))
     })
+}
+
+/// Leaps again if the ledger ids are ahead of the revision, so that both continue at the same number. Bookies and
+/// recoveries compare a revision with the first ledger id to tell whether it is from before the restore.
+///
+/// The clock usually gives both the same number. But a restore from the archive raises only the ids, and may have taken
+/// them so close to the clock's number that their leap has passed it.
+fn raise_revision_to_ledger_ids(rows: &mut impl RowsMut) -> Result<(), StateError> {
+    let next_id = state::next_number(rows, LEDGER_IDS)?;
+    if next_id > state::revision(rows)?.get() {
+        state::leap(rows, next_id.saturating_add(state::LEAP))?;
+    }
+    Ok(())
 }
 
 /// Records that a backup was restored without the bookies. They then set their newer mirrors aside.
@@ -236,6 +251,20 @@ mod tests {
         }
         commit(Key::Log("corrupt".into()), Bytes::from_static(&[0xff])).await;
         assert_eq!(catalog.blocking_since_restore().await.unwrap(), BTreeSet::from([bookie]));
+    }
+
+    #[test]
+    fn revisions_after_a_restore_are_above_its_first_ledger_id() {
+        let mut rows = MemoryRows::default();
+        let clock_number = state::LEAP;
+        let skip_ids = Operation::NextSequence { name: LEDGER_IDS.to_owned(), count: clock_number };
+        apply(&mut rows, skip_ids).unwrap();
+
+        state::leap(&mut rows, clock_number).unwrap();
+        fence_writers(&mut rows).unwrap();
+        let stored = state::get(&rows, &Key::FirstLedger.to_string()).unwrap().unwrap();
+        let first_ledger = LedgerId::of(&stored).unwrap();
+        assert_eq!(stored.version.get(), first_ledger.get() + 1);
     }
 
     #[test]
