@@ -4,7 +4,9 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
+use inkfast::internal::LogIdentity;
 use inkfast::{Error, LedgerMetadata, Log};
+use inkfast_archive::internal::UsedIds;
 use inkfast_catalog::CatalogError;
 use inkfast_control::recovery::{Plan, Prepared, Request, prepare};
 use inkfast_metastore_server::first_number;
@@ -174,6 +176,17 @@ fn restore_without(scenario: &mut Scenario, absent: usize) {
     restore(scenario);
     scenario.cluster.start(absent);
     scenario.run_for(STEP_SECONDS);
+}
+
+/// Raises the epochs as a restore from the archive does, if a lost cluster has used an id.
+pub(super) fn leap_beyond(scenario: &mut Scenario, client: usize, id: u64) {
+    scenario.as_admin(client, async move |admin| {
+        let mut ids = UsedIds::default();
+        ids.add_log(&LogIdentity { name: LOG.to_owned(), cluster: Uuid::nil(), id });
+        assert_eq!(ids.raise_epochs(&admin).await.unwrap(), None);
+        let next = admin.catalog().next_ledger_id().await.unwrap().get();
+        assert!(next > id);
+    });
 }
 
 /// Destroys the metastore, and rebuilds it from the bookies.

@@ -5,7 +5,9 @@ use inkfast_control::health::Health;
 use inkfast_control::recovery::Request;
 use inkfast_disk::MemoryDisk;
 
-use super::restores::{STEP_SECONDS, bookies, call, read, restore, survey, survey_with, write};
+use super::restores::{
+    STEP_SECONDS, bookies, call, leap_beyond, read, restore, survey, survey_with, write,
+};
 use crate::operator::restore::back_up;
 use crate::process::simulate;
 use crate::scenario::{METASTORE, Scenario};
@@ -65,6 +67,21 @@ fn a_reader_takes_a_missing_segment_for_no_loss() {
         restore(&mut scenario);
         let next = call(&mut scenario, client, move |_| async move { records.next().await });
         assert_eq!(next.unwrap().unwrap().bytes, "two");
+    });
+}
+
+/// The rolled-back metastore has issued far higher ids than the original one.
+#[test]
+fn a_leap_of_epochs_hides_no_rollback() {
+    simulate("regressions::rollbacks::a_leap_of_epochs_hides_no_rollback", || {
+        let (mut scenario, [client]) = Scenario::start(3);
+        leap_beyond(&mut scenario, client, 39);
+        let copies = write_past_a_copy(&mut scenario, client);
+        scenario.cluster.roll_back_metastore(copies);
+        leap_beyond(&mut scenario, client, 1 << 36);
+        try_to_write(&mut scenario, client).unwrap_err();
+        scenario.run_for(STEP_SECONDS);
+        assert_recoverable(&mut scenario, client);
     });
 }
 

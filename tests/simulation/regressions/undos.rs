@@ -1,5 +1,7 @@
 //! Restores of the metastore from a backup alone, and the recoveries that undo them.
 
+use std::time::SystemTime;
+
 use futures::TryStreamExt;
 use inkfast::{BookieId, LedgerMetadata, LogOptions, Replication};
 use inkfast_catalog::mirror::Snapshot;
@@ -7,11 +9,12 @@ use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::planner::Planner;
 use inkfast_control::recovery::Request;
 use inkfast_disk::Disk;
+use inkfast_metastore_server::first_number;
 use uuid::Uuid;
 
 use super::placement;
 use super::restores::{
-    LOG, STEP_SECONDS, call, lose_metastore_and_survey, read, restore, survey_with,
+    LOG, STEP_SECONDS, call, leap_beyond, lose_metastore_and_survey, read, restore, survey_with,
 };
 use crate::operator::restore::back_up;
 use crate::process::simulate;
@@ -59,6 +62,27 @@ fn an_undo_finds_the_replicas_of_a_striped_ledger() {
         let found =
             call(&mut scenario, client, async |log| log.read(0..4).try_collect::<Vec<_>>().await);
         assert_eq!(Vec::from_iter(found.unwrap().into_iter().map(|it| it.bytes)), *records);
+    });
+}
+
+/// The lost cluster was recovered a moment ago, so the epochs leap as far as they ever do. The backup does not know that.
+#[test]
+fn a_restore_and_its_undo_pass_a_leap_of_epochs() {
+    simulate("regressions::undos::a_restore_and_its_undo_pass_a_leap_of_epochs", || {
+        let (mut scenario, client, _) = placement::start(&[(None, None); 1]);
+        write_with(&mut scenario, client, [1, 1, 1], &["one"]);
+        let backup = take_backup(&mut scenario, client);
+        leap_beyond(&mut scenario, client, first_number(SystemTime::now()).unwrap());
+        let segment = write_with(&mut scenario, client, [1, 1, 1], &["two"]);
+        scenario.run_for(1);
+
+        restore_backup(&mut scenario, &backup);
+        let fenced_below = scenario.as_admin(client, async |admin| {
+            admin.catalog().first_ledger_since_restore().await.unwrap().unwrap()
+        });
+        assert!(segment.ledger < fenced_below, "{} could be issued again", segment.ledger);
+        restore(&mut scenario);
+        assert_eq!(call(&mut scenario, client, read).unwrap(), ["one", "two"]);
     });
 }
 

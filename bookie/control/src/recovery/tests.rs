@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use inkfast_protocol::Replication;
 
 use oracle::judge;
-use story::{Case, FATES, Fate, PASTS, Past, SOURCES, Source};
+use story::{Case, FATES, Fate, LEAPS, PASTS, Past, SOURCES, Source};
 
 mod driver;
 mod model;
@@ -17,6 +17,8 @@ mod story;
 
 /// The sampled test runs one in this many cases. It runs fewer with debug assertions, because that build is slow.
 const SAMPLING: usize = if cfg!(debug_assertions) { 401 } else { 13 };
+/// The same for each moment of a leap.
+const LEAP_SAMPLING: usize = if cfg!(debug_assertions) { 2003 } else { 211 };
 
 /// Returns all ways to give each of `count` bookies one of the `fates`, ignoring the order of the bookies.
 fn combinations(fates: &[Fate], count: usize) -> Vec<Vec<Fate>> {
@@ -44,7 +46,7 @@ fn cases() -> Vec<Case> {
             for (past, turn) in
                 PASTS.into_iter().flat_map(|past| (0..fates.len()).map(move |turn| (past, turn)))
             {
-                cases.push(Case { fates: fates.clone(), past, replication, turn });
+                cases.push(Case { fates: fates.clone(), past, replication, turn, leap: None });
             }
         }
     }
@@ -53,7 +55,12 @@ fn cases() -> Vec<Case> {
 
 #[test]
 fn no_confirmed_position_is_lost_without_a_gap_or_used_twice() {
-    judge_one_in(SAMPLING);
+    judge_all(cases().into_iter().step_by(SAMPLING));
+}
+
+#[test]
+fn a_leap_of_epochs_breaks_no_guarantee() {
+    judge_all(cases_with_leaps(LEAP_SAMPLING));
 }
 
 /// The sample misses this case. The first two bookies write a ledger that no mirror has, and the stale ones get its id
@@ -63,7 +70,8 @@ fn the_replicas_of_two_histories_are_not_mixed() {
     let fates = vec![Fate::Up, Fate::Failing, Fate::Stale, Fate::Stale];
     let replication = Replication::new(2, 2, 2).unwrap();
     for turn in 0..fates.len() {
-        let case = Case { fates: fates.clone(), past: Past::RolledBack, replication, turn };
+        let case =
+            Case { fates: fates.clone(), past: Past::RolledBack, replication, turn, leap: None };
         judge(&case, &case.play(), Source::AllAddresses).unwrap();
     }
 }
@@ -71,12 +79,29 @@ fn the_replicas_of_two_histories_are_not_mixed() {
 #[test]
 #[ignore = "slow: plays all cases"]
 fn all_cases_hold() {
-    judge_one_in(1);
+    judge_all(cases());
 }
 
-fn judge_one_in(step: usize) {
+#[test]
+#[ignore = "slow: plays many cases"]
+fn many_cases_hold_after_a_leap_of_epochs() {
+    judge_all(cases_with_leaps(53));
+}
+
+/// Returns one in `step` cases for each moment of a leap. Each moment gets other cases.
+fn cases_with_leaps(step: usize) -> Vec<Case> {
+    let mut chosen = Vec::new();
+    for (index, case) in cases().into_iter().enumerate() {
+        if let Some(&leap) = LEAPS.get(index % step) {
+            chosen.push(Case { leap: Some(leap), ..case });
+        }
+    }
+    chosen
+}
+
+fn judge_all(cases: impl IntoIterator<Item = Case>) {
     let mut counts = BTreeMap::<_, usize>::new();
-    for case in cases().into_iter().step_by(step) {
+    for case in cases {
         let story = case.play();
         for source in SOURCES {
             match judge(&case, &story, source) {

@@ -58,6 +58,16 @@ pub(super) enum Past {
     RolledBackUnnoticed,
 }
 
+/// When a restore from the archive makes the ledger ids leap, far ahead of the revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Leap {
+    BeforeTheBackup,
+    AfterTheBackup,
+    AfterTheLastMirror,
+    /// In the metastore that was restored or rolled back.
+    InTheSecondHistory,
+}
+
 /// What the operator passes to the recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
@@ -96,6 +106,12 @@ pub(super) const PASTS: [Past; 6] = [
     Past::RolledBack,
     Past::RolledBackUnnoticed,
 ];
+pub(super) const LEAPS: [Leap; 4] = [
+    Leap::BeforeTheBackup,
+    Leap::AfterTheBackup,
+    Leap::AfterTheLastMirror,
+    Leap::InTheSecondHistory,
+];
 pub(super) const SOURCES: [Source; 4] =
     [Source::OneAddress, Source::AllAddresses, Source::Backup, Source::Member];
 
@@ -106,6 +122,7 @@ pub(super) struct Case {
     pub(super) replication: Replication,
     /// Decides which bookies get the ledgers.
     pub(super) turn: usize,
+    pub(super) leap: Option<Leap>,
 }
 
 /// A cluster whose metastore is lost.
@@ -207,12 +224,20 @@ impl Case {
         (0..self.fates.len()).filter(|it| filter(self.fates[*it])).collect()
     }
 
+    /// Skips more ids than a recovery does, but stays below the clock of a restore from a backup alone.
+    fn leap_if(&self, moment: Leap, cluster: &mut Cluster) {
+        if self.leap == Some(moment) {
+            cluster.next_id += 1 << 36;
+        }
+    }
+
     fn until_the_backup(&self, cluster: &mut Cluster) {
         self.those(|it| !it.is_new()).into_iter().for_each(|it| cluster.start(it));
         cluster.mirror();
         self.those(Fate::is_idle_in_the_backup).into_iter().for_each(|it| cluster.stop(it));
         ["orders", "taken", "dropped", "taken"].into_iter().for_each(|it| cluster.write(it));
         cluster.turn += 1;
+        self.leap_if(Leap::BeforeTheBackup, cluster);
         cluster.write("orders");
         cluster.mirror();
     }
@@ -253,6 +278,7 @@ impl Case {
             cluster.catalog.revision += 1;
             cluster.begin_era();
         }
+        self.leap_if(Leap::AfterTheBackup, cluster);
         ["orders", "taken", "dropped", "new"].into_iter().for_each(|it| cluster.write(it));
         if is_mirrored {
             cluster.mirror();
@@ -268,11 +294,13 @@ impl Case {
             .into_iter()
             .for_each(|it| cluster.start(it));
         cluster.turn += 1;
+        self.leap_if(Leap::AfterTheLastMirror, cluster);
         ["orders", "late"].into_iter().for_each(|it| cluster.write(it));
     }
 
     fn restore(&self, cluster: &mut Cluster, backup: &Snapshot) {
         cluster.restore_backup(backup);
+        self.leap_if(Leap::InTheSecondHistory, cluster);
         // We write to "taken" only if the backup has it. A write would otherwise create the log again, which the manual
         // warns of.
         log(backup, "taken").into_iter().for_each(|_| cluster.write("taken"));
@@ -309,6 +337,7 @@ impl Case {
         self.those(|it| it == Fate::Stale).into_iter().for_each(|it| cluster.start(it));
         let deleted = cluster.deleted.clone();
         cluster.delete("dropped", true);
+        self.leap_if(Leap::InTheSecondHistory, cluster);
         ["orders"; 4].into_iter().for_each(|it| cluster.write(it));
         (cluster.deleted, cluster.catalog.revision) =
             (deleted, cluster.catalog.revision + revision);
