@@ -39,20 +39,28 @@ pub(crate) fn run(seed: u64, _: Option<&[usize]>) -> Report {
         disasters::run(configs, judge.clone(), shared.clone(), machine, shape).boxed()
     };
     let mut cluster = Cluster::new(seed, shape, Box::new(program));
+    world.set_archiver(cluster.machine(shape.clients().start).name.clone());
     crate::trace::start();
     if is_secured(seed) {
         cluster.secure(|client| disasters::grants(client, shape));
     }
     let mut run = Run { cluster, oracle, may_fail: BTreeSet::new() };
     for disaster in 0..DISASTERS {
+        // A backup at the last moment has trims whose snapshots are not archived yet.
+        let is_backup_late = random.bool();
         run.work(&mut random);
+        if is_backup_late {
+            run.work(&mut random);
+        }
         if disaster < backups {
             let shared = world.clone();
             run.operate("a backup", |store| async move {
                 read_settings(&store).await.map(|backup| shared.set_backup(backup)).is_ok()
             });
         }
-        run.work(&mut random);
+        if !is_backup_late {
+            run.work(&mut random);
+        }
         if !run.is_sound() {
             return run.report();
         }
@@ -87,7 +95,7 @@ impl Run {
         self.oracle.count("clusters destroyed");
     }
 
-    /// Kills the restore and the servers, and waits until all logs are back.
+    /// Kills the restore and the servers, and waits until all logs are back and the service has a leader.
     fn disturb_restore(&mut self, world: &World, random: &mut Rng) {
         let shape = self.cluster.shape;
         // Without the bookies, an interrupted restore may link fewer records than the oracle expects.
@@ -104,5 +112,6 @@ impl Run {
             self.oracle.count(event);
         }
         self.wait("the restore", RESTORE_TIMEOUT, |_| world.is_restored());
+        self.wait("the service", RESTORE_TIMEOUT, |_| world.has_service_resumed());
     }
 }

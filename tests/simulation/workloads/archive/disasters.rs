@@ -1,12 +1,12 @@
 //! Logs that outlive their cluster. One client archives, one is an application that never waits for a restore, and one
-//! is the operator's `archive restore`.
+//! is the operator's `archive restore`. The application includes two instances of a [replicated service](service).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{OptionFuture, join, join_all};
+use futures::future::{OptionFuture, join, join_all, join4};
 use futures::stream::TryStreamExt;
 use inkfast::{Client, Error, Log, LogOptions};
 use inkfast_archive::Archive;
@@ -25,12 +25,16 @@ use crate::cluster::{Configs, Shape};
 use crate::oracle::Oracle;
 use crate::workloads::{RETRY_PAUSE, connect};
 
+mod service;
+
 /// The log that is trimmed whether or not it is archived, the one that the archiver ignores, and the one that is restored
 /// alone, from any position and with a Ctrl-C.
 const TRIMMED: &str = "all-trimmed";
 const UNARCHIVED: &str = "unarchived";
 const SINGLE: &str = "single";
-const NAMES: [&str; 4] = ["all-kept", TRIMMED, UNARCHIVED, SINGLE];
+/// The log whose trims wait for its cursors.
+const KEPT: &str = "all-kept";
+const NAMES: [&str; 4] = [KEPT, TRIMMED, UNARCHIVED, SINGLE];
 /// The patterns of the archiver.
 const ARCHIVED: [&str; 2] = ["all-*", SINGLE];
 /// Ends a step whose request to the bucket hangs.
@@ -44,6 +48,7 @@ type Records = BTreeMap<u64, Bytes>;
 pub(crate) struct World {
     objects: Objects,
     state: Arc<Mutex<State>>,
+    service: Arc<Mutex<service::History>>,
 }
 
 #[derive(Default)]
@@ -51,6 +56,8 @@ struct State {
     /// How many clusters were destroyed.
     generation: u8,
     backup: Option<Arc<Backup>>,
+    /// The generation in which the backup was taken.
+    backup_generation: Option<u8>,
     /// The archived records of earlier clusters that belong to each log.
     owed: BTreeMap<String, Records>,
     /// Those of the single log that its restore has left out.
@@ -84,7 +91,8 @@ pub(crate) fn grants(machine: usize, shape: Shape) -> Vec<Grant> {
     } else if machine == shape.clients().start {
         security::grants(&ARCHIVED, &[Right::Read])
     } else {
-        security::grants(&NAMES, &[Right::Write, Right::Delete])
+        let names = [&NAMES[..], &[service::LOG]].concat();
+        security::grants(&names, &[Right::Write, Right::Delete])
     }
 }
 
@@ -114,7 +122,9 @@ pub(crate) async fn run(
         .await;
         while !attempt(process.read(name)).await {}
     };
-    join_all(NAMES.map(use_log)).await;
+    let instance = || process.repeat(500, || process.serve());
+    let new_records = process.repeat(3000, || process.read_new_record());
+    Box::pin(join4(join_all(NAMES.map(use_log)), instance(), instance(), new_records)).await;
 }
 
 /// Runs a step, and returns whether it has succeeded.
@@ -129,7 +139,17 @@ async fn attempt<T>(step: impl Future<Output = Result<T, Error>>) -> bool {
 
 impl World {
     pub(crate) fn set_backup(&self, backup: Backup) {
-        self.state.lock().backup = Some(Arc::new(backup));
+        let state = &mut *self.state.lock();
+        state.backup = Some(Arc::new(backup));
+        state.backup_generation = Some(state.generation);
+    }
+
+    pub(crate) fn set_archiver(&self, name: String) {
+        self.service.lock().archiver = name;
+    }
+
+    pub(crate) fn has_service_resumed(&self) -> bool {
+        self.service.lock().has_resumed
     }
 
     pub(crate) fn has_single(&self) -> bool {
@@ -160,6 +180,7 @@ impl World {
                 .extend(records.map(|it| (it.position, it.bytes)));
         }
         let state = &mut *self.state.lock();
+        let is_known = !found.is_empty() || state.backup_generation == Some(state.generation);
         let left_out = std::mem::take(&mut state.left_out);
         if !found.contains_key(SINGLE) {
             // Nothing says that the log was restored before.
@@ -169,6 +190,8 @@ impl World {
             state.archived.extend(records.keys().map(|position| (name.clone(), *position)));
             state.owed.entry(name).or_default().extend(records);
         }
+        let last_archived = state.owed.get(service::LOG).and_then(Records::last_key_value);
+        self.service.lock().on_disaster(last_archived.map(|(_, bytes)| &bytes[..]), is_known);
         (state.generation, state.lacks_single, state.lacks_others) =
             (state.generation + 1, true, true);
     }
@@ -196,6 +219,28 @@ impl Process {
         let pass = timeout(Duration::from_secs(3), archiver.pass(None, &|_| {})).await;
         let skipped = pass.ok().transpose()?.map(|pass| pass.restoring.len());
         self.oracle.add("unfinished logs not archived", skipped.unwrap_or(0));
+        Ok(())
+    }
+
+    /// Runs an instance of the service for one term. It campaigns during the restore too.
+    async fn serve(&self) -> Result<(), Error> {
+        let instance = service::Instance {
+            log: self.client.log(service::LOG),
+            admin: &self.admin,
+            history: &self.world.service,
+            oracle: &self.oracle,
+        };
+        instance.serve(self.world.is_restored()).await
+    }
+
+    /// Waits for a new record, also of a log that is still to be restored. It must not be one of a lost cluster.
+    async fn read_new_record(&self) -> Result<(), Error> {
+        let Some(record) = self.client.log(KEPT).tail_new().try_next().await? else {
+            return Ok(());
+        };
+        if record.bytes[0] != b'0' + self.world.state.lock().generation {
+            self.oracle.violation(format!("a reader of new records has got {record:?}"));
+        }
         Ok(())
     }
 
@@ -326,6 +371,7 @@ impl Process {
                 Ok(()) | Err(Error::LogNotFound(_)) => {}
                 Err(error) => return Err(error),
             }
+            lineage.used_ids().raise_epochs(&self.admin).await?;
             loop {
                 let plan = RestorePlan::new(&lineage, source.unwrap(), None, (Some(from), None))?;
                 let mut restore =
