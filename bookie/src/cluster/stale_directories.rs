@@ -182,14 +182,19 @@ pub(crate) async fn publish_batches(
 ) -> Result<(), crate::Error> {
     let mut is_stopping = false;
     while !is_stopping {
-        tokio::select! {
-            () = sleep(INTERVAL) => {}
-            _ = &mut stop => is_stopping = true,
-        }
         // A move to this bookie is conditional on the keys that we write, so the two take turns. After the timeout
         // we write anyway, and the moves are retried. A bookie that stops has no time to wait.
-        let patience = if is_stopping { Duration::ZERO } else { MOVES_TIMEOUT };
-        let _paused = timeout(patience, catalog.pause_publications()).await;
+        let next_turn = async {
+            sleep(INTERVAL).await;
+            timeout(MOVES_TIMEOUT, catalog.pause_publications()).await.ok()
+        };
+        let _paused = tokio::select! {
+            paused = next_turn => paused,
+            _ = &mut stop => {
+                is_stopping = true;
+                None
+            }
+        };
         for (directory, state) in directories.open_directories().zip(&mut states) {
             match publish_batch(&catalog, bookie, directory, state, is_stopping).await {
                 Ok(Published::Replaced) => return Err(replaced(directory.path())),
@@ -447,9 +452,16 @@ mod tests {
         };
         let before = published().await;
         let (stop, stopped) = oneshot::channel();
-        stop.send(()).unwrap();
         let catalog = world.catalog.clone();
-        publish_batches(catalog, BOOKIE, directories, states, stopped).await.unwrap();
+        let task = tokio::spawn(publish_batches(catalog, BOOKIE, directories, states, stopped));
+
+        // The stop arrives while the batches wait for their turn.
+        let _other_turn = world.catalog.pause_publications().await;
+        sleep(INTERVAL + MOVES_TIMEOUT / 4).await;
+        assert_eq!(published().await, before);
+        stop.send(()).unwrap();
+        let joined = timeout(MOVES_TIMEOUT / 4, task).await.expect("a stop ends the wait");
+        joined.unwrap().unwrap();
         assert!(published().await > before);
     }
 }
