@@ -5,7 +5,7 @@
 //!
 //! # One shape
 //! Each part reads what it needs, makes its decision in a plain function without I/O, and then acts. The scripts in
-//! `testscripts` record these decisions. All parts read from the same sources:
+//! `testscripts` record these decisions. The parts share these sources:
 //! * the [roster](inkfast_catalog::roster) of bookies, which a bookie [watches](roster) and a command reads;
 //! * one [scan of the ledgers](inkfast_catalog::Catalog::scan_ledgers), and one of the [`logs`];
 //! * the replicas of all [`bookies`], which an [`audit`] verifies;
@@ -27,7 +27,7 @@
 //! | Work | Who does it | Module |
 //! |---|---|---|
 //! | Re-replicates the ledgers of lost and drained bookies | each bookie, for its share of the ledgers | [`repair`] |
-//! | Moves misplaced replicas | each bookie, for its share of the ledgers | [`placement`] |
+//! | Moves misplaced replicas | the running bookie with the highest id | [`placement`] |
 //! | Evens out the disk usage | the command | [`rebalance`] |
 //! | Enforces retention policies | the running bookie with the lowest id | [`retention`] |
 //! | Recovers a lost metastore | the command | [`recovery`] |

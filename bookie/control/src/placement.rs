@@ -84,15 +84,14 @@ pub async fn run(planner: Planner, bookie: BookieId) {
     }
 }
 
-/// Returns whether a bookie corrects the placement: it has the highest id among the running bookies of its release.
+/// Returns whether a bookie corrects the placement: it has the highest id among the running bookies that can.
 ///
-/// Each release has its own scanner, because a bookie of 0.1.5 or earlier corrects only a share of the ledgers. If two
-/// bookies plan for one ledger, the metastore accepts one intent.
+/// A bookie of 0.1.5 or earlier corrects only its share of the ledgers, so it is no candidate. If two bookies plan for
+/// one ledger, the metastore accepts one intent.
 fn is_scanner(roster: &Roster, bookie: BookieId) -> bool {
-    let Some(own) = roster.bookies.get(&bookie) else { return false };
-    let release = &own.registration.release;
-    let peers = roster.select(|entry| entry.is_running && entry.registration.release == *release);
-    peers.max() == Some(bookie)
+    let candidates =
+        roster.select(|entry| entry.is_running && entry.registration.corrects_all_ledgers);
+    candidates.max() == Some(bookie)
 }
 
 impl Due {

@@ -177,6 +177,7 @@ impl Registrar {
             free_bytes,
             room_bytes: Some(self.directories.room_bytes()),
             knows_archivers: true,
+            corrects_all_ledgers: true,
             read_only: why_read_only.map(str::to_owned),
             process: self.process.to_string(),
             certificate: self.certificate.as_ref().map(|it| it.name().name.clone()),

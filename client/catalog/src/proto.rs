@@ -106,6 +106,9 @@ pub struct Registration {
     /// Whether the bookie enforces the policies that wait for an archiver. Earlier releases delete nothing by these.
     #[prost(bool, tag = "16")]
     pub knows_archivers: bool,
+    /// Whether the bookie can correct the placement of all ledgers. Bookies of earlier releases each correct a share.
+    #[prost(bool, tag = "17")]
+    pub corrects_all_ledgers: bool,
 }
 /// How long a log keeps its records. Without a limit it keeps them forever.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

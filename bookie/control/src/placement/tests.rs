@@ -235,14 +235,14 @@ fn ledgers_do_not_move_to_the_first_bookie_with_a_label() {
 }
 
 #[test]
-fn one_running_bookie_of_each_release_scans() {
-    let bookies = [("0.2.0", true), ("0.2.0", true), ("0.2.0", false), ("0.1.5", true)];
+fn the_scanner_is_neither_down_nor_of_an_earlier_release() {
+    let bookies = [(true, true), (true, true), (true, false), (false, true)];
     let mut roster = Roster::default();
-    for (number, (release, is_running)) in bookies.into_iter().enumerate() {
+    for (number, (is_upgraded, is_running)) in bookies.into_iter().enumerate() {
         let mut entry = RosterEntry { is_running, ..RosterEntry::default() };
-        entry.registration.release = Some(release.to_owned());
+        entry.registration.corrects_all_ledgers = is_upgraded;
         roster.bookies.insert(bookie(number), entry);
     }
     let scanners: Vec<_> = (0..5).filter(|number| is_scanner(&roster, bookie(*number))).collect();
-    assert_eq!(scanners, [1, 3]);
+    assert_eq!(scanners, [1]);
 }
