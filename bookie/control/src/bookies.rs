@@ -66,6 +66,20 @@ impl Bookies {
         Ok(Self::new(bookies, roster.repair))
     }
 
+    /// Reads the roster, and of each bookie that is not running just enough ledgers to tell whether it is in use.
+    pub(crate) async fn read_roster(catalog: &Catalog) -> Result<Self, Error> {
+        let roster = catalog.roster().await?;
+        let mut bookies = Vec::new();
+        for (id, entry) in &roster.bookies {
+            let mut bookie = Bookie::new(*id, entry.clone(), BTreeMap::new());
+            if !entry.is_running {
+                bookie.ledgers = Arc::new(catalog.ledgers_of(*id, None).await?);
+            }
+            bookies.push(bookie);
+        }
+        Ok(Self::new(bookies, roster.repair))
+    }
+
     /// Reads the roster again, and gives each bookie the replicas that it has in `self`. Responses are not kept.
     pub(crate) async fn with_current_roster(&self, catalog: &Catalog) -> Result<Self, Error> {
         let roster = catalog.roster().await?;

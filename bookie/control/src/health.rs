@@ -206,12 +206,7 @@ impl Health {
         logs: &Logs,
     ) -> Result<Self, Error> {
         let mut bookies = self.bookies.with_current_roster(client.catalog()).await?;
-        let roster = bookies.roster();
-        let (responses, ()) = tokio::join!(
-            Responses::read(client, store, &roster),
-            audit::without_ledgers(client, &mut bookies),
-        );
-        let (members, responses) = responses?;
+        let (members, responses) = ask_daemons(client, store, &mut bookies).await?;
 
         let mut scan_findings = self.scan_findings.clone();
         scan_findings.extend(of_returned(&self.bookies, &bookies));
@@ -228,6 +223,21 @@ impl Health {
         };
         health.judge(client.catalog(), logs, responses).await?;
         Ok(health)
+    }
+
+    /// Judges only the daemons, for a monitor whose first scan has not ended. The result can show that the cluster is
+    /// unhealthy, but not that it is healthy. Its numbers of ledgers and logs are only lower bounds.
+    pub fn read_daemons<'a>(
+        client: &'a Client,
+        store: &'a RemoteMetastore,
+    ) -> BoxFuture<'a, Result<Self, Error>> {
+        Box::pin(async move {
+            let mut bookies = Bookies::read_roster(client.catalog()).await?;
+            let (members, responses) = ask_daemons(client, store, &mut bookies).await?;
+            let mut health = Self::new(members, bookies, Instant::now());
+            health.judge(client.catalog(), &Logs::default(), responses).await?;
+            Ok(health)
+        })
     }
 
     /// Begins with the daemons. The caller adds the results of a scan, and `judge` the rest.
@@ -310,6 +320,20 @@ impl Responses {
         );
         Ok((members?, Self { loads, why_unregistered }))
     }
+}
+
+/// Asks all daemons about themselves, and records in `bookies` which of them respond.
+async fn ask_daemons(
+    client: &Client,
+    store: &RemoteMetastore,
+    bookies: &mut Bookies,
+) -> Result<(Members, Responses), Error> {
+    let roster = bookies.roster();
+    let (responses, ()) = tokio::join!(
+        Responses::read(client, store, &roster),
+        audit::without_ledgers(client, bookies),
+    );
+    responses
 }
 
 /// Warns of the bookies that are up now, but were down when their replicas were to be checked.

@@ -63,6 +63,15 @@ impl Monitored {
         }))
     }
 
+    fn check_daemons(&mut self) -> Health {
+        let client = self.scenario.client(self.machine);
+        let config = self.scenario.cluster.client_config(self.machine);
+        self.scenario.finish(self.scenario.begin(self.machine, async move {
+            let store = connect(&config, config.metastore.clone());
+            Health::read_daemons(&client, &store).await.unwrap()
+        }))
+    }
+
     /// Returns the bytes that the metastore sends for the four rechecks of an idle minute.
     fn bytes_of_rechecks(&mut self) -> u64 {
         let scan = self.scan();
@@ -120,5 +129,20 @@ fn a_recheck_reports_an_outage_like_a_scan() {
         let findings = cluster.recheck(&during_outage).findings;
         assert_eq!(findings.len(), 1, "{findings:?}");
         assert!(findings[0].text.contains("may still be missing entries"), "{findings:?}");
+    });
+}
+
+#[test]
+fn an_outage_is_reported_before_the_first_scan() {
+    simulate("regressions::monitor::an_outage_is_reported_before_the_first_scan", || {
+        let mut cluster = Monitored::start();
+        cluster.add_segments(1);
+        assert_eq!(cluster.check_daemons().findings, []);
+
+        let bookie = cluster.scenario.cluster.shape.bookies().next().unwrap();
+        cluster.scenario.cluster.kill(bookie, None);
+        assert!(!cluster.check_daemons().is_healthy(), "the bookie is still registered");
+        cluster.scenario.run_for(15);
+        assert!(!cluster.check_daemons().is_healthy(), "its registration has expired");
     });
 }

@@ -20,8 +20,16 @@ pub(super) struct ClusterGauges {
 struct Check {
     began: Instant,
     ended: Instant,
-    /// `None` if the check has failed.
-    health: Option<Arc<Health>>,
+    outcome: Outcome,
+}
+
+/// What a check has found.
+pub(super) enum Outcome {
+    Failed,
+    /// Only the daemons were checked, because the first scan has not ended.
+    Daemons(Arc<Health>),
+    /// The health rests on a scan.
+    Complete(Arc<Health>),
 }
 
 impl ClusterGauges {
@@ -29,15 +37,15 @@ impl ClusterGauges {
         Self { latest: None, scanned_at: Instant::now() }
     }
 
-    /// Keeps the result of a check, unless a later check has overtaken it. `None` means that the check has failed.
-    pub(super) fn record(&mut self, began: Instant, health: Option<Arc<Health>>) {
+    /// Keeps the result of a check, unless a later check has overtaken it.
+    pub(super) fn record(&mut self, began: Instant, outcome: Outcome) {
         if self.latest.as_ref().is_some_and(|latest| latest.began > began) {
             return;
         }
-        if let Some(health) = &health {
+        if let Outcome::Complete(health) = &outcome {
             self.scanned_at = health.scanned_at;
         }
-        self.latest = Some(Check { began, ended: Instant::now(), health });
+        self.latest = Some(Check { began, ended: Instant::now(), outcome });
     }
 
     /// Sets the gauges.
@@ -47,19 +55,34 @@ impl ClusterGauges {
         if let Some(latest) = &self.latest
             && latest.ended.elapsed() <= RESULT_AGE_MAX
         {
-            publish_health(latest.health.as_deref());
+            publish_outcome(&latest.outcome);
         }
     }
 }
 
-fn publish_health(health: Option<&Health>) {
-    let Some(health) = health else {
-        // Report only the failure. The other gauges are not updated, and so expire.
-        gauge!("inkfast_cluster_problems").set(1.0);
-        gauge!("inkfast_cluster_unhealthy").set(1.0);
-        return;
-    };
+/// Sets the gauges whose values are known. The others are not updated, and so expire.
+fn publish_outcome(outcome: &Outcome) {
+    match outcome {
+        Outcome::Failed => {
+            gauge!("inkfast_cluster_problems").set(1.0);
+            gauge!("inkfast_cluster_unhealthy").set(1.0);
+        }
+        Outcome::Daemons(health) => {
+            publish_bookies(health);
+            // Only a scan can show that the cluster is healthy.
+            if !health.is_healthy() {
+                publish_findings(health);
+            }
+        }
+        Outcome::Complete(health) => {
+            publish_findings(health);
+            publish_bookies(health);
+            publish_ledgers(health);
+        }
+    }
+}
 
+fn publish_findings(health: &Health) {
     let count_findings =
         |severity| health.findings.iter().filter(|it| it.severity == severity).count() as f64;
     let unhealthy = count_findings(Severity::Unhealthy);
@@ -70,10 +93,15 @@ fn publish_health(health: Option<&Health>) {
     // A finding about a certificate is a warning. It is a problem too, because it fails `inkfast status`.
     gauge!("inkfast_cluster_warnings").set(certificate + warning);
     gauge!("inkfast_cluster_problems").set(unhealthy + certificate);
+}
 
+fn publish_bookies(health: &Health) {
     gauge!("inkfast_cluster_bookies").set(health.bookies.in_use().count() as f64);
     gauge!("inkfast_cluster_writable_bookies")
         .set(health.bookies.iter().filter(|it| it.is_writable()).count() as f64);
+}
+
+fn publish_ledgers(health: &Health) {
     gauge!("inkfast_cluster_ledgers_lacking_copies").set(health.under_replicated.len() as f64);
     gauge!("inkfast_cluster_misplaced_ledgers").set(health.misplaced.len() as f64);
     gauge!("inkfast_cluster_blocked_logs").set(health.blocked_logs.len() as f64);

@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::cluster_gauges::ClusterGauges;
+use super::cluster_gauges::{ClusterGauges, Outcome};
 use super::deadline::within;
 use crate::output::to_unix_ms;
 
@@ -196,7 +196,10 @@ impl Monitor {
     }
 
     async fn recheck(&self, client: &Client, store: &RemoteMetastore, began: Instant) {
-        let Some(survey) = self.state().survey.clone() else { return };
+        let survey = self.state().survey.clone();
+        let Some(survey) = survey else {
+            return self.check_before_first_survey(client, store, began).await;
+        };
         match within(RECHECK_TIMEOUT, survey.recheck(client, store)).await {
             Ok(health) => {
                 let health = Arc::new(health);
@@ -207,13 +210,34 @@ impl Monitor {
         }
     }
 
+    /// Keeps a slow first survey from hiding an outage from the metrics. The console waits for the survey.
+    async fn check_before_first_survey(
+        &self,
+        client: &Client,
+        store: &RemoteMetastore,
+        began: Instant,
+    ) {
+        if !self.is_continuous() {
+            return;
+        }
+        let outcome = match within(RECHECK_TIMEOUT, Health::read_daemons(client, store)).await {
+            Ok(health) => Outcome::Daemons(Arc::new(health)),
+            Err(error) => {
+                tracing::debug!(%error, "cannot check the daemons");
+                Outcome::Failed
+            }
+        };
+        self.gauges.lock().record(began, outcome);
+    }
+
     /// Gives the result of a check to the schedule and the metrics. `None` means that the check has failed.
     fn record(&self, began: Instant, health: Option<&Arc<Health>>) {
         if !health.is_some_and(|health| health.is_healthy()) {
             self.schedule.lock().on_problem();
         }
         if self.is_continuous() {
-            self.gauges.lock().record(began, health.cloned());
+            let outcome = health.cloned().map_or(Outcome::Failed, Outcome::Complete);
+            self.gauges.lock().record(began, outcome);
         }
     }
 
