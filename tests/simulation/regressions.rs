@@ -15,6 +15,7 @@ mod mass_failover;
 mod metastore_leader;
 mod metastore_links;
 mod metastore_start;
+mod metric_count;
 mod mirrors;
 mod monitor;
 mod moves;

@@ -11,13 +11,11 @@ use inkfast_metastore::{Metastore, Scan};
 use inkfast_protocol::{LedgerState, WriterId};
 use uuid::Uuid;
 
+use super::metric_count::MetricCount;
 use super::readiness::readiness;
 use crate::process::simulate;
 use crate::scenario::Scenario;
 use crate::workloads::metastore::operate::transfer_leader;
-use requests::Requests;
-
-mod requests;
 
 const MEMBERS: usize = 3;
 /// The subject of the events, its peer, a spare, and one or ten unrelated bookies.
@@ -49,7 +47,7 @@ enum Event {
 
 struct Measured {
     scenario: Scenario,
-    requests: Requests,
+    requests: MetricCount,
     operator: usize,
     subject_machine: usize,
     subject: BookieId,
@@ -59,7 +57,8 @@ struct Measured {
 
 impl Measured {
     fn start() -> Self {
-        let requests = Requests::install();
+        // A member records the time in the queue of each request that it executes.
+        let requests = MetricCount::install("inkfast_metastore_queue_seconds");
         let (mut scenario, []) = Scenario::start_after(MEMBERS, MANY_BOOKIES, |cluster| {
             for bookie in cluster.shape.bookies().skip(FEW_BOOKIES) {
                 cluster.stop(bookie);

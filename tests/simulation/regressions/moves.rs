@@ -14,6 +14,7 @@ use inkfast_wire::Endpoint;
 use tokio::time::sleep;
 use uuid::Uuid;
 
+use super::metric_count::MetricCount;
 use super::placement::start;
 use crate::process::simulate;
 use crate::scenario::{METASTORE, Scenario};
@@ -277,6 +278,34 @@ fn rebalances_that_plan_the_same_move_all_succeed() {
             planner.transfer(ledger, &targets).await.unwrap();
             let bookies = client.ledger_metadata(ledger).await.unwrap().bookies();
             assert_eq!(bookies, [ids[&target]].into());
+        });
+    });
+}
+
+#[test]
+fn conflicts_of_a_move_are_counted_and_retried() {
+    simulate("regressions::moves::conflicts_of_a_move_are_counted_and_retried", || {
+        let conflicts = MetricCount::install("inkfast_bookie_move_conflicts_total");
+        let (mut scenario, machine, ids) = start(&[(None, None); 2]);
+        let ledger = scenario.as_admin(machine, async |client| write(&client, [1, 1, 1]).await);
+        let [source] = scenario.ensemble(machine, ledger);
+        let target = 3 - source;
+        scenario.cluster.change_link(METASTORE, target, |link| link.distance_ms = 300);
+        scenario.as_admin(machine, async move |client| {
+            let planner = Planner::new(&client);
+            let targets = [(ids[&source], ids[&target])].into();
+            planner.begin_transfer(ledger, &targets, 1).await.unwrap();
+
+            // For 10 s, the intent changes faster than the target can publish its move.
+            let catalog = client.catalog();
+            for bytes in 1..=100 {
+                let mut intent = catalog.intent(ledger).await.unwrap().unwrap();
+                intent.value.rebalance_bytes = Some(bytes);
+                catalog.replace_intent(ledger, intent.version, &intent.value).await.unwrap();
+                sleep(Duration::from_millis(100)).await;
+            }
+            assert!(conflicts.count() >= 2, "{} conflicts", conflicts.count());
+            await_ledger(&client, ledger, |moved| moved.bookies().contains(&ids[&target])).await;
         });
     });
 }
