@@ -32,7 +32,12 @@ impl Monitored {
         self.scenario.finish(self.scenario.begin(self.machine, async move {
             let add = |number| {
                 let log = client.log(&format!("log-{number}"));
-                async move { log.take_over().await.unwrap().close().await.unwrap() }
+                async move {
+                    let writer = log.take_over().await.unwrap();
+                    // The next takeover would replace an empty segment.
+                    writer.append("record").await.unwrap().await.unwrap();
+                    writer.close().await.unwrap();
+                }
             };
             join_all((0..count).map(add)).await;
         }));
