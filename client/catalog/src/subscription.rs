@@ -252,7 +252,6 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use futures::FutureExt;
     use inkfast_metastore::state::RECENT_BYTES_MAX;
     use inkfast_metastore::{MemoryMetastore, Transaction, VALUE_BYTES_MAX};
     use tokio::time::{Duration, Instant, sleep, timeout};
@@ -289,7 +288,9 @@ mod tests {
         for (key, count) in [("b/1", 2), ("a/2", 3)] {
             assert!(timeout(Duration::from_secs(50), keys.next()).await.is_err(), "it polls");
             put(&catalog, key, 1).await;
-            assert_eq!(keys.next().now_or_never().unwrap().unwrap(), count);
+            let changed_at = Instant::now();
+            assert_eq!(next(&mut keys).await.unwrap(), count);
+            assert_eq!(changed_at.elapsed(), Duration::ZERO, "it waits for a timer");
         }
     }
 
