@@ -106,10 +106,13 @@ impl Measured {
         self.scenario.run_for(10);
     }
 
-    fn total(&self) -> Cost {
+    fn total(&self, event: Event) -> Cost {
+        // The operator only asks for a change of the leader, over new connections whose cost depends on timing.
+        let is_operator_counted = event != Event::LeaderChange;
+        let last_receiver = if is_operator_counted { self.operator } else { self.operator - 1 };
         let mut bytes = 0;
         for member in 0..MEMBERS {
-            for receiver in MEMBERS..=self.operator {
+            for receiver in MEMBERS..=last_receiver {
                 bytes += self.scenario.cluster.bytes_between(member, receiver);
             }
         }
@@ -120,9 +123,13 @@ impl Measured {
         use Event::{IdleMinute, LeaderChange, Refill, Repair, Scan, Start};
 
         self.add_ledgers(OWN_LEDGERS, vec![self.subject, self.peer]);
+        // A new connection costs more than `NOISE` allows. So each member leads once, and all bookies connect to it.
+        for member in [1, 2, 0] {
+            self.make_leader(member);
+        }
         let mut costs = BTreeMap::new();
         for event in [Scan, IdleMinute, LeaderChange, Start, Refill, Repair] {
-            let before = self.total();
+            let before = self.total(event);
             match event {
                 Scan => self.scan(),
                 IdleMinute => self.scenario.run_for(60),
@@ -130,7 +137,7 @@ impl Measured {
                 Start | Refill => self.restart(event),
                 Repair => self.repair(),
             }
-            let after = self.total();
+            let after = self.total(event);
             let bytes = after.bytes - before.bytes;
             costs.insert(event, Cost { bytes, requests: after.requests - before.requests });
         }
@@ -155,12 +162,16 @@ impl Measured {
         self.scenario.finish(scan);
     }
 
-    /// Transfers the leadership to a member, and then kills that.
-    fn change_leader(&mut self) {
-        let address = self.scenario.cluster.address(1);
+    fn make_leader(&mut self, member: usize) {
+        let address = self.scenario.cluster.address(member);
         let transfer = self.scenario.cluster.operate(|store| transfer_leader(store, address));
         assert!(self.scenario.finish(transfer));
         self.scenario.run_for(3);
+    }
+
+    /// Transfers the leadership to a member, and then kills that.
+    fn change_leader(&mut self) {
+        self.make_leader(1);
         self.scenario.cluster.kill(1, None);
         self.scenario.run_for(10);
         self.scenario.cluster.start(1);
