@@ -12,6 +12,7 @@ use crate::monitoring::{get, value};
 
 mod amazon;
 mod buckets;
+mod namesakes;
 mod reports;
 mod restores;
 mod servers;

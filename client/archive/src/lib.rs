@@ -111,7 +111,9 @@ pub mod internal {
     pub use crate::object::ObjectRecords;
     pub use crate::requests::PATIENCE;
     pub use crate::restore::{Restore, RestorePlan};
-    pub use crate::restore_all::{Outcome, RestoreAll, Selection, Summary, has_id};
+    pub use crate::restore_all::{
+        DeletedLog, Namesakes, Outcome, RestoreAll, Selection, Summary, has_id,
+    };
 }
 
 mod archive;

@@ -22,15 +22,20 @@ use inkfast_catalog::backup::Backup;
 
 use crate::Archive;
 use crate::archiver::Pattern;
+use crate::names::folder_id;
 use crate::restore::Restore;
 
 pub use choice::has_id;
 use decision::{Decision, Job, decide};
 use facts::{Facts, Live, Shared};
+pub use namesakes::{DeletedLog, Namesakes};
 
 mod choice;
 mod decision;
 mod facts;
+#[cfg(test)]
+mod golden;
+mod namesakes;
 
 /// How many logs are planned or copied at once. Each takes up to three times the size of an object in memory.
 const LOGS_MAX: usize = 16;
@@ -81,6 +86,8 @@ pub struct Summary {
     pub may_lack_snapshot: bool,
     /// Whether a hole in the archive has moved the first position beyond that of the last restored trim.
     pub is_cut_by_hole: bool,
+    /// Whether the selected position or time leaves the log without records, although the archive has later ones.
+    pub ends_too_early: bool,
     /// What the folders of the log's name and of its origins have that could not be used.
     pub warnings: Vec<String>,
     /// The first position, and the one after the last record.
@@ -104,9 +111,17 @@ pub struct RestoreAll<'a> {
     backup: Option<&'a Backup>,
     /// The result so far for each name.
     pub outcomes: BTreeMap<String, Outcome>,
+    /// The other logs that have had these names, which the user may want instead.
+    pub passed_over: BTreeMap<String, Namesakes>,
     /// Whether the selection has all names.
     is_whole: bool,
     jobs: Vec<Job>,
+}
+
+/// What the plan has found for one name.
+struct Examined {
+    decision: Decision,
+    passed_over: Option<Namesakes>,
 }
 
 impl<'a> RestoreAll<'a> {
@@ -139,29 +154,47 @@ impl<'a> RestoreAll<'a> {
         };
         let plans = stream::iter(Vec::from_iter(names.into_iter().map(plan_name)));
         let mut plans = plans.buffer_unordered(LOGS_MAX);
-        let mut jobs = Vec::new();
+        let mut restore_all = Self {
+            client,
+            archive,
+            backup,
+            outcomes,
+            passed_over: BTreeMap::new(),
+            is_whole: patterns.is_empty() || patterns.iter().any(Pattern::is_any),
+            jobs: Vec::new(),
+        };
         let mut done = 0;
-        while let Some((decision, name)) = plans.next().await {
+        while let Some((examined, name)) = plans.next().await {
+            match examined {
+                Ok(examined) => restore_all.add(name, examined),
+                Err(error) => {
+                    restore_all.outcomes.insert(name, Outcome::Failed(error));
+                }
+            }
             done += 1;
             report(done, total);
-            let outcome = match decision {
-                Ok(Decision::Ignore) => continue,
-                Ok(Decision::Deleted) => Outcome::Deleted,
-                Ok(Decision::Present) => Outcome::Present(None),
-                Ok(Decision::Lacks(what)) => Outcome::Present(Some(what)),
-                Ok(Decision::Occupied) => Outcome::Failed(occupied()),
-                Ok(Decision::Restore(job)) => {
-                    let summary = job.summary.clone();
-                    jobs.push(*job);
-                    Outcome::Planned(summary)
-                }
-                Err(error) => Outcome::Failed(error),
-            };
-            outcomes.insert(name, outcome);
         }
+        Ok(restore_all)
+    }
 
-        let is_whole = patterns.is_empty() || patterns.iter().any(Pattern::is_any);
-        Ok(Self { client, archive, backup, outcomes, is_whole, jobs })
+    /// Adds the decision about a name to the plan.
+    fn add(&mut self, name: String, examined: Examined) {
+        let outcome = match examined.decision {
+            Decision::Ignore => return,
+            Decision::Deleted => Outcome::Deleted,
+            Decision::Present => Outcome::Present(None),
+            Decision::Lacks(what) => Outcome::Present(Some(what)),
+            Decision::Occupied => Outcome::Failed(occupied(examined.passed_over.as_ref())),
+            Decision::Restore(job) => {
+                let summary = job.summary.clone();
+                self.jobs.push(*job);
+                Outcome::Planned(summary)
+            }
+        };
+        if let Some(namesakes) = examined.passed_over {
+            self.passed_over.insert(name.clone(), namesakes);
+        }
+        self.outcomes.insert(name, outcome);
     }
 
     /// Carries the plans out. Reports how many of the records are copied. If it is cancelled, the unfinished logs stay
@@ -286,7 +319,7 @@ async fn examine(
     archive: &Archive,
     shared: Shared<'_>,
     name: &str,
-) -> Result<Decision, Error> {
+) -> Result<Examined, Error> {
     let facts = Facts::gather(client, archive, shared, name).await?;
     let mut decision = decide(&facts)?;
 
@@ -296,10 +329,12 @@ async fn examine(
             job.plan.check_continues(&client.log(name), &unfinished.metadata).await?;
         }
         let source = (&job.summary.source, shared.selection.branch);
-        let last = job.plan.positions().end.saturating_sub(1);
-        job.summary.time = facts.lineage.time_at(archive, source, last).await?;
+        if let Some(last) = job.plan.positions().end.checked_sub(1) {
+            job.summary.time = facts.lineage.time_at(archive, source, last).await?;
+        }
     }
-    Ok(decision)
+    let passed_over = namesakes::passed_over(&facts, &decision);
+    Ok(Examined { decision, passed_over })
 }
 
 /// Creates a log, or finds it unfinished. Returns `None` if another restore has finished it since it was planned.
@@ -311,15 +346,18 @@ async fn create_log(client: &Client, job: Job) -> Result<Option<Restore>, Error>
     }
     match Live::read(client, name, None).await? {
         Some(live) if live.origin.is_some() => Ok(None),
-        _ => Err(occupied()),
+        _ => Err(occupied(None)),
     }
 }
 
 /// Returns the error for a name that belongs to a log that was not restored.
-fn occupied() -> Error {
-    Error::Invalid(
-        "another log has this name, probably because a writer has started too early: stop that, save its records if \
-         they matter, delete the log, and repeat the command"
-            .to_owned(),
-    )
+fn occupied(passed_over: Option<&Namesakes>) -> Error {
+    let mut why = "another log has this name, probably because a writer has started too early: stop that, save its \
+                   records if they matter, delete the log, and repeat the command"
+        .to_owned();
+    // Without the id, the command would choose the other log if that is archived, because it is the newest.
+    if let Some(Namesakes::Saved(log)) = passed_over {
+        why += &format!(" with the name and --id {}", folder_id(log));
+    }
+    Error::Invalid(why)
 }

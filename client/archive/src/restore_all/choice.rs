@@ -71,7 +71,7 @@ impl Candidates<'_> {
 
     /// Returns whether a log that the backup lacks was deleted before the backup was taken. For a log of an earlier
     /// cluster, that is known only if the backup's cluster had restored this whole archive.
-    fn precedes_backup(&self, log: &LogIdentity) -> bool {
+    pub(super) fn precedes_backup(&self, log: &LogIdentity) -> bool {
         let Some(backup) = self.backup else { return false };
         if log.cluster == backup.cluster {
             log.id < backup.next_ledger

@@ -7,7 +7,7 @@
 //! | no log, or an unfinished restore | restore log 12 |
 //! | log 12, or a log that was restored from it up to 100 | present |
 //! | a log that was restored from it up to 60 | present, but lacks records |
-//! | a log that a writer has created | occupied |
+//! | a log that a writer has created, even if that is archived too | occupied |
 //!
 //! The scripts in `testscripts` show the other cases.
 
@@ -19,6 +19,7 @@ use inkfast_catalog::backup::SavedLog;
 use super::Summary;
 use super::choice::is_trimmed_by_program;
 use super::facts::{Facts, Live, Shared};
+use crate::lineage::Lineage;
 use crate::restore::{Ending, RestorePlan};
 
 /// What happens to a name.
@@ -84,7 +85,14 @@ pub(super) fn decide(facts: &Facts) -> Result<Decision, Error> {
 fn compare(facts: &Facts, live: &Live) -> Decision {
     assert!(live.metadata.restoring.is_none(), "an unfinished log is continued, not compared");
     let selection = facts.shared.selection;
-    let source = match facts.candidates().choose(selection.id.as_deref()) {
+    let chosen = facts.candidates().choose(selection.id.as_deref());
+    if let Ok(Some(chosen)) = &chosen
+        && displaces_saved_log(facts, live, chosen)
+    {
+        return Decision::Occupied;
+    }
+
+    let source = match chosen {
         Ok(Some(source)) if source != live.identity => source,
         // The choice is the live log itself, or all archived logs were deleted before the backup.
         Ok(_) => return Decision::Present,
@@ -110,6 +118,26 @@ fn compare(facts: &Facts, live: &Live) -> Decision {
         }
     }
     Decision::Present
+}
+
+/// Returns whether the backup's log is wanted, and an unrelated log has its name.
+fn displaces_saved_log(facts: &Facts, live: &Live, chosen: &LogIdentity) -> bool {
+    let Some((saved, _)) = &facts.saved else { return false };
+    if are_related(&facts.lineage, &live.identity, saved) {
+        return false;
+    }
+    // A log that a writer has created becomes the newest by being archived, which does not make it the wanted one.
+    let is_unasked = live.origin.is_none() && facts.shared.selection.id.is_none();
+    is_unasked || are_related(&facts.lineage, chosen, saved)
+}
+
+/// Returns whether two logs are, or were restored from, the same log.
+fn are_related(lineage: &Lineage, one: &LogIdentity, other: &LogIdentity) -> bool {
+    let oldest = |log: &LogIdentity| match lineage.origins(log).last() {
+        Some(origin) => origin.log,
+        None => log.clone(),
+    };
+    oldest(one) == oldest(other)
 }
 
 /// Plans the restore of a log up to the selected position. Returns the backup's settings too, if they apply.
@@ -209,7 +237,11 @@ fn summarize(
     let after_hole = lineage.index(&source, branch).after_last_hole(end).unwrap_or(0);
     let is_cut_by_hole = saved.is_some() && after_hole > wanted_first;
 
+    let archived_end = lineage.index(&source, branch).positions().end;
+    let has_earlier_end = matches!(facts.before, Ok(Some(before)) if before < archived_end);
+
     Summary {
+        ends_too_early: has_earlier_end && plan.records() == 0,
         longer_origin,
         may_lack_snapshot: saved.is_some_and(|saved| may_lack_snapshot(facts, saved, end)),
         is_cut_by_hole,

@@ -35,7 +35,7 @@ pub(super) struct Facts<'a> {
     pub(super) folders: &'a [LogIdentity],
     /// The log with this name in the backup.
     pub(super) saved: Option<(LogIdentity, &'a SavedLog)>,
-    /// The lineage of `folders` and `saved`.
+    /// The lineage of `folders` and `saved`. With a backup, it also has a complete `live` log that was restored.
     pub(super) lineage: Lineage,
     /// The notes of the log that will be chosen. They are read only if the backup has a trim by the log's program.
     pub(super) notes: TrimNotes,
@@ -79,6 +79,14 @@ impl<'a> Facts<'a> {
             // The backup supplies the log's origin, because the log may have no objects that name it.
             let origin = saved_origin(saved, lineage.has_objects(log));
             lineage.add(archive, log, origin).await?;
+        }
+        // A complete log is compared with the backup's, and may not have objects that name its origin either.
+        if let Some(live) = &live
+            && live.origin.is_some()
+            && live.metadata.restoring.is_none()
+            && shared.backup.is_some()
+        {
+            lineage.add(archive, &live.identity, live.origin.clone()).await?;
         }
 
         let notes = TrimNotes::default();

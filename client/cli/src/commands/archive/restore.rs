@@ -23,6 +23,7 @@ use crate::error::CommandError;
 use crate::output::{Output, Progress, note};
 
 mod all;
+mod namesakes;
 
 /// How long an interrupted restore may take to finish a change of its log, and then to unlock it.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,7 +51,11 @@ pub(crate) struct RestoreArgs {
     ///
     /// A log that was deleted before the backup is listed, and not restored. One of an earlier cluster than the backup
     /// counts as deleted only if the backup's cluster had been restored from this archive with --all, without patterns
-    /// or failures. Otherwise pass a backup of the log's own cluster, or --id.
+    /// or failures. Otherwise pass a backup of the log's own cluster, or --id. If you pass the exact name of a deleted
+    /// log, a warning names the last backup in the same directory that has it, and the command that restores it.
+    ///
+    /// If the present or the chosen log does not descend from the backup's log of that name, a warning has the command
+    /// that restores the backup's log.
     ///
     /// A log that the cluster already has is left alone, with a warning if it lacks records or settings. The command
     /// exits with 1 if another log has the name, or if the backup says that the log is in another archive.

@@ -1,9 +1,10 @@
 //! The backups and member directories that a recovery is given.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use inkfast::internal::LogIdentity;
 use inkfast_catalog::LEDGER_IDS;
 use inkfast_catalog::backup::Backup as Settings;
 use inkfast_catalog::mirror::Snapshot;
@@ -85,7 +86,7 @@ impl Backup {
 
     /// Orders the sources of one cluster. The latest restore wins, then a source that was not rolled back, and then the
     /// highest Raft term and entry, as in an election.
-    fn rank(&self) -> impl Ord {
+    fn rank(&self) -> impl Ord + use<> {
         let history = self.snapshot.history();
         (
             history.point().first_ledger,
@@ -178,6 +179,42 @@ pub(crate) async fn settings_in(
     let is_last_resort = is_of_current || settings.logs.is_empty();
     check_superseded(&unreadable, Some(Chosen { is_last_resort, ..backup.as_chosen() }))?;
     Ok((backup.path, settings))
+}
+
+/// Searches the directory that contains `backup` for logs with these names, and returns the newest backup of each log.
+/// The result is only advice, so files that cannot be read are skipped.
+pub(crate) async fn newest_backups_with(
+    names: &BTreeSet<&str>,
+    backup: &Path,
+) -> BTreeMap<LogIdentity, PathBuf> {
+    if names.is_empty() {
+        return BTreeMap::new();
+    }
+    let parent = backup.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let directory = parent.unwrap_or_else(|| Path::new("."));
+
+    let mut found = Vec::new();
+    for Source { path, .. } in expand(directory.to_owned()) {
+        if !path.is_file() {
+            continue;
+        }
+        let Ok(other) = Backup::read(path).await else { continue };
+        let Ok(Settings { cluster, logs, .. }) = other.settings() else { continue };
+        for (name, saved) in logs {
+            if names.contains(name.as_str()) {
+                let log = LogIdentity { name, cluster, id: saved.metadata.id.get() };
+                found.push((other.rank(), log, other.path.clone()));
+            }
+        }
+    }
+
+    // In this order, a newer backup of a log replaces the older ones.
+    found.sort();
+    let mut newest = BTreeMap::new();
+    for (_, log, path) in found {
+        newest.insert(log, path);
+    }
+    newest
 }
 
 /// Returns the backups in a directory, or else the path itself.

@@ -60,6 +60,8 @@ struct RecordsView {
     settings: bool,
     sealed: bool,
     gap: bool,
+    #[serde(skip)]
+    ends_too_early: bool,
 }
 
 impl RestoreArgs {
@@ -120,16 +122,22 @@ impl RestoreArgs {
         drop(progress);
 
         let view = RecoveryView {
-            settings: backup_file.map(|backup_file| backup_file.display().to_string()),
+            settings: backup_file.as_ref().map(|backup_file| backup_file.display().to_string()),
             dry_run: self.dry_run,
             retention_paused: client.catalog().is_retention_paused().await?,
             logs: restore_all
                 .outcomes
-                .into_iter()
-                .map(|(log, outcome)| LogView::new(log, outcome))
+                .iter()
+                .map(|(log, outcome)| LogView::new(log.clone(), outcome.clone()))
                 .collect(),
         };
         self.output.print(&view)?;
+        if let Some(backup_file) = &backup_file {
+            let is_taken = |name: &str| {
+                !matches!(restore_all.outcomes[name], Outcome::Deleted | Outcome::Planned(_))
+            };
+            self.warn_of_namesakes(&restore_all.passed_over, backup_file, is_taken).await;
+        }
         view.check()
     }
 
@@ -163,6 +171,12 @@ fn warn_of_plan(name: &str, summary: &Summary) {
             "warning: log {name} was restored earlier without the last records of its origin, and comes back \
              without them; for the origin instead, pass the name and --id {}",
             folder_id(origin)
+        ));
+    }
+    if summary.ends_too_early {
+        note(format_args!(
+            "warning: log {name} gets no records, because it begins at or after --until or --before: check that \
+             option, or restore the log without --all to get records from before a trim"
         ));
     }
     if summary.is_cut_by_hole {
@@ -221,6 +235,7 @@ impl RecordsView {
             settings: summary.has_settings,
             sealed: summary.is_sealed,
             gap: summary.has_gap,
+            ends_too_early: summary.ends_too_early,
         }
     }
 }
@@ -259,7 +274,7 @@ impl LogView {
         };
 
         let mut remarks = vec![self.state];
-        if view.records == 0 && view.until_ms.is_none() {
+        if view.records == 0 && view.until_ms.is_none() && !view.ends_too_early {
             remarks.push("not in the archive");
         }
         if has_backup && !view.settings {
