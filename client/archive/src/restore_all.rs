@@ -1,7 +1,7 @@
 //! Restores all logs of a lost cluster, with the settings from a backup of its metastore.
 //!
 //! 1. For each name in the archive or the backup, the [`facts`] are gathered, and give a [`decision`].
-//! 2. The ACLs are restored, so that no client finds a log that it may not use.
+//! 2. The [epochs](crate::epochs) are raised. The ACLs are restored, so that no client finds a log that it may not use.
 //! 3. All logs are created and locked, so that no application takes one for new.
 //! 4. The logs are [copied](crate::restore), several at a time.
 //!
@@ -22,6 +22,7 @@ use inkfast_catalog::backup::Backup;
 
 use crate::Archive;
 use crate::archiver::Pattern;
+use crate::epochs::UsedIds;
 use crate::names::folder_id;
 use crate::restore::Restore;
 
@@ -113,6 +114,9 @@ pub struct RestoreAll<'a> {
     pub outcomes: BTreeMap<String, Outcome>,
     /// The other logs that have had these names, which the user may want instead.
     pub passed_over: BTreeMap<String, Namesakes>,
+    /// Why epochs may be lower than in an earlier cluster, if the run could not raise them.
+    pub epoch_warning: Option<String>,
+    used_ids: UsedIds,
     /// Whether the selection has all names.
     is_whole: bool,
     jobs: Vec<Job>,
@@ -121,6 +125,7 @@ pub struct RestoreAll<'a> {
 /// What the plan has found for one name.
 struct Examined {
     decision: Decision,
+    used_ids: UsedIds,
     passed_over: Option<Namesakes>,
 }
 
@@ -154,12 +159,22 @@ impl<'a> RestoreAll<'a> {
         };
         let plans = stream::iter(Vec::from_iter(names.into_iter().map(plan_name)));
         let mut plans = plans.buffer_unordered(LOGS_MAX);
+        let mut used_ids = UsedIds::default();
+        for log in &contents.logs {
+            used_ids.add_log(log);
+        }
+        if let Some(backup) = backup {
+            used_ids.add_backup(backup);
+        }
+
         let mut restore_all = Self {
             client,
             archive,
             backup,
             outcomes,
             passed_over: BTreeMap::new(),
+            epoch_warning: None,
+            used_ids,
             is_whole: patterns.is_empty() || patterns.iter().any(Pattern::is_any),
             jobs: Vec::new(),
         };
@@ -179,6 +194,7 @@ impl<'a> RestoreAll<'a> {
 
     /// Adds the decision about a name to the plan.
     fn add(&mut self, name: String, examined: Examined) {
+        self.used_ids.merge(examined.used_ids);
         let outcome = match examined.decision {
             Decision::Ignore => return,
             Decision::Deleted => Outcome::Deleted,
@@ -212,6 +228,7 @@ impl<'a> RestoreAll<'a> {
             return Ok(());
         }
 
+        self.epoch_warning = self.used_ids.raise_epochs(client).await?;
         // Restore the ACLs only into another cluster. The cluster that the backup came from has newer ones.
         if let Some(backup) = self.backup
             && Some(backup.cluster) != client.cluster_id()
@@ -334,7 +351,7 @@ async fn examine(
         }
     }
     let passed_over = namesakes::passed_over(&facts, &decision);
-    Ok(Examined { decision, passed_over })
+    Ok(Examined { decision, used_ids: facts.lineage.used_ids(), passed_over })
 }
 
 /// Creates a log, or finds it unfinished. Returns `None` if another restore has finished it since it was planned.

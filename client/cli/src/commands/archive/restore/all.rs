@@ -68,6 +68,7 @@ impl RestoreArgs {
     /// Plans the restore of all chosen logs, runs it unless this is a dry run, and prints the outcome for each log.
     pub(super) async fn restore_all(&self, config: Option<&Path>) -> Result<(), CommandError> {
         let selection = self.selection()?;
+        self.period.warn_of_future();
         let archive = self.archive.open()?;
         // Reading the id fails early if there is no archive at the URL.
         archive.id().await?;
@@ -120,6 +121,9 @@ impl RestoreArgs {
             }
         }
         drop(progress);
+        if let Some(warning) = &restore_all.epoch_warning {
+            note(format_args!("warning: {warning}"));
+        }
 
         let view = RecoveryView {
             settings: backup_file.as_ref().map(|backup_file| backup_file.display().to_string()),
