@@ -79,6 +79,7 @@ fn steps() -> Vec<(&'static str, Vec<String>)> {
 
 /// Replaces what differs from run to run, and the width of columns.
 fn mask(line: &str) -> String {
+    let line = line.split_once(" was written at ").map_or(line, |(before, _time)| before);
     let mut words = Vec::from_iter(line.split_whitespace().map(|word| {
         let word = word.split_once("127.0.0.1:").map_or(word, |(before, _port)| before);
         let is_id = |id: &&str| Uuid::try_parse(id).is_ok();

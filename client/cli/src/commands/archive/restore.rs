@@ -3,24 +3,24 @@
 use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use inkfast::internal::Origin;
 use inkfast::{Client, Error};
 use inkfast_archive::Archive;
-use inkfast_archive::internal::{Lineage, Restore, RestorePlan};
+use inkfast_archive::internal::{Lineage, Restore, RestorePlan, UsedIds};
 use inkfast_wire::shell::CommandLine;
 use serde::Serialize;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::period::PeriodArgs;
+use super::period::{PeriodArgs, start_in_origins};
 use super::{HistoryArgs, UrlArg, with_advice};
 use crate::commands::ReplicationArgs;
 use crate::commands::start::StopSignals;
 use crate::config::{self, User};
 use crate::error::CommandError;
-use crate::output::{Output, Progress, note};
+use crate::output::{Output, Progress, exact_date, note, to_unix_ms};
 
 mod all;
 mod namesakes;
@@ -103,10 +103,22 @@ struct RestoreView {
     /// The position after the last record.
     next: u64,
     records: u64,
+    /// The original Unix time of the last record in milliseconds. Null if it could not be read.
+    until_ms: Option<u64>,
     /// Whether the next writer leaves a gap.
     gap: bool,
     /// Where the archive continues, if the restore has ended at a hole.
     hole_end: Option<u64>,
+}
+
+/// What the archive shows before a single restore begins.
+struct Prepared {
+    plan: RestorePlan,
+    /// The position before which `--before` or `--until` ends the restore, if either was given.
+    before: Option<u64>,
+    /// The original time of the plan's last record.
+    last_time: Option<SystemTime>,
+    used_ids: UsedIds,
 }
 
 impl RestoreArgs {
@@ -126,13 +138,17 @@ impl RestoreArgs {
         let options = self.replication.as_ref().map(ReplicationArgs::log_options).transpose()?;
         let archive = self.archive.open()?;
         let name = self.target.as_deref().unwrap_or(source);
-        let (plan, before) = self.plan(&archive, source, name).await?;
+        let Prepared { plan, before, last_time, used_ids } =
+            self.plan(&archive, source, name).await?;
         let Range { start: first, end: next } = plan.positions();
         let records = plan.records();
         let hole_end = plan.hole_end;
 
         let client = config::connect(User::Admin, config).await?;
         let log = client.log(name).with_options(options.unwrap_or_default());
+        if let Some(warning) = used_ids.raise_epochs(&client).await? {
+            note(format_args!("warning: {warning}"));
+        }
         let mut signals = StopSignals::new()?;
         let Some(mut restore) = Restore::begin(&client, log, plan, None).await? else {
             return Err(name_taken_error(&client, name).await?);
@@ -168,38 +184,42 @@ impl RestoreArgs {
             first,
             next,
             records,
+            until_ms: last_time.map(to_unix_ms),
             gap: !self.no_gap,
             hole_end,
         })?;
         check_end(next, hole_end.zip(last_hole_end), before)
     }
 
-    /// Plans the restore of the archived log named `source` under the name `target`. Also returns the position before
-    /// which `--before` or `--until` ends the restore, if either was given.
+    /// Plans the restore of the archived log named `source` under the name `target`.
     async fn plan(
         &self,
         archive: &Archive,
         source: &str,
         target: &str,
-    ) -> Result<(RestorePlan, Option<u64>), CommandError> {
+    ) -> Result<Prepared, CommandError> {
         let needs_full_listing = true;
         let (lineage, log) = self.history.choose(archive, source, needs_full_listing).await?;
         let branch = self.history.branch();
         let (since, until) = self.period.positions(archive, &lineage, &log, branch).await?;
-        let from = self.from.or(since);
         let before = self.before.or(until);
+        let from = self.from.or(since).or_else(|| start_in_origins(&lineage, &log, branch, before));
 
         let mut plan =
             RestorePlan::new(&lineage, &log, branch, (from, before)).map_err(with_advice)?;
+        let mut used_ids = lineage.used_ids();
         if target != source {
             // The next writer also avoids the positions of the archived logs that have had the new name.
             let namesakes = archive.logs(target).await?;
-            plan.avoid(Lineage::read(archive, &namesakes).await?.used_end());
+            let namesakes = Lineage::read(archive, &namesakes).await?;
+            plan.avoid(namesakes.used_end());
+            used_ids.merge(namesakes.used_ids());
         }
         if self.no_gap {
             plan.leave_no_gap();
         }
-        Ok((plan, before))
+        let last_time = lineage.time_at(archive, (&log, branch), plan.positions().end - 1).await?;
+        Ok(Prepared { plan, before, last_time, used_ids })
     }
 }
 
@@ -306,6 +326,10 @@ impl fmt::Display for RestoreView {
         let Self { log, first, next, .. } = self;
         let records = crate::output::records(self.records);
         write!(f, "log {log} restored: {records}, at positions {first} to {}", next - 1)?;
+        if let Some(until_ms) = self.until_ms {
+            let time = exact_date(UNIX_EPOCH + Duration::from_millis(until_ms));
+            write!(f, "\nthe last record was written at {time}")?;
+        }
         if self.gap {
             write!(f, "\nthe next writer leaves a gap, and reads report it at position {next}")?;
         }
