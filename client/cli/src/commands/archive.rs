@@ -60,11 +60,12 @@ pub(crate) enum ArchiveCommand {
     Check(check::CheckArgs),
     /// Creates a log, or all logs, from the archived records, at their positions. Requires an admin certificate
     ///
-    /// The log gets a new id, new epochs and new timestamps, and accepts no writer until it is complete. If the command
+    /// The log gets a new id, higher epochs and new timestamps, and accepts no writer until it is complete. If the command
     /// is killed or fails, repeat it: it continues. A single restore ends at the first hole, and then exits with 1.
     ///
     /// Without --from, a single restore begins with the log's own records, and leaves those of its origin in the
-    /// archive. If several logs have had the name, it takes the one that descends from all others, or else needs --id.
+    /// archive, unless it is to end before its own.
+    /// If several logs have had the name, it takes the one that descends from all others, or else needs --id.
     /// After Ctrl-C or a failure, a writer can take the log over, with a gap; --all keeps its unfinished logs locked.
     /// If a reader has skipped that gap, delete the log before you repeat the command. Of two restores of one log at
     /// once, one is fenced. `inkfast status` and `log show` print the progress.
