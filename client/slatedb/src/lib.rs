@@ -36,8 +36,10 @@
 //! so file n + 1 is the record at position n.
 //!
 //! SlateDB replays the log when it opens a database. To have the log trimmed, pass
-//! [`garbage_collector`](InkfastWal::garbage_collector) to SlateDB's garbage collector.
+//! [`garbage_collector`](InkfastWal::garbage_collector) to SlateDB's garbage collector. If the log's policy names an
+//! archiver, the trims wait for that archiver, and for all cursors.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use inkfast::{Client, Error, Log};
@@ -58,27 +60,46 @@ mod writer;
 #[derive(Clone, Debug)]
 pub struct InkfastWal {
     client: Client,
+    /// For each database, the position up to which an operator has accepted gaps.
+    accepted_gaps: BTreeMap<Path, u64>,
 }
 
 impl InkfastWal {
     /// Stores write-ahead logs on the client's cluster.
     pub const fn new(client: Client) -> Self {
-        Self { client }
+        Self { client, accepted_gaps: BTreeMap::new() }
+    }
+
+    /// Lets the database at `path` continue without the writes that a disaster may have lost. Its writers and readers
+    /// skip the gaps of its log that end at the position `end` or before.
+    ///
+    /// By default, a gap fails the replay with [`Error::Lost`], which has that position. Keep the option until the
+    /// database has flushed a memtable with a new write.
+    #[must_use]
+    pub fn with_accepted_gap(mut self, path: impl Into<Path>, end: u64) -> Self {
+        self.accepted_gaps.insert(path.into(), end);
+        self
     }
 
     /// Returns the argument for `DbBuilder::with_wal_writer`. `path` is the database's path.
     pub fn writer(&self, path: impl Into<Path>) -> Box<dyn WriterInit> {
-        Box::new(Opener { log: self.log(&path.into()) })
+        let path = path.into();
+        Box::new(Opener { log: self.log(&path), accepted_gap: self.accepted_gap(&path) })
     }
 
     /// Returns the argument for `DbReaderBuilder::with_wal_reader`.
     pub fn reader(&self, path: impl Into<Path>) -> Arc<dyn WalReader> {
-        Arc::new(LogReader { log: self.log(&path.into()) })
+        let path = path.into();
+        Arc::new(LogReader { log: self.log(&path), accepted_gap: self.accepted_gap(&path) })
     }
 
     /// Returns the argument for `GarbageCollectorBuilder::with_wal_gc`.
     pub fn garbage_collector(&self, path: impl Into<Path>) -> Arc<dyn WalGc> {
         Arc::new(Trimmer { log: self.log(&path.into()) })
+    }
+
+    fn accepted_gap(&self, path: &Path) -> u64 {
+        self.accepted_gaps.get(path).copied().unwrap_or(0)
     }
 
     fn log(&self, path: &Path) -> Log {

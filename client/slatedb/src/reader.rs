@@ -3,17 +3,23 @@
 use std::ops::Bound;
 
 use async_trait::async_trait;
-use inkfast::{Error, Log, Records};
+use inkfast::{Error, Log, Record, Records};
 use slatedb::wal::{WalError, WalFileRange, WalIterator, WalReader, WalRows};
 
 use crate::{file_id, position, record, wal_error};
 
 pub(crate) struct LogReader {
     pub(crate) log: Log,
+    pub(crate) accepted_gap: u64,
 }
 
 /// Returns the rows of one write batch after another.
 pub(crate) struct RowIterator {
+    log: Log,
+    /// The position at which the iterator ends; none if it waits for new records.
+    end: Option<u64>,
+    /// The gaps that end at this position or before are skipped.
+    accepted_gap: u64,
     records: Records,
     batches: record::Decoder,
     /// The error that has ended the iterator. It is repeated, because the end would look like that of the log.
@@ -21,12 +27,13 @@ pub(crate) struct RowIterator {
 }
 
 impl RowIterator {
-    pub(crate) fn new(records: Records) -> Self {
-        Self { records, batches: record::Decoder::default(), failure: None }
+    pub(crate) fn new(log: Log, start: u64, end: Option<u64>, accepted_gap: u64) -> Self {
+        let records = read(&log, start, end);
+        Self { log, end, accepted_gap, records, batches: record::Decoder::default(), failure: None }
     }
 
     async fn next_rows(&mut self) -> Result<Option<WalRows>, Error> {
-        while let Some(found) = self.records.next().await.transpose()? {
+        while let Some(found) = self.next_record().await? {
             let rows = self.batches.decode(found.bytes).map_err(|why| {
                 Error::Invalid(format!("record {} of the log: {why}", found.position))
             })?;
@@ -37,6 +44,25 @@ impl RowIterator {
             }
         }
         Ok(None)
+    }
+
+    async fn next_record(&mut self) -> Result<Option<Record>, Error> {
+        loop {
+            match self.records.next().await.transpose() {
+                Err(Error::Lost { to, .. }) if to <= self.accepted_gap => {
+                    self.records = read(&self.log, to, self.end);
+                    self.batches = record::Decoder::after_gap();
+                }
+                next => return next,
+            }
+        }
+    }
+}
+
+fn read(log: &Log, start: u64, end: Option<u64>) -> Records {
+    match end {
+        Some(end) => log.read(start..end.max(start)),
+        None => log.tail(start),
     }
 }
 
@@ -51,12 +77,12 @@ impl WalReader for LogReader {
             Bound::Excluded(before) => before,
             Bound::Unbounded => 0,
         };
-        let records = match end {
-            Bound::Included(last) => self.log.read(start..last.max(start)),
-            Bound::Excluded(end) => self.log.read(start..position(end).max(start)),
-            Bound::Unbounded => self.log.tail(start),
+        let end = match end {
+            Bound::Included(last) => Some(last),
+            Bound::Excluded(end) => Some(position(end)),
+            Bound::Unbounded => None,
         };
-        Ok(Box::new(RowIterator::new(records)))
+        Ok(Box::new(RowIterator::new(self.log.clone(), start, end, self.accepted_gap)))
     }
 
     async fn last_wal_file_id(&self, replay_after_wal_id: u64) -> Result<u64, WalError> {

@@ -95,9 +95,16 @@ pub(crate) struct Decoder {
     joined: BytesMut,
     /// The number of the next part.
     next: u32,
+    /// Whether no batch has begun since a gap in the log.
+    is_after_gap: bool,
 }
 
 impl Decoder {
+    /// Returns a decoder for the records after a gap. It drops the rest of a batch whose earlier parts were lost.
+    pub(crate) fn after_gap() -> Self {
+        Self { is_after_gap: true, ..Self::default() }
+    }
+
     /// Returns the rows of the batch that this record completes; none if parts are missing.
     pub(crate) fn decode(&mut self, mut record: Bytes) -> Result<Option<Vec<RowEntry>>, String> {
         let kind = record.first().copied();
@@ -110,6 +117,9 @@ impl Decoder {
         if number == 0 {
             // The writer of the parts before has died. Its batch is not applied.
             *self = Self::default();
+        }
+        if self.is_after_gap {
+            return Ok(None);
         }
         if number != self.next {
             return Err(format!(
@@ -209,6 +219,18 @@ mod tests {
             \x09\xff\xff\xff\xff\xff\xff\xff\x7f\0\0\0\0\0\0\0\0\
             \x0e\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0b";
         assert_eq!(decode(Bytes::from_static(record)), Ok(Some(batch())));
+    }
+
+    #[test]
+    fn the_rest_of_a_batch_after_a_gap_is_dropped() {
+        let parts = split(encode_batch(&batch()), 20);
+        let mut decoder = Decoder::after_gap();
+        let mut decoded = Vec::new();
+        for part in parts[1..].iter().chain(&parts) {
+            decoded.extend(decoder.decode(part.clone()).unwrap());
+        }
+        assert_eq!(decoded, [batch()]);
+        assert!(decoder.decode(parts[1].clone()).is_err(), "no gap explains this part");
     }
 
     #[test]

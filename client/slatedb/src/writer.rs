@@ -26,6 +26,7 @@ const METASTORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Takes the log over when a database is opened.
 pub(crate) struct Opener {
     pub(crate) log: Log,
+    pub(crate) accepted_gap: u64,
 }
 
 #[async_trait]
@@ -36,14 +37,9 @@ impl WriterInit for Opener {
     ) -> Result<WriterInitResult, WalError> {
         let (log, end) = self.take_over(manifest).await?;
         let replayed = manifest.replay_after_wal_id();
-        if replayed > end {
-            return Err(wal_error(Error::Invalid(format!(
-                "the database has replayed {replayed} files of its write-ahead log, but log {} has {end} \
-                 records: the database was written with another write-ahead log, or the log was deleted",
-                self.log.name()
-            ))));
-        }
-        let replay_iterator = Box::new(RowIterator::new(self.log.read(replayed..end)));
+        self.check_end(replayed, end)?;
+        let replay_iterator =
+            Box::new(RowIterator::new(self.log.clone(), replayed, Some(end), self.accepted_gap));
         Ok(WriterInitResult { replay_iterator, wal_writer: Box::new(Writer::new(log, end)) })
     }
 }
@@ -56,6 +52,10 @@ impl Opener {
             let epoch = self.epoch().await.map_err(wal_error)?;
             // Fails if a newer instance has opened the database. The log is left to that one.
             manifest.refresh().await?;
+            if epoch.is_none() {
+                // Do not replace a deleted log with an empty one, which would be in the way of its restore.
+                self.check_end(manifest.replay_after_wal_id(), 0)?;
+            }
             let taken = async {
                 let log = self.log.take_over().after(epoch).await?;
                 let end = log.ensure_linearizable().await?;
@@ -67,6 +67,18 @@ impl Opener {
                 taken => return taken.map_err(wal_error),
             }
         }
+    }
+
+    /// Fails if the log ends before the position up to which the database has replayed it.
+    fn check_end(&self, replayed: u64, end: u64) -> Result<(), WalError> {
+        if replayed > end {
+            return Err(wal_error(Error::Invalid(format!(
+                "the database has replayed {replayed} files of its write-ahead log, but log {} has {end} \
+                 records: the database was written with another write-ahead log, or the log was deleted",
+                self.log.name()
+            ))));
+        }
+        Ok(())
     }
 
     /// Returns the epoch of the log's last writer; none if there is no log yet.

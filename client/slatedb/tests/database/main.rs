@@ -23,6 +23,7 @@ use tempfile::TempDir;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+mod disasters;
 mod latency;
 /// Its unit tests run here: another program with SlateDB in it would take as long to build.
 #[path = "../../src/record.rs"]
