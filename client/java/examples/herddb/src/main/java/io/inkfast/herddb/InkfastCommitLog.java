@@ -12,6 +12,7 @@ import io.inkfast.Log;
 import io.inkfast.LogIterator;
 import io.inkfast.LogRecord;
 import io.inkfast.LogWriter;
+import io.inkfast.TakeOver;
 import java.io.EOFException;
 import java.lang.System.Logger.Level;
 import java.util.concurrent.CompletableFuture;
@@ -25,30 +26,29 @@ final class InkfastCommitLog extends CommitLog {
     private static final System.Logger LOGGER = System.getLogger(InkfastCommitLog.class.getName());
 
     private final Log log;
-    private final Function<Log, LogWriter> takeOver;
+    private final Function<TakeOver, LogWriter> runTakeOver;
+    /** An operator has accepted the gaps that end at this position or before. */
+    private final long acceptedGap;
     /** Null until this process leads. */
     private volatile LogWriter writer;
     /** The last entry that the checkpoint or a recovery has covered. */
     private volatile LogSequenceNumber recovered = LogSequenceNumber.START_OF_TIME;
     private volatile boolean isClosed;
 
-    InkfastCommitLog(Log log, Function<Log, LogWriter> takeOver) {
+    InkfastCommitLog(Log log, Function<TakeOver, LogWriter> runTakeOver, long acceptedGap) {
         this.log = log;
-        this.takeOver = takeOver;
+        this.runTakeOver = runTakeOver;
+        this.acceptedGap = acceptedGap;
     }
 
     @Override
     public void recovery(LogSequenceNumber checkpoint, BiConsumer<LogSequenceNumber, LogEntry> apply, boolean fencing) {
         if (fencing) {
-            lead();
+            lead(checkpoint);
         }
         recovered = checkpoint;
-        try (LogIterator<LogRecord> records = log.read(checkpoint.offset + 1)) {
-            for (LogRecord record : records) {
-                LogSequenceNumber number = numberOf(record.position());
-                apply.accept(number, LogEntry.deserialize(record.bytes()));
-                recovered = number;
-            }
+        try {
+            replay(checkpoint.offset + 1, apply);
         } catch (InkfastException.Trimmed error) {
             throw new FullRecoveryNeededException(error);
         } catch (InkfastException.NotFound error) {
@@ -61,9 +61,33 @@ final class InkfastCommitLog extends CommitLog {
         }
     }
 
-    private void lead() {
+    /** Applies the entries from a position on, and skips the accepted gaps. */
+    private void replay(long from, BiConsumer<LogSequenceNumber, LogEntry> apply) throws EOFException {
+        long position = from;
+        while (true) {
+            try (LogIterator<LogRecord> records = log.read(position)) {
+                for (LogRecord record : records) {
+                    LogSequenceNumber number = numberOf(record.position());
+                    apply.accept(number, LogEntry.deserialize(record.bytes()));
+                    recovered = number;
+                }
+                return;
+            } catch (InkfastException.Lost gap) {
+                if (gap.to() > acceptedGap) {
+                    String why = "log " + log.name() + " has a gap: to continue without its commits, pass "
+                            + gap.to() + " to InkfastCommitLogManager as the log's accepted gap";
+                    throw new LogNotAvailableException(why, gap);
+                }
+                position = gap.to();
+            }
+        }
+    }
+
+    private void lead(LogSequenceNumber checkpoint) {
+        // A checkpoint shows that the log has existed. A new log would use the checkpoint's positions again.
+        TakeOver takeOver = checkpoint.isStartOfTime() ? log.takeOver() : log.takeOver().onlyExisting();
         try {
-            writer = takeOver.apply(log);
+            writer = runTakeOver.apply(takeOver);
         } catch (InkfastException error) {
             throw new LogNotAvailableException("cannot take over log " + log.name(), error);
         }
