@@ -25,6 +25,7 @@ import inkfast
 from . import tenants
 from .cluster import Cluster
 from .meter import HEADER, Meter
+from .ports import Ports
 from .service import Service
 from .steps import STEPS, Bench
 
@@ -41,7 +42,6 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--written", type=int, default=10_000, help="how many of them have a record; default: 10000")
     parser.add_argument("--steps", nargs="+", choices=STEPS, default=list(STEPS), metavar="STEP", help="default: all")
     parser.add_argument("--seconds", type=int, default=120, help="the limit of `idle` and `rebalance`; default: 120")
-    parser.add_argument("--port", type=int, default=24000, help="the first of the daemons' ports; default: 24000")
     parser.add_argument("--dir", type=Path, help="keeps the cluster here, and continues with one that is there")
     arguments = parser.parse_args()
     if arguments.bookies < 3:
@@ -55,8 +55,8 @@ def parse_arguments() -> argparse.Namespace:
 def measure(arguments: argparse.Namespace, home: Path) -> None:
     logs = Path(tempfile.mkdtemp(prefix="logs-", dir=home))
     note(f"starting the cluster, whose processes log to {logs}")
-    with Processes(logs) as processes, Meter() as meter:
-        cluster = Cluster(processes, meter, Path(os.environ["INKFAST"]), home, arguments.port)
+    with Ports() as ports, Processes(logs) as processes, Meter() as meter:
+        cluster = Cluster(processes, meter, Path(os.environ["INKFAST"]), home, ports)
         cluster.deploy(arguments.bookies)
         with Service(cluster.grant("service", "service")) as service:
             log_count = arguments.ledgers // tenants.SEGMENTS_PER_LOG

@@ -13,6 +13,7 @@ from typing import Any
 from processes import TIMEOUT, Process, Processes
 
 from .meter import Kind, Meter
+from .ports import Ports
 
 MEMBERS = 3
 RACKS = 3
@@ -58,20 +59,20 @@ class Daemon:
 
 
 class Cluster:
-    def __init__(self, processes: Processes, meter: Meter, command: Path, home: Path, first_port: int) -> None:
+    def __init__(self, processes: Processes, meter: Meter, command: Path, home: Path, ports: Ports) -> None:
         self._processes = processes
         self._meter = meter
         self._command = command
         self._home = home
         self.certs = home / "certs"
-        self._first_port = first_port
+        self._ports = ports
         self._process_numbers = itertools.count()
         self.members = [self._daemon("metastore", number) for number in range(MEMBERS)]
         self.bookies: list[Daemon] = []
         self._admin_config = self._write_config("admin", "")
 
     def _daemon(self, kind: Kind, number: int) -> Daemon:
-        address = f"127.0.0.1:{self._first_port + number}"
+        address = self._ports.address(self._home / f"port-{number}")
         return Daemon(kind, self._home / f"{kind}-{number}", address, f"rack-{number % RACKS}")
 
     def _write_config(self, name: str, more: str) -> Path:
