@@ -20,6 +20,12 @@ use crate::directories::LedgerDirectories;
 use crate::directories::mirror_file::MirrorWriter;
 use crate::directories::open_directory::OpenDirectory;
 
+use lag::Lag;
+
+mod lag;
+
+/// How often a lag is measured again while no mirrored key changes.
+const LAG_INTERVAL: Duration = Duration::from_secs(5);
 /// The usual time between two writes, which share the disk with the journal.
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -73,6 +79,7 @@ struct Mirror<'a> {
     /// The file of the running scan.
     new: Option<OpenMirror<'a>>,
     next_write_at: Instant,
+    lag: Option<Lag>,
 }
 
 struct OpenMirror<'a> {
@@ -97,6 +104,7 @@ impl<'a> Mirror<'a> {
             current: None,
             new: None,
             next_write_at: Instant::now(),
+            lag: None,
         };
         mirror.start_scan(&history).await?;
         Ok(mirror)
@@ -123,7 +131,8 @@ impl<'a> Mirror<'a> {
             let _ = timeout_at(self.next_write_at, self.directories.mirror_awaited()).await;
         };
         let event = self.feed.next(pause).await.map_err(|error| error.to_string())?;
-        if matches!(event, MirrorEvent::Interrupted | MirrorEvent::Ended(_)) {
+        let is_connected = !matches!(event, MirrorEvent::Interrupted | MirrorEvent::Ended(_));
+        if !is_connected {
             self.directories.set_mirror_current(false);
         }
 
@@ -136,7 +145,7 @@ impl<'a> Mirror<'a> {
         }
 
         match event {
-            MirrorEvent::Interrupted => {}
+            MirrorEvent::Interrupted | MirrorEvent::Progress => {}
             MirrorEvent::Ended(error) => {
                 tracing::info!(%error, "the mirror has missed changes, scanning the catalog again");
                 return Ok(ControlFlow::Break(()));
@@ -147,7 +156,6 @@ impl<'a> Mirror<'a> {
                 if !history.includes(self.feed.point()) {
                     return Ok(ControlFlow::Break(()));
                 }
-                self.directories.set_mirror_current(self.current.is_some());
             }
             MirrorEvent::Page(batch) => self.append_to_new(batch).await?,
             MirrorEvent::Changes(batch) => {
@@ -166,6 +174,12 @@ impl<'a> Mirror<'a> {
             }
         }
 
+        if is_connected && self.current.is_some() {
+            self.lag = Lag::measure(self.lag, self.feed.point().revision, history.revision);
+            self.feed.report_progress_at(self.lag.map(|_| Instant::now() + LAG_INTERVAL));
+            self.directories.set_mirror_current(!self.lag.is_some_and(Lag::is_excessive));
+        }
+
         let is_bloated = self.current.as_ref().is_some_and(|file| file.writer.is_bloated());
         if is_bloated && self.new.is_none() {
             self.start_scan(&history).await?;
@@ -181,7 +195,6 @@ impl<'a> Mirror<'a> {
         self.current = Some(file.append(batch).await?);
         self.check.on_mirrored(point);
         self.directories.set_mirrored(Some(point.revision));
-        self.directories.set_mirror_current(true);
         Ok(())
     }
 
@@ -247,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_mirror_is_current_during_a_rewrite_but_not_after_missed_changes() {
+    async fn a_mirror_is_current_during_a_rewrite_but_not_if_it_lags_or_misses_changes() {
         let disk = MemoryDisk::new();
         journal::create(&disk, Uuid::nil()).unwrap();
         let directory = Directory { path: "d".into(), disk: Arc::new(disk.clone()) };
@@ -282,11 +295,27 @@ mod tests {
             assert!(directories.has_mirror());
         }
 
+        // Each of these changes fills a response. The last one is not mirrored, and so causes no event.
+        put("busy", VALUE_BYTES_MAX).await;
+        let revision = put("busy", VALUE_BYTES_MAX).await;
+        store.commit(Transaction::new().put("other", vec![0; VALUE_BYTES_MAX])).await.unwrap();
+        assert!(mirror.step().await.unwrap().is_continue());
+        assert!(directories.has_mirror());
+        tokio::time::advance(2 * lag::LAG_MAX).await;
+        assert!(mirror.step().await.unwrap().is_continue());
+        assert!(!directories.has_mirror());
+        let deadline = Instant::now() + lag::LAG_MAX;
+        while !directories.has_mirror() || mirror.new.is_some() {
+            assert!(timeout_at(deadline, mirror.step()).await.unwrap().unwrap().is_continue());
+        }
+        let (caught_up, _) = recoverable(&disk);
+        assert!(caught_up >= revision);
+
         for _ in 0..=RECENT_BYTES_MAX / VALUE_BYTES_MAX {
             put("busy", VALUE_BYTES_MAX).await;
         }
         assert!(mirror.step().await.unwrap().is_break());
         assert!(!directories.has_mirror());
-        assert_eq!(recoverable(&disk), (revision, 3));
+        assert_eq!(recoverable(&disk), (caught_up, 3));
     }
 }

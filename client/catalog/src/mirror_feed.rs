@@ -11,14 +11,14 @@ use futures::future::maybe_done;
 use inkfast_metastore::{Change, Error as StoreError, KeyValue, Page, Scan, Version, Watch};
 use inkfast_wire::Backoff;
 use tokio::task::JoinSet;
-use tokio::time::{Duration, sleep};
+use tokio::time::{Duration, Instant, sleep};
 
 use crate::history::{History, HistoryPoint, with_start};
 use crate::mirror::{MirrorBatch, SKIPPED};
 use crate::proto::MirrorRow;
 use crate::{Catalog, CatalogError, Key, Kind, METASTORE_BACKOFF};
 
-/// How often a finished scan asks how far the watch has got. Some revisions change no key, and so wake nobody.
+/// How often we ask how far the watch has got, if that matters. Some revisions change no key, and so wake nobody.
 const PROGRESS_POLL: Duration = Duration::from_secs(1);
 /// The backoff after a page has failed.
 const PAGE_BACKOFF: Backoff = Backoff::from_millis(200, 5000);
@@ -40,6 +40,9 @@ pub enum MirrorEvent {
     Page(MirrorBatch),
     /// The pages and the changes since the start of the scan add up to the catalog. The batch has only the revision.
     ScanComplete(MirrorBatch),
+    /// The time of [`report_progress_at`](MirrorFeed::report_progress_at) has come. The feed's point may have passed
+    /// changes that are not mirrored.
+    Progress,
     /// The watch cannot continue, so a new feed and a new mirror must begin.
     Ended(CatalogError),
 }
@@ -54,6 +57,7 @@ pub struct MirrorFeed {
     /// The sizes of the last two responses of the watch, including the keys that are not mirrored.
     response_bytes: [usize; 2],
     scan: Option<RunningScan>,
+    progress_due_at: Option<Instant>,
 }
 
 /// A scan that is not complete yet.
@@ -80,6 +84,7 @@ impl Catalog {
             followed: history,
             response_bytes: [0, 0],
             scan: None,
+            progress_due_at: None,
         }
     }
 }
@@ -103,6 +108,11 @@ impl MirrorFeed {
         self.followed.point()
     }
 
+    /// Asks for one [`MirrorEvent::Progress`] at about this time. `None` cancels that.
+    pub const fn report_progress_at(&mut self, time: Option<Instant>) {
+        self.progress_due_at = time;
+    }
+
     /// Waits for the next event. Lets changes accumulate until `pause` ends, unless the feed is behind.
     pub async fn next(
         &mut self,
@@ -121,7 +131,13 @@ impl MirrorFeed {
                 return Ok(MirrorEvent::ScanComplete(batch));
             }
 
+            if self.progress_due_at.is_some_and(|time| time <= Instant::now()) {
+                self.progress_due_at = None;
+                return Ok(MirrorEvent::Progress);
+            }
+
             let is_catching_up = finished_scan.is_some();
+            let needs_progress = is_catching_up || self.progress_due_at.is_some();
             let has_backlog = self.response_bytes.iter().sum::<usize>() >= BACKLOG_BYTES;
             let next_changes = async {
                 if !is_catching_up && !has_backlog {
@@ -141,7 +157,7 @@ impl MirrorFeed {
                 biased;
                 page = next_page => return Ok(MirrorEvent::Page(page?)),
                 response = next_changes => response,
-                () = sleep(PROGRESS_POLL), if is_catching_up => continue,
+                () = sleep(PROGRESS_POLL), if needs_progress => continue,
             };
             self.followed.revision = watch.seen().get();
             match response {
