@@ -202,6 +202,7 @@ impl Monitor {
         };
         match within(RECHECK_TIMEOUT, survey.recheck(client, store)).await {
             Ok(health) => {
+                self.schedule.lock().on_recheck(!health.blocked_logs.is_empty());
                 let health = Arc::new(health);
                 self.record(began, Some(&health));
                 self.state().on_health(began, health, to_unix_ms(SystemTime::now()));

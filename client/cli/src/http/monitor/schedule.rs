@@ -25,6 +25,10 @@ pub(super) struct Schedule {
     keys: usize,
     /// Whether a check has failed or found the cluster unhealthy since the last scan began.
     is_urgent: bool,
+    /// Whether the last recheck has found blocked logs.
+    has_blocked_logs: bool,
+    /// Whether rechecks have begun to find blocked logs since the last scan began.
+    needs_confirmation: bool,
 }
 
 impl Schedule {
@@ -39,7 +43,7 @@ impl Schedule {
         if self.is_urgent {
             interval /= URGENT_SPEEDUP;
         }
-        began.elapsed() >= interval
+        self.needs_confirmation || began.elapsed() >= interval
     }
 
     /// Returns whether scans are too rare or too slow to notice in time that a daemon is down.
@@ -52,6 +56,7 @@ impl Schedule {
         self.began = Some(began);
         self.is_scanning = true;
         self.is_urgent = false;
+        self.needs_confirmation = false;
     }
 
     /// `keys` is `None` if the scan has failed.
@@ -60,6 +65,15 @@ impl Schedule {
         if let Some(keys) = keys {
             self.keys = keys;
         }
+    }
+
+    /// Notes whether a recheck has found blocked logs. Their alert fires after a minute, and their ledgers may have moved
+    /// since the last scan, as in a drain. So the first such recheck makes a scan due at once.
+    pub(super) const fn on_recheck(&mut self, has_blocked_logs: bool) {
+        if has_blocked_logs && !self.has_blocked_logs {
+            self.needs_confirmation = true;
+        }
+        self.has_blocked_logs = has_blocked_logs;
     }
 
     /// Notes that a check has failed, or has found the cluster unhealthy.
@@ -107,6 +121,17 @@ mod tests {
     async fn a_problem_brings_the_next_scan_forward() {
         assert_eq!(count(1_000_000, |round| round == 1).await, (4, 240));
         assert_eq!(count(1_000_000, |_| true).await, (24, 240));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn newly_blocked_logs_cause_one_scan_at_once() {
+        let mut schedule = Schedule::default();
+        for (is_blocked, is_due) in [(true, true), (true, false), (false, false), (true, true)] {
+            schedule.on_scan_begun(Instant::now());
+            schedule.on_scan_ended(Some(4_000_000));
+            schedule.on_recheck(is_blocked);
+            assert_eq!(schedule.is_scan_due(), is_due);
+        }
     }
 
     #[tokio::test(start_paused = true)]
