@@ -29,6 +29,8 @@ const AHEAD_MAX: u64 = 24 * 3600 * 1000 * NUMBERS_PER_MS;
 const MARGIN_MIN: u64 = 1 << 20;
 /// How many blocks of ids are allocated at once.
 const BLOCKS_MAX: u64 = 64;
+/// How many restores can leap at once, and at the same speed, without going far beyond their floor.
+const RESTORES_MAX: u64 = 16;
 
 /// Ledger ids that an archive or a backup shows to have been issued, each with its cluster.
 #[derive(Clone, Debug, Default)]
@@ -68,7 +70,7 @@ impl UsedIds {
     }
 
     /// Makes all later epochs of the client's cluster higher than these ids. Returns a warning if they may still be
-    /// lower. A repeated call does not leap again.
+    /// lower. Repeated calls do not add their margins up.
     pub async fn raise_epochs(&self, client: &Client) -> Result<Option<String>, Error> {
         let leap = self.decide(client.cluster_id(), clock_number(unix_time_ms()));
         if let Some(floor) = leap.floor {
@@ -126,18 +128,23 @@ const fn clock_number(time_ms: u64) -> u64 {
 async fn skip_ids_below(catalog: &Catalog, floor: u64) -> Result<(), CatalogError> {
     let mut next = catalog.skip_ledger_ids(1).await?;
     while next < floor {
-        // A round covers at most half of a long distance, so that two restores at once do not leap twice as far.
-        let distance = floor - next;
-        let step = if distance > MARGIN_MIN { distance / 2 } else { distance };
-        let block_size = step.min(SEQUENCE_BLOCK_MAX);
-        let block_count = (step / block_size).min(BLOCKS_MAX);
-
+        let (block_count, block_size) = next_round(floor - next);
         let blocks = (0..block_count).map(|_| catalog.skip_ledger_ids(block_size));
         for end in try_join_all(blocks).await? {
             next = next.max(end);
         }
     }
     Ok(())
+}
+
+/// Returns how many blocks of which size to allocate next, at this distance from the floor.
+///
+/// Restores that run at once do not know of each other's blocks. So a round covers only a share of a long distance.
+/// Together they would otherwise pass the floor, and take the ids days beyond the clock number.
+fn next_round(distance: u64) -> (u64, u64) {
+    let step = (distance / RESTORES_MAX).max(MARGIN_MIN).min(distance);
+    let block_size = step.min(SEQUENCE_BLOCK_MAX);
+    ((step / block_size).min(BLOCKS_MAX), block_size)
 }
 
 #[cfg(test)]
@@ -172,6 +179,16 @@ mod tests {
         let mut ids = UsedIds::default();
         ids.add_index(&index(&[(0, 10, 5 * LEAP), (10, 20, 7)]));
         assert_eq!(ids.decide(Some(OWN), CLOCK).floor, Some(6 * LEAP));
+    }
+
+    #[test]
+    fn concurrent_leaps_end_near_their_floor() {
+        let mut next = 0;
+        while next < CLOCK {
+            let (block_count, block_size) = next_round(CLOCK - next);
+            next += 12 * block_count * block_size;
+        }
+        assert!(next - CLOCK < 12 * MARGIN_MIN, "{next}");
     }
 
     #[tokio::test]
