@@ -83,7 +83,7 @@ pub struct Summary {
     /// The log that it was restored from, if that has the same name and later records.
     pub longer_origin: Option<LogIdentity>,
     /// Whether the backup has a trim that is newer than the last archived record, and the archive has no notes of the
-    /// log's trims. The snapshot that has allowed the trim may then be missing.
+    /// log's trims, or lacks the records from the last justified one. The log may then have no complete snapshot.
     pub may_lack_snapshot: bool,
     /// Whether a hole in the archive has moved the first position beyond that of the last restored trim.
     pub is_cut_by_hole: bool,

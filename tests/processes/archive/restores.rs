@@ -186,6 +186,18 @@ fn cluster_to_lose() -> Cluster {
 }
 
 #[test]
+fn records_are_archived_even_if_the_notes_of_trims_are_refused() {
+    let cluster = Cluster::start(3);
+    append(&cluster, "orders", 10);
+    run(&cluster, "archive init ./bucket").expect_success();
+    fs::write(cluster.home().join("bucket/trims"), "").unwrap();
+    let error = run(&cluster, "archive copy ./bucket orders").expect_failure(1);
+    assert!(error.contains("trims/orders"), "{error}");
+    let last = run(&cluster, "archive read ./bucket orders --from 9").expect_success();
+    assert!(!last.is_empty());
+}
+
+#[test]
 fn a_trim_comes_back_only_with_the_snapshot_that_follows_it() {
     let cluster = Cluster::start(3);
     let succeed = |line: &str| drop(run(&cluster, line).expect_success());
@@ -198,9 +210,15 @@ fn a_trim_comes_back_only_with_the_snapshot_that_follows_it() {
         succeed(&format!("log trim {name} --before 10 --consumed"));
     }
     succeed("archive copy ./bucket current");
+    // The archiver first sees this log after its trim.
+    append(&cluster, "late", 10);
+    append(&cluster, "late", 2);
+    succeed("log trim late --before 10 --consumed");
+    succeed("archive copy ./bucket late");
     succeed("metastore backup saved.backup");
     succeed("log delete behind --yes");
     succeed("log delete current --yes");
+    succeed("log delete late --yes");
 
     // Returns the planned positions, and whether the command warns of a missing snapshot.
     let plan = |selection: &str| {
@@ -214,6 +232,8 @@ fn a_trim_comes_back_only_with_the_snapshot_that_follows_it() {
     assert_eq!(plan("behind"), (0..10, false));
     assert_eq!(plan("current"), (10..12, false));
     assert_eq!(plan("current --before 11"), (0..11, false));
+    assert_eq!(plan("late"), (10..12, false));
+    assert_eq!(plan("late --before 11"), (10..11, true));
 
     // An archive of 0.1.5 has no notes.
     fs::remove_dir_all(cluster.home().join("bucket/trims")).unwrap();

@@ -7,7 +7,8 @@
 //! 4. Store an object, and read it back. Only then move the cursor, on the condition of its version.
 //!
 //! A restore trusts the [notes of trims](crate::trims). For those, the log's first position is read in step 1, and its
-//! end only afterwards. The note is stored before any object, so that no log seems archived by an earlier release.
+//! end only afterwards. The note is stored before any object, so that no log seems archived by an earlier release,
+//! unless the bucket refuses it.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -119,8 +120,10 @@ impl LogCopy<'_> {
     /// Copies the records that can be read now.
     pub(super) async fn run(&self) -> Result<Ending, Error> {
         for _ in 0..TRIES_MAX {
-            match self.try_copy().await {
+            let mut noted = Ok(());
+            match self.try_copy(&mut noted).await {
                 Err(error) if error.is_conflict() => {}
+                Ok(Ending::Finished) => return noted.map(|()| Ending::Finished),
                 copied => return copied,
             }
         }
@@ -128,8 +131,8 @@ impl LogCopy<'_> {
     }
 
     /// Makes one attempt to copy the records from the cursor to the end of the log. Fails with a conflict if the cursor
-    /// changes meanwhile.
-    async fn try_copy(&self) -> Result<Ending, Error> {
+    /// changes meanwhile. If the bucket refuses the note of a trim, `noted` gets that error, and the copy continues.
+    async fn try_copy(&self, noted: &mut Result<(), Error>) -> Result<Ending, Error> {
         let log = self.archiver.client.log(self.name);
         let reader = log.reader();
         let mut progress = self.read_cursor(&reader).await?;
@@ -143,7 +146,11 @@ impl LogCopy<'_> {
         // A log that has never had a record leaves nothing in the archive.
         if end > 0 {
             let note = trim_note(progress.log.value.first(), end, has_unconfirmed);
-            self.note_trim(&reader, progress.log.value.id, note).await?;
+            match self.note_trim(&reader, progress.log.value.id, note).await {
+                // A bucket's policy from an earlier release may allow only `logs/`.
+                Err(refusal @ Error::Invalid(_)) => *noted = Err(refusal),
+                other => other?,
+            }
         }
         if end <= progress.position {
             return Ok(Ending::Finished);

@@ -243,7 +243,7 @@ fn summarize(
     Summary {
         ends_too_early: has_earlier_end && plan.records() == 0,
         longer_origin,
-        may_lack_snapshot: saved.is_some_and(|saved| may_lack_snapshot(facts, saved, end)),
+        may_lack_snapshot: saved.is_some_and(|saved| may_lack_snapshot(facts, saved, &source, end)),
         is_cut_by_hole,
         warnings: lineage.warnings(),
         source,
@@ -256,11 +256,22 @@ fn summarize(
     }
 }
 
-/// Returns whether the backup has a trim by the log's program, and is newer than the records before `end`. That matters
-/// only if the archive has no notes of the log's trims.
-fn may_lack_snapshot(facts: &Facts, saved: &SavedLog, end: u64) -> bool {
-    let is_backup_newer = end <= saved.metadata.first() || end < saved.end();
-    facts.notes.is_empty() && is_trimmed_by_program(saved) && end > 0 && is_backup_newer
+/// Returns whether a log that is restored up to `end` may begin at a trim by its program, without the snapshot.
+fn may_lack_snapshot(facts: &Facts, saved: &SavedLog, source: &LogIdentity, end: u64) -> bool {
+    if !is_trimmed_by_program(saved) || end == 0 {
+        return false;
+    }
+    let saved_first = saved.metadata.first();
+    if facts.notes.is_empty() {
+        // The log begins at the backup's trim, so the backup must not be newer than the records.
+        return end <= saved_first || end < saved.end();
+    }
+
+    // The log should begin before the backup's trim, but those records may have expired or never been archived.
+    let branch = facts.shared.selection.branch;
+    let wanted_first = facts.candidates().wanted_first(source, branch, end);
+    let archived_first = facts.lineage.index(source, branch).positions().start;
+    wanted_first < saved_first && wanted_first < archived_first
 }
 
 /// Returns the options of a saved log, with the replication and the placement of `given` if there are any.

@@ -192,9 +192,9 @@ fn warn_of_plan(name: &str, summary: &Summary) {
     }
     if summary.may_lack_snapshot {
         note(format_args!(
-            "warning: the backup is newer than the archived records of log {name}, whose archiver has not noted \
-             its trims, so the log may begin after its last complete snapshot; if its program needs one, restore it \
-             with an older backup"
+            "warning: the backup is newer than the restored records of log {name}, so the log may begin after its \
+             last complete snapshot; if its program needs one, restore it with an older backup or a later end, \
+             provided that `inkfast archive list` shows more records"
         ));
     }
 }
