@@ -38,7 +38,7 @@ pub use crate::error::StateError;
 pub use change_feed::{
     ChangeFeed, PROGRESS_INTERVAL, RECENT_BYTES_MAX, RECENT_CHANGES_MAX, WATCHERS_MAX, Watcher,
 };
-pub use leap::{LEAP, leap};
+pub use leap::{FIRST_RESTORE, LEAP, NUMBERS_PER_MS, leap};
 pub use lease_deadlines::{LeaseDeadlines, LeaseTerms};
 use rows::{
     COUNTERS, GENERATION, LEASES, decode, key_row, lease_key_row, lease_row, order_row, read,

@@ -14,15 +14,11 @@ use inkfast::{Client, Error};
 use inkfast_catalog::backup::Backup;
 use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_metastore::limits::SEQUENCE_BLOCK_MAX;
-use inkfast_metastore::state::LEAP;
+use inkfast_metastore::state::{FIRST_RESTORE, LEAP, NUMBERS_PER_MS};
 use uuid::Uuid;
 
 use crate::index::Index;
 
-/// The Unix time in milliseconds at which the clock number was 0: the beginning of 2026.
-const CLOCK_START_MS: u64 = 1_767_225_600_000;
-/// How fast the clock number grows.
-const NUMBERS_PER_MS: u64 = 1 << 11;
 /// How far a real id can be ahead of the clock number, because of wrong clocks and repeated restores: a day.
 const AHEAD_MAX: u64 = 24 * 3600 * 1000 * NUMBERS_PER_MS;
 /// The margin above an id that has reached the clock number. The clock passes it in half a second.
@@ -121,7 +117,7 @@ impl UsedIds {
 
 /// Returns the number at which a metastore continues if it is restored at a Unix time in milliseconds.
 const fn clock_number(time_ms: u64) -> u64 {
-    time_ms.saturating_sub(CLOCK_START_MS) * NUMBERS_PER_MS
+    time_ms.saturating_sub(FIRST_RESTORE.as_secs() * 1000) * NUMBERS_PER_MS
 }
 
 /// Discards the cluster's unused ledger ids below `floor`.

@@ -22,11 +22,11 @@ use std::ops::RangeInclusive;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use inkfast_disk::{Disk, Disks};
-use inkfast_metastore::state::{Rows, StateError};
+use inkfast_metastore::state::{FIRST_RESTORE, NUMBERS_PER_MS, Rows, StateError};
 use inkfast_metastore::{Version, state};
 use prost::Message;
 use redb::{Database, Durability};
@@ -64,11 +64,6 @@ const VERSIONS: RangeInclusive<u32> = 1..=VERSION;
 const FIRST_LINE_BYTES_MAX: u64 = 64;
 /// The most bytes of a record: a chunk with the largest row, and its encoding.
 const RECORD_BYTES_MAX: usize = 4 * CHUNK_BYTES;
-
-/// The earliest possible time of a restore, as Unix time: the beginning of 2026.
-const FIRST_RESTORE: Duration = Duration::from_secs(1_767_225_600);
-/// More numbers than a cluster can issue in a millisecond. They reach 2^53 in the year 2165.
-const NUMBERS_PER_MS: u64 = 1 << 11;
 
 /// A backup that is being sent.
 pub(crate) struct Backup {

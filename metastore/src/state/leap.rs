@@ -1,5 +1,7 @@
 //! Advances all counters when an old copy of the state, such as a backup, is restored.
 
+use std::time::Duration;
+
 use super::rows::{COUNTERS, GENERATION, RowsMut, SEQUENCES, key_row, read, text, write};
 use super::{end_lease, generation, leases, rows_with_prefix, scan};
 use crate::error::StateError;
@@ -9,6 +11,13 @@ use crate::proto::{Counters, StoredGeneration, StoredKey, StoredSequence};
 /// The minimum amount by which a restore advances the counters. No cluster uses this many numbers
 /// between two backups.
 pub const LEAP: u64 = 1 << 32;
+
+/// The earliest possible time of a restore, as Unix time: the beginning of 2026.
+#[doc(hidden)]
+pub const FIRST_RESTORE: Duration = Duration::from_secs(1_767_225_600);
+/// More numbers than a cluster can issue in a millisecond. They reach 2^53 in the year 2165.
+#[doc(hidden)]
+pub const NUMBERS_PER_MS: u64 = 1 << 11;
 
 /// Raises all counters of an old copy of the state past every number that may have been used since
 /// the copy was made.
