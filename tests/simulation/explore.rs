@@ -135,7 +135,9 @@ const ARCHIVE_EVENTS: [&str; 7] = [
 ];
 
 /// The same for the runs about disasters.
-const DISASTER_EVENTS: [&str; 8] = [
+const DISASTER_EVENTS: [&str; 10] = [
+    "backups of a trim without its snapshot",
+    "leaders with the state of a lost cluster",
     "records of lost clusters read",
     "restores continued after a Ctrl-C",
     "restores ended by a takeover",

@@ -12,10 +12,12 @@ use crate::cluster::{Cluster, Shape};
 use crate::operator::restore::read_settings;
 use crate::oracle::Oracle;
 use crate::workloads::archive::disasters::{self, World};
+use crate::world::elapsed;
 
 const DISASTERS: usize = 2;
 /// How often a server or the restore is killed after each disaster.
 const KILLS_MAX: usize = 6;
+const EARLY_TRIM_TIMEOUT: Duration = Duration::from_secs(20);
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Runs a seed. It has no planned faults that could be left out.
@@ -46,11 +48,10 @@ pub(crate) fn run(seed: u64, _: Option<&[usize]>) -> Report {
     }
     let mut run = Run { cluster, oracle, may_fail: BTreeSet::new() };
     for disaster in 0..DISASTERS {
-        // A backup at the last moment has trims whose snapshots are not archived yet.
-        let is_backup_late = random.bool();
+        let is_backup_late = disaster < backups && seed % 4 < 2;
         run.work(&mut random);
         if is_backup_late {
-            run.work(&mut random);
+            run.work_until_early_trim(&world);
         }
         if disaster < backups {
             let shared = world.clone();
@@ -79,6 +80,19 @@ pub(crate) fn run(seed: u64, _: Option<&[usize]>) -> Report {
 impl Run {
     fn work(&mut self, random: &mut Rng) {
         self.cluster.run_for(Duration::from_millis(random.u64(2000..12_000)));
+    }
+
+    /// Works until the worst moment for a backup and a disaster: the service has trimmed its log, but the archive lacks
+    /// the snapshot. Gives up if that moment does not come.
+    fn work_until_early_trim(&mut self, world: &World) {
+        let earlier_trims = world.early_trims();
+        let deadline = elapsed() + EARLY_TRIM_TIMEOUT;
+        while elapsed() < deadline {
+            self.cluster.run_for(Duration::from_millis(10));
+            if world.early_trims() > earlier_trims {
+                return self.oracle.count("backups of a trim without its snapshot");
+            }
+        }
     }
 
     /// Destroys all servers, and starts an empty cluster at their addresses.

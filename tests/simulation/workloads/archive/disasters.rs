@@ -17,6 +17,7 @@ use inkfast_catalog::access::{Grant, Right};
 use inkfast_catalog::backup::Backup;
 use inkfast_protocol::log::GAP;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::bucket::{FaultyBucket, Objects};
@@ -146,6 +147,10 @@ impl World {
 
     pub(crate) fn set_archiver(&self, name: String) {
         self.service.lock().archiver = name;
+    }
+
+    pub(crate) fn early_trims(&self) -> usize {
+        self.service.lock().early_trims
     }
 
     pub(crate) fn has_service_resumed(&self) -> bool {
@@ -306,12 +311,23 @@ impl Process {
     async fn restore(&self) {
         while !self.world.has_single() && !attempt(self.restore_single()).await {}
         while !self.world.is_restored() {
-            let is_done = attempt(self.restore_all(&["all-*", UNARCHIVED])).await;
-            self.world.state.lock().lacks_others = !is_done;
+            // The operator interrupts the command only if it makes no progress.
+            let progress = Notify::new();
+            let stall = async { while timeout(STEP_TIMEOUT, progress.notified()).await.is_ok() {} };
+            let outcome = tokio::select! {
+                biased;
+                outcome = self.restore_all(&["all-*", UNARCHIVED], &progress) => outcome,
+                () = stall => Err(Error::TimedOut { what: "the restore".to_owned() }),
+            };
+            self.world.state.lock().lacks_others = outcome.is_err();
+            if let Err(error) = outcome {
+                tracing::info!(%error, "restore failed");
+                sleep(RETRY_PAUSE).await;
+            }
         }
     }
 
-    async fn restore_all(&self, patterns: &[&str]) -> Result<(), Error> {
+    async fn restore_all(&self, patterns: &[&str], progress: &Notify) -> Result<(), Error> {
         let backup = self.world.state.lock().backup.clone();
         let patterns = patterns.iter().map(|it| it.parse().unwrap()).collect();
         let selection = Selection { patterns, ..Selection::default() };
@@ -330,9 +346,12 @@ impl Process {
         };
         let late = async {
             sleep(Duration::from_millis(fastrand::u64(..300))).await;
-            OptionFuture::from(second.as_mut().map(|second| second.run(|_, _| {}))).await
+            OptionFuture::from(
+                second.as_mut().map(|second| second.run(|_, _| progress.notify_one())),
+            )
+            .await
         };
-        join(restore_all.run(|_, _| {}), late).await.0?;
+        join(restore_all.run(|_, _| progress.notify_one()), late).await.0?;
         for (name, outcome) in restore_all.outcomes {
             match outcome {
                 Outcome::Failed(error) if error.is_fenced() => {
@@ -395,7 +414,7 @@ impl Process {
             state.left_out = state.owed.get_mut(SINGLE).unwrap().split_off(&end);
         } else {
             // The archive has no record of the log, so only the backup can bring it back.
-            self.restore_all(&[SINGLE]).await?;
+            self.restore_all(&[SINGLE], &Notify::new()).await?;
         }
         self.world.state.lock().lacks_single = false;
         Ok(())

@@ -15,6 +15,8 @@ use crate::oracle::Oracle;
 pub(super) const LOG: &str = "all-service";
 /// There are enough keys that the few changes between two snapshots do not restore them all.
 const KEYS: u8 = 8;
+/// A new cluster does not issue this many ids in a run, so it cannot pass the earlier epochs by chance.
+const EPOCH_MARGIN: u64 = 1 << 20;
 const LEASE: Duration = Duration::from_secs(2);
 
 type State = BTreeMap<u8, u64>;
@@ -26,6 +28,8 @@ pub(super) struct History {
     pub(super) archiver: String,
     /// Whether a leader has checked its state since the last disaster.
     pub(super) has_resumed: bool,
+    /// How many trims have come before the archiver had copied a whole snapshot after them.
+    pub(super) early_trims: usize,
     /// Every append, by its serial number.
     appends: Vec<Append>,
     /// The last append that a lost cluster has archived.
@@ -113,7 +117,7 @@ impl History {
         self.has_resumed = true;
         self.highest_epoch = self.highest_epoch.max(Some(epoch));
         if let Some(token) = self.fencing_token
-            && epoch <= token
+            && epoch < token + EPOCH_MARGIN
         {
             return Err(format!("has epoch {epoch}, after {token} in a lost cluster"));
         }
@@ -183,11 +187,17 @@ impl Instance<'_> {
         self.admin.log(LOG).set_retention(Retention::default().with_archiver(archiver)).await?;
         self.admin.catalog().resume_retention().await?;
 
-        for _ in 0..fastrand::u8(1..30) {
+        // With all keys set, any missing part of a snapshot changes the state.
+        if state.is_empty() {
+            for key in 0..KEYS {
+                self.set(&writer, &mut state, key, Some(0)).await?;
+            }
+        }
+        for _ in 0..fastrand::u8(1..20) {
             if self.oracle.is_over() {
                 break;
             }
-            if fastrand::u8(..5) == 0 {
+            if fastrand::u8(..3) == 0 {
                 self.snapshot(&writer, &mut state).await?;
             } else {
                 let value = if fastrand::u8(..5) == 0 { None } else { Some(fastrand::u64(..1000)) };
@@ -248,10 +258,17 @@ impl Instance<'_> {
         for key in 0..KEYS {
             let value = state.get(&key).copied();
             self.set(writer, state, key, value).await?;
+            // The archiver gets the chance to copy a part of the snapshot.
+            sleep(Duration::from_millis(fastrand::u64(..150))).await;
         }
         writer.ensure_linearizable().await?;
         let first = self.log.trim_consumed(begin).await?;
-        self.oracle.add("snapshots of a trimmed log", usize::from(first > 0));
+
+        // The archiver has the only cursor.
+        let archived_end = self.admin.log(LOG).cursors().await?.into_values().max().unwrap_or(0);
+        if first > 0 && (first..first + u64::from(KEYS) / 2).contains(&archived_end) {
+            self.history.lock().early_trims += 1;
+        }
         Ok(())
     }
 
