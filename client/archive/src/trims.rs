@@ -49,14 +49,26 @@ impl TrimNotes {
     ) -> Result<Self, Error> {
         let mut notes = Self::default();
         for (log, _) in with_origins(lineage, log) {
-            let mut pages = Pages::new(archive, trims_folder(&log), LARGE_PAGE);
-            while let Some(page) = pages.next().await? {
-                for note in page.iter().filter_map(|entry| TrimNote::parse(&entry.name)) {
-                    notes.insert(&log, note);
+            match notes.add_listed(archive, &log).await {
+                // A bucket's policy from an earlier release may allow only `logs/`. The notes may exist all the same.
+                Err(error @ Error::Invalid(_)) => {
+                    tracing::warn!(%error, "restoring trimmed records too, because the prefix trims/ is refused");
+                    notes.insert(&log, TrimNote::UNTRIMMED);
                 }
+                listed => listed?,
             }
         }
         Ok(notes)
+    }
+
+    async fn add_listed(&mut self, archive: &Archive, log: &LogIdentity) -> Result<(), Error> {
+        let mut pages = Pages::new(archive, trims_folder(log), LARGE_PAGE);
+        while let Some(page) = pages.next().await? {
+            for note in page.iter().filter_map(|entry| TrimNote::parse(&entry.name)) {
+                self.insert(log, note);
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn insert(&mut self, log: &LogIdentity, note: TrimNote) {

@@ -191,8 +191,9 @@ fn records_are_archived_even_if_the_notes_of_trims_are_refused() {
     append(&cluster, "orders", 10);
     run(&cluster, "archive init ./bucket").expect_success();
     fs::write(cluster.home().join("bucket/trims"), "").unwrap();
-    let error = run(&cluster, "archive copy ./bucket orders").expect_failure(1);
-    assert!(error.contains("trims/orders"), "{error}");
+    let copy = run(&cluster, "archive copy ./bucket orders");
+    assert!(copy.stderr.contains("trims/orders"), "{copy}");
+    copy.expect_success();
     let last = run(&cluster, "archive read ./bucket orders --from 9").expect_success();
     assert!(!last.is_empty());
 }
@@ -239,6 +240,10 @@ fn a_trim_comes_back_only_with_the_snapshot_that_follows_it() {
     fs::remove_dir_all(cluster.home().join("bucket/trims")).unwrap();
     assert_eq!(plan("behind"), (10..10, true));
     assert_eq!(plan("current"), (10..12, false));
+
+    // If the notes are refused, no trim is known to be justified.
+    fs::write(cluster.home().join("bucket/trims"), "").unwrap();
+    assert_eq!(plan("behind"), (0..10, false));
 }
 
 #[test]

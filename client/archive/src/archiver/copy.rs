@@ -120,10 +120,8 @@ impl LogCopy<'_> {
     /// Copies the records that can be read now.
     pub(super) async fn run(&self) -> Result<Ending, Error> {
         for _ in 0..TRIES_MAX {
-            let mut noted = Ok(());
-            match self.try_copy(&mut noted).await {
+            match self.try_copy().await {
                 Err(error) if error.is_conflict() => {}
-                Ok(Ending::Finished) => return noted.map(|()| Ending::Finished),
                 copied => return copied,
             }
         }
@@ -131,8 +129,8 @@ impl LogCopy<'_> {
     }
 
     /// Makes one attempt to copy the records from the cursor to the end of the log. Fails with a conflict if the cursor
-    /// changes meanwhile. If the bucket refuses the note of a trim, `noted` gets that error, and the copy continues.
-    async fn try_copy(&self, noted: &mut Result<(), Error>) -> Result<Ending, Error> {
+    /// changes meanwhile.
+    async fn try_copy(&self) -> Result<Ending, Error> {
         let log = self.archiver.client.log(self.name);
         let reader = log.reader();
         let mut progress = self.read_cursor(&reader).await?;
@@ -146,11 +144,7 @@ impl LogCopy<'_> {
         // A log that has never had a record leaves nothing in the archive.
         if end > 0 {
             let note = trim_note(progress.log.value.first(), end, has_unconfirmed);
-            match self.note_trim(&reader, progress.log.value.id, note).await {
-                // A bucket's policy from an earlier release may allow only `logs/`.
-                Err(refusal @ Error::Invalid(_)) => *noted = Err(refusal),
-                other => other?,
-            }
+            self.note_trim(&reader, progress.log.value.id, note).await?;
         }
         if end <= progress.position {
             return Ok(Ending::Finished);
@@ -232,7 +226,14 @@ impl LogCopy<'_> {
             note = TrimNote::UNTRIMMED;
         }
         let log = self.archiver.client.log(self.name).identity(id)?;
-        self.archiver.archive.note_trim(self.archive, &log, note).await?;
+        match self.archiver.archive.note_trim(self.archive, &log, note).await {
+            // A bucket's policy from an earlier release may allow only `logs/`.
+            Err(error @ Error::Invalid(_)) => tracing::warn!(
+                log = self.name, %error,
+                "trim not noted, so a restore may lack a snapshot: allow the prefix trims/, and restart the archiver"
+            ),
+            stored => stored?,
+        }
         self.archiver
             .noted
             .lock()
