@@ -52,6 +52,8 @@ pub struct Archiver {
     written: Mutex<BTreeMap<String, Written>>,
     /// The first position that this process has last noted for each log, by its name.
     noted: Mutex<BTreeMap<String, Noted>>,
+    /// The archive and the position of this process's last note of a gap, by the log's name.
+    noted_gaps: Mutex<BTreeMap<String, (Uuid, u64)>>,
     probes: Probes,
 }
 
@@ -133,6 +135,7 @@ impl Archiver {
             copies: Semaphore::new(COPIES_MAX),
             written: Mutex::default(),
             noted: Mutex::default(),
+            noted_gaps: Mutex::default(),
             probes: Probes::default(),
         })
     }
@@ -155,6 +158,7 @@ impl Archiver {
         // Forget the logs that no longer exist.
         self.written.lock().retain(|name, _| names.contains(name));
         self.noted.lock().retain(|name, _| names.contains(name));
+        self.noted_gaps.lock().retain(|name, _| names.contains(name));
         self.probes.retain(&names);
 
         let mut pass = Pass { logs: names.len(), ..Pass::default() };

@@ -21,7 +21,8 @@
 //! (`object`, `names`), stores them in a `bucket`, reads them back, and only then moves its cursor. A retention
 //! policy can wait for that cursor. The `listing` of a log's folder gives its `index`, which the `reader` follows.
 //! `restore` creates a log from it, and `restore_all` all logs of a lost cluster. A restored log is linked to its origin,
-//! and `lineage` follows these links. The archiver also notes `trims`, from which a restore decides where a log begins.
+//! and `lineage` follows these links. The archiver also notes `trims`, from which a restore decides where a log begins,
+//! and `gaps`, from which it decides where the next writer begins.
 //!
 //! # Format
 //! ```text
@@ -29,6 +30,7 @@
 //! logs/<name>/<cluster id>-<log id>/<first>-<end>-<epoch>-<BLAKE3>   consecutive records of one epoch
 //! logs/<name>/<cluster id>-<log id>/0-epoch-<epoch>-<first>          empty: a second history begins here
 //! trims/<name>/<cluster id>-<log id>/<first>-<end>                   empty: this trim needs the records before <end>
+//! trims/<name>/gaps/<position>                                       empty: gaps have moved a writer this far
 //! ```
 //!
 //! An object ends after 4 MiB of records, and is compressed with LZ4. Every later release reads it. `archive.proto`
@@ -42,7 +44,7 @@
 //! - Each pass writes an object for each log with new records: 105,000 a year at `--every 5m`. Objects are never
 //!   merged.
 //! - A pass also writes an empty object for each log whose first position has changed. The first pass of a process
-//!   takes one listing for each log to find that out.
+//!   takes one listing for each log to find that out. The same holds for a log with a new gap.
 //! - A read finds its position in a few pages of the listing, and fetches a whole object even for one record.
 //! - `list`, `check`, `restore` and reads by time or of a chosen history list all objects of a log, with a request for
 //!   each 1,000. A directory is read in full for each page. `check` also fetches every object.
@@ -121,6 +123,7 @@ mod archiver;
 mod bucket;
 mod contents;
 mod epochs;
+mod gaps;
 mod index;
 mod lineage;
 mod listing;

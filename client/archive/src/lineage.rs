@@ -15,7 +15,7 @@ use inkfast::internal::{Branch, LogIdentity, Origin};
 
 use crate::Archive;
 use crate::epochs::UsedIds;
-use crate::index::Index;
+use crate::index::{Index, is_gap};
 use crate::listing::{Listing, Outline};
 use crate::names::ObjectName;
 use crate::object::ObjectRecords;
@@ -292,6 +292,13 @@ impl Lineage {
     fn replaces(&self, log: &LogIdentity, old: &LogIdentity) -> bool {
         reuses_name(log, old)
             || self.origins(log).any(|origin| origin.log == *old || reuses_name(&origin.log, old))
+    }
+
+    /// Returns the position of the first record in a log's own folder, or 0 if only the gap of a restore precedes that.
+    pub(crate) fn own_first(&self, log: &LogIdentity) -> u64 {
+        let first_record = self.outline(log).index.positions().start;
+        let was_restored_empty = self.origins(log).any(|origin| origin.end == 0);
+        if was_restored_empty && is_gap(&(0..first_record)) { 0 } else { first_record }
     }
 
     /// Returns whether a log has objects of its own.

@@ -5,6 +5,7 @@
 //! logs/<name>/<cluster id>-<log id>/<first>-<end>-<epoch>-<BLAKE3>   an object
 //! logs/<name>/<cluster id>-<log id>/0-epoch-<epoch>-<first>          an empty object that marks a divergence
 //! trims/<name>/<cluster id>-<log id>/<first>-<end>                   an empty object that notes a trim
+//! trims/<name>/gaps/<position>                                       an empty object that notes a gap
 //! ```
 //!
 //! Numbers have 20 digits. In `<name>`, each byte other than `a-z0-9_-` is `=` and two hexadecimal digits. A longer name
@@ -140,7 +141,12 @@ pub(crate) fn trims_folder(log: &LogIdentity) -> String {
     format!("{TRIMS}/{}/{}", escape(&log.name), folder_id(log))
 }
 
-/// Returns the last part of these paths, which tells logs of one name apart.
+/// Returns the path of the folder with the notes of gaps, for all logs that have had a name.
+pub(crate) fn gaps_folder(name: &str) -> String {
+    format!("{TRIMS}/{}/gaps", escape(name))
+}
+
+/// Returns the last part of the path of a log's folder, which tells logs of one name apart.
 pub fn folder_id(log: &LogIdentity) -> String {
     format!("{}-{:020}", log.cluster, log.id)
 }

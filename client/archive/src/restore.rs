@@ -29,10 +29,11 @@ use inkfast_wire::shell::CommandLine;
 use tokio::time::timeout;
 
 use crate::Archive;
+use crate::index::is_gap;
 use crate::names::folder_id;
 
-pub(crate) use plan::Ending;
 pub use plan::RestorePlan;
+pub(crate) use plan::{Ending, POSITION_MAX};
 
 mod plan;
 
@@ -368,7 +369,8 @@ impl RestorePlan {
         let (Some(origin), Some(state)) = (origin, unfinished.restoring) else {
             return Err(Error::LogDeleted(log.name().to_owned()));
         };
-        if first < self.index.positions().start {
+        let missing = first..self.index.positions().start;
+        if !missing.is_empty() && !is_gap(&missing) {
             return Err(Error::Invalid(format!(
                 "log {} is an unfinished restore from position {first}, which the archive no longer has: delete it, and \
                  repeat the command",

@@ -186,6 +186,37 @@ fn cluster_to_lose() -> Cluster {
 }
 
 #[test]
+fn repeated_restores_reuse_no_position_and_keep_their_gaps() {
+    let cluster = Cluster::start(3);
+    let succeed = |line: &str| drop(run(&cluster, line).expect_success());
+    let archive = || {
+        let copy = run(&cluster, "archive copy ./bucket orders");
+        assert!(!copy.stderr.contains("skipped"), "{copy}");
+        copy.expect_success();
+    };
+    let restore = |options: &str| {
+        succeed("log delete orders --yes");
+        succeed(&format!("archive restore ./bucket orders {options}"));
+    };
+    succeed("archive init ./bucket");
+    append(&cluster, "orders", 3);
+    succeed("metastore backup saved.backup");
+    restore("--all --settings saved.backup");
+    assert_eq!(append(&cluster, "orders", 1), GAP + 1);
+    archive();
+
+    // The archiver sees each of these logs only before its writer has left the gap.
+    for (gaps, options) in [(2, "--all"), (3, "--all"), (4, "--newest")] {
+        restore(options);
+        archive();
+        assert_eq!(append(&cluster, "orders", 1), gaps * GAP + 2);
+        let read = run(&cluster, "log read orders --from 0");
+        assert!(read.stderr.contains("may have lost"), "{read}");
+    }
+    archive();
+}
+
+#[test]
 fn records_are_archived_even_if_the_notes_of_trims_are_refused() {
     let cluster = Cluster::start(3);
     append(&cluster, "orders", 10);

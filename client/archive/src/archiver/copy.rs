@@ -29,6 +29,7 @@ use uuid::Uuid;
 use super::probes::probe;
 use super::{Archiver, Copied, Noted, Written};
 use crate::archive::compute;
+use crate::gaps::gap_note;
 use crate::index::is_gap;
 use crate::listing::Listing;
 use crate::names::{EpochStart, ObjectName, TrimNote, folder};
@@ -141,7 +142,10 @@ impl LogCopy<'_> {
         if has_unconfirmed {
             self.unconfirmed.lock().insert(self.name.to_owned());
         }
-        // A log that has never had a record leaves nothing in the archive.
+        if let Some(position) = gap_note(&progress.log.value, end) {
+            self.note_gap(position).await?;
+        }
+        // A log that has never had a record needs no note of a trim.
         if end > 0 {
             let note = trim_note(progress.log.value.first(), end, has_unconfirmed);
             self.note_trim(&reader, progress.log.value.id, note).await?;
@@ -186,8 +190,9 @@ impl LogCopy<'_> {
                     let skipped = progress.position.max(origin_end)..position;
                     self.move_cursor(&mut progress, position).await?;
                     // A restored log begins after its origin's records, and a gap follows the restore. Neither is a
-                    // loss, so neither is reported as skipped.
-                    let follows_origin = header.origin.is_some() && skipped.start == origin_end;
+                    // loss, so neither is reported as skipped. A long gap is passed in several steps.
+                    let follows_origin =
+                        header.origin.is_some() && is_gap(&(origin_end..skipped.start));
                     let is_expected = skipped.is_empty() || (follows_origin && is_gap(&skipped));
                     if !is_expected {
                         (self.report)(Copied::Skipped(self.name, skipped));
@@ -206,6 +211,23 @@ impl LogCopy<'_> {
             )));
         }
         Ok(Ending::Finished)
+    }
+
+    /// Stores the note of a gap, unless this process has just done so.
+    async fn note_gap(&self, position: u64) -> Result<(), Error> {
+        let noted = (self.archive, position);
+        if self.archiver.noted_gaps.lock().get(self.name) == Some(&noted) {
+            return Ok(());
+        }
+        match self.archiver.archive.note_gap(self.archive, self.name, position).await {
+            Err(error @ Error::Invalid(_)) => tracing::warn!(
+                log = self.name, %error,
+                "gap not noted, so a restore may reuse positions: allow the prefix trims/, and restart the archiver"
+            ),
+            stored => stored?,
+        }
+        self.archiver.noted_gaps.lock().insert(self.name.to_owned(), noted);
+        Ok(())
     }
 
     /// Stores a note for the log with this id, unless this process has just noted the same first position.

@@ -10,7 +10,7 @@ use crate::index::{Index, Plan, is_gap};
 use crate::lineage::{Lineage, Source};
 
 /// The highest position that a restore accepts. It leaves room for the records and gaps of later writers.
-const POSITION_MAX: u64 = 1 << 62;
+pub(crate) const POSITION_MAX: u64 = 1 << 62;
 
 /// What a restore copies.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub struct RestorePlan {
     /// The link from the new log to its origin. Until the restore ends, the link ends at the log's first position.
     pub(crate) origin: Origin,
     /// The ranges of positions to copy, separated by the gaps of the original log. There is at least one range, which
-    /// is empty if there is nothing to copy.
+    /// is empty if there is nothing to copy, or if the log begins with a gap.
     ranges: Vec<Range<u64>>,
     /// The position at which the archive continues, if the restore ends at a hole.
     pub hole_end: Option<u64>,
@@ -54,7 +54,7 @@ impl RestorePlan {
     ) -> Result<Self, Error> {
         let index = lineage.index(log, branch);
         let archived = index.positions();
-        let first = from.unwrap_or_else(|| lineage.outline(log).index.positions().start);
+        let first = from.unwrap_or_else(|| lineage.own_first(log));
         let before = before.unwrap_or(archived.end).min(archived.end);
         if before <= first || archived.end > POSITION_MAX {
             return Err(Error::Invalid(format!(
@@ -66,12 +66,21 @@ impl RestorePlan {
         // The restore continues after each gap of the original log, and ends at the first hole.
         let mut ranges = Vec::new();
         let mut range_start = first;
+        // A gap at the beginning is kept too. Otherwise, readers would take its lost records for trimmed.
+        if let Some(first_record) = index.next_record(first)
+            && first < first_record
+            && first_record < before
+            && is_gap(&(first..first_record))
+        {
+            ranges.push(first..first);
+            range_start = first_record;
+        }
         let hole_end = loop {
             let Plan { end, obstacle, .. } = index.plan(range_start..before);
             ranges.push(range_start..end);
             let has_records = range_start < end;
             match obstacle {
-                // `Lost` stands for both gaps and holes. A restore that would begin in one fails below.
+                // `Lost` stands for both gaps and holes. A restore that would begin inside one fails below.
                 Some(Error::Lost { to, .. }) if has_records => {
                     let continues_after_gap = to < before && is_gap(&(end..to));
                     if !continues_after_gap {

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use inkfast::Error;
 use inkfast::internal::{Branch, LogIdentity};
 use inkfast_catalog::backup::{Backup, SavedLog};
-use inkfast_protocol::log::GAP;
 use uuid::Uuid;
 
+use crate::gaps::next_position;
+use crate::index::is_gap;
 use crate::lineage::Lineage;
 use crate::names::folder_id;
 use crate::restore::{Ending, RestorePlan};
@@ -108,7 +109,8 @@ impl Candidates<'_> {
         let first = wanted_first.max(index.after_last_hole(end).unwrap_or(0));
         let mut plan = match index.next_record(first).filter(|first| *first < end) {
             Some(first_record) => {
-                RestorePlan::new(lineage, log, branch, (Some(first_record), before))?
+                let from = if is_gap(&(first..first_record)) { first } else { first_record };
+                RestorePlan::new(lineage, log, branch, (Some(from), before))?
             }
             // The archive has no record of the log at all.
             None if index.is_empty() => RestorePlan::empty(lineage, log, branch, first),
@@ -119,8 +121,7 @@ impl Candidates<'_> {
         // The next writer must not reuse positions that the backup shows as written or consumed.
         if let Some((_, saved)) = self.saved {
             // If the saved log was itself restored, its next writer began after a gap. Avoid those positions too.
-            let gap = if saved.metadata.restored.is_some() { GAP } else { 0 };
-            plan.avoid(saved.end().saturating_add(gap));
+            plan.avoid(next_position(&saved.metadata, saved.end()));
             plan.avoid(saved.consumed_end);
         }
 
@@ -142,7 +143,7 @@ impl Candidates<'_> {
     /// Returns where a log that is restored up to `end` begins, unless the archive has a hole after that position.
     pub(super) fn wanted_first(&self, log: &LogIdentity, branch: Option<Branch>, end: u64) -> u64 {
         let Some((saved, shared_end)) = self.settings_of(log) else {
-            return self.lineage.outline(log).index.positions().start;
+            return self.lineage.own_first(log);
         };
         let saved_first = saved.metadata.first().min(shared_end);
         let has_records = !self.lineage.index(log, branch).is_empty();

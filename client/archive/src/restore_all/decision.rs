@@ -15,10 +15,12 @@ use inkfast::internal::LogIdentity;
 use inkfast::placement::Rule;
 use inkfast::{Error, LogOptions};
 use inkfast_catalog::backup::SavedLog;
+use inkfast_protocol::log::GAP;
 
 use super::Summary;
 use super::choice::is_trimmed_by_program;
 use super::facts::{Facts, Live, Shared};
+use crate::gaps::next_position;
 use crate::lineage::Lineage;
 use crate::restore::{Ending, RestorePlan};
 
@@ -89,7 +91,16 @@ fn compare(facts: &Facts, live: &Live) -> Decision {
     if let Ok(Some(chosen)) = &chosen
         && displaces_saved_log(facts, live, chosen)
     {
-        return Decision::Occupied;
+        // A restored log makes way for one without archived records only on request.
+        let is_kept = live.origin.is_some()
+            && selection.id.is_none()
+            && facts.lineage.index(chosen, None).is_empty();
+        return if is_kept { Decision::Present } else { Decision::Occupied };
+    }
+    if may_reuse_positions(facts, live) {
+        return Decision::Lacks(
+            "a gap beyond the positions in the backup, so it may confirm a position twice",
+        );
     }
 
     let source = match chosen {
@@ -118,6 +129,24 @@ fn compare(facts: &Facts, live: &Live) -> Decision {
         }
     }
     Decision::Present
+}
+
+/// Returns whether the backup's log has got beyond a gap that the restore of the live log did not know.
+///
+/// Suppose that both logs were restored with the records 0..10, and that the backup's log ends at `GAP + 15`. A restore
+/// that knows this continues at `2 * GAP + 10`, and any other at `GAP + 10`.
+fn may_reuse_positions(facts: &Facts, live: &Live) -> bool {
+    let (Some((saved_log, saved)), Some(origin)) = (&facts.saved, &live.origin) else {
+        return false;
+    };
+    if *saved_log == live.identity || live.metadata.sealed {
+        return false;
+    }
+    let saved_next = next_position(&saved.metadata, saved.end());
+    let live_next = next_position(&live.metadata, live.metadata.last().first.max(origin.end));
+    let has_later_gap = saved_next.saturating_sub(origin.end) >= GAP / 2;
+    // Neither position counts the records of an open segment, so only a wide distance shows another gap.
+    has_later_gap && live_next.saturating_sub(saved_next) < GAP / 4
 }
 
 /// Returns whether the backup's log is wanted, and an unrelated log has its name.
@@ -149,7 +178,8 @@ fn plan(facts: &Facts, source: &LogIdentity) -> Result<(RestorePlan, Option<Save
 /// Returns the job that restores the chosen log. Fails if that would leave out records that probably exist.
 fn job(facts: &Facts, source: LogIdentity) -> Result<Job, Error> {
     let selection = facts.shared.selection;
-    let (plan, saved) = plan(facts, &source)?;
+    let (mut plan, saved) = plan(facts, &source)?;
+    plan.avoid(facts.noted_position);
     if facts.live.is_none() {
         let first = plan.positions().start;
         let begins_late = saved.as_ref().is_some_and(|saved| saved.metadata.first() < first);

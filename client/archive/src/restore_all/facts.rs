@@ -39,6 +39,8 @@ pub(super) struct Facts<'a> {
     pub(super) lineage: Lineage,
     /// The notes of the log that will be chosen. They are read only if the backup has a trim by the log's program.
     pub(super) notes: TrimNotes,
+    /// The highest position in the name's [notes of gaps](crate::gaps), or 0.
+    pub(super) noted_position: u64,
     pub(super) live: Option<Live>,
     /// The first position not to restore. An error means that the search for the selected time has failed.
     pub(super) before: Result<Option<u64>, Error>,
@@ -90,7 +92,9 @@ impl<'a> Facts<'a> {
         }
 
         let notes = TrimNotes::default();
-        let mut facts = Self { shared, folders, saved, lineage, notes, live, before: Ok(None) };
+        let noted_position = archive.noted_position(name).await?;
+        let mut facts =
+            Self { shared, folders, saved, lineage, notes, noted_position, live, before: Ok(None) };
         if saved_log.is_some_and(is_trimmed_by_program)
             && let Ok(Some(log)) = facts.candidates().choose(shared.selection.id.as_deref())
         {

@@ -52,17 +52,21 @@ impl goldenscript::Runner for Runner {
 }
 
 impl Runner {
-    /// `log id=LOG archived=RECORDS [origin=LOG link=END]`
+    /// `log id=LOG archived=RECORDS [first=POSITION] [origin=LOG link=END]`
     fn add_log(&mut self, command: &Command) {
         let id = number(command, "id").unwrap();
         let archived = number(command, "archived").unwrap();
         let origin = number(command, "origin").zip(number(command, "link"));
-        self.logs.push((id, (0, archived), origin));
+        let first = number(command, "first").unwrap_or(0);
+        self.logs.push((id, (first, first + archived), origin));
     }
 
     /// `decide [backup=LOG|empty] [live=LOG [lacks=end|settings]] [cluster=N] [id=LOG] [before=POSITION]`
+    ///
+    /// `backup_at` and `live_at` give the position of the only segment of these logs.
     fn decide(&self, command: &Command) -> String {
-        let backup = text(command, "backup").map(|log| backup(log.parse().ok()));
+        let backup_at = number(command, "backup_at").unwrap_or(0);
+        let backup = text(command, "backup").map(|log| backup(log.parse().ok(), backup_at));
         let selection = Selection { id: text(command, "id"), ..Selection::default() };
         let logs = self.logs.iter().map(|(id, ..)| log(*id)).collect();
         let contents = Contents { logs, ..Contents::default() };
@@ -81,6 +85,7 @@ impl Runner {
             live: live(command, &lineage),
             lineage,
             notes: TrimNotes::default(),
+            noted_position: 0,
             before: Ok(number(command, "before")),
         };
 
@@ -127,7 +132,7 @@ fn describe(decision: &Decision) -> String {
 fn live(command: &Command, lineage: &Lineage) -> Option<Live> {
     let identity = log(number(command, "live")?);
     let lacks = text(command, "lacks").unwrap_or_default();
-    let mut metadata = metadata(identity.id);
+    let mut metadata = metadata(identity.id, number(command, "live_at").unwrap_or(0));
     if lacks == "end" {
         metadata.restoring = Some(Restoring { end: 100, records: 100, is_locked: true });
     }
@@ -137,21 +142,26 @@ fn live(command: &Command, lineage: &Lineage) -> Option<Live> {
     Some(Live { identity, metadata, origin, settings: Some(settings) })
 }
 
-fn backup(saved: Option<u64>) -> Backup {
+fn backup(saved: Option<u64>, first: u64) -> Backup {
     let mut snapshot = Snapshot::default();
     if let Some(id) = saved {
-        snapshot.keys.insert(Key::Log("log".into()).into(), metadata(id).encode().unwrap().into());
+        snapshot
+            .keys
+            .insert(Key::Log("log".into()).into(), metadata(id, first).encode().unwrap().into());
     }
     let mut backup = Backup::new(log(15).cluster, 15, &snapshot).unwrap();
     backup.time_ms = 15;
     backup
 }
 
-fn metadata(id: u64) -> LogMetadata {
+fn metadata(id: u64, first: u64) -> LogMetadata {
     let id = LedgerId::new(id).unwrap();
     let single = Replication::new(1, 1, 1).unwrap();
     let bookies = vec![BookieId(Uuid::nil())];
-    LogMetadata::new(&LedgerMetadata::new(id, WriterId(Uuid::nil()), single, bookies))
+    let mut log =
+        LogMetadata::new(&LedgerMetadata::new(id, WriterId(Uuid::nil()), single, bookies));
+    log.segments[0].first = first;
+    log
 }
 
 fn text(command: &Command, key: &str) -> Option<String> {

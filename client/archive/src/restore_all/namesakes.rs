@@ -60,7 +60,12 @@ pub(super) fn passed_over(facts: &Facts, decision: &Decision) -> Option<Namesake
         && !continues(lineage, holder, saved)
     {
         let descendant = newest_first.into_iter().find(|log| lineage.descends_from(log, saved));
-        return Some(Namesakes::Saved(descendant.unwrap_or(saved).clone()));
+        let suggested = descendant.unwrap_or(saved);
+        // A log without archived records is no reason to delete one that rightly has the name.
+        if lineage.index(suggested, None).is_empty() && !matches!(decision, Decision::Occupied) {
+            return None;
+        }
+        return Some(Namesakes::Saved(suggested.clone()));
     }
     if has_id {
         return None;

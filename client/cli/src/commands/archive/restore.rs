@@ -207,12 +207,14 @@ impl RestoreArgs {
 
         let mut plan =
             RestorePlan::new(&lineage, &log, branch, (from, before)).map_err(with_advice)?;
+        plan.avoid(archive.noted_position(source).await?);
         let mut used_ids = lineage.used_ids();
         if target != source {
             // The next writer also avoids the positions of the archived logs that have had the new name.
             let namesakes = archive.logs(target).await?;
             let namesakes = Lineage::read(archive, &namesakes).await?;
             plan.avoid(namesakes.used_end());
+            plan.avoid(archive.noted_position(target).await?);
             used_ids.merge(namesakes.used_ids());
         }
         if self.no_gap {

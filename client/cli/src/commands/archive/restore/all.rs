@@ -83,7 +83,8 @@ impl RestoreArgs {
         if backup.is_none() {
             note(
                 "warning: without --settings, no ACLs, options, properties, seals, cursors or policies are restored, \
-                 logs that were deleted come back, and logs that were never archived do not",
+                 logs that were deleted come back, and logs that were never archived do not; positions may be confirmed \
+                 twice if a log was not archived after its last restore or gap",
             );
         }
 
@@ -140,7 +141,7 @@ impl RestoreArgs {
             let is_taken = |name: &str| {
                 !matches!(restore_all.outcomes[name], Outcome::Deleted | Outcome::Planned(_))
             };
-            self.warn_of_namesakes(&restore_all.passed_over, backup_file, is_taken).await;
+            self.warn_of_namesakes(&restore_all.passed_over, backup_file, config, is_taken).await;
         }
         view.check()
     }

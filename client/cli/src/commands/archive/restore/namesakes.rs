@@ -21,6 +21,7 @@ impl RestoreArgs {
         &self,
         passed_over: &BTreeMap<String, Namesakes>,
         backup: &Path,
+        config: Option<&Path>,
         is_taken: impl Fn(&str) -> bool,
     ) {
         // Most deletions are intended, so a deleted log is reported only if the user has given its exact name.
@@ -37,12 +38,12 @@ impl RestoreArgs {
                 Namesakes::Saved(log) => note(format_args!(
                     "warning: log {name} does not descend from the backup's log of that name, and lacks its records; \
                      to restore the backup's log instead, {}",
-                    self.steps(log, backup, is_taken(name))
+                    self.steps(log, backup, config, is_taken(name))
                 )),
                 Namesakes::Deleted(logs) if named.contains(name.as_str()) => {
                     for deleted in logs.iter().take(DELETED_LOGS_MAX) {
                         let earlier = backup_of(deleted, &earlier_backups);
-                        self.warn_of_deleted(&deleted.log, earlier, backup, is_taken(name));
+                        self.warn_of_deleted(&deleted.log, earlier, backup, config, is_taken(name));
                     }
                 }
                 Namesakes::Deleted(_) => {}
@@ -55,6 +56,7 @@ impl RestoreArgs {
         log: &LogIdentity,
         earlier: Option<&Path>,
         backup: &Path,
+        config: Option<&Path>,
         is_taken: bool,
     ) {
         let finding = match earlier {
@@ -65,18 +67,27 @@ impl RestoreArgs {
             "warning: log {} with the id {} was deleted before the backup, and is not restored; {finding}, {}",
             log.name,
             log.id,
-            self.steps(log, earlier.unwrap_or(backup), is_taken)
+            self.steps(log, earlier.unwrap_or(backup), config, is_taken)
         ));
     }
 
     /// Returns what the user must do to restore a log with a backup.
-    fn steps(&self, log: &LogIdentity, backup: &Path, is_taken: bool) -> String {
-        let command = CommandLine::new("archive restore")
+    fn steps(
+        &self,
+        log: &LogIdentity,
+        backup: &Path,
+        config: Option<&Path>,
+        is_taken: bool,
+    ) -> String {
+        let mut command = CommandLine::new("archive restore")
             .arg(&self.archive.url)
             .flag("--all")
             .arg(&log.name)
             .option("--settings", backup.display())
             .option("--id", folder_id(log));
+        if let Some(config) = config {
+            command = command.option("--config", config.display());
+        }
 
         let mut steps = String::new();
         if is_taken {

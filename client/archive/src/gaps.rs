@@ -1,0 +1,72 @@
+//! Notes how far gaps have moved the positions of a log, so that a restore does not use them again.
+//!
+//! Suppose that a log is restored with the records 0..10, and archived. Its next writer begins at `GAP + 10`, but no
+//! object shows that, so the writer after a second restore would begin there too. The archiver therefore notes that
+//! position. The notes belong to the log's name, because a log without records has no folder.
+
+use bytes::Bytes;
+use inkfast::Error;
+use inkfast_protocol::log::{GAP, LogMetadata};
+use uuid::Uuid;
+
+use crate::Archive;
+use crate::listing::{LARGE_PAGE, Pages};
+use crate::names::{ObjectName, gaps_folder};
+use crate::restore::POSITION_MAX;
+
+/// A noted position is rounded down to a multiple of this, so that appends rarely need a new note. A restore skips at
+/// least half a gap after it.
+const STEP: u64 = GAP / 64;
+
+/// Returns the position of the next record of a log that ends at `end`.
+pub(crate) const fn next_position(log: &LogMetadata, end: u64) -> u64 {
+    if log.restored.is_some() { end.saturating_add(GAP) } else { end }
+}
+
+/// Returns the position to note for a log that ends at `end`, or `None` if the log cannot have a gap.
+pub(crate) const fn gap_note(log: &LogMetadata, end: u64) -> Option<u64> {
+    let next = next_position(log, end);
+    if next < GAP { None } else { Some(next / STEP * STEP) }
+}
+
+#[doc(hidden)]
+impl Archive {
+    /// Returns the highest position that is noted for a name, or 0. Warns if the bucket refuses the notes.
+    pub async fn noted_position(&self, name: &str) -> Result<u64, Error> {
+        match self.highest_gap_note(name).await {
+            // A bucket's policy from an earlier release may allow only `logs/`.
+            Err(error @ Error::Invalid(_)) => {
+                tracing::warn!(
+                    log = name, %error,
+                    "positions after an earlier restore may be used again: allow the prefix trims/"
+                );
+                Ok(0)
+            }
+            listed => listed,
+        }
+    }
+
+    /// Stores a note in the archive with this id, unless that has the same or a higher one.
+    pub(crate) async fn note_gap(&self, id: Uuid, name: &str, position: u64) -> Result<(), Error> {
+        if position <= self.highest_gap_note(name).await? {
+            return Ok(());
+        }
+        let path = format!("{}/{}", gaps_folder(name), ObjectName::prefix(position));
+        self.store(id, &path, Bytes::new()).await
+    }
+
+    async fn highest_gap_note(&self, name: &str) -> Result<u64, Error> {
+        let mut highest = 0;
+        let mut pages = Pages::new(self, gaps_folder(name), LARGE_PAGE);
+        while let Some(page) = pages.next().await? {
+            for entry in page {
+                if let Ok(position) = entry.name.parse::<u64>()
+                    && position <= POSITION_MAX
+                {
+                    highest = highest.max(position);
+                }
+            }
+        }
+        Ok(highest)
+    }
+}
