@@ -266,14 +266,16 @@ impl Catalog {
         })
     }
 
-    /// Returns the names of all logs whose policy, close times or roll request may need attention, by a scan of the
-    /// keys that retention watches.
+    /// Returns the names of all logs, including those whose metadata is corrupt. It reads no ledger, because there may
+    /// be a hundred for each log, and a visit reads the last one anyway.
     pub async fn logs_to_visit(&self) -> Result<BTreeSet<String>, CatalogError> {
         let mut logs = BTreeSet::new();
-        for kind in WATCHED {
-            let mut pages = self.pages(kind.prefix());
-            while let Some(page) = pages.try_next().await? {
-                logs.extend(page.entries.iter().filter_map(log_to_visit));
+        let mut pages = self.pages(Kind::Log.prefix());
+        while let Some(page) = pages.try_next().await? {
+            for entry in &page.entries {
+                if let Some(Key::Log(name)) = Key::parse(&entry.key) {
+                    logs.insert(name);
+                }
             }
         }
         Ok(logs)
@@ -324,6 +326,19 @@ mod tests {
     use inkfast_metastore::{MemoryMetastore, Metastore};
 
     use super::*;
+    use crate::test_ledger::open_ledger;
+
+    #[tokio::test]
+    async fn logs_to_visit_are_found_without_their_ledgers() {
+        let store = Arc::new(MemoryMetastore::new());
+        let new_log = LogMetadata::new(&open_ledger(LedgerId::new(1).unwrap()));
+        let keys = Transaction::new()
+            .put(Key::Log("corrupt".into()), vec![0xff])
+            .put(Key::Log("new".into()), new_log.encode().unwrap());
+        store.commit(keys).await.unwrap();
+        let found = Catalog::new(store).logs_to_visit().await.unwrap();
+        assert_eq!(Vec::from_iter(found), ["corrupt", "new"]);
+    }
 
     #[tokio::test]
     async fn corrupt_policies_do_not_hide_the_others() {

@@ -72,7 +72,7 @@ impl Measured {
             client.list_bookies().await.unwrap()
         });
 
-        // The subject must not have the lowest id. That bookie scans the ledgers for the whole cluster's retention.
+        // The bookie with the lowest id enforces retention. It is not the subject, so that this role stays in place.
         bookies.sort_by_key(|bookie| bookie.id);
         let [unrelated, peer, _spare, subject] = &bookies[..] else { panic!("{bookies:?}") };
         let is_subject =

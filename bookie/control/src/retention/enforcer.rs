@@ -166,7 +166,7 @@ impl Enforcer {
     }
 
     /// Marks as due the logs that have a policy, unfinished work or a holding cursor. Once per `FULL_INTERVAL`, adds
-    /// all others that need a visit, and removes the keys of deleted logs. A cursor holds a log if it keeps expired
+    /// all other logs, and removes the keys of deleted logs. A cursor holds a log if it keeps expired
     /// records from being trimmed.
     async fn plan_sweep(&mut self) -> Result<(), Error> {
         let catalog = self.client.catalog();
