@@ -58,7 +58,7 @@ mod synonyms;
 /// that matter: the others are part of every election and of every shutdown.
 const SERVER_LEVELS: &str = "info,openraft=error,openraft::raft=off";
 /// The default log levels of the other commands, which report most problems themselves.
-const COMMAND_LEVELS: &str = "error,inkfast_wire::text_file=warn";
+const COMMAND_LEVELS: &str = "error,inkfast_wire::text_file=warn,inkfast_archive=warn";
 
 fn main() -> ExitCode {
     let status = run();
