@@ -5,10 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::TryStreamExt;
+use futures::future::try_join_all;
 use inkfast::{Client, Error};
 use inkfast_catalog::roster::Roster;
 use inkfast_metastore::limits::PAGE_ENTRIES_MAX;
-use inkfast_protocol::{BookieId, LedgerMetadata};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use tokio::time::{Duration, Instant};
 
 use crate::audit::{self, BATCH_LEDGERS, audited_bookies};
@@ -26,6 +27,8 @@ pub(super) enum CatchUp {
     Behind {
         why: String,
         recheck_at: Instant,
+        /// The pause ends early when these replicas are complete. If there are none, it does not.
+        awaited: Vec<LedgerId>,
     },
     /// This is final, so that a ready bookie needs no metastore.
     Done,
@@ -35,20 +38,25 @@ struct Check<'a> {
     client: &'a Client,
     bookie: BookieId,
     replicas_read: usize,
+    /// The replicas that are marked or have failed an audit.
+    incomplete: Vec<LedgerId>,
 }
 
 impl CatchUp {
     /// Fails with the reason unless the bookie has caught up.
     pub(super) async fn check(&mut self, client: &Client, bookie: BookieId) -> Result<(), String> {
-        match self {
+        let mut check = Check { client, bookie, replicas_read: 0, incomplete: Vec::new() };
+        let is_early = match self {
             Self::Done => return Ok(()),
-            Self::Behind { why, recheck_at } if Instant::now() < *recheck_at => {
-                return Err(why.clone());
+            Self::Behind { why, recheck_at, awaited } if Instant::now() < *recheck_at => {
+                if awaited.is_empty() || !check.has_completed(awaited).await.unwrap_or(false) {
+                    return Err(why.clone());
+                }
+                true
             }
-            Self::Behind { .. } | Self::Unknown => {}
-        }
+            Self::Behind { .. } | Self::Unknown => false,
+        };
 
-        let mut check = Check { client, bookie, replicas_read: 0 };
         let why = match check.obstacle().await {
             Ok(None) => {
                 *self = Self::Done;
@@ -58,12 +66,42 @@ impl CatchUp {
             Err(error) => error.to_string(),
         };
         let pause = PAUSE_PER_REPLICA * u32::try_from(check.replicas_read).unwrap_or(u32::MAX);
-        *self = Self::Behind { why: why.clone(), recheck_at: Instant::now() + pause };
+        let awaited = to_await(check.incomplete, is_early);
+        *self = Self::Behind { why: why.clone(), recheck_at: Instant::now() + pause, awaited };
         Err(why)
     }
 }
 
+/// Returns the replicas to poll in the pause after a failed check. A poll reads at most a page. A check that has begun
+/// early is followed by a whole pause, so that a bookie that keeps falling behind does not read without a break.
+fn to_await(incomplete: Vec<LedgerId>, is_early: bool) -> Vec<LedgerId> {
+    if is_early || incomplete.len() > PAGE_ENTRIES_MAX { Vec::new() } else { incomplete }
+}
+
 impl Check<'_> {
+    /// Returns whether some replicas are complete now. This only ends a pause: readiness takes a check of all replicas.
+    async fn has_completed(&self, ledgers: &[LedgerId]) -> Result<bool, Error> {
+        let catalog = self.client.catalog();
+        let mut reads = Vec::new();
+        for ledger in ledgers {
+            reads.push(catalog.replica_record(self.bookie, *ledger));
+        }
+        let found = try_join_all(reads).await?;
+
+        let mut unmarked = Vec::new();
+        for (ledger, record) in ledgers.iter().zip(found) {
+            // Without a record, the ledger has left the bookie.
+            let Some(record) = record else { continue };
+            if record.missing.is_some() {
+                return Ok(false);
+            }
+            unmarked.push((*ledger, record));
+        }
+        let unverified = catalog.unverified_among(self.bookie, &unmarked).await?;
+        let roster = catalog.roster().await?;
+        Ok(self.audit(&roster, unverified).await.is_some_and(|failed| failed.is_empty()))
+    }
+
     /// Returns why the bookie has not caught up, or `None` if it has.
     async fn obstacle(&mut self) -> Result<Option<String>, Error> {
         let roster = self.client.catalog().roster().await?;
@@ -100,28 +138,28 @@ impl Check<'_> {
     /// Counts the bookie's replicas that are marked or fail an audit. Returns `None` if the bookie does not respond.
     async fn count_incomplete(&mut self, roster: &Roster) -> Result<Option<usize>, Error> {
         let catalog = self.client.catalog();
-        let mut incomplete_count = 0;
         let mut unverified = Vec::new();
         let mut pages = catalog.scan_replicas(self.bookie).try_chunks(PAGE_ENTRIES_MAX);
         while let Some(records) = pages.try_next().await.map_err(|failed| failed.1)? {
             self.replicas_read += records.len();
             let (marked, unmarked): (Vec<_>, Vec<_>) =
                 records.into_iter().partition(|(_, record)| record.missing.is_some());
-            incomplete_count += marked.len();
+            self.incomplete.extend(marked.iter().map(|(ledger, _)| *ledger));
             unverified.extend(catalog.unverified_among(self.bookie, &unmarked).await?);
 
             if unverified.len() >= BATCH_LEDGERS {
                 let batch = std::mem::take(&mut unverified);
-                let Some(failed_count) = self.audit(roster, batch).await else { return Ok(None) };
-                incomplete_count += failed_count;
+                let Some(failed) = self.audit(roster, batch).await else { return Ok(None) };
+                self.incomplete.extend(failed);
             }
         }
-        let Some(failed_count) = self.audit(roster, unverified).await else { return Ok(None) };
-        Ok(Some(incomplete_count + failed_count))
+        let Some(failed) = self.audit(roster, unverified).await else { return Ok(None) };
+        self.incomplete.extend(failed);
+        Ok(Some(self.incomplete.len()))
     }
 
-    /// Returns in how many of some ledgers the bookie misses entries, or `None` if it does not respond.
-    async fn audit(&self, roster: &Roster, ledgers: Vec<LedgerMetadata>) -> Option<usize> {
+    /// Returns in which of some ledgers the bookie misses entries, or `None` if it does not respond.
+    async fn audit(&self, roster: &Roster, ledgers: Vec<LedgerMetadata>) -> Option<Vec<LedgerId>> {
         let mut involved = BTreeSet::from([self.bookie]);
         let mut replicas = Vec::new();
         for ledger in ledgers {
@@ -136,7 +174,7 @@ impl Check<'_> {
         let mut bookies = select(roster, involved);
         audit::verify(self.client.bookies().connections(), &mut bookies, &replicas).await;
         let own = bookies.get(self.bookie).filter(|own| own.is_available())?;
-        Some(own.incomplete.len())
+        Some(own.incomplete.keys().copied().collect())
     }
 
     /// Counts under-replicated ledgers. While a bookie that is down has some, as during its whole repair, only those
@@ -169,4 +207,22 @@ fn select(roster: &Roster, ids: BTreeSet<BookieId>) -> Bookies {
         }
     }
     Bookies::new(bookies, roster.repair)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_page_of_replicas_is_polled_and_not_in_two_pauses_in_a_row() {
+        for (incomplete_count, is_early, polled_count) in [
+            (5, false, 5),
+            (5, true, 0),
+            (PAGE_ENTRIES_MAX, false, PAGE_ENTRIES_MAX),
+            (PAGE_ENTRIES_MAX + 1, false, 0),
+        ] {
+            let incomplete = vec![LedgerId::new(1).unwrap(); incomplete_count];
+            assert_eq!(to_await(incomplete, is_early).len(), polled_count);
+        }
+    }
 }
