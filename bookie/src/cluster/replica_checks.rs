@@ -45,6 +45,8 @@ const LEDGERS_IN_FLIGHT: usize = 64;
 /// The time between two scans of all ledgers, and how many ledgers a scan adds to each round.
 const SCAN_INTERVAL: Duration = Duration::from_secs(3600);
 const SCAN_LEDGERS: usize = 16;
+/// The shortest time between two warnings about failed checks.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The replicas that are not known to be final.
 struct Checks {
@@ -57,6 +59,14 @@ struct Checks {
     /// The ledgers that the slow scan has reached.
     scanned: mpsc::Receiver<LedgerId>,
     awaiting_end: watch::Sender<BTreeSet<LedgerId>>,
+    failures: Failures,
+}
+
+/// Limits the warnings about failed checks. One cause, such as a slow metastore, fails thousands of them.
+#[derive(Default)]
+struct Failures {
+    warned_at: Option<Instant>,
+    since_warning: usize,
 }
 
 struct Pending {
@@ -86,6 +96,7 @@ pub(crate) async fn run(replicas: OwnReplicas, awaiting_end: watch::Sender<BTree
         to_refill: BTreeSet::new(),
         scanned,
         awaiting_end,
+        failures: Failures::default(),
     };
     tokio::join!(checks.follow_ledgers(), scan(&replicas, scan_sender));
 }
@@ -290,10 +301,26 @@ impl Checks {
                 pending.back_off(Some(completion));
             }
             Err(error) => {
-                tracing::warn!(%ledger, %error, "replica not completed, retrying");
+                if let Some(failed_checks) = self.failures.count(Instant::now()) {
+                    tracing::warn!(%ledger, %error, failed_checks, "replica not completed, retrying");
+                } else {
+                    tracing::debug!(%ledger, %error, "replica not completed, retrying");
+                }
                 pending.back_off(None);
             }
         }
+    }
+}
+
+impl Failures {
+    /// Counts a failed check. If a warning is due, returns how many have failed since the last one.
+    fn count(&mut self, now: Instant) -> Option<usize> {
+        self.since_warning += 1;
+        if self.warned_at.is_some_and(|warned_at| now < warned_at + WARNING_INTERVAL) {
+            return None;
+        }
+        self.warned_at = Some(now);
+        Some(std::mem::take(&mut self.since_warning))
     }
 }
 
@@ -374,5 +401,21 @@ async fn scan(replicas: &OwnReplicas, to_check: mpsc::Sender<LedgerId>) {
             // The receiver lives as long as this task.
             let _ = to_check.send(ledger).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn thousands_of_failed_checks_share_a_few_warnings() {
+        let start = Instant::now();
+        let mut failures = Failures::default();
+        let mut warnings = Vec::new();
+        for number in 0..5000 {
+            warnings.extend(failures.count(start + WARNING_INTERVAL * number / 2000));
+        }
+        assert_eq!(warnings, [1, 2000, 2000]);
     }
 }
