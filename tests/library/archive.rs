@@ -97,6 +97,26 @@ async fn a_trim_is_noted_once_and_only_with_the_end_of_all_stored_records() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_refused_note_is_stored_by_a_later_pass() {
+    let ((_cluster, client), home) = (start(3).await, TempDir::new().unwrap());
+    let writer = client.log("orders").take_over().await.unwrap();
+    append(&writer, 1).await;
+    writer.close().await.unwrap();
+    let archive = Archive::open(home.path().to_str().unwrap()).unwrap();
+    archive.init().await.unwrap();
+    let archiver = Archiver::new(client, archive, vec!["*".parse().unwrap()], 0).unwrap();
+
+    let trims = home.path().join("trims");
+    fs::write(&trims, "").unwrap();
+    let pass = archiver.pass(None, &|_| {}).await.unwrap();
+    assert!(pass.failed.is_empty(), "{pass:?}");
+
+    fs::remove_file(&trims).unwrap();
+    let pass = archiver.pass(None, &|_| {}).await.unwrap();
+    assert!(trims.join("orders").exists(), "{pass:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_pass_waits_for_logs_whose_bookie_hangs() {
     let ((mut cluster, client), home) = (start(2).await, TempDir::new().unwrap());
     let options = LogOptions::default().with_replication(Replication::new(1, 1, 1).unwrap());

@@ -12,6 +12,7 @@
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -219,14 +220,10 @@ impl LogCopy<'_> {
         if self.archiver.noted_gaps.lock().get(self.name) == Some(&noted) {
             return Ok(());
         }
-        match self.archiver.archive.note_gap(self.archive, self.name, position).await {
-            Err(error @ Error::Invalid(_)) => tracing::warn!(
-                log = self.name, %error,
-                "gap not noted, so a restore may reuse positions: allow the prefix trims/, and restart the archiver"
-            ),
-            stored => stored?,
+        let outcome = self.archiver.archive.note_gap(self.archive, self.name, position).await;
+        if self.is_noted(outcome)? {
+            self.archiver.noted_gaps.lock().insert(self.name.to_owned(), noted);
         }
-        self.archiver.noted_gaps.lock().insert(self.name.to_owned(), noted);
         Ok(())
     }
 
@@ -248,19 +245,31 @@ impl LogCopy<'_> {
             note = TrimNote::UNTRIMMED;
         }
         let log = self.archiver.client.log(self.name).identity(id)?;
-        match self.archiver.archive.note_trim(self.archive, &log, note).await {
-            // A bucket's policy from an earlier release may allow only `logs/`.
-            Err(error @ Error::Invalid(_)) => tracing::warn!(
-                log = self.name, %error,
-                "trim not noted, so a restore may lack a snapshot: allow the prefix trims/, and restart the archiver"
-            ),
-            stored => stored?,
+        let outcome = self.archiver.archive.note_trim(self.archive, &log, note).await;
+        if self.is_noted(outcome)? {
+            let noted = Noted { first: note.first, ..noted };
+            self.archiver.noted.lock().insert(self.name.to_owned(), noted);
         }
-        self.archiver
-            .noted
-            .lock()
-            .insert(self.name.to_owned(), Noted { first: note.first, ..noted });
         Ok(())
+    }
+
+    /// Returns whether a note was stored. A refusal causes only one warning per pass, because a bucket's policy from an
+    /// earlier release may allow only `logs/`. The next pass must try again, because a full bucket refuses too.
+    fn is_noted(&self, outcome: Result<(), Error>) -> Result<bool, Error> {
+        match outcome {
+            Ok(()) => Ok(true),
+            Err(error @ Error::Invalid(_)) => {
+                if !self.archiver.has_warned.swap(true, Ordering::Relaxed) {
+                    tracing::warn!(
+                        log = self.name, %error,
+                        "trims or gaps not noted, so a restore may lack a snapshot or reuse positions: check that \
+                         the prefix trims/ is writable"
+                    );
+                }
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Awaits a read from the bookies. Returns `None` if it takes longer than `patience`, not counting the time in
