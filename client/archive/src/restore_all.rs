@@ -219,10 +219,10 @@ impl<'a> RestoreAll<'a> {
         let client = self.client;
         let jobs = mem::take(&mut self.jobs);
         if self.backup.is_some() && self.may_have_wrong_backup() {
-            let why = "nothing was changed, because the backup fits none of the archived logs";
+            let error = self.unproven_backup_error();
             for outcome in self.outcomes.values_mut() {
                 if matches!(outcome, Outcome::Planned(_)) {
-                    *outcome = Outcome::Failed(Error::Invalid(why.to_owned()));
+                    *outcome = Outcome::Failed(error.clone());
                 }
             }
             return Ok(());
@@ -311,6 +311,20 @@ impl<'a> RestoreAll<'a> {
             };
             self.outcomes.insert(name, outcome);
         }
+    }
+
+    /// Returns why nothing is restored if no log shows that the backup belongs to the archive. An outage may have hidden
+    /// such a log, so it is no evidence against the backup.
+    fn unproven_backup_error(&self) -> Error {
+        for outcome in self.outcomes.values() {
+            if let Outcome::Failed(error) = outcome
+                && error.is_retryable()
+            {
+                return error.clone();
+            }
+        }
+        let why = "nothing was changed, because the backup fits none of the archived logs";
+        Error::Invalid(why.to_owned())
     }
 
     fn has_failures(&self) -> bool {
