@@ -40,6 +40,8 @@ const NAMES: [&str; 4] = [KEPT, TRIMMED, UNARCHIVED, SINGLE];
 const ARCHIVED: [&str; 2] = ["all-*", SINGLE];
 /// Ends a step whose request to the bucket hangs.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
+/// The same for the archiver, which would otherwise miss most of a cluster's life.
+const PASS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The contents of records, by their positions.
 type Records = BTreeMap<u64, Bytes>;
@@ -112,7 +114,7 @@ pub(crate) async fn run(
         return process.restore().await;
     }
     if machine == shape.clients().start {
-        while !attempt(process.archive.init()).await {}
+        while timeout(PASS_TIMEOUT, attempt(process.archive.init())).await != Ok(true) {}
         return process.repeat(1500, || process.archive()).await;
     }
     let use_log = |name| async move {
@@ -221,7 +223,7 @@ impl Process {
     async fn archive(&self) -> Result<(), Error> {
         let patterns = ARCHIVED.map(|it| it.parse().unwrap()).into();
         let archiver = Archiver::new(self.client.clone(), self.archive.clone(), patterns, 0)?;
-        let pass = timeout(Duration::from_secs(3), archiver.pass(None, &|_| {})).await;
+        let pass = timeout(PASS_TIMEOUT, archiver.pass(None, &|_| {})).await;
         let skipped = pass.ok().transpose()?.map(|pass| pass.restoring.len());
         self.oracle.add("unfinished logs not archived", skipped.unwrap_or(0));
         Ok(())
