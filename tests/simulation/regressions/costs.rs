@@ -107,8 +107,8 @@ impl Measured {
     }
 
     fn total(&self, event: Event) -> Cost {
-        // The operator only asks for a change of the leader, over new connections whose cost depends on timing.
-        let is_operator_counted = event != Event::LeaderChange;
+        // The operator only causes or observes these two events, over new connections whose cost depends on timing.
+        let is_operator_counted = !matches!(event, Event::LeaderChange | Event::Repair);
         let last_receiver = if is_operator_counted { self.operator } else { self.operator - 1 };
         let mut bytes = 0;
         for member in 0..MEMBERS {
