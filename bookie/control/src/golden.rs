@@ -157,7 +157,9 @@ impl Runner {
         let topology = Topology::running(&roster);
         let targets = Targets::new(roster.into(), &Intents::default());
         let mut due = Due::default();
-        self.cluster.ledgers.iter().for_each(|ledger| due.observe(&topology, ledger));
+        for ledger in &self.cluster.ledgers {
+            due.observe(&topology, ledger);
+        }
         let moved =
             self.cluster.ledgers.iter().filter(|it| due.moves.contains(&it.ledger)).map(|ledger| {
                 let moves: Vec<_> = plans::improve(&targets, ledger).iter().map(describe).collect();
