@@ -15,8 +15,10 @@
 //! [admission](inkfast_protocol::admission).
 
 use std::path::Path;
+use std::pin::pin;
 use std::time::Duration;
 
+use futures::future::maybe_done;
 use inkfast::Error;
 use inkfast::internal::unix_time_ms;
 use inkfast_catalog::directories::DirectoryState;
@@ -24,7 +26,7 @@ use inkfast_catalog::{Catalog, CatalogError};
 use inkfast_metastore::Version;
 use inkfast_protocol::BookieId;
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use uuid::Uuid;
 
 use crate::directories::LedgerDirectories;
@@ -33,8 +35,8 @@ use crate::directories::open_directory::OpenDirectory;
 /// How often the durable batches are published, if they have changed and the metastore is available. If a directory is
 /// rolled back, but not past its last published batch, the loss of later entries goes unnoticed.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// How long the durable batches wait for the moves that are being published, which take about four round trips.
-const MOVES_TIMEOUT: Duration = Duration::from_secs(4);
+/// The publication of moves pauses at least this long before the durable batches are due.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// A start warns if the published durable batch is older than this, unless the bookie has stopped gracefully.
 const BATCH_AGE_MAX: Duration = Duration::from_secs(10);
 
@@ -180,27 +182,36 @@ pub(crate) async fn publish_batches(
     mut states: Vec<DirectoryState>,
     mut stop: oneshot::Receiver<()>,
 ) -> Result<(), crate::Error> {
+    let mut slowest_write = Duration::ZERO;
     let mut is_stopping = false;
     while !is_stopping {
-        // A move to this bookie is conditional on the keys that we write, so the two take turns. After the timeout
-        // we write anyway, and the moves are retried. A bookie that stops has no time to wait.
-        let next_turn = async {
-            sleep(INTERVAL).await;
-            timeout(MOVES_TIMEOUT, catalog.pause_publications()).await.ok()
-        };
-        let _paused = tokio::select! {
-            paused = next_turn => paused,
-            _ = &mut stop => {
-                is_stopping = true;
-                None
+        // A move to this bookie is conditional on the keys that we write, so we pause the moves in time for those in
+        // progress to end. They take about four round trips, and our write takes two. We never wait for them, because
+        // a late batch would hide a rollback. A move that is too slow conflicts, and is retried after the pause.
+        let due = Instant::now() + INTERVAL;
+        let pause_from = due - (2 * slowest_write).clamp(PAUSE_MIN, INTERVAL);
+        // This delays new moves from its first poll until the end of the round.
+        let mut pause = pin!(maybe_done(catalog.pause_publications()));
+        let wait_until_due = async {
+            sleep_until(pause_from).await;
+            if timeout_at(due, &mut pause).await.is_ok() {
+                sleep_until(due).await;
             }
         };
+        tokio::select! {
+            () = wait_until_due => {}
+            _ = &mut stop => is_stopping = true,
+        }
+
+        slowest_write = Duration::ZERO;
         for (directory, state) in directories.open_directories().zip(&mut states) {
+            let started = Instant::now();
             match publish_batch(&catalog, bookie, directory, state, is_stopping).await {
                 Ok(Published::Replaced) => return Err(replaced(directory.path())),
                 Ok(Published::Yes) => {}
                 Err(error) => tracing::debug!(%error, "cannot publish the durable batch, retrying"),
             }
+            slowest_write = slowest_write.max(started.elapsed());
         }
     }
     Ok(())
@@ -263,6 +274,7 @@ mod tests {
     use inkfast_disk::{Disk, Executor, MemoryDisk};
     use inkfast_metastore::MemoryMetastore;
     use inkfast_protocol::{EntryId, LedgerId, Refusal};
+    use tokio::time::{sleep, timeout};
 
     use super::*;
     use crate::directories::ownership::Directory;
@@ -443,7 +455,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_last_mark_is_published_when_the_bookie_stops() {
+    async fn marks_are_published_when_due_and_at_a_stop_without_waiting_for_moves() {
         let world = World::new().await;
         let (directories, states) = world.start(5).await;
         let published = async || {
@@ -453,15 +465,19 @@ mod tests {
         let before = published().await;
         let (stop, stopped) = oneshot::channel();
         let catalog = world.catalog.clone();
-        let task = tokio::spawn(publish_batches(catalog, BOOKIE, directories, states, stopped));
+        let task =
+            tokio::spawn(publish_batches(catalog, BOOKIE, directories.clone(), states, stopped));
 
-        // The stop arrives while the batches wait for their turn.
-        let _other_turn = world.catalog.pause_publications().await;
-        sleep(INTERVAL + MOVES_TIMEOUT / 4).await;
-        assert_eq!(published().await, before);
+        // This stands for a move that never ends.
+        let _in_progress = world.catalog.pause_publications().await;
+        sleep(INTERVAL + Duration::from_millis(10)).await;
+        let when_due = published().await;
+        assert!(when_due > before);
+
+        directories.store(0).fence(LedgerId::new(6).unwrap()).await.unwrap();
         stop.send(()).unwrap();
-        let joined = timeout(MOVES_TIMEOUT / 4, task).await.expect("a stop ends the wait");
+        let joined = timeout(INTERVAL / 4, task).await.expect("a stop ends the wait");
         joined.unwrap().unwrap();
-        assert!(published().await > before);
+        assert!(published().await > when_due);
     }
 }
