@@ -21,7 +21,7 @@ async fn each_of_many_watches_returns_its_own_changes() {
     for number in 0..WATCHES {
         let mut watch = watch_from_now(&store, &format!("{number:04}/")).await;
         watches.spawn(async move {
-            let changes = timeout(DEADLINE, watch.next()).await.unwrap().unwrap();
+            let changes = watch.next().await.unwrap();
             (number, keys(&changes))
         });
     }
@@ -32,7 +32,9 @@ async fn each_of_many_watches_returns_its_own_changes() {
         commits.spawn(async move { store.commit(put).await.unwrap() });
     }
     commits.join_all().await;
-    for (number, keys) in watches.join_all().await {
+    // The deadline starts only now, because no watch can return before its commit.
+    let returned = timeout(DEADLINE, watches.join_all()).await.expect("a watch missed its change");
+    for (number, keys) in returned {
         assert_eq!(keys, [format!("{number:04}/key")]);
     }
     server.stop().await;
