@@ -24,6 +24,7 @@ use crate::test_support::disk_delay;
 use crate::test_support::{all_rows, block_on, run_while_disk_hangs};
 
 mod other_members;
+mod quiet_period;
 
 /// Small, so that members need snapshots.
 const LIMITS: LogLimits =
@@ -46,6 +47,8 @@ struct State {
     busy_snapshots: usize,
     /// How many snapshots were started.
     snapshots: usize,
+    /// How many heartbeats and requests with entries were sent.
+    appends: usize,
     /// The longest round trip that members are set to when they start.
     timing: Timing,
     /// The round trip between all members.
@@ -143,6 +146,9 @@ impl PeerTransport for LocalTransport {
         frame: Frame,
         deadline: Duration,
     ) -> Result<Frame, String> {
+        if frame.kind == KIND_APPEND {
+            self.state().appends += 1;
+        }
         let answer = async {
             sleep(self.round_trip(id) / 2).await;
             self.delay(id, &frame).await;
@@ -375,6 +381,18 @@ fn every_end_of_the_consensus_is_reported() {
             }
         });
     }
+}
+
+/// Starts three members of one cluster, with no distance between them yet.
+async fn start_three(network: &LocalTransport) -> (Vec<Storage>, Consensus) {
+    let (storage, leader) = network.found(MemoryDisk::new(), Executor::Inline).await;
+    let mut all = vec![storage];
+    for _ in 0..2 {
+        let other = network.follow(&all[0]).await;
+        leader.add_member(other.identity.id, "there:1").await.unwrap();
+        all.push(other);
+    }
+    (all, leader)
 }
 
 fn put(key: &str, bytes: usize) -> Bytes {

@@ -6,18 +6,6 @@ use super::*;
 
 const FAR: Duration = Duration::from_millis(140);
 
-/// Starts three members of one cluster, with no distance between them yet.
-async fn start_three(network: &LocalTransport) -> (Vec<Storage>, Consensus) {
-    let (storage, leader) = network.found(MemoryDisk::new(), Executor::Inline).await;
-    let mut all = vec![storage];
-    for _ in 0..2 {
-        let other = network.follow(&all[0]).await;
-        leader.add_member(other.identity.id, "there:1").await.unwrap();
-        all.push(other);
-    }
-    (all, leader)
-}
-
 #[test]
 fn distant_members_work_with_their_setting() {
     block_on(async {
