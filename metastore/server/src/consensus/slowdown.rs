@@ -89,6 +89,9 @@ impl Slowdown {
         match (self.clock.set_slowdown(factor), factor) {
             (1, 2..) => tracing::info!(factor, "members respond slowly, Raft timeouts extended"),
             (2.., 1) => tracing::info!("Raft timeouts back to normal"),
+            (before, _) if before != factor => {
+                tracing::info!(before, factor, "Raft timeouts extended by a different factor");
+            }
             _ => {}
         }
     }
