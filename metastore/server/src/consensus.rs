@@ -27,6 +27,7 @@ mod majority;
 pub(crate) mod network;
 mod other_members;
 mod peer_requests;
+mod quiet_period;
 mod read_index;
 mod reconfiguration;
 mod rollback;
@@ -125,6 +126,7 @@ impl Consensus {
         let mut tasks = JoinSet::new();
         tasks.spawn(confirm_in_rounds(raft.clone(), confirmations));
         tasks.spawn(slowdown::keep_heartbeats(raft.clone(), network.clock.clone(), timing));
+        tasks.spawn(quiet_period::end_early(raft.clone(), network.clone()));
         tasks.spawn(purge_log(raft.clone(), storage.clone(), network.clone()));
         tasks.spawn(divergence::record_applied(raft.clone(), storage.log.clone()));
         tasks
@@ -311,7 +313,7 @@ fn config(snapshot_entries: u64, timing: Timing) -> Result<openraft::Config, Sta
         enable_pre_vote: Some(true),
         // A follower refuses votes while it gets heartbeats. So a leader without a majority pauses them, or it would keep
         // the connected members from electing another one (openraft#2080).
-        quorum_loss_probe_interval: Some(ms(2 * election_timeout_max)),
+        quorum_loss_probe_interval: Some(ms(timing.quiet_period())),
         max_payload_entries: PAYLOAD_ENTRIES,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_entries),
         // This turns openraft's own purging off, and leaves it to `purge_log`. With both, openraft could move the purge

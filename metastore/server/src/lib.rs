@@ -54,7 +54,8 @@
 //!
 //! # Overload
 //! While a majority responds too slowly for Raft's timeouts, the members extend them all, up to 64
-//! times, and leases expire later. The timeouts return to normal when the responses do.
+//! times, and leases expire later. The timeouts return to normal when the responses do. A leader
+//! that has lost its majority meanwhile pings the voters, and resumes once a majority responds.
 //!
 //! # Failover
 //! With the default round trip, a failover takes about a second. A member names a leader only if it has heard from it

@@ -11,6 +11,7 @@ use inkfast_wire::Backoff;
 use tokio::time::{Instant, timeout_at};
 
 use super::Consensus;
+use super::network::Network;
 use crate::proto::ReportRequest;
 use crate::raft::types::NodeId;
 
@@ -31,7 +32,7 @@ impl Consensus {
         configs.push(after.clone());
         let all_voters = configs.iter().flatten().copied().collect();
         let is_enough = |responding: &Members| without_majority(&configs, responding).is_none();
-        let responding = self.responding(&all_voters, is_enough).await;
+        let responding = self.0.network.responding(NodeId(self.0.id), &all_voters, is_enough).await;
         let Some(voters) = without_majority(&configs, &responding) else { return Ok(()) };
 
         let describe = |id: &NodeId| format!("{id} at {}", self.0.network.address(*id));
@@ -51,16 +52,20 @@ impl Consensus {
             voters.len()
         ))
     }
+}
 
+impl Network {
     /// Probes members concurrently, and returns those that have responded. Stops at the timeout, or as soon as
-    /// `is_enough` accepts the members that have responded so far.
+    /// `is_enough` accepts the members that have responded so far. This member, `own_id`, needs no probe.
     pub(super) async fn responding(
         &self,
+        own_id: NodeId,
         members: &Members,
         is_enough: impl Fn(&Members) -> bool,
     ) -> Members {
-        let deadline = Instant::now() + PROBE_TIMEOUT * self.slowdown();
-        let mut probes: FuturesUnordered<_> = members.iter().map(|id| self.probe(*id)).collect();
+        let deadline = Instant::now() + PROBE_TIMEOUT * self.clock.slowdown();
+        let mut probes: FuturesUnordered<_> =
+            members.iter().map(|id| self.probe(own_id, *id)).collect();
         let mut responding = Members::new();
         while !is_enough(&responding)
             && let Ok(Some(id)) = timeout_at(deadline, probes.next()).await
@@ -73,17 +78,16 @@ impl Consensus {
     /// Waits until a member responds, and returns it.
     ///
     /// Retries forever, so the caller must set a timeout.
-    async fn probe(&self, id: NodeId) -> NodeId {
-        if id.0 == self.0.id {
+    async fn probe(&self, own_id: NodeId, id: NodeId) -> NodeId {
+        if id == own_id {
             return id;
         }
 
-        let network = &self.0.network;
         // An empty request for a report serves as a ping.
         let request = ReportRequest::default();
-        let request_timeout = PROBE_TIMEOUT * self.slowdown();
+        let request_timeout = PROBE_TIMEOUT * self.clock.slowdown();
         let mut backoff = PROBE_BACKOFF;
-        while network.report(id.0, &network.address(id), &request, request_timeout).await.is_err() {
+        while self.report(id.0, &self.address(id), &request, request_timeout).await.is_err() {
             backoff.wait().await;
         }
         id
@@ -91,6 +95,9 @@ impl Consensus {
 }
 
 /// Returns a set of voters in which the responding members are no majority.
-fn without_majority<'a>(configs: &'a [Members], responding: &Members) -> Option<&'a Members> {
+pub(super) fn without_majority<'a>(
+    configs: &'a [Members],
+    responding: &Members,
+) -> Option<&'a Members> {
     configs.iter().find(|voters| voters.intersection(responding).count() * 2 <= voters.len())
 }

@@ -121,7 +121,7 @@ impl Consensus {
     async fn silent_at(&self, address: &Address, node: NodeId) -> Members {
         let others = self.others_at(address, node);
         // No subset is enough, so every member gets the whole timeout.
-        let responding = self.responding(&others, |_| false).await;
+        let responding = self.0.network.responding(NodeId(self.0.id), &others, |_| false).await;
         others.difference(&responding).copied().collect()
     }
 

@@ -25,7 +25,7 @@ tokio::task_local! {
 #[derive(Clone)]
 pub(crate) struct Clock(watch::Sender<Rate>);
 
-/// How the clock has run since the last change of its slowdown.
+/// How the clock has run since it was last advanced, or its slowdown changed.
 struct Rate {
     changed_at: Instant,
     /// What the clock showed at that moment.
@@ -73,6 +73,15 @@ impl Clock {
         before
     }
 
+    /// Moves the clock forward to `time`, unless it is already past it. Timeouts that are due by then expire.
+    pub(crate) fn advance_to(&self, time: RaftInstant) {
+        self.0.send_modify(|rate| {
+            let now = Instant::now();
+            rate.shown = rate.at(now).max(time);
+            rate.changed_at = now;
+        });
+    }
+
     /// Waits until the clock is slowed down.
     pub(crate) async fn slowed(&self) {
         // The wait cannot fail, because `self` owns the sender.
@@ -90,7 +99,7 @@ impl Clock {
     }
 
     /// Sleeps until this clock shows `deadline`. Each change of the slowdown moves the real time at which it does.
-    async fn sleep_until(self, deadline: RaftInstant) {
+    pub(crate) async fn sleep_until(self, deadline: RaftInstant) {
         let mut rate = self.0.subscribe();
         loop {
             let real_deadline = rate.borrow_and_update().real_time(deadline);
@@ -269,5 +278,15 @@ mod tests {
         let (waited, ()) = tokio::join!(waiting, slowing);
         assert!(waited.unwrap().is_err());
         assert_eq!(started_at.elapsed(), seconds(12));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn advancing_never_moves_the_clock_back() {
+        let clock = Clock::new();
+        let earlier = clock.now();
+        let later = earlier + Duration::from_secs(1);
+        clock.advance_to(later);
+        clock.advance_to(earlier);
+        assert_eq!(clock.now(), later);
     }
 }

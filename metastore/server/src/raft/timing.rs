@@ -50,6 +50,18 @@ impl Timing {
         (self.at_least(shortest, 5), self.at_least(longest, 10))
     }
 
+    /// Returns for how long a leader accepts writes after it has sent a request that a majority has acknowledged.
+    /// openraft uses the longest election timeout for this.
+    pub(crate) fn leader_lease(self) -> Duration {
+        self.election_timeout().1
+    }
+
+    /// Returns for how long a leader sends nothing once its lease has expired. In that time, the followers' leases
+    /// expire too, and an election timeout passes.
+    pub(crate) fn quiet_period(self) -> Duration {
+        self.leader_lease() + self.election_timeout().1
+    }
+
     /// Returns for how long an acknowledgement or a heartbeat is evidence of a leader. A follower stands for
     /// election after half of this at most.
     pub(crate) fn contact_timeout(self) -> Duration {
