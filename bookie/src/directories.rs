@@ -37,6 +37,7 @@ use open_directory::OpenDirectory;
 use ownership::Directory;
 
 mod assignment;
+mod comparison;
 mod disk_probe;
 pub(crate) mod free_space;
 mod health;

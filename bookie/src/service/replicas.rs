@@ -1,5 +1,6 @@
 //! Reports how complete the bookie's replicas are.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use inkfast_protocol::Refusal;
@@ -21,15 +22,23 @@ impl BookieService {
     ) -> Result<ReplicasProgress, Refusal> {
         let request: CheckReplicas = decode(request)?;
         let deadline = Instant::now() + COMPARISON_TIME;
-        let mut replicas = Vec::new();
+        let mut to_compare = Vec::new();
+        // A limbo may end during the comparison, so we look at it before.
+        let mut in_limbo = BTreeSet::new();
         for requested in request.replicas {
             let (ledger, replica) = requested.parse()?;
-            let is_in_limbo =
-                self.directories.stores().any(|store| store.limbo().contains(replica.ledger));
-            let comparing =
-                async { self.directories.find(ledger).await?.progress(&replica, deadline).await };
-            if let Ok(progress) = comparing.await {
-                replicas.push(ReplicaProgress::new(replica.ledger, progress, is_in_limbo));
+            if self.directories.stores().any(|store| store.limbo().contains(ledger.id)) {
+                in_limbo.insert(ledger.id);
+            }
+            to_compare.push((ledger, replica));
+        }
+
+        let compared = self.directories.compare(&to_compare, deadline).await;
+        let mut replicas = Vec::new();
+        for ((ledger, _), progress) in to_compare.iter().zip(compared) {
+            if let Some(progress) = progress {
+                let is_in_limbo = in_limbo.contains(&ledger.id);
+                replicas.push(ReplicaProgress::new(ledger.id, progress, is_in_limbo));
             }
         }
 

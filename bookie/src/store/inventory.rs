@@ -4,13 +4,14 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::try_join_all;
 use inkfast_protocol::replica::{Progress, Replica};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Store;
-use super::commands::{Command, Located};
+use super::commands::{Command, Located, StatusLookup};
+use super::{LedgerStatus, Store, index_unreadable, stopped};
 use crate::index::Index;
 
 /// How many entries are looked up at once.
@@ -34,9 +35,46 @@ impl Store {
         deadline: Instant,
     ) -> Result<Progress, Refusal> {
         self.check_index()?;
+        let status = self.status(replica.ledger).await;
+        self.progress_from(status, replica, deadline).await
+    }
+
+    /// Returns the [status](Self::status) of each ledger, for a comparison. All share one query of the index, because
+    /// the switch to its thread costs more than a lookup.
+    pub(crate) async fn statuses(
+        &self,
+        ledgers: &[LedgerId],
+    ) -> Result<Vec<Result<LedgerStatus, Refusal>>, Refusal> {
+        self.check_index()?;
+        let mut requests = Vec::new();
+        for &ledger in ledgers {
+            requests.push(self.ask(move |reply| Command::Status { ledger, reply }));
+        }
+        let lookups = try_join_all(requests).await?;
+        let needs_index = lookups.iter().any(|lookup| matches!(lookup, StatusLookup::AskIndex(_)));
+
+        let ledgers = ledgers.to_vec();
+        let resolve_all = move || {
+            let pairs = ledgers.into_iter().zip(lookups);
+            pairs.map(|(ledger, lookup)| resolve_status(ledger, lookup)).collect()
+        };
+        if !needs_index {
+            return Ok(resolve_all());
+        }
+        let _permit = self.queries.acquire().await.map_err(|_| stopped())?;
+        Ok(self.executor.run(resolve_all).await)
+    }
+
+    /// Like [`progress`](Self::progress), for a caller that has just got the ledger's status.
+    pub(crate) async fn progress_from(
+        &self,
+        status: Result<LedgerStatus, Refusal>,
+        replica: &Replica,
+        deadline: Instant,
+    ) -> Result<Progress, Refusal> {
         let Replica { ledger, replication, .. } = *replica;
         let complete = |last| Progress { complete_below: EntryId::MAX, is_missing: false, last };
-        let last = match self.status(ledger).await {
+        let last = match status {
             Err(Refusal::Deleted) => return Ok(complete(None)),
             status => status?.last,
         };
@@ -132,4 +170,15 @@ impl Store {
         }
         prefixes.insert(span, complete_below);
     }
+}
+
+/// Completes the lookup of a status. This blocks if it has to read the index.
+fn resolve_status(ledger: LedgerId, lookup: StatusLookup) -> Result<LedgerStatus, Refusal> {
+    let status = match lookup {
+        StatusLookup::InMemory(status) => status,
+        StatusLookup::AskIndex(index) => {
+            LedgerStatus::of(index.ledger(ledger).map_err(index_unreadable)?)
+        }
+    };
+    if status.deleted { Err(Refusal::Deleted) } else { Ok(status) }
 }
