@@ -14,4 +14,5 @@ pub(crate) mod read_only;
 mod refill_order;
 pub(crate) mod registration;
 pub(crate) mod replica_checks;
+mod replica_listing;
 pub(crate) mod stale_directories;

@@ -11,6 +11,7 @@ mod costs;
 mod incomplete_round;
 mod losses;
 mod lost_fence;
+mod many_replicas;
 mod mass_failover;
 mod metastore_leader;
 mod metastore_links;

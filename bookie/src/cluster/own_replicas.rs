@@ -13,8 +13,9 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::join_all;
 use inkfast::{Client, Error};
-use inkfast_catalog::incomplete::{MissingEntries, ReplicaRecord};
+use inkfast_catalog::incomplete::{MissingEntries, ReplicaRecord, UnverifiedReplica};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::READ_ENTRIES_MAX;
 use inkfast_protocol::replica::{Span, is_verified};
@@ -128,6 +129,44 @@ impl OwnReplicas {
         }
         store.forget_progress(ledger);
         Ok(Completion::Final)
+    }
+
+    /// Records those replicas of closed ledgers as complete that have all their entries. They share the queries of the
+    /// index, and the transactions. Returns the other ledgers, which the caller must [complete](Self::complete).
+    pub(super) async fn verify_closed(&self, replicas: &[UnverifiedReplica]) -> Vec<LedgerId> {
+        let mut to_compare = Vec::new();
+        for UnverifiedReplica { ledger, .. } in replicas {
+            assert!(ledger.value.entry_count().is_some(), "the ledger is not closed");
+            to_compare.push(((&ledger.value).into(), ledger.value.replica(self.bookie)));
+        }
+        let deadline = Instant::now() + COMPARISON_TIME;
+        let compared = self.directories.compare(&to_compare, deadline).await;
+
+        let catalog = self.client.catalog();
+        let mut remaining = Vec::new();
+        let mut complete = Vec::new();
+        let mut commits = Vec::new();
+        for (UnverifiedReplica { ledger, record }, progress) in replicas.iter().zip(compared) {
+            if progress.is_some_and(|progress| progress.complete_below == EntryId::MAX) {
+                complete.push(ledger.value.ledger);
+                let version = record.version;
+                commits.push(catalog.record_complete(self.bookie, self.process, ledger, version));
+            } else {
+                remaining.push(ledger.value.ledger);
+            }
+        }
+
+        for (ledger, is_recorded) in complete.into_iter().zip(join_all(commits).await) {
+            if is_recorded == Ok(true) {
+                for store in self.directories.stores() {
+                    store.limbo().release(ledger);
+                    store.forget_progress(ledger);
+                }
+            } else {
+                remaining.push(ledger);
+            }
+        }
+        remaining
     }
 
     /// Ends the limbo of the directories. The caller has completed all replicas that it concerns.

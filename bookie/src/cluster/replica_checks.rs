@@ -3,12 +3,15 @@
 //! * A closed ledger is checked once after each change of its metadata.
 //! * An open ledger is checked whenever its writer resumes here: the writer sends all later entries. While the
 //!   writer is not connected, the bookie asks the others from time to time how far the ledger has got.
+//! * After a start, a [listing](super::replica_listing) runs beside the checks, and reports the replicas that need one.
 //! * All ledgers are checked slowly after each start and every hour, for entries that a corrupt journal has lost.
 //!
 //! A replica is *final* once it has all entries and gets no more, and *pending* until a check has shown that. A round
 //! looks only at the pending ledgers that are *awake*. The others have a connected writer that sends all entries.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -16,15 +19,16 @@ use futures::stream::{self, StreamExt};
 use inkfast::Error;
 use inkfast_catalog::CatalogError;
 use inkfast_catalog::incomplete::ReplicaUpdate;
-use inkfast_catalog::subscription::Update;
+use inkfast_catalog::subscription::{Subscription, Update};
 use inkfast_control::audit::confirmed_ends;
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
 use inkfast_wire::Backoff;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::own_replicas::{Completion, OwnReplicas};
 use super::refill_order::by_urgency;
+use super::replica_listing::{self, Listed};
 use crate::store::Store;
 
 /// The shortest time between two rounds of checks. Changes of that time are handled together.
@@ -45,6 +49,8 @@ const LEDGERS_IN_FLIGHT: usize = 64;
 /// The time between two scans of all ledgers, and how many ledgers a scan adds to each round.
 const SCAN_INTERVAL: Duration = Duration::from_secs(3600);
 const SCAN_LEDGERS: usize = 16;
+/// How many results of a listing may wait for the end of a round.
+const LISTED_MAX: usize = 1024;
 /// The shortest time between two warnings about failed checks.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -56,6 +62,10 @@ struct Checks {
     awake: BTreeSet<LedgerId>,
     /// The pending replicas that may have lost entries with a disk. The limbo ends when there are none.
     to_refill: BTreeSet<LedgerId>,
+    /// Whether a listing has yet to end, so that `pending` and `to_refill` may lack replicas.
+    is_listing: bool,
+    listing_requests: Arc<Notify>,
+    listed: mpsc::Receiver<Listed>,
     /// The ledgers that the slow scan has reached.
     scanned: mpsc::Receiver<LedgerId>,
     awaiting_end: watch::Sender<BTreeSet<LedgerId>>,
@@ -89,16 +99,22 @@ pub(crate) async fn run(replicas: OwnReplicas, awaiting_end: watch::Sender<BTree
     let _ = timeout(SCAN_INTERVAL, rebuilt).await;
 
     let (scan_sender, scanned) = mpsc::channel(SCAN_LEDGERS);
+    let (listed_sender, listed) = mpsc::channel(LISTED_MAX);
+    let listing_requests = Arc::new(Notify::new());
     let mut checks = Checks {
         replicas: replicas.clone(),
         pending: BTreeMap::new(),
         awake: BTreeSet::new(),
         to_refill: BTreeSet::new(),
+        is_listing: true,
+        listing_requests: Arc::clone(&listing_requests),
+        listed,
         scanned,
         awaiting_end,
         failures: Failures::default(),
     };
-    tokio::join!(checks.follow_ledgers(), scan(&replicas, scan_sender));
+    let listings = replica_listing::run(&replicas, &listing_requests, listed_sender);
+    tokio::join!(checks.follow_ledgers(), listings, scan(&replicas, scan_sender));
 }
 
 impl Checks {
@@ -106,11 +122,8 @@ impl Checks {
     async fn follow_ledgers(&mut self) {
         let mut updates =
             self.replicas.client.catalog().subscribe_to_replicas(self.replicas.bookie);
-        // No round may end a limbo before the replicas are known.
-        let mut has_snapshot = false;
-        while !has_snapshot {
-            has_snapshot = self.on_update(updates.next().await);
-        }
+        // The first snapshot starts the listing.
+        self.on_update(updates.next().await);
 
         loop {
             let begun_at = Instant::now();
@@ -124,25 +137,46 @@ impl Checks {
                 sleep(ROUND_INTERVAL_MIN).await;
                 // We wait for one update, and then take all others that are ready.
                 let mut wait = ROUND_INTERVAL_MAX;
-                while let Ok(update) = timeout(wait, updates.next()).await {
-                    self.on_update(update);
+                while timeout(wait, self.take_input(&mut updates)).await.is_ok() {
                     wait = Duration::ZERO;
                 }
             }
         }
     }
 
-    /// Schedules the checks that an update calls for. Returns false if the update is an error.
-    fn on_update(&mut self, update: Result<ReplicaUpdate, CatalogError>) -> bool {
-        match update {
-            Ok(Update::Snapshot(unverified)) => {
-                self.pending.extend(unverified.iter().map(|ledger| (*ledger, Pending::new())));
-                self.awake.extend(&unverified);
-                // Unmarked replicas are refilled too, because a restored metastore has forgotten the marks.
+    /// Waits for an update or a result of the listing, and handles it. This method is cancel safe.
+    async fn take_input(&mut self, updates: &mut Subscription<ReplicaUpdate>) {
+        tokio::select! {
+            biased;
+            Some(listed) = self.listed.recv() => self.on_listed(listed),
+            update = updates.next() => self.on_update(update),
+        }
+    }
+
+    fn on_listed(&mut self, listed: Listed) {
+        match listed {
+            Listed::Unverified(ledgers) => {
                 // The limbo covers the ledger ids below its end. `None` means that no directory is in limbo.
                 let limbo_end = self.replicas.directories.limbo_end();
-                let is_in_limbo = |ledger: &LedgerId| limbo_end.is_some_and(|end| *ledger < end);
-                self.to_refill = unverified.into_iter().filter(is_in_limbo).collect();
+                for ledger in ledgers {
+                    self.pending.insert(ledger, Pending::new());
+                    self.awake.insert(ledger);
+                    // Unmarked replicas are refilled too, because a restored metastore has forgotten the marks.
+                    if limbo_end.is_some_and(|end| ledger < end) {
+                        self.to_refill.insert(ledger);
+                    }
+                }
+            }
+            Listed::End => self.is_listing = false,
+        }
+    }
+
+    /// Schedules the checks that an update calls for.
+    fn on_update(&mut self, update: Result<ReplicaUpdate, CatalogError>) {
+        match update {
+            Ok(Update::Snapshot(())) => {
+                self.is_listing = true;
+                self.listing_requests.notify_one();
             }
             Ok(Update::Changes(changes)) => {
                 for (ledger, metadata) in &changes {
@@ -150,11 +184,9 @@ impl Checks {
                 }
             }
             Err(error) => {
-                tracing::warn!(%error, "replicas not listed, retrying");
-                return false;
+                tracing::warn!(%error, "ledgers not watched, retrying");
             }
         }
-        true
     }
 
     /// Handles new metadata of a ledger; none if it was deleted.
@@ -186,9 +218,19 @@ impl Checks {
 
     /// Checks the replicas that are due, those with the fewest other replicas first.
     async fn round(&mut self) {
-        while let Ok(ledger) = self.scanned.try_recv() {
-            self.pending.entry(ledger).or_insert_with(Pending::new);
-            self.awake.insert(ledger);
+        if self.is_listing {
+            // A ledger that is being written may be old, and must not wait until the listing reaches it.
+            for ledger in self.replicas.writers.connected_ledgers() {
+                if let Entry::Vacant(unknown) = self.pending.entry(ledger) {
+                    unknown.insert(Pending::new());
+                    self.awake.insert(ledger);
+                }
+            }
+        } else {
+            while let Ok(ledger) = self.scanned.try_recv() {
+                self.pending.entry(ledger).or_insert_with(Pending::new);
+                self.awake.insert(ledger);
+            }
         }
 
         let due = self.due();
@@ -227,6 +269,7 @@ impl Checks {
 
         let is_in_limbo = self.replicas.directories.limbo_end().is_some();
         if is_in_limbo
+            && !self.is_listing
             && self.to_refill.is_empty()
             && let Err(error) = self.replicas.leave_limbo().await
         {

@@ -131,6 +131,11 @@ impl Writers {
         mem::take(&mut self.watches.lock().changed)
     }
 
+    /// Returns the ledgers whose writers are connected.
+    pub(crate) fn connected_ledgers(&self) -> BTreeSet<LedgerId> {
+        self.sessions.all().into_iter().map(|(ledger, _)| ledger).collect()
+    }
+
     pub(super) fn is_connected(&self, ledger: LedgerId) -> bool {
         self.latest_session(ledger).is_some()
     }

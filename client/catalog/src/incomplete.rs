@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast_metastore::limits::PAGE_ENTRIES_MAX;
-use inkfast_metastore::{Change, Condition, KeyValue, Transaction, Version};
+use inkfast_metastore::{Change, Condition, KeyValue, Transaction};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::replica::is_verified;
 use inkfast_protocol::writer::CasOutcome;
@@ -41,9 +41,26 @@ pub struct ReplicaRecord {
     pub missing: Option<MissingEntries>,
 }
 
-/// The replicas of a bookie that are not known to be complete, or changes of any ledgers. A ledger without metadata
-/// was deleted, or cannot be read by this release.
-pub type ReplicaUpdate = Update<Vec<LedgerId>, (LedgerId, Option<LedgerMetadata>)>;
+/// Some consecutive records of a bookie's replicas.
+#[derive(Debug)]
+pub struct ReplicaPage {
+    /// The records, in the order of their ledgers.
+    pub records: Vec<(LedgerId, ReplicaRecord)>,
+    /// The last ledger of this page, if another page follows.
+    pub continues_after: Option<LedgerId>,
+}
+
+/// A replica whose record does not prove it complete.
+#[derive(Debug)]
+pub struct UnverifiedReplica {
+    /// The ledger's metadata.
+    pub ledger: VersionedLedger,
+    /// The replica's record.
+    pub record: ReplicaRecord,
+}
+
+/// Changes of any ledgers. A ledger without metadata was deleted, or cannot be read by this release.
+pub type ReplicaUpdate = Update<(), (LedgerId, Option<LedgerMetadata>)>;
 
 impl Catalog {
     /// Replaces a ledger's metadata if it still has `version`, and marks no replica as incomplete. See
@@ -84,12 +101,13 @@ impl Catalog {
     /// Subscribes to the replicas that a bookie has to check. Other processes set marks only together with a
     /// ledger's metadata, so the ledgers are the only keys to watch.
     ///
-    /// A snapshot lists the bookie's unverified replicas. The changes cover all ledgers, and have no metadata for one
-    /// that was deleted or cannot be decoded.
+    /// A snapshot has no data: it means that changes may have been missed, so the caller must then list the bookie's
+    /// replicas. If ledger 5 moves to the bookie when that listing has passed it, the subscription reports it.
     pub fn subscribe_to_replicas(&self, bookie: BookieId) -> Subscription<ReplicaUpdate> {
         let read_snapshot = move |catalog: Self| async move {
-            let (unverified, revision) = catalog.unverified_replicas(bookie).await?;
-            Ok((Update::Snapshot(unverified), revision))
+            // The cookie is read only to get a current revision, from which the watch starts.
+            let (_, revision) = catalog.get_at(Key::Cookie(bookie)).await?;
+            Ok((Update::Snapshot(()), revision))
         };
         self.subscribe(vec![Kind::Ledger.prefix().to_owned()], read_snapshot, |changes| {
             let parse = |Change { key, now, .. }: Change| {
@@ -101,23 +119,21 @@ impl Catalog {
         })
     }
 
-    /// Returns the ledgers whose replica on a bookie is not proven complete, and the revision to watch the ledgers
-    /// from. Reads only the bookie's own ledgers.
-    pub(crate) async fn unverified_replicas(
+    /// Returns the page of a bookie's records that follows a ledger, or the first page.
+    pub async fn replica_page(
         &self,
         bookie: BookieId,
-    ) -> Result<(Vec<LedgerId>, Version), CatalogError> {
-        // The revision comes first. Suppose that ledger 5 moves to the bookie when the scan has reached ledger 2,000.
-        // The scan misses it, so the watch must report it. The cookie itself is not needed.
-        let (_, revision) = self.get_at(Key::Cookie(bookie)).await?;
-
-        let mut unverified = Vec::new();
-        let mut batches = self.scan_replicas(bookie).try_chunks(PAGE_ENTRIES_MAX);
-        while let Some(records) = batches.try_next().await.map_err(|failed| failed.1)? {
-            let ledgers = self.unverified_among(bookie, &records).await?;
-            unverified.extend(ledgers.iter().map(|metadata| metadata.ledger));
+        after: Option<LedgerId>,
+    ) -> Result<ReplicaPage, CatalogError> {
+        let after = after.map(|ledger| Key::Replica(bookie, ledger));
+        let page = self.page(Kind::Replica.within(&bookie), after).await?;
+        let mut records = Vec::new();
+        for found in &page.entries {
+            records.push((ledger_in(&found.key)?, ReplicaRecord::parse(found)?));
         }
-        Ok((unverified, revision))
+        let last = records.last().map(|(ledger, _)| *ledger);
+        let continues_after = if page.more { last } else { None };
+        Ok(ReplicaPage { records, continues_after })
     }
 
     /// Reads the ledgers of up to a page of a bookie's records, and returns those whose replica the record does not
@@ -126,7 +142,7 @@ impl Catalog {
         &self,
         bookie: BookieId,
         records: &[(LedgerId, ReplicaRecord)],
-    ) -> Result<Vec<LedgerMetadata>, CatalogError> {
+    ) -> Result<Vec<UnverifiedReplica>, CatalogError> {
         assert!(records.len() <= PAGE_ENTRIES_MAX, "too many reads at once");
         // Concurrent reads share their requests.
         let keys = Vec::from_iter(records.iter().map(|(id, _)| Key::Ledger(*id).to_string()));
@@ -138,7 +154,7 @@ impl Catalog {
             match LedgerMetadata::versioned(&stored) {
                 Ok(ledger) => {
                     if ledger.value.bookies().contains(&bookie) && !record.proves(&ledger) {
-                        unverified.push(ledger.value);
+                        unverified.push(UnverifiedReplica { ledger, record: *record });
                     }
                 }
                 Err(error) => {
@@ -221,7 +237,7 @@ impl Catalog {
     }
 
     /// Returns the condition that a process is the registered one of its bookie; none if it is not.
-    pub(crate) async fn registered(
+    pub async fn registered(
         &self,
         bookie: BookieId,
         process: Uuid,

@@ -71,8 +71,13 @@ async fn a_lost_disk_lacks_the_entries_of_all_earlier_ledgers() {
 
     catalog.mark_replicas_below(bookie, end).await.unwrap();
     assert_eq!(marked(&catalog, bookie).await, [closed.ledger, earlier]);
-    let (unverified, _) = catalog.unverified_replicas(bookie).await.unwrap();
-    assert_eq!(unverified, [closed.ledger, earlier, later]);
+    assert_eq!(unverified(&catalog, bookie).await, [closed.ledger, earlier, later]);
+}
+
+async fn unverified(catalog: &Catalog, bookie: BookieId) -> Vec<LedgerId> {
+    let page = catalog.replica_page(bookie, None).await.unwrap();
+    let replicas = catalog.unverified_among(bookie, &page.records).await.unwrap();
+    replicas.iter().map(|replica| replica.ledger.value.ledger).collect()
 }
 
 async fn record_complete(catalog: &Catalog, bookie: BookieId, ledger: LedgerId) -> bool {
@@ -85,7 +90,7 @@ async fn record_complete(catalog: &Catalog, bookie: BookieId, ledger: LedgerId) 
 async fn a_change_of_the_metadata_without_marks_invalidates_the_evidence() {
     let (catalog, bookie, closed) = catalog_with_mark().await;
     let ledger = closed.ledger;
-    let is_verified = async || catalog.unverified_replicas(bookie).await.unwrap().0.is_empty();
+    let is_verified = async || unverified(&catalog, bookie).await.is_empty();
     assert!(record_complete(&catalog, bookie, ledger).await);
     assert!(is_verified().await);
 
@@ -122,13 +127,10 @@ async fn only_bookies_that_the_ledger_names_are_marked() {
 }
 
 #[tokio::test]
-async fn unverified_replicas_are_found_on_all_pages_and_behind_unreadable_metadata() {
+async fn unverified_replicas_are_found_behind_unreadable_metadata() {
     let (catalog, bookie, unreadable) = catalog_with_mark().await;
     let corruption = Transaction::new().put(Key::Ledger(unreadable.ledger), vec![0xff]);
     catalog.commit(corruption).await.unwrap();
-    let mut ledgers = Vec::new();
-    for _ in 0..=PAGE_ENTRIES_MAX {
-        ledgers.push(create_ledger(&catalog).await.value.ledger);
-    }
-    assert_eq!(catalog.unverified_replicas(bookie).await.unwrap().0, ledgers);
+    let readable = create_ledger(&catalog).await.value.ledger;
+    assert_eq!(unverified(&catalog, bookie).await, [readable]);
 }

@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::TryStreamExt;
 use futures::future::try_join_all;
 use inkfast::{Client, Error};
+use inkfast_catalog::incomplete::UnverifiedReplica;
 use inkfast_catalog::roster::Roster;
 use inkfast_metastore::limits::PAGE_ENTRIES_MAX;
-use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
+use inkfast_protocol::{BookieId, LedgerId};
 use tokio::time::{Duration, Instant};
 
 use crate::audit::{self, BATCH_LEDGERS, audited_bookies};
@@ -159,10 +160,15 @@ impl Check<'_> {
     }
 
     /// Returns in which of some ledgers the bookie misses entries, or `None` if it does not respond.
-    async fn audit(&self, roster: &Roster, ledgers: Vec<LedgerMetadata>) -> Option<Vec<LedgerId>> {
+    async fn audit(
+        &self,
+        roster: &Roster,
+        unverified: Vec<UnverifiedReplica>,
+    ) -> Option<Vec<LedgerId>> {
         let mut involved = BTreeSet::from([self.bookie]);
         let mut replicas = Vec::new();
-        for ledger in ledgers {
+        for replica in unverified {
+            let ledger = replica.ledger.value;
             // Suppose that the bookie has the entries 0 to 4 of an open ledger, and 5 to 9 were confirmed while it was
             // down. Only the ledger's other bookies can tell that. The end of a closed ledger is in its metadata.
             let is_closed = ledger.entry_count().is_some();
