@@ -102,6 +102,15 @@ impl HistoryCheck {
         Err(Error::Invalid(ROLLED_BACK.to_owned()))
     }
 
+    /// Like [`verify`](Self::verify), but also fails if the metastore was restored after the state `since`.
+    pub(crate) async fn verify_not_restored(&self, since: HistoryPoint) -> Result<(), Error> {
+        // Each restore raises the first ledger id.
+        if self.verify().await?.point().first_ledger != since.first_ledger {
+            return Err(Error::Invalid("the metastore was restored: read it again".to_owned()));
+        }
+        Ok(())
+    }
+
     /// Publishes whether the bookie refuses the metastore, and returns whether that has changed.
     fn set_refusing(&self, is_refusing: bool) -> bool {
         self.0.is_refusing.send_if_modified(|published| {
@@ -182,5 +191,28 @@ impl HistoryCheck {
                 tracing::warn!(%error, "cannot record the rollback of the metastore");
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use inkfast_catalog::Key;
+    use inkfast_metastore::{MemoryMetastore, Transaction};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_restore_outdates_an_earlier_state() {
+        let store = Arc::new(MemoryMetastore::new());
+        let check = HistoryCheck::load(store.clone(), Vec::new(), Executor::Inline).await;
+        let before = check.verify().await.unwrap().point();
+        store.commit(Transaction::new().put("other", "")).await.unwrap();
+        check.verify_not_restored(before).await.unwrap();
+
+        let restore = Transaction::new().put(Key::FirstLedger, 100_u64.to_le_bytes().to_vec());
+        store.commit(restore).await.unwrap();
+        let after = check.verify().await.unwrap().point();
+        assert!(check.verify_not_restored(before).await.is_err());
+        check.verify_not_restored(after).await.unwrap();
     }
 }

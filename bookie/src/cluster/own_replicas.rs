@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::join_all;
 use inkfast::{Client, Error};
+use inkfast_catalog::history::HistoryPoint;
 use inkfast_catalog::incomplete::{MissingEntries, ReplicaRecord, UnverifiedReplica};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::READ_ENTRIES_MAX;
@@ -169,10 +170,12 @@ impl OwnReplicas {
         remaining
     }
 
-    /// Ends the limbo of the directories. The caller has completed all replicas that it concerns.
-    pub(super) async fn leave_limbo(&self) -> Result<(), crate::Error> {
-        // A rolled-back metastore may have forgotten ledgers, whose replicas we would not have refilled.
-        self.history.verify().await?;
+    /// Ends the limbo of the directories. The caller has completed all replicas that it concerns, according to a
+    /// listing that began at the state `listed_at`.
+    pub(super) async fn leave_limbo(&self, listed_at: HistoryPoint) -> Result<(), crate::Error> {
+        // A rolled-back metastore may have forgotten ledgers, whose replicas we would not have refilled. A restore
+        // brings them back, but only a listing that begins after it is sure to find them.
+        self.history.verify_not_restored(listed_at).await?;
         self.client.catalog().complete_directories(self.bookie, self.process).await?;
 
         for directory in self.directories.open_directories() {

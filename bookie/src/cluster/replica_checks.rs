@@ -18,6 +18,7 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use inkfast::Error;
 use inkfast_catalog::CatalogError;
+use inkfast_catalog::history::HistoryPoint;
 use inkfast_catalog::incomplete::ReplicaUpdate;
 use inkfast_catalog::subscription::{Subscription, Update};
 use inkfast_control::audit::confirmed_ends;
@@ -62,8 +63,9 @@ struct Checks {
     awake: BTreeSet<LedgerId>,
     /// The pending replicas that may have lost entries with a disk. The limbo ends when there are none.
     to_refill: BTreeSet<LedgerId>,
-    /// Whether a listing has yet to end, so that `pending` and `to_refill` may lack replicas.
-    is_listing: bool,
+    /// The state at which the last finished listing began. It is `None` from a snapshot until a listing ends:
+    /// `pending` and `to_refill` may then lack replicas.
+    listed_at: Option<HistoryPoint>,
     listing_requests: Arc<Notify>,
     listed: mpsc::Receiver<Listed>,
     /// The ledgers that the slow scan has reached.
@@ -106,7 +108,7 @@ pub(crate) async fn run(replicas: OwnReplicas, awaiting_end: watch::Sender<BTree
         pending: BTreeMap::new(),
         awake: BTreeSet::new(),
         to_refill: BTreeSet::new(),
-        is_listing: true,
+        listed_at: None,
         listing_requests: Arc::clone(&listing_requests),
         listed,
         scanned,
@@ -167,7 +169,7 @@ impl Checks {
                     }
                 }
             }
-            Listed::End => self.is_listing = false,
+            Listed::End(begun_at) => self.listed_at = Some(begun_at),
         }
     }
 
@@ -175,7 +177,7 @@ impl Checks {
     fn on_update(&mut self, update: Result<ReplicaUpdate, CatalogError>) {
         match update {
             Ok(Update::Snapshot(())) => {
-                self.is_listing = true;
+                self.listed_at = None;
                 self.listing_requests.notify_one();
             }
             Ok(Update::Changes(changes)) => {
@@ -218,7 +220,7 @@ impl Checks {
 
     /// Checks the replicas that are due, those with the fewest other replicas first.
     async fn round(&mut self) {
-        if self.is_listing {
+        if self.listed_at.is_none() {
             // A ledger that is being written may be old, and must not wait until the listing reaches it.
             for ledger in self.replicas.writers.connected_ledgers() {
                 if let Entry::Vacant(unknown) = self.pending.entry(ledger) {
@@ -269,9 +271,9 @@ impl Checks {
 
         let is_in_limbo = self.replicas.directories.limbo_end().is_some();
         if is_in_limbo
-            && !self.is_listing
+            && let Some(listed_at) = self.listed_at
             && self.to_refill.is_empty()
-            && let Err(error) = self.replicas.leave_limbo().await
+            && let Err(error) = self.replicas.leave_limbo(listed_at).await
         {
             tracing::debug!(%error, "end of the refill not recorded, retrying");
         }

@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 
 use inkfast_catalog::CatalogError;
+use inkfast_catalog::history::HistoryPoint;
 use inkfast_catalog::incomplete::{ReplicaPage, ReplicaRecord, UnverifiedReplica};
 use inkfast_protocol::LedgerId;
 use inkfast_wire::Backoff;
@@ -22,8 +23,8 @@ const BACKOFF: Backoff = Backoff::from_millis(100, 2000);
 pub(super) enum Listed {
     /// These replicas need a check.
     Unverified(Vec<LedgerId>),
-    /// All replicas that need a check were reported.
-    End,
+    /// All replicas that need a check were reported, by a listing that began at this state of the metastore.
+    End(HistoryPoint),
 }
 
 /// The ledger ids that one page of the first scan has covered. `None` is no bound.
@@ -42,6 +43,7 @@ pub(super) async fn run(replicas: &OwnReplicas, requests: &Notify, results: mpsc
     let listing = Listing { replicas, results };
     loop {
         requests.notified().await;
+        let begun_at = retry(|| replicas.client.catalog().history()).await.point();
         let (marked, ranges) = listing.find_marked().await;
         // The marked replicas are reported together, so that the checks can sort them by urgency.
         listing.report(marked.iter().copied().collect()).await;
@@ -49,7 +51,7 @@ pub(super) async fn run(replicas: &OwnReplicas, requests: &Notify, results: mpsc
             listing.list_range(range, &marked).await;
         }
         // The receiver lives as long as this task.
-        let _ = listing.results.send(Listed::End).await;
+        let _ = listing.results.send(Listed::End(begun_at)).await;
     }
 }
 
