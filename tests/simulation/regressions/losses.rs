@@ -13,7 +13,7 @@ use inkfast_protocol::lost::Collector;
 
 use super::placement::start;
 use crate::process::simulate;
-use crate::scenario::Scenario;
+use crate::scenario::{METASTORE, Scenario};
 use crate::workloads::metastore::connect;
 
 /// Writes a closed segment with ten records. Returns its ledger.
@@ -238,5 +238,22 @@ fn a_read_error_does_not_shorten_a_forced_close() {
             admin.examine_remains(ledger).await
         });
         assert!(remains.unwrap_err().to_string().contains("cannot read them now"));
+    });
+}
+
+/// The first rounds of a bookie's checks know no replica, because its listing has not yet reported one.
+#[test]
+fn a_limbo_outlasts_a_slow_listing() {
+    simulate("regressions::losses::a_limbo_outlasts_a_slow_listing", || {
+        let (mut scenario, machine, ids) = start(&[(None, None); 3]);
+        let lost = scenario.as_admin(machine, async |admin| write(&admin, "lost", [1, 1, 1]).await);
+        let [holder] = scenario.ensemble(machine, lost);
+        scenario.cluster.change_link(METASTORE, holder, |link| link.distance_ms = 200);
+        replace_disk(&mut scenario, holder);
+        scenario.run_for(30);
+        scenario.as_admin(machine, async move |admin| {
+            let directories = admin.catalog().directories_of(ids[&holder]).await.unwrap();
+            assert!(directories.iter().any(|(.., state)| state.complete_from() > Some(lost)));
+        });
     });
 }
