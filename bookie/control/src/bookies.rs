@@ -15,6 +15,7 @@ use inkfast_catalog::{Catalog, Registration};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, MetadataVersion, Refusal};
 
+use crate::absence::Absence;
 use crate::text::subject;
 
 /// How many bookies' replicas are read concurrently.
@@ -201,9 +202,9 @@ impl Bookies {
         bytes
     }
 
-    /// Names the bookies in use that are down, as in `bookie a:1 is down`. Returns `None` if all are up.
+    /// Names the bookies in use that are down, as in `bookie a:1 is down`. Returns `None` if there are none.
     pub fn describe_down(&self) -> Option<String> {
-        let down: Vec<_> = self.in_use().filter(|it| it.is_down()).map(Bookie::name).collect();
+        let down: Vec<_> = self.in_use().filter(|it| it.is_gone()).map(Bookie::name).collect();
         (!down.is_empty()).then(|| format!("{} down", subject("bookie", &down)))
     }
 }
@@ -317,6 +318,21 @@ impl Bookie {
     /// Returns an upper bound on the missing payload bytes.
     pub fn missing_bytes(&self) -> u64 {
         self.incomplete.values().map(|missing| missing.bytes_max).sum()
+    }
+
+    /// Returns why the bookie does not serve. One that was not asked is judged by its registration.
+    pub(crate) fn absence(&self) -> Option<Absence> {
+        let responds = if self.entry.is_running {
+            self.unresponsive.is_none()
+        } else {
+            self.why_unregistered.is_some()
+        };
+        Absence::of(&self.entry, responds)
+    }
+
+    /// Returns whether the bookie is neither registered nor responding. Only then does a message call it down.
+    pub(crate) fn is_gone(&self) -> bool {
+        matches!(self.absence(), Some(Absence::Down | Absence::Replaced))
     }
 
     pub(crate) fn is_in_use(&self) -> bool {

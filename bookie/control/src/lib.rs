@@ -54,6 +54,7 @@
 //! A bookie pulls, completes, collects and erases its own replicas in the crate `inkfast-bookie`. Takeovers, recoveries and
 //! the choice of an ensemble belong to the client library.
 
+mod absence;
 pub mod audit;
 pub mod bookies;
 mod clocks;

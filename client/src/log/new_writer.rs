@@ -255,7 +255,7 @@ async fn check_bookies(log: &Log) -> Result<(), Error> {
     if !missing.is_empty() {
         return Err(Error::NotEnoughBookies(format!(
             "the metastore was restored, and these bookies may still accept pre-restore writers: {}; \
-                     start them, or decommission them if they are lost",
+             wait until they have registered, and run `inkfast status` if this persists",
             missing.join(", ")
         )));
     }

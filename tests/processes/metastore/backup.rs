@@ -234,7 +234,10 @@ fn the_status_names_the_bookies_that_are_missing_after_a_restore() {
         !is_named(&problem, &cluster.bookies[0])
     });
     assert!(is_named(&problem, &cluster.bookies[1]), "{problem}");
-    assert!(problem.contains("decommission"), "{problem}");
+    assert!(
+        problem.contains("Disaster recovery") && !problem.contains("decommission"),
+        "{problem}"
+    );
 
     cluster.bookies[1].restart();
     cluster.cli.run(&["status"]).expect_success();

@@ -80,7 +80,7 @@ impl Cluster {
     /// Adds a state to a bookie. The state `up` removes all others.
     pub(super) fn set(&mut self, state: &str, name: &str) {
         const STATES: &str =
-            "up down unresponsive faulty full read-only drained incomplete refilling";
+            "up down unregistered unresponsive faulty full read-only drained incomplete refilling";
         assert!(STATES.split(' ').any(|known| known == state), "unknown state {state}");
         let (.., states) = self.bookies.iter_mut().find(|it| it.0 == name).unwrap();
         if state == "up" {
@@ -152,7 +152,7 @@ impl Cluster {
                     read_only: read_only.map(str::to_owned),
                     ..registration.clone()
                 },
-                is_running: !is("down"),
+                is_running: !is("down") && !is("unregistered"),
                 is_replaced: is("down") && is_occupied(&registration.addresses),
                 is_drained: is("drained"),
                 awaits_drain: false,
@@ -167,6 +167,7 @@ impl Cluster {
             bookie.unresponsive =
                 is("unresponsive").then(|| Refusal::Unknown("timed out".to_owned()));
             bookie.faults.extend(is("faulty").then(|| "the disk hangs".to_owned()));
+            bookie.why_unregistered = is("unregistered").then(|| "no leader".to_owned());
             bookie.is_refilling = is("refilling");
             bookie
         };

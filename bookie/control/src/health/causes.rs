@@ -10,6 +10,7 @@ use super::blocked::Blocked;
 use super::finding::Finding;
 use super::members::Members;
 use super::outage::Outage;
+use crate::absence::Absence;
 use crate::bookies::{Bookie, Bookies};
 use crate::failover::Obstacle;
 use crate::logs::Logs;
@@ -102,7 +103,7 @@ fn of_certificate(bookie: &Bookie, now_ms: u64) -> Vec<Finding> {
 
 /// Reports a bookie whose address another one has taken, until it is decommissioned.
 fn of_replacement(bookie: &Bookie) -> Option<Finding> {
-    if !bookie.entry.is_replaced {
+    if bookie.absence() != Some(Absence::Replaced) {
         return None;
     }
 

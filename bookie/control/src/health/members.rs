@@ -7,11 +7,11 @@ use inkfast::Error;
 use inkfast::internal::unix_time_ms;
 use inkfast_metastore::{MemberInfo, MemberReport, Metastore, RemoteMetastore, Version};
 use inkfast_wire::Backoff;
-use inkfast_wire::shell::CommandLine;
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::finding::Finding;
+use crate::absence::IF_LOST;
 
 /// How long members may take to catch up, for example after an election.
 const LAG_MAX: Duration = Duration::from_millis(1500);
@@ -132,15 +132,9 @@ impl Members {
 
             let name = format!("metastore member {}", member.address);
             let fault = match &member.report {
-                // Without a leader we do not suggest `remove-member`, because that command needs a majority.
-                Err(why) if self.leader.is_none() => Some(format!(
-                    "{name} is unreachable: {why}; start it, or see \"Disaster recovery\" in the manual if a \
-                     majority will not return"
-                )),
-                Err(why) => Some(format!(
-                    "{name} is unreachable: {why}; start it, or run `{command}` if it will not return",
-                    command = CommandLine::new("metastore remove-member").arg(member.id)
-                )),
+                Err(why) => {
+                    Some(format!("{name} is unreachable: {why}; {}", self.advice_for(member)))
+                }
                 Ok(report) => report.not_ready.as_ref().map(|why| {
                     format!("{name} is not ready: {why}; see `inkfast metastore status`")
                 }),
@@ -165,6 +159,23 @@ impl Members {
             findings.push(Finding::warning(text.to_owned()));
         }
         findings
+    }
+
+    /// Says what to do about an unreachable member. This never advises its removal: a member that restarts looks like
+    /// a lost one, and a new member at its address removes it automatically.
+    fn advice_for(&self, unreachable: &Member) -> String {
+        assert!(unreachable.report.is_err(), "member {} has responded", unreachable.id);
+        let is_successor = |other: &Member| {
+            !other.is_voter && other.report.is_ok() && other.address == unreachable.address
+        };
+        if self.leader.is_none() {
+            "start it, or see \"Disaster recovery\" in the manual if a majority will not return"
+                .to_owned()
+        } else if self.all.iter().any(is_successor) {
+            "wait for the new member, which replaces it once it has caught up".to_owned()
+        } else {
+            format!("wait for it if it is starting or overloaded, or else start it; {IF_LOST}")
+        }
     }
 }
 

@@ -1,13 +1,13 @@
-//! Describes the bookies that are down as one outage, by rack where whole racks are down.
+//! Describes the bookies that are down as one outage, by rack where whole racks are down. Bookies that have only
+//! failed to respond are reported apart.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use inkfast_wire::shell::CommandLine;
-
 use super::blocked::Affected;
 use super::finding::Finding;
 use super::members::{Member, Members};
+use crate::absence::{Absence, IF_LOST};
 use crate::bookies::{Bookie, Bookies};
 use crate::clocks::host_of;
 use crate::text::{NAMED_MAX, counted, subject};
@@ -18,6 +18,8 @@ pub(super) struct Outage<'a> {
     bookies: Vec<&'a Bookie>,
     /// The other bookies, which have no ledgers.
     idle: Vec<&'a Bookie>,
+    /// The bookies that are registered, but have not responded.
+    unresponsive: Vec<&'a Bookie>,
     /// The racks in which no bookie is up.
     racks: BTreeSet<&'a str>,
     /// The unreachable members on the machines of these racks.
@@ -26,7 +28,7 @@ pub(super) struct Outage<'a> {
 }
 
 impl<'a> Outage<'a> {
-    /// Sorts the bookies that do not respond into those whose absence has an effect and idle ones, and finds the racks
+    /// Sorts the bookies that are down into those whose absence has an effect and idle ones, and finds the racks
     /// and members that are down with them. `blocked` has the takeovers that would succeed if all bookies were up.
     pub(super) fn find(
         members: &'a Members,
@@ -34,10 +36,10 @@ impl<'a> Outage<'a> {
         blocked: &'a Affected,
     ) -> Self {
         // A bookie that has said why it is not registered, or that was replaced, gets a finding of its own.
-        let is_silent = |bookie: &&Bookie| bookie.is_down() && bookie.why_unregistered.is_none();
-        let up = || all_bookies.iter().filter(move |bookie| !is_silent(bookie));
-        let down =
-            || all_bookies.iter().filter(is_silent).filter(|bookie| !bookie.entry.is_replaced);
+        let with = |absence| all_bookies.iter().filter(move |it| it.absence() == Some(absence));
+        let down = || with(Absence::Down);
+        let unresponsive = with(Absence::Unresponsive).collect();
+        let up = || all_bookies.iter().filter(|bookie| !bookie.is_gone());
 
         // A rack is down if none of its bookies is up. It counts as lost if one of them is also in use.
         let mut racks = BTreeSet::new();
@@ -70,50 +72,66 @@ impl<'a> Outage<'a> {
                 && !up().any(shares_host)
         };
         let members = members.all.iter().filter(is_in_outage).collect();
-        Self { bookies, idle, racks, members, blocked }
+        Self { bookies, idle, unresponsive, racks, members, blocked }
     }
 
     pub(super) fn findings(&self, repair_delay: Duration) -> impl Iterator<Item = Finding> {
-        self.of_bookies(repair_delay).into_iter().chain(self.of_idle_bookies())
+        [self.of_bookies(repair_delay), self.of_unresponsive(), self.of_idle_bookies()]
+            .into_iter()
+            .flatten()
     }
 
     /// Describes the outage with its symptoms and remedies, unless only idle bookies are down.
     fn of_bookies(&self, repair_delay: Duration) -> Option<Finding> {
         let cause = self.describe(&self.bookies, &self.members)?;
-        let ledgers: BTreeSet<_> =
-            self.bookies.iter().flat_map(|bookie| bookie.ledgers.iter()).collect();
-        let mut symptoms = Vec::new();
-        let mut advice =
-            "restart each bookie that is down, with `--rejoin-empty` if its disk is lost"
-                .to_owned();
-
-        if !ledgers.is_empty() {
-            symptoms.push(counted(ledgers.len(), "under-replicated ledger"));
+        let mut advice = "restart each bookie that is down".to_owned();
+        if self.bookies.iter().any(|bookie| !bookie.ledgers.is_empty()) {
             advice += &format!(
                 ", or wait for re-replication, which starts after {} s if there is a spare bookie",
                 repair_delay.as_secs()
             );
         }
-        symptoms.extend(self.blocked.describe());
-
-        let unresponsive = Vec::from_iter(self.bookies.iter().filter_map(|bookie| {
-            let why = bookie.unresponsive.as_ref()?;
-            Some(format!("bookie {} is registered but does not respond ({why})", bookie.name()))
-        }));
-        if !unresponsive.is_empty() {
-            advice += "; if one is running, check its certificate and that it is reachable at its address";
+        if !self.members.is_empty() {
+            advice += "; restart each member too";
         }
-        symptoms.extend(unresponsive.into_iter().take(NAMED_MAX));
+        Some(self.finding(&cause, &self.bookies, format!("{advice}; {IF_LOST}")))
+    }
 
-        for Member { id, address, .. } in &self.members {
-            advice += &format!(
-                "; if member {address} will not return, run `{command}`",
-                command = CommandLine::new("metastore remove-member").arg(id)
-            );
+    /// Describes the bookies that have not responded, with the first few errors.
+    fn of_unresponsive(&self) -> Option<Finding> {
+        let mut errors = Vec::new();
+        for error in self.unresponsive.iter().filter_map(|bookie| bookie.unresponsive.as_ref()) {
+            let error = error.to_string();
+            if errors.len() < NAMED_MAX && !errors.contains(&error) {
+                errors.push(error);
+            }
         }
+        let errors = errors.join("; ");
 
-        let text = format!("{cause}: {}; {advice}", symptoms.join("; "));
-        Some(Finding::unhealthy(text).about(&self.blocked.logs))
+        let names = Vec::from_iter(self.unresponsive.iter().map(|bookie| bookie.name()));
+        let cause = match &names[..] {
+            [] => return None,
+            [name] => format!("bookie {name} is registered but does not respond ({errors})"),
+            names => {
+                format!("bookies {} are registered but do not respond ({errors})", names.join(", "))
+            }
+        };
+        let advice = "wait for a bookie that is restarting or overloaded; if this persists, check its certificate \
+                      and that it is reachable at its address";
+        Some(self.finding(&cause, &self.unresponsive, advice.to_owned()))
+    }
+
+    /// Puts the effects of the absence of some bookies between its cause and the advice.
+    fn finding(&self, cause: &str, bookies: &[&Bookie], advice: String) -> Finding {
+        let ledgers: BTreeSet<_> =
+            bookies.iter().flat_map(|bookie| bookie.ledgers.iter()).collect();
+        let mut parts = Vec::new();
+        if !ledgers.is_empty() {
+            parts.push(counted(ledgers.len(), "under-replicated ledger"));
+        }
+        parts.extend(self.blocked.describe());
+        parts.push(advice);
+        Finding::unhealthy(format!("{cause}: {}", parts.join("; "))).about(&self.blocked.logs)
     }
 
     /// Warns of the bookies that are down without any effect.
@@ -121,18 +139,13 @@ impl<'a> Outage<'a> {
         let cause = self.describe(&self.idle, &[])?;
         let is_rack_down = self.idle.iter().any(|bookie| self.is_in_a_rack_that_is_down(bookie));
         let rack_advice = if is_rack_down { "replace the rack and " } else { "" };
-
-        let ids: Vec<_> = self.idle.iter().map(|bookie| bookie.id.to_string()).collect();
-        Some(Finding::warning(match &ids[..] {
-            [id] => format!(
-                "{cause}, and has no ledgers: start it, or {rack_advice}run `{command}`",
-                command = CommandLine::new("bookie decommission").arg(id)
-            ),
-            ids => format!(
-                "{cause}, without any ledgers: start the bookies, or {rack_advice}run `inkfast bookie \
-                 decommission ID` for {}",
-                ids.join(", ")
-            ),
+        let removal = format!("{rack_advice}see \"Remove a bookie\" in the manual");
+        Some(Finding::warning(if self.idle.len() == 1 {
+            format!("{cause}, and has no ledgers: start it; if it will not return, {removal}")
+        } else {
+            format!(
+                "{cause}, without any ledgers: start the bookies; if they will not return, {removal}"
+            )
         }))
     }
 

@@ -8,6 +8,7 @@ use inkfast_protocol::BookieId;
 use inkfast_protocol::log::RestoreCause;
 
 use super::finding::Finding;
+use crate::absence::IF_LOST;
 use crate::bookies::{Bookie, Bookies};
 use crate::logs::Logs;
 use crate::recovery::doubt::{Doubt, Presence, Unsure};
@@ -33,8 +34,7 @@ pub(super) fn of_missing(missing: &BTreeSet<BookieId>) -> Option<Finding> {
     (!missing.is_empty()).then(|| {
         Finding::unhealthy(format!(
             "the metastore was restored, and logs with a possible gap cannot be taken over until these \
-             bookies have registered: {}; start them, with `--rejoin-empty` if their disks are lost; for one that \
-             gets no new disk, start another bookie in its rack, and run `inkfast bookie decommission ID`",
+             bookies have registered: {}; wait for those that are running, and start the others; {IF_LOST}",
             missing.join(", ")
         ))
     })
@@ -111,7 +111,7 @@ pub(super) fn of_doubt(bookies: &Bookies, logs: &Logs) -> Option<Finding> {
     let names =
         Vec::from_iter(unsure_bookies().filter(|bookie| bookie.is_in_use()).map(Bookie::name));
     let text = format!(
-        "a recovery of the metastore would leave a gap in {} while {} down or refilling",
+        "a recovery of the metastore would leave a gap in {} while {} unavailable or refilling",
         affected.describe("log")?,
         subject("bookie", &names)
     );

@@ -8,7 +8,6 @@ use inkfast::placement::{self, Candidate, Purpose, Rule, Site, Vacancies};
 use inkfast_catalog::moves::{Intents, Move};
 use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_protocol::{BookieId, EntryId, Fragment, LedgerMetadata, Places};
-use inkfast_wire::shell::CommandLine;
 use parking_lot::Mutex;
 
 /// The most fragments in one plan, so that its moves fit into a transaction. The next plan has the others.
@@ -172,9 +171,7 @@ pub(crate) fn replace(
     if lacks_source {
         return Err(Error::Invalid(format!(
             "cannot re-replicate ledger {id}: all bookies of some entries are down; start one of them, or if they \
-             are lost, run `inkfast bookie decommission ID --accept-loss` for each, and then `{command}`",
-            command =
-                CommandLine::new("ledger recover").arg(id).flag("--accept-loss").flag("--yes")
+             are lost, see \"Troubleshooting\" in the manual"
         )));
     }
 

@@ -44,7 +44,7 @@ impl Consensus {
         let advice = if without_majority(present_configs, &responding).is_some() {
             "start them again; if their directories are lost, restore the metastore"
         } else {
-            "start them again, or remove them first with `inkfast metastore remove-member ID`"
+            "wait for them, or start them again; only if their machines are lost, remove them first"
         };
         Err(format!(
             "the change needs a majority of {} voters, and only {responding_count} of them responded. No response from \

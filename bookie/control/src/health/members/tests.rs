@@ -86,7 +86,15 @@ fn a_new_process_at_an_address_does_not_stand_in_for_the_member() {
     status(&mut responses[2]).id = id(7);
     let [finding] = &Members::new(id(9), &responses).findings()[..] else { panic!() };
     assert!(finding.text.contains(&format!("member {} has its address", id(7))), "{finding:?}");
-    assert!(finding.text.contains(&format!("remove-member {}", id(2))), "{finding:?}");
+    assert!(finding.text.ends_with(IF_LOST), "{finding:?}");
+}
+
+#[test]
+fn a_member_whose_successor_catches_up_needs_no_action() {
+    let mut members = members("Lfdl");
+    members.all[3].address = "m:2".to_owned();
+    let finding = &members.findings()[0];
+    assert!(finding.text.contains("timed out; wait for the new member"), "{finding:?}");
 }
 
 #[test]

@@ -117,8 +117,8 @@ pub(super) fn print_steps(dir: &Path, report: &Report) -> Result<(), CommandErro
     let bookies_step = match report.unsure_count {
         0 => "Run `inkfast status --wait 10m`. The bookies need no restart.",
         _ => {
-            "Start each bookie that is down: one whose disk is lost with an empty directory and --rejoin-empty ADDR. \
-             Then run `inkfast status --wait 10m`."
+            "Start each bookie that is down; if its disk is lost, see \"Disaster recovery\" in the manual. Then run \
+             `inkfast status --wait 10m`."
         }
     };
     let start_command = CommandLine::new("start metastore").option("--dir", dir.display());
