@@ -17,7 +17,8 @@ from .archive import Archiver
 from .checker import History
 from .clients import ROOT, Context
 from .cluster import WAIT, Cluster
-from .operators import ClientOperator, ServerOperator
+from .health import HealthWatch
+from .operators import LONG_RUN, ClientOperator, ServerOperator
 from .processes import DEADLINE, Failure, Supervisor, for_each, report, require, until, within
 from .resources import ResourceWatch, require_no_panics
 from .service import Service
@@ -54,7 +55,10 @@ class Soak:
         self.archiver = Archiver(self.cluster, interval=max(2, arguments.tenants // 10))
         programs = [*self.workloads.identities(), self.service.identity, self.archiver.identity]
         self.access = Access(self.cluster, programs)
-        self.servers = ServerOperator(self.cluster, self.workloads, self.service, self.seconds, self.access)
+        self.health = HealthWatch(self.cluster)
+        self.servers = ServerOperator(
+            self.cluster, self.workloads, self.service, self.seconds, self.access, self.health
+        )
         self.clients = ClientOperator(self.cluster, self.workloads, self.service, self.seconds, self.archiver)
         self.resources = ResourceWatch(self.cluster, self.logs)
 
@@ -99,6 +103,9 @@ class Soak:
         until_ending += [spawn(intruder.run()) for intruder in workloads.intruders]
         await self.cluster.run("log", "options", "archive", "--survive-rack-loss", "--segment-bytes", "256KiB")
         await self.cluster.run("bookie", "repairs", "--delay", "5s")
+        spawn(self.health.watch_status())
+        spawn(self.health.watch_metrics())
+        await self._ordinary_events()
         end = time.monotonic() + self.seconds
         await asyncio.gather(self.servers.run(end), self.clients.run(end))
         await within("the end of the paused commands", asyncio.gather(*self.servers.paused, *self.clients.paused))
@@ -121,9 +128,28 @@ class Soak:
             await self.archiver.process.stop()
         report("reading the archive")
         await for_each(self.logs, self.archiver.verify)
-        await self._verify_replicas()
-        await self._restore(sealed)
+        with self.health.fault():
+            await self._verify_replicas()
+            backup = await self._lose_cluster()
+        await self.health.await_calm()
+        with self.health.event("restore_archive"):
+            await self._restore(backup, sealed)
+        await self.health.verify()
         self.supervisor.end()
+
+    async def _ordinary_events(self) -> None:
+        """Performs ordinary events before any fault can excuse an alarm."""
+        servers = self.servers
+        await self.health.await_calm()
+        with self.health.event("failover"):
+            await self.clients.perform(self.clients.kill_leader)
+            await self.clients.perform(self.clients.fail_over_service)
+            await self.workloads.await_confirmations(self.workloads.busy_logs)
+        operations = [servers.restart_rack]
+        if self.seconds >= LONG_RUN:
+            operations += [servers.rolling_restart, servers.join_member, servers.drain_bookie, servers.rebalance]
+        for operation in operations:
+            await servers.perform(operation)
 
     async def _await_retention(self, log: History) -> None:
         """Waits until the policy has trimmed what is overdue."""
@@ -154,12 +180,17 @@ class Soak:
             note_json(log, reader, position, line)
         log.require(first + len(lines) == end, f"has positions {first} to {end}, but {reader} has {len(lines)} records")
 
-    async def _restore(self, sealed: list[History]) -> None:
-        """bookie/docs/disaster-recovery.md, "The whole cluster"."""
+    async def _lose_cluster(self) -> Path:
+        """Replaces the cluster by an empty one, and returns the last backup of its metastore."""
         report("destroying all servers")
         cluster, backup = self.cluster, self.cluster.home / "last.backup"
         await cluster.run("metastore", "backup", backup)
         await cluster.rebuild()
+        return backup
+
+    async def _restore(self, backup: Path, sealed: list[History]) -> None:
+        """bookie/docs/disaster-recovery.md, "The whole cluster"."""
+        cluster = self.cluster
         await cluster.run("archive", "restore", self.archiver.directory, "--all", "--settings", backup)
         # The restore itself must deny access by default. It gives the logs new ledgers, and deletes ledger 0.
         await self.access.verify_acls()
@@ -202,6 +233,7 @@ class Soak:
         paused = len(self.servers.paused) + len(self.clients.paused)
         report(f"{paused} commands paused, {self.servers.dropped} datagrams dropped by partitions")
         report(f"{len(self.access.identities)} client certificates, {self.access.denials.total()} intended denials")
+        self.health.report()
         self.resources.report()
         report(
             f"{sum(log.confirmations for log in self.logs)} records confirmed, "

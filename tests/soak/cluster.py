@@ -135,16 +135,21 @@ class Cluster:
         self.bookies.append(bookie := Daemon("bookie", name, rack, self.home / name))
         await self.start(bookie, *options)
 
-    def retire(self, bookie: Daemon) -> None:
-        self.bookies.remove(bookie)
-        self.retired.append(bookie)
-        shutil.rmtree(bookie.directory)
+    async def add_member(self, rack: str) -> Daemon:
+        name = f"m{len(self.members) + len(self.retired) + 1}"
+        self.members.append(member := Daemon("metastore", name, rack, self.home / name))
+        await self.start(member)
+        return member
+
+    def retire(self, daemon: Daemon) -> None:
+        peers = self.bookies if daemon.kind == "bookie" else self.members
+        peers.remove(daemon)
+        self.retired.append(daemon)
+        shutil.rmtree(daemon.directory)
 
     def _options(self, daemon: Daemon, joins: bool) -> list[object]:
         options: list[object] = ["--dir", daemon.directory, "--certs", self.home / f"certs-{daemon.rack}"]
-        options += ["--listen", daemon.address]
-        # Its probes and its console cost processor time, so only one rack has them.
-        options += ["--http", "127.0.0.1:0"] if daemon.rack == RACKS[0] else []
+        options += ["--listen", daemon.address, "--http", "127.0.0.1:0"]
         others = ",".join(it.address for it in self.members if it is not daemon and not it.address.endswith(":0"))
         if daemon.kind == "bookie":
             # The smallest memory budget fills early, after which growth is a leak.
@@ -160,8 +165,8 @@ class Cluster:
         command = [self.installed, "start", daemon.kind, *self._options(daemon, joins), *options]
         variables: dict[str, object] = {"LD_PRELOAD": ":".join(self.libraries[daemon.kind]), "SOAK_HOST": daemon.host}
         if "RUST_LOG" in os.environ:
-            # The caller's levels must not turn the audit log off.
-            variables["RUST_LOG"] = f"{os.environ['RUST_LOG']},inkfast_audit=info"
+            # The caller's levels must not hide the audit log or the HTTP address.
+            variables["RUST_LOG"] = f"{os.environ['RUST_LOG']},inkfast_audit=info,inkfast::http=info"
         daemon.process = process = await self.supervisor.start(daemon.name, command, variables)
         line = await within(f"the start of {daemon.name}", process.receive())
         if not (ready := re.match(r"ready .*?(127\.[\d.]+:\d+)", line or "")):

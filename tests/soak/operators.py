@@ -15,18 +15,22 @@ from .archive import Archiver
 from .checker import History
 from .clients import Client
 from .cluster import RACKS, WAIT, Cluster, Daemon, spell
-from .processes import DEADLINE, Process, first_of, report, until, within
+from .health import HealthWatch
+from .processes import DEADLINE, Process, first_of, report, require, until, within
 from .service import Service
 from .workloads import Workloads, note_json, note_takeover
 
 Operation = Callable[[], Awaitable[None]]
+
+# A run of fewer seconds has shorter faults, and begins with fewer ordinary events.
+LONG_RUN = 300
 
 
 class Operator:
     def __init__(self, cluster: Cluster, workloads: Workloads, service: Service, seconds: int) -> None:
         self.cluster, self.workloads, self.service = cluster, workloads, service
         # A short run has short faults, and so reaches more kinds of operation.
-        self.scale = min(1, seconds / 300)
+        self.scale = min(1, seconds / LONG_RUN)
         self.random = random.Random(f"{workloads.context.seed} {type(self).__name__}")
         self.paused: list[asyncio.Task[None]] = []
         self.counts: Counter[str] = Counter()
@@ -80,9 +84,18 @@ class ServerOperator(Operator):
     A colleague starts some of the same commands, and is paused in them.
     """
 
-    def __init__(self, cluster: Cluster, workloads: Workloads, service: Service, seconds: int, access: Access) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        workloads: Workloads,
+        service: Service,
+        seconds: int,
+        access: Access,
+        health: HealthWatch,
+    ) -> None:
         super().__init__(cluster, workloads, service, seconds)
         self.access = access
+        self.health = health
         self.dropped = 0
 
     def operations(self) -> list[Operation]:
@@ -90,10 +103,19 @@ class ServerOperator(Operator):
             *(self.kill_bookie, self.kill_member, self.kill_rack, self.kill_cluster, self.restart_rack),
             *(self.freeze_bookie, self.freeze_member, self.transfer_leader),
             *(self.replace_disk, self.replace_member, self.lose_bookie, self.drain_bookie, self.rebalance),
-            *(self.renew_certificates, self.rotate_ca),
+            *(self.renew_certificates, self.rotate_ca, self.join_member),
             *([self.partition] * 4 if network.can_partition() else []),
             *([self.restore_metastore] if self.counts["restore_metastore"] < 3 else []),
         ]
+
+    async def perform(self, operation: Operation) -> None:
+        ordinary = [
+            *(self.rolling_restart, self.restart_rack, self.join_member, self.transfer_leader),
+            *(self.drain_bookie, self.rebalance, self.renew_certificates, self.rotate_ca, self.restore_metastore),
+        ]
+        period = self.health.event(operation.__name__) if operation in ordinary else self.health.fault()
+        with period:
+            await super().perform(operation)
 
     async def _stoppable(self, daemons: Sequence[Daemon]) -> Daemon:
         daemon = self.random.choice(daemons)
@@ -123,6 +145,11 @@ class ServerOperator(Operator):
 
     async def restart_rack(self) -> None:
         await self._restart(await self._stoppable_rack(), signal.SIGTERM, 0)
+
+    async def rolling_restart(self) -> None:
+        """Restarts the first rack too, and so runs only before the random operations."""
+        for daemon in self.cluster.daemons:
+            await self._restart([await self._stoppable([daemon])], signal.SIGTERM, 0)
 
     async def kill_cluster(self) -> None:
         """An outage asks nobody, and must lose nothing while the disks are intact."""
@@ -186,6 +213,14 @@ class ServerOperator(Operator):
         """bookie/docs/disaster-recovery.md, "A machine": its member."""
         await self.cluster.start(await self._wipe(self.cluster.members[1:]))
 
+    async def join_member(self) -> None:
+        """bookie/docs/operate.md, "Add or remove a member": a fourth member joins, and leaves again."""
+        member = await self.cluster.add_member(self.random.choice(RACKS))
+        await self.cluster.can_stop(member)
+        await self.cluster.run("metastore", "remove-member", member.address)
+        await self.cluster.stop(member, signal.SIGTERM)
+        self.cluster.retire(member)
+
     async def lose_bookie(self) -> None:
         """A bookie never returns, and a new one joins its rack."""
         bookie = await self._stoppable(self.cluster.bookies[1:])
@@ -206,8 +241,11 @@ class ServerOperator(Operator):
         await self.cluster.run("bookie", "decommission", bookie.address)
 
     async def rebalance(self) -> None:
+        # The previous operation may have left the metastore without a leader, and then no command can connect.
+        await self.cluster.run("bookie", "list")
         self.pause("bookie", "rebalance")
-        await self.cluster.run("bookie", "rebalance")
+        output, problem = await self.cluster.attempt("bookie", "rebalance")
+        require(output is not None, f"inkfast bookie rebalance needs repeating: {problem}")
 
     async def _certs(self, *words: str) -> None:
         await self.cluster.run("certs", *words, "--dir", self.cluster.certs)
@@ -255,8 +293,7 @@ class ServerOperator(Operator):
     async def upgrade(self) -> None:
         """bookie/docs/upgrades.md, "Rolling upgrade"."""
         self.cluster.installed = self.cluster.inkfast
-        for daemon in self.cluster.daemons:
-            await self._restart([await self._stoppable([daemon])], signal.SIGTERM, 0)
+        await self.rolling_restart()
         for client in (*self.workloads.followers, *self.workloads.quiet_writers):
             if client.process:
                 await client.process.stop()

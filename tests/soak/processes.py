@@ -96,6 +96,10 @@ class Process:
         line = await self.stdout.readline()
         return line[:-1].decode(errors="replace") if line.endswith(b"\n") else None
 
+    async def output(self) -> str:
+        """Returns the output up to its end."""
+        return (await within(f"the output of {self.name}", self.stdout.read())).decode()
+
     def kill(self, number: signal.Signals) -> None:
         # `send_signal` may reap the child, whose exit status is then lost to the event loop.
         if self.is_running:
@@ -115,8 +119,14 @@ class Process:
         await asyncio.sleep(seconds)
         self.kill(signal.SIGCONT)
 
+    def errors(self) -> str:
+        """Returns the standard error so far."""
+        with self.log.open("rb") as file:
+            file.seek(self.log_offset)
+            return file.read().decode(errors="replace")
+
     def last_words(self) -> str:
-        return " | ".join(self.log.read_bytes()[self.log_offset :].decode(errors="replace").splitlines()[-3:])
+        return " | ".join(self.errors().splitlines()[-3:])
 
     def describe_exit(self) -> str:
         return f"{self.name} exited with {self.child.returncode}: {self.last_words()}"
