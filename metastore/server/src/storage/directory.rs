@@ -53,8 +53,9 @@ fn open_if(
 
     // Opening locks the directory itself. The lock file is needed too, because the first release locks only that.
     let disk = disks.open(path).map_err(lock_error)?;
-    check_owner(&*disk, path)?;
+    // `check` comes first, because the advice to use an empty directory is wrong where a member is expected.
     check(&*disk)?;
+    check_owner(&*disk, path)?;
     disk.lock_file(LOCK).map_err(lock_error)?;
     Ok(disk)
 }
