@@ -51,7 +51,11 @@ fn no_count_of_records_includes_a_gap() {
         [&stats["records"], &stats["records_behind"], &stats["unarchived_records"]],
         [110, 20, 10]
     );
-    assert!(text(&cluster, "status").contains("orders: 10 records not archived yet"));
+    assert_eq!(json(&cluster, "status")["archived_logs"][0]["unarchived_records"], 10);
+    let status = text(&cluster, "status");
+    let before_health = status.lines().nth_back(1).unwrap();
+    assert!(before_health.starts_with("archive   2 logs, "), "{status}");
+    assert!(before_health.contains(" pass"), "{status}");
     assert_prints(&cluster, "log read orders --last 15", 95..110);
     assert_notes(
         &cluster,
@@ -126,7 +130,13 @@ fn settings_are_changed_by_pattern_and_found_in_a_backup() {
     assert_eq!(ages(), json!([week, week, null]));
     let too_large = format!("log options refunds --dry-run --property a={}", "x".repeat(17_000));
     assert_fails(&cluster, &too_large, "exceed the limit");
-    assert_fails(&cluster, "log retain orders-* --age 1d", "does not exist");
+    assert_fails(&cluster, "log retain orders-* --age 1d", "take a pattern with --matching");
+    for command in ["log list", "log stats --interval 1s"] {
+        let listed = json(&cluster, &format!("{command} --matching orders-e* --matching refunds"));
+        assert_eq!(column(&listed, "log"), json!(["orders-eu", "refunds"]), "{command}");
+    }
+    assert_notes(&cluster, "log list --matching typo*", "no log matches");
+    assert_notes(&cluster, "log stats orders-* --interval 1s", "pass a pattern with --matching");
 
     run(&cluster, "log options --matching * --segment-bytes 5MB --property schema=6 --dry-run")
         .expect_success();

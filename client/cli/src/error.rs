@@ -87,6 +87,10 @@ fn next_step(error: &inkfast::Error) -> &'static str {
         Error::Unreadable { .. } => "; `inkfast status` says what to do",
         // The library's text ends with "read them from an archive that has them".
         Error::Trimmed { .. } => ", with --archive",
+        Error::LogNotFound(name) if name.contains('*') => {
+            "; a * in a name is taken literally: `inkfast log list`, `stats`, `retain` and `options` take a pattern \
+             with --matching"
+        }
         Error::LogNotFound(_) => "; `inkfast log list` shows the existing logs",
         // A member has received the request, so the addresses are right. The cause may be that the client is blocked,
         // which the message then says.

@@ -3,13 +3,9 @@
 use std::fmt;
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use inkfast::config::parse_duration;
 use inkfast::{Error, PAYLOAD_BYTES_MAX};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader, stdin};
 use tokio::time::{Duration, timeout};
 
@@ -46,29 +42,9 @@ pub(crate) fn parse_size(text: &str) -> Result<usize, String> {
     usize::try_from(bytes).map_err(|_| format!("{text} is too large"))
 }
 
-/// Parses a date with an optional time and offset, or an age. A bare number is refused, because it may be a position.
-pub(crate) fn parse_time(text: &str) -> Result<SystemTime, String> {
-    let text = text.trim().trim_end_matches(" UTC");
-    let is_bare_number = text.parse::<u64>().is_ok();
-    if !is_bare_number && let Ok(age) = parse_duration(text) {
-        return Ok(time_before(age));
-    }
-
-    // Complete the text to RFC 3339. It may lack the offset, also the seconds, or the whole time.
-    let text = text.replacen(' ', "T", 1);
-    for suffix in ["", "Z", ":00Z", "T00:00:00Z"] {
-        if let Ok(time) = OffsetDateTime::parse(&format!("{text}{suffix}"), &Rfc3339) {
-            return Ok(time.into());
-        }
-    }
-    let advice = "use a date and time in UTC such as '2026-12-30 21:55', a time such as \
-                  2026-12-30T22:55:00+01:00, or an age such as 2h";
-    Err(advice.to_owned())
-}
-
-/// Returns the time that is `age` ago.
-pub(crate) fn time_before(age: Duration) -> SystemTime {
-    SystemTime::now().checked_sub(age).unwrap_or(UNIX_EPOCH)
+/// Returns the arguments of this process as they were typed, for advice on a mistake in them.
+pub(crate) fn typed_arguments() -> Vec<String> {
+    std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect()
 }
 
 /// Splits a stream of bytes into entries. The entries in order are the same bytes as the input.
@@ -253,20 +229,5 @@ mod tests {
     async fn chunks_ignore_newlines() {
         assert_eq!(all(InputEntries::chunks(b"a\nb\nc", 2)).await, ["a\n", "b\n", "c"]);
         assert_eq!(all(InputEntries::chunks(b"abcd", 2)).await, ["ab", "cd"]);
-    }
-
-    #[test]
-    fn a_time_is_in_utc_unless_it_has_an_offset() {
-        let seconds =
-            |text| parse_time(text).map(|time| crate::output::to_unix_ms(time) / 1000).ok();
-        for text in [
-            "1970-01-02",
-            "1970-01-02 00:00",
-            "1970-01-02 00:00:00 UTC",
-            "1970-01-02T01:00:00+01:00",
-        ] {
-            assert_eq!(seconds(text), Some(86_400), "{text}");
-        }
-        assert_eq!(["86400", "21:55", "1970-13-01"].map(seconds), [None; 3]);
     }
 }

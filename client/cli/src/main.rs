@@ -52,7 +52,8 @@ mod error;
 mod http;
 mod input;
 mod output;
-mod synonyms;
+mod times;
+mod tips;
 
 /// The default log levels of servers. `openraft::raft` also returns its errors to the metastore, which reports those
 /// that matter: the others are part of every election and of every shutdown.
@@ -74,7 +75,8 @@ fn run() -> ExitCode {
             return fail(&CommandError::Usage(error.to_string()));
         }
     }
-    let arguments = match Arguments::try_parse().map_err(synonyms::suggest) {
+    let with_tip = |error| tips::suggest(error, &input::typed_arguments());
+    let arguments = match Arguments::try_parse().map_err(with_tip) {
         Ok(arguments) => arguments,
         // clap quotes an invalid argument verbatim, so escape the characters that could alter the terminal.
         Err(error) if error.use_stderr() && has_unsafe_argument() => {

@@ -47,6 +47,32 @@ fn records_are_found_by_their_original_times() {
 }
 
 #[test]
+fn every_option_takes_a_date_and_a_trim_refuses_the_future() {
+    let (cluster, _) = archived();
+    run(&cluster, "log seal orders --yes").expect_success();
+    for option in [
+        "log read orders --since",
+        "log tail orders --since",
+        "log trim orders --before",
+        "log cursors orders --set billing",
+        "archive read ./bucket orders --since",
+        "archive restore ./bucket --all --dry-run --until",
+    ] {
+        let outcome = run(&cluster, &format!("{option} 2020-01-01T12:00+0100"));
+        assert!(outcome.stderr.contains("means 2020-01-01T11:00:00.000Z"), "{option}: {outcome}");
+    }
+    let unquoted = run(&cluster, "archive restore ./bucket orders --until 2h ago");
+    assert!(unquoted.expect_failure(2).contains("needs quotes"));
+    let future = run(&cluster, "log trim orders --before 2999-01-01");
+    assert!(future.expect_failure(2).contains("in the future"));
+
+    let (_, at_100) = time_of(&cluster, 100);
+    assert_prints(&cluster, &format!("log read orders --since {at_100}"), 100..300);
+    run(&cluster, &format!("log trim orders --before {at_100}")).expect_success();
+    assert_prints(&cluster, "log read orders", 100..300);
+}
+
+#[test]
 fn a_time_before_a_restore_leads_to_the_original_records_or_a_warning() {
     let (cluster, objects) = archived();
     let [at_100, at_200] = [100, 200].map(|position| time_of(&cluster, position).1);

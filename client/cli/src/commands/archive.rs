@@ -281,7 +281,7 @@ async fn find(archive: &Archive, name: Option<&str>) -> Result<Contents, Command
         return Err(CommandError::Failed(why.to_string()));
     }
     let advice =
-        if name.ends_with('*') { ", and `restore` takes a pattern only with --all" } else { "" };
+        if name.contains('*') { ", and `restore` takes a pattern only with --all" } else { "" };
     Err(CommandError::Failed(format!(
         "the archive {archive} has no log {name}; `inkfast archive list` shows its logs{advice}"
     )))

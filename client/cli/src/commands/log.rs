@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use inkfast::config::parse_duration;
 use inkfast::internal::LogIdentity;
 use inkfast::{Client, Error, Log};
 use inkfast_archive::Archive;
@@ -17,9 +16,11 @@ use super::archive::ArchiveOption;
 use super::records::{FormatArgs, Printer, check_range};
 use crate::commands::advice::for_advice;
 use crate::error::CommandError;
-use crate::input::{confirm, time_before};
+use crate::input::confirm;
 use crate::output::{Format, Output, exact_date, note, print_line, records, say_if_long};
+use crate::times::{note_time, parse_time, time_before};
 use cursors::archived_before;
+use selection::Filter;
 use takeovers::TakeoversView;
 use view::{LogOrder, LogView, all_logs, log_table};
 
@@ -52,7 +53,7 @@ pub(crate) enum LogCommand {
     Read(ReadArgs),
     /// Prints a log's records as they are confirmed, across writer failovers, until interrupted or the log is sealed
     Tail(TailArgs),
-    /// Deletes the records before a position, in whole segments
+    /// Deletes the records before a position or a time, in whole segments
     ///
     /// Never deletes the current segment: end that with `roll` first. Warns if it deletes all other
     /// segments and is meant to keep no record, and about the cursors that it passes.
@@ -91,6 +92,8 @@ pub(crate) enum LogCommand {
     ///
     /// A log that is denied or unreachable is listed with question marks, and the reason goes to standard error.
     List {
+        #[command(flatten)]
+        filter: Filter,
         /// The sort order
         #[arg(long, value_enum, default_value_t = LogOrder::Name)]
         sort: LogOrder,
@@ -158,9 +161,10 @@ pub(crate) struct TailArgs {
 /// Where a read of a log starts, and how it prints.
 #[derive(clap::Args)]
 struct SourceArgs {
-    /// Starts this long ago, such as 90s, 5m or 2h. A number without a unit means seconds
-    #[arg(long, value_name = "DURATION", value_parser = parse_since, conflicts_with = "from")]
-    since: Option<Duration>,
+    /// Starts at this time: an age such as 2h, a date, or a date and time such as '2026-12-30 21:55', in UTC unless an
+    /// offset follows. A bare number is an age in seconds
+    #[arg(long, value_name = "TIME", value_parser = parse_since, conflicts_with = "from")]
+    since: Option<SystemTime>,
     /// Starts with the last N records that the bookies have. A gap among them is only a warning
     #[arg(long, value_name = "N", conflicts_with_all = ["from", "since"])]
     last: Option<u64>,
@@ -176,6 +180,7 @@ impl LogCommand {
         match self {
             Self::Write(write) => write.check(),
             Self::Cursors(cursors) => cursors.target().map(drop),
+            Self::Trim(trim) => trim.check(),
             Self::Read(read) => check_range(read.from, read.to),
             _ => Ok(()),
         }
@@ -192,7 +197,7 @@ impl LogCommand {
             Self::Tail(tail) => tail.run(client).await,
             Self::Retain(args) => args.run(client).await,
             Self::Trim(args) => args.run(client).await,
-            Self::List { sort, output } => list(client, sort, &output).await,
+            Self::List { filter, sort, output } => list(client, &filter, sort, &output).await,
             Self::Cursors(args) => args.run(client, config).await,
             Self::Options(args) => args.run(client).await,
             Self::Seal { name, yes } => {
@@ -296,8 +301,8 @@ impl SourceArgs {
         log: &Log,
         from: Option<u64>,
     ) -> Result<Option<u64>, CommandError> {
-        let Some(since) = self.since else { return Ok(from) };
-        let time = time_before(since);
+        let Some(time) = self.since else { return Ok(from) };
+        note_time("--since", time);
         let first = log.position_at(time).await?;
         if let Some(origin) =
             for_advice(restored_times::copied_from(client, log, first)).await.flatten()
@@ -372,8 +377,14 @@ async fn archived_as(
     }
 }
 
-async fn list(client: &Client, order: LogOrder, output: &Output) -> Result<(), CommandError> {
-    let mut views = all_logs(client, output.format).await?;
+async fn list(
+    client: &Client,
+    filter: &Filter,
+    order: LogOrder,
+    output: &Output,
+) -> Result<(), CommandError> {
+    let mut views = all_logs(client, |name| filter.includes(name), output.format).await?;
+    filter.warn_of_unmatched(&Vec::from_iter(views.iter().map(|view| view.name())));
     for view in &views {
         if let Some(error) = view.error() {
             note(format_args!("warning: cannot read log {}: {error}", view.name()));
@@ -462,7 +473,10 @@ async fn describe_size(log: &Log, first_position: u64) -> (String, Option<Positi
     (format!("{range}, {}", records(positions.records())), Some(positions))
 }
 
-/// Parses a duration. A number of seconds may be of any size.
-fn parse_since(text: &str) -> Result<Duration, String> {
-    text.parse().map(Duration::from_secs).or_else(|_| parse_duration(text))
+/// Parses a time. A bare number is an age in seconds, and may be of any size.
+fn parse_since(text: &str) -> Result<SystemTime, String> {
+    match text.parse() {
+        Ok(seconds) => Ok(time_before(Duration::from_secs(seconds))),
+        Err(_) => parse_time(text),
+    }
 }

@@ -9,13 +9,13 @@ use inkfast_archive::internal::Lineage;
 
 use super::with_advice;
 use crate::error::CommandError;
-use crate::input::parse_time;
-use crate::output::{date, note, to_unix_ms};
+use crate::output::note;
+use crate::times::{note_time, parse_time};
 
 #[derive(clap::Args)]
 pub(super) struct PeriodArgs {
-    /// Begins with the first record at or after this time: '2026-12-30 21:55' in UTC, a time of RFC 3339, or an age such
-    /// as 2h
+    /// Begins with the first record at or after this time: an age such as 2h, a date, or a date and time such as
+    /// '2026-12-30 21:55', in UTC unless an offset follows
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     since: Option<SystemTime>,
     /// Ends before the first record at or after this time
@@ -28,20 +28,13 @@ impl PeriodArgs {
         self.since.is_some() || self.until.is_some()
     }
 
-    /// Warns of a time in the future, which is usually a local time that was read as UTC.
-    pub(super) fn warn_of_future(&self) {
-        let now = SystemTime::now();
-        for (option, time) in [("--since", self.since), ("--until", self.until)] {
-            if let Some(time) = time
-                && time > now
-            {
-                note(format_args!(
-                    "warning: {option} {} is in the future, and so after all records: times are in UTC, where it is \
-                     now {}; for a local time, add its offset, as in 2026-12-30T22:55:00+01:00",
-                    date(to_unix_ms(time)),
-                    date(to_unix_ms(now))
-                ));
-            }
+    /// Prints how the times were understood.
+    pub(super) fn note_times(&self) {
+        if let Some(since) = self.since {
+            note_time("--since", since);
+        }
+        if let Some(until) = self.until {
+            note_time("--until", until);
         }
     }
 
@@ -65,7 +58,7 @@ impl PeriodArgs {
         {
             return Err(CommandError::Usage("--since is later than --until: swap them".to_owned()));
         }
-        self.warn_of_future();
+        self.note_times();
 
         let position_at = async |time| {
             lineage.position_at(archive, (log, branch), time).await.map_err(with_advice)

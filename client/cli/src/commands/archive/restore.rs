@@ -20,7 +20,9 @@ use crate::commands::ReplicationArgs;
 use crate::commands::start::StopSignals;
 use crate::config::{self, User};
 use crate::error::CommandError;
+use crate::input::typed_arguments;
 use crate::output::{Output, Progress, exact_date, note, to_unix_ms};
+use crate::times::advice_on_split_time;
 
 mod all;
 mod namesakes;
@@ -123,6 +125,17 @@ struct Prepared {
 
 impl RestoreArgs {
     pub(super) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
+        // The parser takes the further words of an unquoted time for names. A log may really have such a name, so this
+        // is an error only where the names would be refused anyway.
+        if self.period.is_given()
+            && let Some(advice) = advice_on_split_time(&typed_arguments())
+        {
+            if !self.all && self.names.len() > 1 {
+                return Err(CommandError::Usage(advice));
+            }
+            note(format_args!("warning: {advice}"));
+        }
+
         if self.all {
             return self.restore_all(config).await;
         }

@@ -16,8 +16,8 @@ use super::view::figure;
 use crate::commands::advice::for_advice;
 use crate::commands::archive::ArchiveOption;
 use crate::error::CommandError;
-use crate::input::parse_time;
 use crate::output::{Output, note, table};
+use crate::times::{check_past, note_time, parse_time};
 
 const ARCHIVE_HELP: &str = "Takes the original times of a restored log's records from this archive, for --set \
                             [default: the variable INKFAST_ARCHIVE]";
@@ -27,8 +27,8 @@ const ARCHIVE_HELP: &str = "Takes the original times of a restored log's records
 pub(crate) struct CursorsArgs {
     /// The name of the log [default: all logs, with the largest lag first]
     name: Option<String>,
-    /// Moves a cursor, or creates it. POSITION is a number, `start`, `end`, an age such as 2h, or a time in UTC such as
-    /// '2026-12-30 21:55'
+    /// Moves a cursor, or creates it. POSITION is a number, `start`, `end`, an age such as 2h, a date, or a date and
+    /// time such as '2026-12-30 21:55', in UTC unless an offset follows
     #[arg(long, requires = "name", num_args = 2, value_names = ["CURSOR", "POSITION"], action = clap::ArgAction::Set)]
     set: Option<Vec<String>>,
     /// Deletes a cursor, so that it no longer holds back the retention policy
@@ -222,12 +222,9 @@ impl Target {
             Self::Position(position) => position,
             Self::Start => log.first().await?,
             Self::End => log.end().await?,
-            Self::Time(time) if time > SystemTime::now() => {
-                let why =
-                    "that time is in the future: times are in UTC, and `end` skips all records";
-                return Err(CommandError::Usage(why.to_owned()));
-            }
             Self::Time(time) => {
+                check_past("--set", time, SystemTime::now())?;
+                note_time("--set", time);
                 let position = restored_times::position_at(client, log, archive, time).await?;
                 // If the time leads to the first record of a trimmed log, deleted records may match it too.
                 if position > 0

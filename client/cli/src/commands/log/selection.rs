@@ -1,4 +1,4 @@
-//! The logs that a command changes: one by its name, or several by patterns.
+//! The logs that a command changes or lists: one by its name, or several by patterns.
 
 use std::fmt;
 
@@ -26,6 +26,14 @@ pub(super) struct Selection {
     /// Prints what the result would be, and changes nothing
     #[arg(long)]
     pub(super) dry_run: bool,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Filter {
+    /// Lists only the logs that match a pattern: a prefix and * in quotes, such as 'orders-*'. Repeat it for several
+    /// patterns
+    #[arg(long, value_name = "PATTERN")]
+    matching: Vec<Pattern>,
 }
 
 /// Works on several logs. The failure of one does not stop the others.
@@ -60,6 +68,25 @@ impl Selection {
     pub(super) fn note_dry_run(&self) {
         if self.dry_run {
             note("this was a dry run: nothing was changed");
+        }
+    }
+}
+
+impl Filter {
+    /// Returns whether a log is to be listed. Without a pattern, all logs are.
+    pub(super) fn includes(&self, name: &str) -> bool {
+        self.matching.is_empty() || self.matching.iter().any(|pattern| pattern.matches(name))
+    }
+
+    /// Warns of each pattern that matches none of these logs. An empty list is not a failure.
+    pub(super) fn warn_of_unmatched(&self, names: &[&str]) {
+        warn_of_wildcards(&self.matching);
+        for pattern in &self.matching {
+            if !names.iter().any(|name| pattern.matches(name)) {
+                let pattern = pattern.to_string();
+                let advice = if pattern.contains('*') { "" } else { "; end a prefix with *" };
+                note(format_args!("warning: no log matches {pattern:?}{advice}"));
+            }
         }
     }
 }

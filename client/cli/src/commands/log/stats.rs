@@ -15,6 +15,7 @@ use serde::Serialize;
 use tokio::time::sleep_until;
 
 use super::order::StatsOrder;
+use super::selection::Filter;
 use super::view::figure;
 use crate::config::{self, User};
 use crate::error::CommandError;
@@ -23,8 +24,10 @@ use crate::output::{Output, counted, note, table};
 #[derive(clap::Args)]
 pub(crate) struct StatsArgs {
     /// Lists only the logs whose names contain this text
-    #[arg(value_name = "TEXT")]
+    #[arg(value_name = "TEXT", conflicts_with = "matching")]
     find: Option<String>,
+    #[command(flatten)]
+    filter: Filter,
     /// The sort order
     #[arg(long, value_enum, default_value_t = StatsOrder::Name)]
     sort: StatsOrder,
@@ -50,7 +53,16 @@ impl StatsArgs {
     ) -> Result<(), CommandError> {
         let survey = survey(client, config, Some(self.interval)).await?;
         let name_part = self.find.unwrap_or_default();
-        let matching = survey.logs.iter().filter(|stats| stats.log.contains(&name_part));
+        let names: Vec<_> = survey.logs.iter().map(|stats| stats.log.as_str()).collect();
+        self.filter.warn_of_unmatched(&names);
+        if name_part.contains('*') && !names.iter().any(|name| name.contains(&name_part)) {
+            note(format_args!(
+                "warning: no log's name contains {name_part:?}; pass a pattern with --matching"
+            ));
+        }
+
+        let is_wanted = |name: &str| name.contains(&name_part) && self.filter.includes(name);
+        let matching = survey.logs.iter().filter(|stats| is_wanted(&stats.log));
         let logs = readable(client, matching, |stats| &stats.log).await?;
         let logs = self.sort.page(logs, 0, self.limit.unwrap_or(usize::MAX));
         Ok(self.output.print(&StatsView(logs))?)

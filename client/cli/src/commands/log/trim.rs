@@ -1,9 +1,8 @@
 //! `inkfast log trim`.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::SystemTime;
 
-use inkfast::config::parse_duration;
 use inkfast::{Client, Error, Log};
 use inkfast_catalog::access::Right;
 use inkfast_catalog::cursors::{ANY_ARCHIVE, is_archive_cursor};
@@ -12,15 +11,16 @@ use inkfast_protocol::log::{LogMetadata, Positions};
 use super::cursors::archived_before;
 use crate::commands::advice::for_advice;
 use crate::error::CommandError;
-use crate::input::time_before;
 use crate::output::{note, print_line};
+use crate::times::{check_past, note_time, parse_time};
 
 #[derive(clap::Args)]
 pub(crate) struct TrimArgs {
     /// The name of the log
     name: String,
-    /// The first position to keep, or an age such as 7d to delete older records
-    #[arg(long, value_name = "POSITION|AGE", value_parser = parse_before)]
+    /// The first position to keep, or a time to delete older records: an age such as 7d, a date, or a date and time
+    /// such as '2026-12-30 21:55', in UTC unless an offset follows
+    #[arg(long, value_name = "POSITION|TIME", value_parser = parse_before)]
     before: Before,
     /// Deletes only what all cursors have passed, and what the archiver of `log retain --archived-by` has copied
     #[arg(long)]
@@ -35,8 +35,8 @@ pub(crate) struct TrimArgs {
 enum Before {
     /// Those before this position.
     Position(u64),
-    /// Those that are older than this.
-    Age(Duration),
+    /// Those that were written before this time.
+    Time(SystemTime),
 }
 
 /// What a trim leaves of a log.
@@ -57,17 +57,28 @@ struct Archived {
 fn parse_before(text: &str) -> Result<Before, String> {
     match text.parse() {
         Ok(position) => Ok(Before::Position(position)),
-        Err(_) => parse_duration(text).map(Before::Age).map_err(|error| {
-            format!("{error}; give a position such as 1000, or an age such as 7d")
-        }),
+        Err(_) => parse_time(text)
+            .map(Before::Time)
+            .map_err(|forms| format!("give a position such as 1000, or {forms}")),
     }
 }
 
 impl TrimArgs {
+    /// Refuses a time in the future, which would delete the newest records too.
+    pub(super) fn check(&self) -> Result<(), CommandError> {
+        match self.before {
+            Before::Position(_) => Ok(()),
+            Before::Time(time) => check_past("--before", time, SystemTime::now()),
+        }
+    }
+
     /// Trims the log, and says what is left.
     pub(super) async fn run(&self, client: &Client) -> Result<(), CommandError> {
         let name = &self.name;
         let log = client.log(name);
+        if let Before::Time(time) = self.before {
+            note_time("--before", time);
+        }
 
         // Read the state before the trim, to warn afterwards of what consumers and archives have lost. If the read is
         // denied, `needing` advises the permission that the trim needs.
@@ -93,7 +104,7 @@ impl TrimArgs {
         } else {
             let first = match self.before {
                 Before::Position(position) => log.trim(position).await?,
-                Before::Age(age) => log.trim_older(time_before(age)).await?,
+                Before::Time(time) => log.trim_older(time).await?,
             };
             Remainder { first, holder: None }
         };
@@ -128,8 +139,8 @@ impl TrimArgs {
     ) -> Result<Remainder, Error> {
         let (metadata, before) = match self.before {
             Before::Position(position) => (metadata, position),
-            Before::Age(age) => {
-                let (current, position) = log.older_than(time_before(age)).await?;
+            Before::Time(time) => {
+                let (current, position) = log.older_than(time).await?;
                 (current.value, position)
             }
         };
@@ -209,7 +220,7 @@ fn describe_cursor(cursor: &str, position: u64) -> String {
 }
 
 impl Before {
-    /// Warns if no record is meant to remain, as after a mistyped position or age.
+    /// Warns if no record is meant to remain, as after a mistyped position or time.
     async fn warn_if_all_records(self, log: &Log, metadata: &LogMetadata) -> Result<(), Error> {
         // A trim never deletes the last segment, so a log that begins with it loses nothing.
         let last_segment_start = metadata.last().first;
@@ -219,7 +230,7 @@ impl Before {
 
         let before = match self {
             Self::Position(position) => position,
-            Self::Age(age) => log.position_at(time_before(age)).await?,
+            Self::Time(time) => log.position_at(time).await?,
         };
         // Such a position is before the log's end, so the bookies need not be asked for that.
         if before < last_segment_start {

@@ -103,8 +103,12 @@ pub(crate) enum LogOrder {
     Time,
 }
 
-/// Reads all logs, as far as a format shows them: a table has no announcements.
-pub(super) async fn all_logs(client: &Client, format: Format) -> Result<Vec<ListedLog>, Error> {
+/// Reads all logs whose names are wanted, as far as a format shows them: a table has no announcements.
+pub(super) async fn all_logs(
+    client: &Client,
+    is_wanted: impl Fn(&str) -> bool,
+    format: Format,
+) -> Result<Vec<ListedLog>, Error> {
     let permissions = Permissions::read(client).await?;
     let mut logs = Vec::new();
     let mut to_read_individually = Vec::new();
@@ -113,6 +117,9 @@ pub(super) async fn all_logs(client: &Client, format: Format) -> Result<Vec<List
     // retention policy. So the logs that it does summarize have no policy.
     let with_announcements = matches!(format, Format::Json);
     for (name, info) in scan_logs(client, with_announcements).await? {
+        if !is_wanted(&name) {
+            continue;
+        }
         match info {
             Some(info) => logs.push(ListedLog::Read(Box::new(LogView::new(&name, &info, None)))),
             None => {

@@ -68,7 +68,7 @@ impl RestoreArgs {
     /// Plans the restore of all chosen logs, runs it unless this is a dry run, and prints the outcome for each log.
     pub(super) async fn restore_all(&self, config: Option<&Path>) -> Result<(), CommandError> {
         let selection = self.selection()?;
-        self.period.warn_of_future();
+        self.period.note_times();
         let archive = self.archive.open()?;
         // Reading the id fails early if there is no archive at the URL.
         archive.id().await?;

@@ -1,0 +1,222 @@
+//! The times that options take: their forms, and how a command reports what it has understood.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use inkfast::config::parse_duration;
+use time::OffsetDateTime;
+use time::format_description::well_known::{Rfc2822, Rfc3339};
+
+use crate::error::CommandError;
+use crate::output::{exact_date, note};
+
+const FORMS: &str = "use an age such as 2h or 7d, a date such as 2026-12-30, or a date and time such as \
+                     '2026-12-30 21:55' (UTC) or '2026-12-30 22:55 +01:00'";
+const LOCAL_TIME_ADVICE: &str =
+    "times are in UTC, so add the offset to a local time, as in '2026-12-30 22:55 +01:00'";
+/// The number of words in the longest form, which is that of `git log`.
+const WORDS_MAX: usize = 6;
+
+/// Parses an age, or a date with an optional time and offset. A bare number is refused, because it may be a position.
+pub(crate) fn parse_time(text: &str) -> Result<SystemTime, String> {
+    let text = text.trim().trim_end_matches(" UTC").trim_end_matches(" utc");
+    let age = text.strip_suffix(" ago").unwrap_or(text);
+    let is_bare_number = age.parse::<u64>().is_ok();
+    if !is_bare_number && let Ok(age) = parse_duration(age) {
+        return Ok(time_before(age));
+    }
+
+    match parse_iso_date(text).or_else(|| parse_git_date(text)) {
+        Some(time) => Ok(time.into()),
+        None => Err(FORMS.to_owned()),
+    }
+}
+
+/// Parses a date of ISO 8601 by completing it to RFC 3339. For example, `2026-12-30 21:55 +0100` has the clock `21:55`
+/// and the offset `+0100`, and becomes `2026-12-30T21:55:00+01:00`.
+fn parse_iso_date(text: &str) -> Option<OffsetDateTime> {
+    let (date, rest) = text.split_at_checked("2026-12-30".len())?;
+    // One character separates the date from the clock.
+    let rest = if rest.is_empty() { "00:00" } else { rest.get(1..)? };
+    let offset_start = rest.find(['+', '-', 'Z', 'z']).unwrap_or(rest.len());
+    let (clock, offset) = rest.split_at(offset_start);
+
+    // `date -Ins` prints a decimal comma.
+    let mut clock = clock.trim().replace(',', ".");
+    if clock.len() == "21:55".len() {
+        clock += ":00";
+    }
+
+    let offset = match offset.split_at_checked("+01".len()) {
+        Some((hours, "")) => format!("{hours}:00"),
+        Some((hours, minutes)) if !minutes.starts_with(':') => format!("{hours}:{minutes}"),
+        None if offset.is_empty() => "Z".to_owned(),
+        _ => offset.to_owned(),
+    };
+    OffsetDateTime::parse(&format!("{date}T{clock}{offset}"), &Rfc3339).ok()
+}
+
+/// Parses the default form of `git log`, such as `Wed Dec 30 21:55:00 2026 +0100`, by reordering it to RFC 2822.
+fn parse_git_date(text: &str) -> Option<OffsetDateTime> {
+    let words: Vec<_> = text.split_whitespace().collect();
+    let [weekday, month, day, clock, year, offset] = words[..] else { return None };
+    // RFC 2822 also has names of zones, but those are ambiguous: CST is used in both America and China.
+    if !offset.starts_with(['+', '-']) {
+        return None;
+    }
+    let reordered = format!("{weekday}, {day} {month} {year} {clock} {offset}");
+    OffsetDateTime::parse(&reordered, &Rfc2822).ok()
+}
+
+/// Returns the time that is `age` ago.
+pub(crate) fn time_before(age: Duration) -> SystemTime {
+    SystemTime::now().checked_sub(age).unwrap_or(UNIX_EPOCH)
+}
+
+/// Prints how the time of an option was understood. Warns of one in the future, which is usually a local time.
+pub(crate) fn note_time(option: &str, time: SystemTime) {
+    let now = SystemTime::now();
+    let meaning = describe(time, now);
+    if time > now {
+        note(format_args!(
+            "warning: {option} means {meaning}, which is after all records: {LOCAL_TIME_ADVICE}"
+        ));
+    } else {
+        note(format_args!("{option} means {meaning}"));
+    }
+}
+
+/// Refuses a time in the future, for an option that would then delete or skip all records.
+pub(crate) fn check_past(
+    option: &str,
+    time: SystemTime,
+    now: SystemTime,
+) -> Result<(), CommandError> {
+    if time <= now {
+        return Ok(());
+    }
+    let meaning = describe(time, now);
+    Err(CommandError::Usage(format!(
+        "{option} means {meaning}, so nothing was changed: {LOCAL_TIME_ADVICE}"
+    )))
+}
+
+/// Formats a time with its distance from now, which reveals a wrong offset or year.
+fn describe(time: SystemTime, now: SystemTime) -> String {
+    if time <= UNIX_EPOCH {
+        return "a time before all records".to_owned();
+    }
+    let date = exact_date(time);
+    match now.duration_since(time) {
+        Ok(age) => format!("{date} ({} ago)", distance(age)),
+        Err(ahead) => format!("{date} ({} in the future)", distance(ahead.duration())),
+    }
+}
+
+/// Formats a duration in its two largest units.
+fn distance(duration: Duration) -> String {
+    let seconds = duration.as_secs();
+    let minutes = seconds / 60;
+    let hours = minutes / 60;
+    let days = hours / 24;
+    if days > 0 {
+        format!("{days}d {}h", hours % 24)
+    } else if hours > 0 {
+        format!("{hours}h {}m", minutes % 60)
+    } else if minutes > 0 {
+        format!("{minutes}m {}s", seconds % 60)
+    } else {
+        format!("{seconds}s")
+    }
+}
+
+/// Returns advice if consecutive arguments are the words of one time, such as `2h` and `ago`.
+pub(crate) fn advice_on_split_time(arguments: &[String]) -> Option<String> {
+    for word_count in (2..=WORDS_MAX).rev() {
+        for words in arguments.windows(word_count) {
+            let text = words.join(" ");
+            // The first word may be attached to its option, as in `--until=2h`.
+            let time = match words[0].split_once('=') {
+                Some((option, _)) => &text[option.len() + 1..],
+                None => &text,
+            };
+            if parse_time(time).is_ok() {
+                return Some(format!("a time with spaces needs quotes: {time:?}"));
+            }
+        }
+    }
+
+    // An age such as `2 hours ago` would be refused in quotes too.
+    for words in arguments.windows(3) {
+        if words[0].parse::<u64>().is_ok() && words[2] == "ago" {
+            return Some("an age is one word, such as 30m, 2h or 7d".to_owned());
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: Duration = Duration::from_secs(86_400);
+
+    #[test]
+    fn a_time_is_in_utc_unless_it_has_an_offset() {
+        for text in [
+            "1970-01-02",
+            "1970-01-02 00:00",
+            "1970-01-02 00:00 utc",
+            "1970-01-02 00:00:00 UTC",
+            "1970-01-02T00:00Z",
+            "1970-01-02t00:00:00.000z",
+            "1970-01-02T01:00+01:00",
+            "1970-01-02T01:00:00+01:00",
+            "1970-01-02T01:00:00,000000000+01:00",
+            "1970-01-02T05:30:00+0530",
+            "1970-01-01 20:30:00 -0330",
+            "1970-01-01 16:00:00.000000-08",
+            "Fri Jan 2 01:00:00 1970 +0100",
+        ] {
+            assert_eq!(parse_time(text), Ok(UNIX_EPOCH + DAY), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_ambiguous_or_invalid_time_is_refused() {
+        for text in [
+            "",
+            "86400",
+            "5 ago",
+            "21:55",
+            "yesterday",
+            "30.12.2026",
+            "1970-13-01",
+            "2026-12-301",
+            "2026-12-30 21:55 CET",
+            "2026-12-30 09:55 PM",
+            "2026-12-30 21:55 +1",
+            "2026-12-30 21:55 +100",
+            "2026-12-30 21:55 \u{2212}01:00",
+            "Wed Dec 30 21:55:00 2026 CST",
+        ] {
+            assert!(parse_time(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_age_counts_back_from_now() {
+        for text in ["1d", "24h ago"] {
+            let earliest = time_before(DAY);
+            let time = parse_time(text).unwrap();
+            assert!(earliest <= time && time <= time_before(DAY), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_time_is_described_with_its_distance_from_now() {
+        let time = UNIX_EPOCH + DAY;
+        let shift = Duration::from_secs(3900);
+        assert_eq!(describe(time, time + shift), "1970-01-02T00:00:00.000Z (1h 5m ago)");
+        assert_eq!(describe(time, time - DAY), "1970-01-02T00:00:00.000Z (1d 0h in the future)");
+    }
+}

@@ -1,0 +1,105 @@
+//! Tips for a refused command line, where the parser's own tip would miss the cause.
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+
+use crate::times::advice_on_split_time;
+
+/// Each subcommand of `log` and `ledger`, with the words that are often tried for it.
+const SYNONYMS: [(&str, &[&str]); 6] = [
+    ("write", &["create", "append", "add", "put", "produce"]),
+    ("read", &["cat", "get", "consume"]),
+    ("tail", &["follow", "watch"]),
+    ("show", &["describe", "info"]),
+    ("list", &["ls"]),
+    ("delete", &["rm", "remove", "drop"]),
+];
+
+/// Replaces the parser's suggestion, which is based on spelling: for `log create`, it would be `read`.
+pub(crate) fn suggest(mut error: clap::Error, arguments: &[String]) -> clap::Error {
+    let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    // The usage line, such as `inkfast log <COMMAND>`, shows under which command a word was typed.
+    let usage = context(ContextKind::Usage);
+    let tip = match error.kind() {
+        ErrorKind::InvalidSubcommand => {
+            for_subcommand(&context(ContextKind::InvalidSubcommand), &usage)
+        }
+        ErrorKind::UnknownArgument => for_argument(&context(ContextKind::InvalidArg), &usage)
+            .or_else(|| advice_on_split_time(arguments)),
+        ErrorKind::ValueValidation => advice_on_split_time(arguments),
+        _ => None,
+    };
+    let Some(tip) = tip else { return error };
+
+    error.remove(ContextKind::SuggestedSubcommand);
+    error.remove(ContextKind::SuggestedArg);
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    error
+}
+
+/// Returns a tip if another tool has this name for a subcommand.
+fn for_subcommand(typed: &str, usage: &str) -> Option<String> {
+    let parent = usage.split_whitespace().find(|word| matches!(*word, "log" | "ledger"))?;
+    let (subcommand, _) = SYNONYMS.iter().find(|(_, synonyms)| synonyms.contains(&typed))?;
+
+    let mut tip = format!("use `inkfast {parent} {subcommand}`");
+    if *subcommand == "write" {
+        tip += &format!(", which creates the {parent} and appends standard input");
+    }
+    Some(tip)
+}
+
+/// Returns a tip for an argument that `tail` or `ls` would accept.
+fn for_argument(typed: &str, usage: &str) -> Option<String> {
+    let is_tail = usage.contains(" log tail ");
+    let tip = if is_tail && matches!(typed, "-n" | "--lines") {
+        "use `--last N` to start with the last N records"
+    } else if is_tail && matches!(typed, "-f" | "--follow") {
+        "`inkfast log tail` always follows the log, so omit this option"
+    } else if usage.contains(" log list ") && !typed.starts_with('-') {
+        "to list only some logs, use `--matching` with a pattern in quotes, such as 'orders-*'"
+    } else {
+        return None;
+    };
+    Some(tip.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use crate::commands::Arguments;
+
+    fn refusal(line: &str) -> String {
+        let arguments: Vec<_> = line.split(' ').map(str::to_owned).collect();
+        let error = Arguments::try_parse_from(&arguments).err().unwrap();
+        super::suggest(error, &arguments).to_string()
+    }
+
+    #[test]
+    fn the_tip_for_an_unexpected_argument_names_the_cause() {
+        for (line, tip) in [
+            ("tail orders -n 3", "`--last N`"),
+            ("tail -f orders", "always follows"),
+            ("list orders-*", "`--matching`"),
+            ("read orders --since 2h ago", "quotes: \"2h ago\""),
+            ("read --since=2h ago orders", "quotes: \"2h ago\""),
+            ("read orders --since 2 hours ago", "an age is one word"),
+            ("trim orders --before 2026-12-30 21:55 -0800", "quotes: \"2026-12-30 21:55 -0800\""),
+        ] {
+            let text = refusal(&format!("inkfast log {line}"));
+            assert!(text.contains(tip) && !text.contains("'-- "), "{line}: {text}");
+        }
+        assert!(!refusal("inkfast log read orders --since 2h refunds").contains("quotes"));
+    }
+
+    #[test]
+    fn a_synonym_gets_the_name_of_the_subcommand() {
+        for line in ["inkfast log create orders", "inkfast --log json log append orders"] {
+            let text = refusal(line);
+            assert!(text.contains("`inkfast log write`") && !text.contains("'read'"), "{text}");
+        }
+        assert!(refusal("inkfast ledger rm 7").contains("`inkfast ledger delete`"));
+        assert!(!refusal("inkfast bookie add").contains("write"));
+        assert!(refusal("inkfast log raed").contains("'read'"));
+    }
+}
