@@ -21,6 +21,8 @@ use crate::bookies::{Bookie, Bookies};
 /// How many ledgers are verified together. This bounds the memory when no replica has a verdict, as after a recovery of
 /// the metastore.
 pub(crate) const BATCH_LEDGERS: usize = 32_768;
+/// A bookie with more marks is catching up or refilling, and an audit does not ask it about each of them.
+const ASKED_MARKS_MAX: usize = 16_384;
 /// The most spans in one request, unless a single ledger has more.
 const REQUEST_SPANS_MAX: usize = 256;
 /// How long a replica may lag. Entries that are in flight, and small gaps, arrive within this time.
@@ -29,6 +31,10 @@ const LAG_MAX: Duration = Duration::from_millis(1500);
 const COMPARISON_TIME_MAX: Duration = Duration::from_secs(10);
 /// The backoff before lagging replicas are checked again.
 const RECHECK_BACKOFF: Backoff = Backoff::from_millis(20, 400);
+
+/// What a bookie reports among its faults if the metastore responds too late. Released bookies send this very text.
+pub const HISTORY_TIMED_OUT: &str =
+    "cannot compare the metastore with the mirror: it has timed out";
 
 /// The check of some replicas.
 struct Audit<'a> {
@@ -59,10 +65,23 @@ enum Response {
 pub(crate) struct Findings {
     /// For each open ledger, an entry above all that were confirmed before the audit.
     pub(crate) open_ends: BTreeMap<LedgerId, EntryId>,
-    /// The ledgers that may have an entry without a complete replica.
-    pub(crate) possibly_lost: Vec<LedgerMetadata>,
+    /// The closed ledgers that may have an entry without a complete replica.
+    pub(crate) possibly_lost: Vec<ReportedLedger>,
     /// The error of a ledger whose metadata this release cannot decode.
     pub(crate) undecodable: Option<CatalogError>,
+}
+
+/// A ledger, and the last report of each bookie that has compared its replica.
+pub(crate) struct ReportedLedger {
+    pub(crate) metadata: LedgerMetadata,
+    pub(crate) progress: BTreeMap<BookieId, Progress>,
+}
+
+impl Findings {
+    fn add_batch(&mut self, batch: Self) {
+        self.open_ends.extend(batch.open_ends);
+        self.possibly_lost.extend(batch.possibly_lost);
+    }
 }
 
 /// Returns the bookies after an audit. A replica that is not reported as under-replicated has every entry that was
@@ -85,8 +104,8 @@ pub async fn confirmed_ends(
     audit.ledgers.into_iter().map(|(ledger, audited)| (ledger, audited.end)).collect()
 }
 
-/// Probes the bookies, and asks them about the replicas that the metastore has no verdict on. `observe` sees every
-/// ledger. A verdict says whether the replica of a closed ledger is complete. The results are recorded in `bookies`.
+/// Probes the bookies, and asks them about the replicas that the metastore does not prove complete. `observe` sees
+/// every ledger. The results are recorded in `bookies`.
 pub(crate) async fn run(
     client: &Client,
     bookies: &mut Bookies,
@@ -102,22 +121,27 @@ pub(crate) async fn run(
         if scan.undecodable.is_some() {
             findings.undecodable = scan.undecodable;
         }
+
+        // A bookie may have joined and got ledgers during the scan. It must not count as down.
+        let named = ledgers.iter().flat_map(|versioned| versioned.value.bookies()).collect();
+        for mut joined in bookies.read_joined(client.catalog(), named).await? {
+            probe(connections, &mut joined).await;
+            bookies.add(joined);
+        }
+
         for versioned in ledgers {
             observe(&versioned.value);
             let to_ask = bookies_to_ask(bookies, &versioned);
-            if may_be_lost(bookies, &versioned.value, &to_ask) {
-                findings.possibly_lost.push(versioned.value.clone());
-            }
             if !to_ask.is_empty() {
                 unverified.push((versioned.value, to_ask));
             }
         }
         if unverified.len() >= BATCH_LEDGERS {
-            findings.open_ends.extend(verify(connections, bookies, &unverified).await);
+            findings.add_batch(verify(connections, bookies, &unverified).await);
             unverified.clear();
         }
     }
-    findings.open_ends.extend(verify(connections, bookies, &unverified).await);
+    findings.add_batch(verify(connections, bookies, &unverified).await);
     bookies.end_audit();
     Ok(findings)
 }
@@ -132,10 +156,21 @@ pub(crate) async fn without_ledgers(client: &Client, bookies: &mut Bookies) {
 /// Returns the bookies that have to be asked about their replicas of a ledger.
 fn bookies_to_ask(bookies: &Bookies, ledger: &VersionedLedger) -> BTreeSet<BookieId> {
     // All bookies of an open ledger are asked, because together they tell how far it has got.
-    let mut to_ask = ledger.value.bookies();
-    let is_closed = ledger.value.entry_count().is_some();
-    if is_closed {
-        to_ask.retain(|id| !bookies.get(*id).is_some_and(|bookie| bookie.has_verdict_on(ledger)));
+    let all = ledger.value.bookies();
+    if ledger.value.entry_count().is_none() {
+        return all;
+    }
+    let mut to_ask = all.clone();
+    to_ask.retain(|id| !bookies.get(*id).is_some_and(|bookie| bookie.has_verdict_on(ledger)));
+
+    // A mark says only that entries may be missing. A takeover marks all three replicas of the old segment, which are
+    // usually complete, and their bookies clear the marks up to 3 s later.
+    let is_at_risk = may_be_lost(bookies, &ledger.value, &to_ask);
+    for bookie in all.into_iter().filter_map(|id| bookies.get(id)) {
+        let is_cheap_to_ask = !bookie.is_down() && bookie.incomplete.len() <= ASKED_MARKS_MAX;
+        if bookie.is_suspect(ledger.value.ledger) && (is_at_risk || is_cheap_to_ask) {
+            to_ask.insert(bookie.id);
+        }
     }
     to_ask
 }
@@ -156,27 +191,37 @@ fn may_be_lost(
         .any(|fixed| ledger.places_without_source(fixed, is_complete) != Places::default())
 }
 
-/// Asks each bookie that is up about its replicas among `unverified`, and records the results in `bookies`. Returns the
-/// ends of the open ledgers.
+/// Asks each bookie that is up about its replicas among `unverified`, and records the results in `bookies`. Returns what
+/// it has found about these ledgers.
 pub(crate) async fn verify(
     connections: &Connections,
     bookies: &mut Bookies,
     unverified: &[(LedgerMetadata, BTreeSet<BookieId>)],
-) -> BTreeMap<LedgerId, EntryId> {
+) -> Findings {
     let running =
         bookies.iter().filter(|bookie| !bookie.is_down()).map(|bookie| bookie.id).collect();
     let replicas = unverified.iter().map(|(ledger, to_ask)| (ledger, to_ask.clone())).collect();
     let mut audit = Audit::run(connections, &running, replicas).await;
 
-    let mut open_ends = BTreeMap::new();
-    for AuditedLedger { metadata, pending, in_limbo, end, .. } in audit.ledgers.into_values() {
-        if metadata.entry_count().is_none() {
-            open_ends.insert(metadata.ledger, end);
-        }
-
+    let mut findings = Findings::default();
+    for AuditedLedger { metadata, pending, in_limbo, end, progress } in audit.ledgers.into_values()
+    {
         // A replica that is still pending has not shown that it reaches the end, and one in limbo cannot.
         for bookie in pending.union(&in_limbo) {
             bookies.note_incomplete(*bookie, metadata);
+        }
+        if metadata.entry_count().is_none() {
+            findings.open_ends.insert(metadata.ledger, end);
+            continue;
+        }
+
+        for bookie in progress.keys() {
+            if !pending.contains(bookie) && !in_limbo.contains(bookie) {
+                bookies.note_complete(*bookie, metadata);
+            }
+        }
+        if may_be_lost(bookies, metadata, &BTreeSet::new()) {
+            findings.possibly_lost.push(ReportedLedger { metadata: metadata.clone(), progress });
         }
     }
 
@@ -188,7 +233,7 @@ pub(crate) async fn verify(
             None => {}
         }
     }
-    open_ends
+    findings
 }
 
 /// Probes a bookie if it is registered, and records the result in `bookie`. Retries for a moment, because the bookie
@@ -201,7 +246,10 @@ async fn probe(connections: &Connections, bookie: &mut Bookie) {
     while let Some(registration) = bookie.registration() {
         match crate::probe::run(connections, bookie.id, registration).await {
             Ok(result) => {
+                bookie.awaits_metastore =
+                    result.faults.iter().any(|fault| fault == HISTORY_TIMED_OUT);
                 bookie.faults = result.faults;
+                bookie.faults.retain(|fault| fault != HISTORY_TIMED_OUT);
                 bookie.is_only_corrupt = result.is_only_corrupt;
                 bookie.has_mirror = result.has_mirror;
                 bookie.has_set_aside = result.has_set_aside;

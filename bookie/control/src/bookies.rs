@@ -53,6 +53,10 @@ pub struct Bookie {
     pub why_unregistered: Option<String>,
     /// Whether the bookie has responded that it still refills a data directory.
     pub is_refilling: bool,
+    /// Whether the metastore was too slow for the bookie to rule out a rollback. That is no fault of the bookie.
+    pub(crate) awaits_metastore: bool,
+    /// Whether an operator has given the bookie up, so that it can never start again.
+    pub(crate) is_decommissioned: bool,
     /// The version of the record of each of `ledgers`. Only an audit needs them, and frees them when it ends.
     record_versions: Vec<MetadataVersion>,
 }
@@ -94,6 +98,9 @@ impl Bookies {
             // A bookie that is down counts as harmless if it has no ledgers, so that must not be outdated.
             if !entry.is_running && bookie.ledgers.is_empty() {
                 bookie = Bookie::read(catalog, *id, entry.clone()).await?;
+            } else if !entry.is_running && catalog.ledgers_of(*id, None).await?.is_empty() {
+                // A drain or a repair has moved all its ledgers since the scan.
+                bookie = Bookie::new(*id, entry.clone(), BTreeMap::new());
             }
             bookies.push(bookie);
         }
@@ -112,6 +119,39 @@ impl Bookies {
     pub(crate) fn new(mut bookies: Vec<Bookie>, repair: RepairSettings) -> Self {
         bookies.sort_by_cached_key(|bookie| (bookie.name(), bookie.id));
         Self { all: bookies.into_iter().map(|bookie| (bookie.id, bookie)).collect(), repair }
+    }
+
+    /// Reads those of some bookies that have joined the cluster since `self` was read.
+    pub(crate) async fn read_joined(
+        &self,
+        catalog: &Catalog,
+        mut ids: BTreeSet<BookieId>,
+    ) -> Result<Vec<Bookie>, Error> {
+        ids.retain(|id| !self.all.contains_key(id));
+        if ids.is_empty() {
+            return Ok(Vec::new());
+        }
+        let roster = catalog.roster().await?;
+        let mut joined = Vec::new();
+        for id in ids {
+            if let Some(entry) = roster.bookies.get(&id) {
+                joined.push(Bookie::read(catalog, id, entry.clone()).await?);
+            }
+        }
+        Ok(joined)
+    }
+
+    pub(crate) fn add(&mut self, bookie: Bookie) {
+        self.all.insert(bookie.id, bookie);
+        self.all.sort_by_cached_key(|id, bookie| (bookie.name(), *id));
+    }
+
+    /// Notes that a bookie has shown that it has all its entries of a closed ledger, which overrules a mark.
+    pub(crate) fn note_complete(&mut self, id: BookieId, ledger: &LedgerMetadata) {
+        assert!(ledger.entry_count().is_some(), "the ledger is not closed");
+        if let Some(bookie) = self.all.get_mut(&id) {
+            bookie.incomplete.remove(&ledger.ledger);
+        }
     }
 
     /// Notes that a bookie has not shown that its replica of a ledger is complete.
@@ -228,6 +268,8 @@ impl Bookie {
             has_set_aside: false,
             why_unregistered: None,
             is_refilling: false,
+            awaits_metastore: false,
+            is_decommissioned: false,
             record_versions: Vec::new(),
         };
         for (ledger, record) in records {
@@ -239,6 +281,9 @@ impl Bookie {
     /// Reads the records of a bookie's replicas, a page at a time.
     async fn read(catalog: &Catalog, id: BookieId, entry: RosterEntry) -> Result<Self, Error> {
         let mut bookie = Self::new(id, entry, BTreeMap::new());
+        if bookie.entry.is_drained && !bookie.entry.is_running {
+            bookie.is_decommissioned = catalog.is_decommissioned(id).await?;
+        }
         let mut records = catalog.scan_replicas(id);
         while let Some((ledger, record)) = records.try_next().await? {
             bookie.add_replica(ledger, record);
@@ -263,7 +308,7 @@ impl Bookie {
 
     /// Returns whether the bookie's replica of a ledger is unavailable or incomplete.
     pub fn lacks(&self, ledger: LedgerId) -> bool {
-        if self.is_available() {
+        if self.serves_replicas() {
             self.incomplete.contains_key(&ledger)
         } else {
             self.has_replica_of(ledger)
@@ -272,14 +317,14 @@ impl Bookie {
 
     /// Returns the ledgers that the bookie [lacks](Self::lacks).
     pub(crate) fn lacking(&self) -> Vec<LedgerId> {
-        if self.is_available() {
+        if self.serves_replicas() {
             self.incomplete.keys().copied().collect()
         } else {
             self.ledgers.to_vec()
         }
     }
 
-    /// Returns whether the bookie's replica is incomplete, or the bookie is down and not expected back.
+    /// Returns whether the bookie's replica may be incomplete, or the bookie is down and may not return.
     pub(crate) fn is_suspect(&self, ledger: LedgerId) -> bool {
         if self.entry.is_running {
             self.incomplete.contains_key(&ledger)
@@ -304,8 +349,13 @@ impl Bookie {
     }
 
     /// Returns whether the bookie is up, and has reported no fault.
-    pub const fn is_available(&self) -> bool {
+    const fn serves_replicas(&self) -> bool {
         !self.is_down() && self.faults.is_empty()
+    }
+
+    /// Returns whether the bookie is up, has reported no fault, and has ruled out a rollback of the metastore.
+    pub const fn is_available(&self) -> bool {
+        self.serves_replicas() && !self.awaits_metastore
     }
 
     /// Returns whether the bookie can be chosen for new ledgers.
@@ -339,7 +389,7 @@ impl Bookie {
         self.entry.is_running || !self.ledgers.is_empty()
     }
 
-    /// Returns whether the metastore knows if the bookie's replica of a closed ledger is complete.
+    /// Returns whether the metastore has a mark for the bookie's replica of a closed ledger, or proves it complete.
     pub(crate) fn has_verdict_on(&self, known: &VersionedLedger) -> bool {
         assert_eq!(self.record_versions.len(), self.ledgers.len(), "the audit has ended");
         let ledger = known.value.ledger;

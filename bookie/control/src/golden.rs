@@ -3,6 +3,7 @@
 //!
 //! The commands of [`cluster`] describe a cluster. Those here print a decision about it.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
@@ -10,12 +11,14 @@ use std::time::Duration;
 use goldenscript::{Command, Context};
 use inkfast_catalog::moves::{Intent, Intents, Move, Outcome};
 use inkfast_catalog::retention::LogRetention;
-use inkfast_protocol::Refusal;
 use inkfast_protocol::messages::FenceStatus;
+use inkfast_protocol::replica::Progress;
+use inkfast_protocol::{EntryId, Refusal};
 use test_each_file::test_each_path;
 use tokio::time::Instant;
 
-use crate::health::{Severity, causes, stop};
+use crate::audit::ReportedLedger;
+use crate::health::{Severity, causes, losses, stop};
 use crate::placement::Due;
 use crate::planner::plans::{self, Targets};
 use crate::recovery::fate::{self, Evidence};
@@ -50,6 +53,8 @@ impl goldenscript::Runner for Runner {
     fn run(&mut self, command: &Command, _: &Context) -> Result<String, Box<dyn Error>> {
         let lines = match command.name.as_str() {
             "status" => self.status(command),
+            "blocked" => self.blocked(),
+            "losses" => self.losses(command),
             "can-stop" => self.can_stop(command),
             "withdraw" => self.withdraw(command),
             "repairs" => self.repairs(command),
@@ -72,6 +77,33 @@ impl Runner {
             causes::find(&cluster.members, &cluster.bookies(), &cluster.logs(), now_ms);
         let line = |severity: Severity, text| format!("{severity:?}: {text}");
         or("healthy", findings.into_iter().map(|it| line(it.severity, it.text)).collect())
+    }
+
+    /// `blocked`: the logs that could not be taken over.
+    fn blocked(&self) -> Vec<String> {
+        let cluster = &self.cluster;
+        let (_, blocked) = causes::find(&cluster.members, &cluster.bookies(), &cluster.logs(), 0);
+        or("none", blocked.into_keys().collect())
+    }
+
+    /// `losses REPORT...`: judges the newest ledger by a report from each place. A report is `silent`, or has a letter for
+    /// each entry: `x` if it is stored, `o` if it is missing, and `u` if it is stored, but not compared yet.
+    fn losses(&self, command: &Command) -> Vec<String> {
+        let metadata = self.cluster.ledgers.last().unwrap().clone();
+        let entry = |index: usize| EntryId::new(index as u64);
+        let mut progress = BTreeMap::new();
+        for (id, report) in metadata.last_fragment().ensemble.iter().zip(positional(command)) {
+            if report != "silent" {
+                let reported = Progress {
+                    complete_below: report.find(['o', 'u']).map_or(EntryId::MAX, entry),
+                    is_missing: report.trim_start_matches('x').starts_with('o'),
+                    last: report.rfind(['x', 'u']).map(entry),
+                };
+                progress.insert(*id, reported);
+            }
+        }
+        let found = losses::find(&[ReportedLedger { metadata, progress }], &self.cluster.bookies());
+        losses::findings(&found, &self.cluster.logs()).into_iter().map(|it| it.text).collect()
     }
 
     /// `can-stop BOOKIE...`

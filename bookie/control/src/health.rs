@@ -21,6 +21,7 @@
 //! * A registered bookie does not respond: it is dead, frozen or unreachable, or its certificate is unusable.
 //! * A bookie's disk hangs, has failed, is nearly full, corrupt or missing, or is still being refilled.
 //! * The metastore has no leader, or a member is unreachable, not ready, low on disk space or too far from the others.
+//! * The metastore responds so late that a bookie cannot rule out a rollback.
 //! * A daemon's certificate has expired.
 //! * The metastore was rolled back. This finding replaces all others.
 //! * Logs with a gap wait for bookies that have not registered since a restore of the metastore.
@@ -371,7 +372,7 @@ async fn of_incomplete(catalog: &Catalog, bookies: &Bookies, losses: &Losses) ->
     let mut incomplete = bookies.incomplete(|bookie| !bookie.is_down());
 
     // The ledgers without any complete replica have findings of their own.
-    incomplete.retain(|ledger, _| !losses.contains_key(ledger));
+    incomplete.retain(|ledger, _| !losses.contains(*ledger));
 
     let mut sample = Sample::default();
     let mut has_open = false;
@@ -397,7 +398,7 @@ async fn of_incomplete(catalog: &Catalog, bookies: &Bookies, losses: &Losses) ->
     if has_open {
         text.push_str(
             "; if an open ledger stays listed, restart its writer, or run `inkfast ledger recover ID` \
-             if it has none (with --accept-loss if several disks were lost at once)",
+             if it has none; if that keeps failing, see \"Unrecoverable ledger\" in the manual",
         );
     }
     Some(Finding::unhealthy(text).about(&sample))

@@ -11,6 +11,7 @@ use std::time::Duration;
 use inkfast::Error;
 use inkfast_catalog::Catalog;
 use inkfast_catalog::history::{History, HistoryPoint, ROLLED_BACK};
+use inkfast_control::audit::HISTORY_TIMED_OUT;
 use inkfast_disk::{Disk, Executor};
 use inkfast_metastore::Metastore;
 use inkfast_protocol::Refusal;
@@ -124,9 +125,7 @@ impl HistoryCheck {
     pub(crate) async fn verify_in_time(&self) -> Result<History, String> {
         match timeout(READ_TIMEOUT, self.verify()).await {
             Ok(verified) => verified.map_err(|error| error.to_string()),
-            Err(_) => {
-                Err("cannot compare the metastore with the mirror: it has timed out".to_owned())
-            }
+            Err(_) => Err(HISTORY_TIMED_OUT.to_owned()),
         }
     }
 

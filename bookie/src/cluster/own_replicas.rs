@@ -65,6 +65,22 @@ pub(super) enum Completion {
     NotRecorded,
 }
 
+/// The corrupt entries of a ledger that could not be replaced.
+struct Unrepaired {
+    ledger: LedgerId,
+    entries: Vec<EntryId>,
+    /// Whether one of them is known to have no intact replica.
+    is_lost: bool,
+}
+
+/// Returns whether a fetch has failed because each bookie has responded that it has no intact replica of an entry.
+fn shows_loss(error: &Error) -> bool {
+    let Error::Unreadable { lost, .. } = error else { return false };
+    lost.refusals
+        .iter()
+        .all(|(_, refusal)| matches!(refusal, Refusal::Absent | Refusal::Corrupt(_)))
+}
+
 impl OwnReplicas {
     /// Fetches the missing entries of a replica, and records that it is complete. `end` is an entry above all
     /// that are known to be confirmed, if the ledger is not closed.
@@ -268,7 +284,7 @@ impl OwnReplicas {
             for (ledger, entries) in corrupt {
                 if let Err(error) = self.replace(ledger, &entries).await {
                     tracing::warn!(%ledger, %error, "corrupt replicas not replaced, retrying later");
-                    unrepaired.push((ledger, entries));
+                    unrepaired.push(Unrepaired { ledger, entries, is_lost: shows_loss(&error) });
                 }
             }
             // Operators see what remains as a fault of the bookie. If nothing remains, this clears the fault.
@@ -279,8 +295,8 @@ impl OwnReplicas {
     /// Describes the corrupt entries of some ledgers, with the positions of those in the first.
     ///
     /// Returns `None` if there are none.
-    async fn describe(&self, unrepaired: &[(LedgerId, Vec<EntryId>)]) -> Option<String> {
-        let ((ledger, entries), other_ledgers) = unrepaired.split_first()?;
+    async fn describe(&self, unrepaired: &[Unrepaired]) -> Option<String> {
+        let (Unrepaired { ledger, entries, is_lost }, other_ledgers) = unrepaired.split_first()?;
         let first = entries.iter().min()?.get();
         let last = entries.iter().max()?.get();
 
@@ -301,11 +317,18 @@ impl OwnReplicas {
         let place = log_positions.await.unwrap_or_else(|| format!("entries {first} to {last}"));
 
         let and_others = if other_ledgers.is_empty() { "" } else { " and of others" };
+        let advice = if *is_lost {
+            let command = CommandLine::new("ledger recover").arg(ledger).flag("--accept-loss");
+            format!(
+                "no replica is intact; `{command}` fences any writer, and offers to give the entries up"
+            )
+        } else {
+            "start the bookies that are down; if this persists, see \"corrupt\" in the manual"
+                .to_owned()
+        };
         Some(format!(
             "corrupt entries of ledger {ledger} (among {place}){and_others} could not be repaired from other replicas \
-             yet: start the bookies that are down; if no replica is intact, `{command}` \
-             fences any writer, and offers to give the entries up",
-            command = CommandLine::new("ledger recover").arg(ledger).flag("--accept-loss")
+             yet: {advice}"
         ))
     }
 

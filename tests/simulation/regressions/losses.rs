@@ -81,6 +81,25 @@ fn an_outage_takes_no_entry_from_a_force_closed_ledger() {
 }
 
 #[test]
+fn marked_replicas_count_once_their_bookies_show_them_complete() {
+    let name = "regressions::losses::marked_replicas_count_once_their_bookies_show_them_complete";
+    simulate(name, || {
+        let (mut scenario, machine, _) = start(&[(None, None); 3]);
+        let ledger =
+            scenario.as_admin(machine, async |admin| write(&admin, "orders", [3, 3, 2]).await);
+        scenario.run_for(10);
+        inspect(&mut scenario, machine, async move |admin, store| {
+            // A takeover sets the same marks. These stay, because the bookies see no change of the ledger.
+            for bookie in admin.ledger_metadata(ledger).await.unwrap().bookies() {
+                admin.catalog().mark_replica(bookie, ledger).await.unwrap();
+            }
+            let health = Health::read(&admin, &store).await.unwrap();
+            assert!(health.is_healthy(), "{:?}", health.findings);
+        });
+    });
+}
+
+#[test]
 fn a_lost_segment_is_reported_and_becomes_a_gap() {
     simulate("regressions::losses::a_lost_segment_is_reported_and_becomes_a_gap", || {
         let (mut scenario, machine, _) = start(&[(None, None); 3]);

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast_catalog::roster::Roster;
-use inkfast_protocol::Group;
+use inkfast_protocol::{BookieId, Group};
 use inkfast_wire::shell::CommandLine;
 
 use super::finding::Finding;
 use crate::bookies::Bookies;
+use crate::ends::OpenLedger;
 use crate::failover::{Failover, Obstacle, Takeover, reinstate, restart};
 use crate::logs::Logs;
 use crate::text::{Sample, subject};
@@ -77,7 +78,10 @@ impl Blocked {
         let mut remedies = Remedies::new(roster);
         let mut blocked = Self::default();
 
-        for (name, takeover) in logs.takeovers() {
+        for (name, mut takeover) in logs.takeovers() {
+            if takeover.open.is_some_and(|open| is_outdated(open, bookies)) {
+                takeover.open = None;
+            }
             let Some(obstacle) = failover.obstacle(takeover) else { continue };
             blocked.logs.insert(name.to_owned(), obstacle.clone());
             match remedies.cause_of(takeover) {
@@ -158,6 +162,13 @@ impl Blocked {
         );
         Some(Finding::unhealthy(text).about(&affected.logs))
     }
+}
+
+/// Returns whether an open segment has left a bookie since it was scanned: the bookie was removed, or is stopped and has
+/// no ledgers. A recheck after a drain meets such segments. Only the next scan can tell where they are now.
+fn is_outdated(open: &OpenLedger, bookies: &Bookies) -> bool {
+    let has_left = |id: &BookieId| bookies.get(*id).is_none_or(|bookie| !bookie.is_in_use());
+    open.fragment.ensemble.iter().any(has_left)
 }
 
 impl Affected {

@@ -47,6 +47,7 @@ pub(crate) fn find(
         }
     }
 
+    findings.extend(of_slow_metastore(bookies));
     findings.extend(blocked.findings(bookies));
     if bookies.iter().len() == 0 {
         let text = "the cluster has no bookies: run `inkfast start bookie`; if it had some, check that this is \
@@ -87,6 +88,20 @@ fn problems(bookie: &Bookie) -> Vec<String> {
         ));
     }
     problems
+}
+
+/// Names the bookies whose probes have waited for the metastore in vain.
+fn of_slow_metastore(bookies: &Bookies) -> Option<Finding> {
+    let waiting = bookies.iter().filter(|bookie| bookie.awaits_metastore && !bookie.is_down());
+    let names = Vec::from_iter(waiting.map(Bookie::name));
+    if names.is_empty() {
+        return None;
+    }
+    Some(Finding::unhealthy(format!(
+        "{} getting no timely response from the metastore: if this persists, check the members' load and disks, \
+         and the network",
+        subject("bookie", &names)
+    )))
 }
 
 /// Returns what is wrong with a bookie's certificate, such as its expiry. Only a current registration tells that.

@@ -1,55 +1,150 @@
 //! Finds the closed ledgers that may have permanently lost entries, so that only an admin can help.
+//!
+//! A loss is *proven* if each bookie of some entry has reported that it lacks the entry, or is decommissioned. Only then
+//! does a finding advise to accept the loss. A mark, an unfinished comparison, a timeout and an outage prove nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use inkfast_protocol::{LedgerId, LedgerMetadata, Places};
+use inkfast_protocol::{BookieId, EntryId, Fragment, LedgerId, Places};
 use inkfast_wire::shell::CommandLine;
 
 use super::finding::Finding;
+use crate::audit::ReportedLedger;
 use crate::bookies::Bookies;
 use crate::logs::Logs;
-use crate::text::{NAMED_MAX, counted};
+use crate::text::{NAMED_MAX, Sample, counted};
 
-/// The ledgers without a complete replica.
-pub(crate) type Losses = BTreeMap<LedgerId, Loss>;
+/// The closed ledgers with an entry whose replicas are all suspect.
+#[derive(Default)]
+pub(crate) struct Losses {
+    proven: BTreeMap<LedgerId, Loss>,
+    /// The other ledgers, each with its log.
+    undecided: BTreeMap<LedgerId, Option<String>>,
+    /// The names of the bookies whose replicas of the undecided ledgers may yet turn out to be complete.
+    awaited: BTreeSet<String>,
+}
 
-pub(crate) struct Loss {
+struct Loss {
     log: Option<String>,
     /// The entries of the affected fragments.
     entries: RangeInclusive<u64>,
 }
 
-/// Returns the closed ledgers with an entry whose replicas are all incomplete, or not expected back.
-pub(crate) fn find(ledgers: &[LedgerMetadata], bookies: &Bookies) -> Losses {
-    let mut losses = Losses::new();
-    for ledger in ledgers.iter().filter(|ledger| ledger.entry_count().is_some()) {
-        // A bookie that we know nothing about is no evidence of a loss.
-        let may_be_complete =
-            |id| bookies.get(id).is_none_or(|bookie| !bookie.is_suspect(ledger.ledger));
+impl Losses {
+    pub(crate) fn contains(&self, ledger: LedgerId) -> bool {
+        self.proven.contains_key(&ledger) || self.undecided.contains_key(&ledger)
+    }
+}
 
-        // A fragment is affected if one of its places needs an entry that no bookie can supply. The default of `Places`
-        // is the empty set.
-        let affected: Vec<_> = ledger
-            .fixed_fragments()
-            .filter(|fixed| {
-                ledger.places_without_source(*fixed, may_be_complete) != Places::default()
-            })
-            .collect();
+/// Decides which of the closed ledgers that an audit has found at risk have a proven loss.
+pub(crate) fn find(ledgers: &[ReportedLedger], bookies: &Bookies) -> Losses {
+    let mut losses = Losses::default();
+    for reported in ledgers {
+        let ledger = &reported.metadata;
+        assert!(ledger.entry_count().is_some(), "the ledger is not closed");
+
+        let mut affected = Vec::new();
+        for (fragment, last) in ledger.fixed_fragments() {
+            if let Some(last) = last
+                && has_proven_loss(reported, bookies, fragment, last)
+            {
+                affected.push(fragment.first.get()..=last.get());
+            }
+        }
 
         // One range spans all affected fragments, so it may include intact ones between them.
-        if let Some((first_fragment, _)) = affected.first()
-            && let Some((_, Some(last_entry))) = affected.last()
+        if let Some(first) = affected.first()
+            && let Some(last) = affected.last()
         {
-            let entries = first_fragment.first.get()..=last_entry.get();
-            losses.insert(ledger.ledger, Loss { log: ledger.log.clone(), entries });
+            let entries = *first.start()..=*last.end();
+            losses.proven.insert(ledger.ledger, Loss { log: ledger.log.clone(), entries });
+            continue;
+        }
+
+        losses.undecided.insert(ledger.ledger, ledger.log.clone());
+        for bookie in ledger.bookies().into_iter().filter_map(|id| bookies.get(id)) {
+            if bookie.is_suspect(ledger.ledger) && !bookie.is_decommissioned {
+                losses.awaited.insert(bookie.name());
+            }
         }
     }
     losses
 }
 
-/// Describes the first losses, each with its positions and its command.
+/// Returns whether a fragment has an entry that none of its bookies has, and whose loss is not accepted yet.
+///
+/// A bookie reports its first missing entry and its highest one. Suppose that bookie a lacks entry 3, bookie b lacks
+/// entry 5, and both have entry 9. Neither replica is complete, but they may complete each other. If a fetches entry 3
+/// and then lacks entry 5 too, or if a has nothing after entry 2, then entry 5 is lost.
+fn has_proven_loss(
+    reported: &ReportedLedger,
+    bookies: &Bookies,
+    fragment: &Fragment,
+    last: EntryId,
+) -> bool {
+    // These are the only ranges that a bookie can be known to lack.
+    let mut ranges = vec![fragment.first..=last];
+    for progress in reported.progress.values() {
+        ranges.push(progress.complete_below..=progress.complete_below);
+        ranges.push(EntryId::after(progress.last)..=last);
+    }
+    ranges.retain(|range| (fragment.first..=last).contains(range.start()));
+
+    ranges.iter().any(|range| {
+        let part = Fragment { first: *range.start(), ..fragment.clone() };
+        let may_have_some = |id| !is_known_to_lack(reported, bookies, id, range);
+        let without_source =
+            reported.metadata.places_without_source((&part, Some(*range.end())), may_have_some);
+        without_source != Places::default()
+    })
+}
+
+/// Returns whether there is evidence that a bookie can supply no entry of a range.
+fn is_known_to_lack(
+    reported: &ReportedLedger,
+    bookies: &Bookies,
+    id: BookieId,
+    range: &RangeInclusive<EntryId>,
+) -> bool {
+    let Some(bookie) = bookies.get(id) else { return false };
+    if bookie.is_decommissioned {
+        return true;
+    }
+    let Some(progress) = reported.progress.get(&id) else { return false };
+
+    // The entries may be on a disk that hangs, or is not mounted.
+    let has_disk_fault = !bookie.faults.is_empty() && !bookie.is_only_corrupt;
+    if has_disk_fault || !progress.is_missing {
+        return false;
+    }
+    let is_first_missing = *range == (progress.complete_below..=progress.complete_below);
+    is_first_missing || *range.start() >= EntryId::after(progress.last)
+}
+
+/// Describes the proven losses, and what the other ledgers wait for.
 pub(crate) fn findings(losses: &Losses, logs: &Logs) -> Vec<Finding> {
+    let mut findings = of_proven(&losses.proven, logs);
+    findings.extend(of_undecided(losses));
+    findings
+}
+
+fn of_undecided(losses: &Losses) -> Option<Finding> {
+    let mut sample = Sample::default();
+    for (ledger, log) in &losses.undecided {
+        sample.add_ledger(*ledger, log.as_deref());
+    }
+    let text = format!(
+        "the replicas of {} are not verified yet: wait until {} can check and complete them, and stop no bookie \
+         meanwhile; if this persists, see \"are not verified yet\" in the manual",
+        sample.describe("ledger")?,
+        Vec::from_iter(losses.awaited.iter().map(String::as_str)).join(", ")
+    );
+    Some(Finding::unhealthy(text).about(&sample))
+}
+
+/// Describes the first losses, each with its positions and its command.
+fn of_proven(losses: &BTreeMap<LedgerId, Loss>, logs: &Logs) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (ledger, Loss { log, entries }) in losses.iter().take(NAMED_MAX) {
         let first = entries.start();
@@ -77,7 +172,7 @@ pub(crate) fn findings(losses: &Losses, logs: &Logs) -> Vec<Finding> {
         };
 
         let text = format!(
-            "{lost_range} have no complete replica: if this persists and no lost disk can return, run `{command}`, \
+            "{lost_range} have no complete replica: if no lost disk can return, run `{command}`, \
              which shows the entries that no bookie has, and gives them up with --yes{archive_hint}",
             command = CommandLine::new("ledger recover").arg(ledger).flag("--accept-loss")
         );
