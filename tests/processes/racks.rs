@@ -18,20 +18,10 @@ fn misplaced(cluster: &Cluster) -> usize {
     json(cluster, &["ledger", "list", "--state", "misplaced"]).as_array().unwrap().len()
 }
 
-/// Runs `bookie rebalance` and returns its plan. The command is repeated while it takes a bookie for down, which
-/// happens on a busy machine, because it then leaves ledgers out.
+/// Runs `bookie rebalance` and returns its plan.
 fn rebalance(cluster: &Cluster, flags: &[&str]) -> Value {
     let args = [&["bookie", "rebalance", "-o", "json"], flags].concat();
-    let mut plan = Value::Null;
-    wait_until("all bookies respond to a rebalance", || {
-        let outcome = cluster.cli.run(&args);
-        let is_complete = !outcome.stderr.contains("under-replicated ledgers are not moved");
-        if is_complete {
-            plan = serde_json::from_slice(&outcome.expect_success()).unwrap();
-        }
-        is_complete
-    });
-    plan
+    serde_json::from_slice(&cluster.cli.run(&args).expect_success()).unwrap()
 }
 
 /// Adds a bookie to each rack. The rack of a bookie is its index modulo three.
@@ -132,14 +122,34 @@ fn a_rack_may_stop_only_if_the_others_can_do_without_it() {
     );
 }
 
-#[test]
-fn a_rebalance_can_be_left_to_the_bookies_and_cancelled() {
+/// Starts a cluster whose fourth bookie is empty, and whose moves are slow.
+fn uneven_cluster() -> Cluster {
     let mut cluster = Cluster::start(3);
     cluster.cli.run(&["bookie", "repairs", "--rate", "1"]).expect_success();
     let content = [&[b'x'; 9999][..], b"\n"].concat().repeat(400);
     (0..8).for_each(|_| drop(cluster.cli.write(&[], content.clone())));
     cluster.add_bookie();
     cluster.cli.run(&["status", "--wait", "1m"]).expect_success();
+    cluster
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_rebalance_outlasts_a_restart_of_its_target() {
+    let mut cluster = uneven_cluster();
+    let mut command = cluster.cli.start(&["bookie", "rebalance"]);
+    command.wait_for_line("   NOW MiB");
+    cluster.bookies[3].kill();
+    command.wait_for_log("planning again");
+    cluster.cli.run(&["bookie", "repairs", "--rate", "100"]).expect_success();
+    cluster.bookies[3].restart();
+    command.wait().expect_success();
+    assert_eq!(rebalance(&cluster, &["--dry-run"])["ledgers"], 0);
+}
+
+#[test]
+fn a_rebalance_can_be_left_to_the_bookies_and_cancelled() {
+    let cluster = uneven_cluster();
     let progress = || json(&cluster, &["status"])["rebalance"].clone();
     let plan = rebalance(&cluster, &["--no-wait"]);
     assert_eq!(progress()["planned_bytes"], plan["bytes"]);

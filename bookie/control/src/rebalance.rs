@@ -7,10 +7,10 @@ use inkfast::placement::Site;
 use inkfast::{Client, Error};
 use inkfast_catalog::moves::{Intent, Intents};
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, Versioned};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::audit;
-use crate::bookies::Bookies;
+use crate::bookies::{Bookie, Bookies};
 use crate::planner::Planner;
 use crate::planner::plans::{self, Targets};
 
@@ -23,6 +23,8 @@ pub(crate) mod plan;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the metadata may change while an intent is written.
 const TRIES_MAX: usize = 16;
+/// How long planning waits for the metastore, and for bookies that restart or do not respond.
+const PLANNING_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What has come of an attempt to write the intent of a transfer.
 enum Attempt {
@@ -36,7 +38,51 @@ enum Attempt {
 
 /// Plans a rebalance between the bookies that respond, and returns it with all bookies. Under-replicated ledgers are
 /// left to the repairs. If a ledger is being moved, it counts as if it had arrived.
+///
+/// A plan without a bookie that is merely slow would leave the cluster uneven. So this waits up to 30 s until each
+/// registered bookie responds, or its registration expires.
 pub async fn prepare(client: &Client) -> Result<(Plan, Bookies), Error> {
+    plan_when_up(client, |bookie| bookie.entry.is_running).await
+}
+
+/// Plans what is left after some moves of an earlier plan have failed. Waits up to 30 s for the bookies of that plan,
+/// and fails if one stays down: a plan without a new, empty bookie would have no moves, and pass for a success.
+pub async fn prepare_rest(client: &Client, earlier: &Plan) -> Result<Plan, Error> {
+    let is_needed =
+        |bookie: &Bookie| earlier.after.contains_key(&bookie.id) && !bookie.entry.is_withdrawn();
+    let (plan, bookies) = plan_when_up(client, is_needed).await?;
+    if let Some(missing) = bookies.iter().find(|it| is_needed(it) && !it.is_available()) {
+        return Err(Error::NotEnoughBookies(format!(
+            "cannot finish the rebalance: bookie {} is unavailable, and `inkfast status` shows why",
+            missing.name()
+        )));
+    }
+    Ok(plan)
+}
+
+/// Plans until none of the awaited bookies is down. After `PLANNING_TIMEOUT`, returns the last result.
+async fn plan_when_up(
+    client: &Client,
+    is_awaited: impl Fn(&Bookie) -> bool,
+) -> Result<(Plan, Bookies), Error> {
+    let deadline = Instant::now() + PLANNING_TIMEOUT;
+    loop {
+        // In a large cluster, the first scan alone can outlast the deadline. It is still repeated once.
+        let is_last_try = Instant::now() >= deadline;
+        let planned = plan_now(client).await;
+        let may_improve = match &planned {
+            Ok((_, bookies)) => bookies.iter().any(|it| is_awaited(it) && it.is_down()),
+            Err(error) => error.is_retryable(),
+        };
+        if is_last_try || !may_improve {
+            return planned;
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Scans the ledgers once, and plans with the bookies that respond.
+async fn plan_now(client: &Client) -> Result<(Plan, Bookies), Error> {
     let mut bookies = Bookies::read(client.catalog()).await?;
     let intents = client.catalog().intents().await?;
 
@@ -76,7 +122,7 @@ pub async fn prepare(client: &Client) -> Result<(Plan, Bookies), Error> {
 impl Planner {
     /// Moves the replicas of a closed ledger from some bookies to others, and waits for that. Fails if it would harm
     /// the ledger's placement, if one of the bookies is unavailable, or if a target gives up. `targets` maps each
-    /// source bookie to its target.
+    /// source bookie to its target. The error is retryable if a new plan may help, and not if the move was cancelled.
     ///
     /// If the ledger is already being moved, this waits for that move, and then makes the moves that are left.
     pub async fn transfer(
@@ -92,6 +138,15 @@ impl Planner {
                 }
                 Attempt::Occupied(other) => self.await_other(ledger, &other).await?,
             }
+        }
+        Err(not_moved(ledger, "other moves keep getting in first"))
+    }
+
+    /// Waits while a ledger is being moved. A move continues if its transfer has failed with a timeout of the metastore.
+    pub async fn await_moves(&self, ledger: LedgerId) -> Result<(), Error> {
+        for _ in 0..TRIES_MAX {
+            let Some(intent) = self.client.catalog().intent(ledger).await? else { return Ok(()) };
+            self.await_other(ledger, &intent).await?;
         }
         Err(not_moved(ledger, "other moves keep getting in first"))
     }
@@ -147,16 +202,26 @@ impl Planner {
         };
 
         // Wait until the intent is gone, and cancel it if a target has given up or is down.
-        let mut failure_reason = "the move was cancelled".to_owned();
+        let mut failure_reason = None;
         loop {
             // The watch only shortens the wait. The read below decides, so a timeout is no error.
             let _ = timeout(CHECK_INTERVAL, intents.wait_for(has_ended)).await;
+            // The bookies soon remove an intent that has failed, so only the watch may show the reason.
+            if let Some(watched) = intents.borrow().all.get(&ledger)
+                && watched.version.0 >= written_revision
+            {
+                if !is_ours(&watched.value) {
+                    failure_reason = Some("another move has replaced this one".to_owned());
+                } else if let Some(failure) = watched.value.failure() {
+                    failure_reason = Some(failure.to_owned());
+                }
+            }
             let Some(intent) = catalog.intent(ledger).await?.filter(|it| is_ours(&it.value)) else {
                 break;
             };
 
             if let Some(obstacle) = self.obstacle(&intent.value).await? {
-                failure_reason = obstacle;
+                failure_reason = Some(obstacle);
                 // An empty intent cancels the moves.
                 catalog.replace_intent(ledger, intent.version, &Intent::default()).await?;
             }
@@ -166,10 +231,19 @@ impl Planner {
         let Some(versioned) = catalog.existing_ledger(ledger).await? else { return Ok(()) };
         let still_names_a_source =
             versioned.value.bookies().iter().any(|bookie| targets.contains_key(bookie));
-        if still_names_a_source {
-            return Err(not_moved(ledger, &failure_reason));
+        if !still_names_a_source {
+            return Ok(());
         }
-        Ok(())
+        if let Some(reason) = failure_reason {
+            return Err(not_moved(ledger, &reason));
+        }
+
+        // The bookies also remove a move that has become impossible, for example because its target is drained. If the
+        // move is still possible, we assume that an operator has cancelled it.
+        let bookies = Targets::new(catalog.roster().await?, &Intents::default());
+        plans::transfer(&bookies, &versioned.value, targets)
+            .map_err(|why| not_moved(ledger, &why))?;
+        Err(Error::Invalid(format!("cannot move ledger {ledger}: the move was cancelled")))
     }
 
     /// Writes the intent of a [transfer](Self::transfer), as part of a rebalance of this size. Returns its revision,

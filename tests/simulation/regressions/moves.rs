@@ -8,6 +8,7 @@ use futures::future::{join_all, try_join_all};
 use inkfast::{Client, CreateOptions, LedgerId, LedgerMetadata, LogOptions, Replication};
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::planner::Planner;
+use inkfast_control::rebalance;
 use inkfast_control::withdrawal::Withdrawal;
 use inkfast_metastore::{DEFAULT_TIMEOUT, RemoteMetastore};
 use inkfast_wire::Endpoint;
@@ -308,4 +309,82 @@ fn conflicts_of_a_move_are_counted_and_retried() {
             await_ledger(&client, ledger, |moved| moved.bookies().contains(&ids[&target])).await;
         });
     });
+}
+
+#[test]
+fn a_rebalance_waits_for_a_target_that_restarts() {
+    simulate("regressions::moves::a_rebalance_waits_for_a_target_that_restarts", || {
+        let (mut scenario, machine, _) = start(&[(None, None); 2]);
+        scenario.cluster.stop(2);
+        scenario.run_for(1);
+        let client = scenario.as_admin(machine, async |client| {
+            join_all((0..4).map(|_| write(&client, [1, 1, 1]))).await;
+            client
+        });
+        scenario.cluster.start(2);
+        scenario.run_for(5);
+
+        // The target is still registered, but does not respond.
+        scenario.cluster.kill(2, None);
+        let admin = client.clone();
+        let planning = scenario.begin(machine, async move { rebalance::prepare(&admin).await });
+        scenario.run_for(4);
+        scenario.cluster.start(2);
+        let (plan, _) = scenario.finish(planning).unwrap();
+        assert!(!plan.moves.is_empty(), "{plan:?}");
+
+        // While the target stays down, the moves fail, and no empty plan hides that.
+        scenario.cluster.stop(2);
+        scenario.run_for(1);
+        let earlier = plan.clone();
+        scenario.as_admin(machine, async move |client| {
+            let (ledger, planned) = earlier.moves.first_key_value().unwrap();
+            let error =
+                Planner::new(&client).transfer(*ledger, &planned.targets).await.unwrap_err();
+            assert!(error.is_retryable(), "{error}");
+            rebalance::prepare_rest(&client, &earlier).await.unwrap_err();
+        });
+
+        let planned_bytes = plan.bytes();
+        let planning =
+            scenario.begin(machine, async move { rebalance::prepare_rest(&client, &plan).await });
+        scenario.run_for(15);
+        scenario.cluster.start(2);
+        assert_eq!(scenario.finish(planning).unwrap().bytes(), planned_bytes);
+    });
+}
+
+#[test]
+fn a_move_is_retryable_after_a_drain_but_not_after_a_cancellation() {
+    simulate(
+        "regressions::moves::a_move_is_retryable_after_a_drain_but_not_after_a_cancellation",
+        || {
+            let (mut scenario, machine, ids) = start(&[(None, None); 2]);
+            let ledger = scenario.as_admin(machine, async |client| write(&client, [1, 1, 1]).await);
+            let [source] = scenario.ensemble(machine, ledger);
+            let target = 3 - source;
+            // The target stays registered, so its moves remain in progress.
+            scenario.cluster.kill(target, None);
+            scenario.as_admin(machine, async move |client| {
+                let planner = Planner::new(&client);
+                let catalog = client.catalog();
+                let targets = [(ids[&source], ids[&target])].into();
+                for is_drained in [false, true] {
+                    let interfere = async {
+                        while catalog.intent(ledger).await.unwrap().is_none() {
+                            sleep(Duration::from_millis(10)).await;
+                        }
+                        if is_drained {
+                            catalog.set_drained(ids[&target], true).await.unwrap();
+                        } else {
+                            catalog.cancel_rebalances().await.unwrap();
+                        }
+                    };
+                    let (moved, ()) = tokio::join!(planner.transfer(ledger, &targets), interfere);
+                    let error = moved.unwrap_err();
+                    assert_eq!(error.is_retryable(), is_drained, "{error}");
+                }
+            });
+        },
+    );
 }

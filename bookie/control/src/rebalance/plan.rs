@@ -101,6 +101,11 @@ pub(crate) fn plan(
 }
 
 impl Plan {
+    /// Returns the bytes that all moves copy.
+    pub fn bytes(&self) -> u64 {
+        self.moves.values().map(|planned| planned.bytes).sum()
+    }
+
     fn usage(&self, disks: &BTreeMap<BookieId, Disk>, bookie: &BookieId) -> f64 {
         self.after[bookie] as f64 / disks[bookie].capacity_bytes as f64
     }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use inkfast::Client;
+use inkfast::{Client, Error, ErrorKind, LedgerId};
 use inkfast_catalog::rebalances::{RebalanceProgress, RebalanceReporter};
 use inkfast_control::bookies::Bookies;
 use inkfast_control::planner::Planner;
@@ -33,6 +33,13 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(10);
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// How many failed moves are printed.
 const FAILURES_MAX: usize = 5;
+/// How many plans the command carries out before it gives up.
+const PLANS_MAX: u32 = 6;
+/// The backoff before a new plan grows by this much each time, to 30 s in all.
+const BACKOFF_STEP: Duration = Duration::from_secs(2);
+
+/// The ledgers of a plan that were not moved, each with the reason.
+type Failures = BTreeMap<LedgerId, Error>;
 
 #[derive(clap::Args)]
 pub(crate) struct RebalanceArgs {
@@ -72,7 +79,7 @@ struct UsageView {
 }
 
 impl RebalanceArgs {
-    /// Plans the moves, prints the plan, and carries it out while it publishes the progress.
+    /// Plans the moves, prints the plan, and carries it out.
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
         if self.cancel {
             client.catalog().cancel_rebalances().await?;
@@ -80,8 +87,11 @@ impl RebalanceArgs {
         }
 
         let (plan, bookies) = rebalance::prepare(client).await?;
-        if let Some(down) = bookies.describe_down() {
-            note(format_args!("warning: {down}: under-replicated ledgers are not moved"));
+        for bookie in bookies.in_use().filter(|it| it.is_down()) {
+            note(format_args!(
+                "warning: bookie {} is unavailable: under-replicated ledgers are not moved",
+                bookie.name()
+            ));
         }
         // Only bookies of an earlier release omit `room_bytes`, and they do not carry out intents.
         if bookies.iter().filter_map(|it| it.registration()).any(|it| it.room_bytes.is_none()) {
@@ -100,15 +110,92 @@ impl RebalanceArgs {
             return Ok(());
         }
 
+        self.move_and_replan(&Planner::new(client), plan).await
+    }
+
+    /// Carries out a plan. Bookies may restart and ledgers may change meanwhile, so the moves that fail for a temporary
+    /// reason are planned again.
+    async fn move_and_replan(&self, planner: &Planner, mut plan: Plan) -> Result<(), CommandError> {
+        let is_temporary =
+            |error: &Error| matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Unknown);
+        let mut plan_count = 1;
+        loop {
+            let failures = self.move_with_progress(planner, &plan).await?;
+            let Some(first_error) = failures.values().next() else { return Ok(()) };
+            let ledgers = counted(failures.len(), "ledger");
+            if plan_count == PLANS_MAX || !failures.values().all(is_temporary) {
+                for error in failures.values().take(FAILURES_MAX) {
+                    note(format_args!("error: {error}"));
+                }
+                return Err(CommandError::Failed(format!(
+                    "{ledgers} not moved: check `inkfast status`, and run the command again"
+                )));
+            }
+
+            // The full text of this error would advise the operator to retry.
+            let why = match first_error {
+                Error::NotEnoughBookies(why) => why.clone(),
+                error => error.to_string(),
+            };
+            note(format_args!("{ledgers} not moved yet, planning again: {why}"));
+            let replan = async {
+                sleep(BACKOFF_STEP * plan_count).await;
+                self.plan_rest(planner, &plan, &failures).await
+            };
+            plan = tokio::select! {
+                rest = replan => rest?,
+                Ok(()) = ctrl_c() => return Err(interrupted()),
+            };
+            if plan.moves.is_empty() {
+                note("nothing is left to move");
+                return Ok(());
+            }
+            plan_count += 1;
+        }
+    }
+
+    /// Returns the plan that follows one with failures.
+    async fn plan_rest(
+        &self,
+        planner: &Planner,
+        earlier: &Plan,
+        failures: &Failures,
+    ) -> Result<Plan, Error> {
+        // This also waits for the metastore and the bookies, which any move in progress needs.
+        let rest = rebalance::prepare_rest(&planner.client, earlier).await?;
+        if self.no_wait {
+            return Ok(rest);
+        }
+
+        // A plan assumes that the moves in progress succeed, but the command must not end before its own have.
+        let mut in_progress = planner.client.catalog().intents().await?.all;
+        in_progress.retain(|ledger, intent| {
+            failures.contains_key(ledger) && intent.value.failure().is_none()
+        });
+        if in_progress.is_empty() {
+            return Ok(rest);
+        }
+        for ledger in in_progress.into_keys() {
+            planner.await_moves(ledger).await?;
+        }
+        rebalance::prepare_rest(&planner.client, earlier).await
+    }
+
+    /// Tries each move of a plan once, while it publishes the progress.
+    async fn move_with_progress(
+        &self,
+        planner: &Planner,
+        plan: &Plan,
+    ) -> Result<Failures, CommandError> {
         let finished_bytes = AtomicU64::new(0);
-        let moving = self.move_all(client, &plan, &finished_bytes);
+        let moving = self.move_all(planner, plan, &finished_bytes);
         if self.no_wait {
             return moving.await;
         }
-        let mut reporter = RebalanceReporter::new(client.catalog());
+        let mut reporter = RebalanceReporter::new(planner.client.catalog());
         let moved = tokio::select! {
             moved = moving => moved,
-            never = publish_progress(&mut reporter, view.bytes, &finished_bytes) => match never {},
+            never = publish_progress(&mut reporter, plan.bytes(), &finished_bytes) => match never {},
         };
         // If the progress report cannot be removed in time, it expires automatically.
         let _ = timeout(REPORT_INTERVAL, reporter.finish()).await;
@@ -119,17 +206,16 @@ impl RebalanceArgs {
     /// concurrent moves. The first Ctrl-C lets no further move begin, and the second one stops waiting.
     async fn move_all(
         &self,
-        client: &Client,
+        planner: &Planner,
         plan: &Plan,
         finished_bytes: &AtomicU64,
-    ) -> Result<(), CommandError> {
-        let planner = Planner::new(client);
+    ) -> Result<Failures, CommandError> {
         let mut permits = BTreeMap::new();
         for bookie in plan.after.keys() {
             permits.insert(bookie, Semaphore::new(TARGET_MOVES_MAX as usize));
         }
 
-        let all_bytes = plan.moves.values().map(|planned| planned.bytes).sum();
+        let all_bytes = plan.bytes();
         let transfers = stream::iter(&plan.moves).map(async |(ledger, planned)| {
             // Larger moves take more of the 64 permits: 1 for 100 KiB, and 5 for 1 MiB. The limit of 32 lets a target
             // run two moves of any size. A move with several targets counts only against the first.
@@ -145,7 +231,7 @@ impl RebalanceArgs {
             };
             // A failed move counts as finished too.
             finished_bytes.fetch_add(planned.bytes, Relaxed);
-            Some(moved.map(|()| planned.bytes))
+            Some((*ledger, moved.map(|()| planned.bytes)))
         });
         let mut transfers = transfers.buffer_unordered(LEDGERS_MAX);
 
@@ -155,8 +241,8 @@ impl RebalanceArgs {
             tokio::select! {
                 next = transfers.next() => {
                     let Some(outcome) = next else { break };
-                    if let Some(moved) = outcome {
-                        tally.add(moved);
+                    if let Some((ledger, moved)) = outcome {
+                        tally.add(ledger, moved);
                     }
                 }
                 Ok(()) = ctrl_c() => {
@@ -174,18 +260,16 @@ impl RebalanceArgs {
         tally.print();
 
         if is_interrupted {
-            return Err(CommandError::Interrupted(
-                "the rebalance was interrupted: run the command again to continue".to_owned(),
-            ));
+            return Err(interrupted());
         }
-        if tally.failed > 0 {
-            return Err(CommandError::Failed(format!(
-                "{} not moved: check `inkfast status`, and run the command again",
-                counted(tally.failed, "ledger")
-            )));
-        }
-        Ok(())
+        Ok(tally.failures)
     }
+}
+
+fn interrupted() -> CommandError {
+    CommandError::Interrupted(
+        "the rebalance was interrupted: run the command again to continue".to_owned(),
+    )
 }
 
 /// Counts and shows the outcomes of the moves.
@@ -194,7 +278,7 @@ struct Tally {
     ledgers: usize,
     moved: usize,
     bytes: u64,
-    failed: usize,
+    failures: Failures,
     progress: Progress,
     noted_at: Instant,
 }
@@ -208,28 +292,25 @@ impl Tally {
             ledgers,
             moved: 0,
             bytes: 0,
-            failed: 0,
+            failures: Failures::new(),
             progress: Progress::bar("moving ledgers"),
             noted_at: Instant::now(),
         }
     }
 
     /// Counts a move, whose outcome is its size in bytes or its error, and shows the progress.
-    fn add(&mut self, outcome: Result<u64, inkfast::Error>) {
+    fn add(&mut self, ledger: LedgerId, outcome: Result<u64, Error>) {
         match outcome {
             Ok(bytes) => {
                 self.moved += 1;
                 self.bytes += bytes;
             }
             Err(error) => {
-                self.failed += 1;
-                if self.failed <= FAILURES_MAX {
-                    note(format_args!("error: {error}"));
-                }
+                self.failures.insert(ledger, error);
             }
         }
 
-        self.progress.set(self.moved + self.failed, self.ledgers);
+        self.progress.set(self.moved + self.failures.len(), self.ledgers);
         // Without a visible progress bar, a line is printed now and then.
         if !self.progress.replaces_lines() && self.noted_at.elapsed() >= NOTE_INTERVAL {
             self.print();
@@ -275,8 +356,7 @@ impl PlanView {
                 bytes_after: *plan.after.get(&bookie.id)?,
             })
         });
-        let bytes = plan.moves.values().map(|planned| planned.bytes).sum();
-        Self { ledgers: plan.moves.len(), bytes, bookies: usage.collect() }
+        Self { ledgers: plan.moves.len(), bytes: plan.bytes(), bookies: usage.collect() }
     }
 }
 
