@@ -205,6 +205,11 @@ impl Logs {
         self.0.iter().filter_map(archived).collect()
     }
 
+    /// Returns the number of logs whose restore from an archive has not ended.
+    pub fn restoring_count(&self) -> usize {
+        self.0.values().filter(|log| log.metadata.restoring.is_some()).count()
+    }
+
     /// Returns the logs whose restore from an archive has not ended, each with the number of records that it has.
     pub(crate) fn restoring<'a>(
         &'a self,

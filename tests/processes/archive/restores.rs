@@ -67,6 +67,8 @@ fn a_killed_restore_does_not_pass_for_whole_and_is_continued() {
     assert!(matches!(end, Error::Restoring(_)) && end.is_retryable(), "{end}");
     let warnings = json(&cluster, "status")["warnings"].to_string();
     assert!(warnings.contains("1 log (copy) has copied 100 of 300 records"), "{warnings}");
+    let status = || String::from_utf8(run(&cluster, "status --wait 1m").expect_success()).unwrap();
+    assert!(status().starts_with("restore   UNFINISHED: 1 log "), "{}", status());
     assert_notes(&cluster, "archive copy ./bucket copy", "left out until its restore has ended");
     assert_eq!(json(&cluster, "archive list ./bucket").as_array().unwrap().len(), 1);
     assert_fails(
@@ -77,6 +79,7 @@ fn a_killed_restore_does_not_pass_for_whole_and_is_continued() {
 
     stuck.repair();
     assert_eq!(json(&cluster, "archive restore ./bucket orders --as copy")["records"], 300);
+    assert!(status().starts_with("cluster   "), "{}", status());
     assert_prints(&cluster, "log read copy --to 299", 0..300);
     assert_eq!(append(&cluster, "copy", 1), 301 + GAP);
 }

@@ -48,15 +48,13 @@ impl StatusArgs {
         let mildest_problem =
             if self.ignore_warnings { Severity::Unhealthy } else { Severity::Certificate };
         loop {
-            let checked =
-                checkup.read(async |client, store| Health::read(client, store).await).await;
-            let (view, problems) = match checked {
-                Ok(health) => {
+            let (view, problems) = match check(&mut checkup).await {
+                Ok((health, view)) => {
                     let problems = health
                         .findings
                         .iter()
                         .filter(|finding| finding.severity <= mildest_problem);
-                    (Some(ClusterView::new(&health)), problems.map(|it| it.text.clone()).collect())
+                    (Some(view), problems.map(|it| it.text.clone()).collect())
                 }
                 // The check itself has failed, so there is no status to print.
                 Err(causes) => (None, causes),
@@ -82,9 +80,8 @@ impl StatusArgs {
         // The time of the last successful check, and its number of under-replicated ledgers.
         let mut last_check: Option<(Instant, usize)> = None;
         loop {
-            match checkup.read(async |client, store| Health::read(client, store).await).await {
-                Ok(health) => {
-                    let mut view = ClusterView::new(&health);
+            match check(&mut checkup).await {
+                Ok((health, mut view)) => {
                     let now = Instant::now();
                     let under_replicated = health.under_replicated.len();
                     if let Some((checked_at, under_replicated_before)) = last_check {
@@ -115,4 +112,14 @@ impl StatusArgs {
             sleep(WATCH_INTERVAL).await;
         }
     }
+}
+
+/// Evaluates the health once, and returns it with its view. If that fails, returns the causes.
+async fn check(checkup: &mut Checkup<'_>) -> Result<(Health, ClusterView), Vec<String>> {
+    let (health, logs) = checkup
+        .read(async |client, store| Health::read_observing(client, store, &mut |_| {}).await)
+        .await?;
+    let mut view = ClusterView::new(&health);
+    view.restoring_logs = logs.restoring_count();
+    Ok((health, view))
 }

@@ -10,12 +10,8 @@ use inkfast_control::text::{age, counted, mebibytes, up_to};
 use serde::Serialize;
 
 use crate::commands::bookie::view::BookiesView;
-use crate::commands::log::view::figure;
 use crate::commands::metastore::StatusView;
 use crate::output::to_ms;
-
-/// How many logs the text names whose archive is behind.
-const BEHIND_MAX: usize = 10;
 
 /// The printed status. The field names are part of the JSON output.
 #[derive(Serialize)]
@@ -52,6 +48,9 @@ pub(crate) struct ClusterView {
     /// refresh.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) repaired_per_second: Option<f64>,
+    /// How many logs have an unfinished restore from an archive. The JSON has them among the warnings.
+    #[serde(skip)]
+    pub(super) restoring_logs: usize,
     #[serde(skip)]
     down: Option<String>,
 }
@@ -136,30 +135,46 @@ impl ClusterView {
             problems: findings_except(Severity::Warning),
             warnings: findings_except(Severity::Unhealthy),
             repaired_per_second: None,
+            restoring_logs: 0,
             down: health.bookies.describe_down(),
         }
     }
 
-    /// Writes a line such as `archive   5 logs, 2 behind`, and then one for each of the logs that are furthest behind.
-    fn write_archive(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let behind: Vec<_> = self.archived_logs.iter().filter(|log| log.is_behind()).collect();
-        if !self.archived_logs.is_empty() {
-            let logs = counted(self.archived_logs.len(), "log");
-            write!(f, "\narchive   {logs}, {} behind", behind.len())?;
+    /// Writes a line for each kind of unfinished restore: from an archive, and of the metastore.
+    fn write_restores(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.restoring_logs > 0 {
+            let logs = counted(self.restoring_logs, "log");
+            writeln!(f, "restore   UNFINISHED: {logs} not yet restored from the archive")?;
         }
-        if let Some(lag_ms) = self.archive_lag_ms {
-            write!(f, ", by {}", age(Duration::from_millis(lag_ms)))?;
-        }
-        for ArchivedLog { log, unarchived_records, .. } in behind.into_iter().take(BEHIND_MAX) {
-            let records = figure(*unarchived_records);
-            write!(f, "\n          {log}: {records} records not archived yet")?;
+        if !self.missing_since_restore.is_empty() {
+            let bookies = counted(self.missing_since_restore.len(), "bookie");
+            writeln!(f, "restore   UNFINISHED: waiting for {bookies} to register")?;
         }
         Ok(())
+    }
+
+    /// Writes a line such as `archive   5 logs, up to date`, if any log is being archived.
+    ///
+    /// The cluster does not store when the archiver has run. But if a record has waited for 20 s, no pass that began in
+    /// those 20 s has been completed.
+    fn write_archive(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.archived_logs.is_empty() {
+            return Ok(());
+        }
+        write!(f, "\narchive   {}, ", counted(self.archived_logs.len(), "log"))?;
+        if let Some(lag_ms) = self.archive_lag_ms {
+            write!(f, "last complete pass at least {} ago", age(Duration::from_millis(lag_ms)))
+        } else if self.archived_logs.iter().any(ArchivedLog::is_behind) {
+            write!(f, "new records wait for the next pass")
+        } else {
+            write!(f, "up to date")
+        }
     }
 }
 
 impl fmt::Display for ClusterView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write_restores(f)?;
         writeln!(f, "{}\n", self.metastore)?;
         writeln!(f, "{}\n", self.bookies)?;
 
@@ -172,8 +187,10 @@ impl fmt::Display for ClusterView {
 
         for DegradedLedgers { bookies_away, ledgers } in &self.degraded_ledgers {
             let ledgers = counted(*ledgers, "ledger");
-            let down = counted(*bookies_away, "bookie");
-            write!(f, "\n\n{ledgers} with {down} down")?;
+            let bookies = counted(*bookies_away, "bookie");
+            // A bookie that has only timed out is not called down.
+            let state = if self.down.is_some() { "down" } else { "unavailable" };
+            write!(f, "\n\n{ledgers} with {bookies} {state}")?;
         }
         if let Some(down) = &self.down {
             write!(f, "\n\n{down}")?;
