@@ -15,7 +15,7 @@ process.on('SIGTERM', () => process.exit(143));
 
 /** Runs `inkfast start cluster` or `inkfast demo --console`, and waits until it has printed its address. */
 export async function startCluster(...args) {
-  const child = spawn(COMMAND, args, {stdio: ['ignore', 'pipe', 'inherit'], env: {...process.env, RUST_LOG: 'off'}});
+  const child = spawn(COMMAND, args, {stdio: ['pipe', 'pipe', 'inherit'], env: {...process.env, RUST_LOG: 'off'}});
   const exited = once(child, 'exit');
   process.on('exit', () => child.kill());
   let [url, config] = [];
@@ -34,6 +34,8 @@ export async function startCluster(...args) {
       execFileSync(COMMAND, ['--config', config, ...command], {input, encoding: 'utf8', stdio: 'pipe', timeout: TIMEOUT_MS}),
     /** Starts a command against the cluster, with a pipe as its input. */
     start: (command) => spawn(COMMAND, ['--config', config, ...command], {stdio: ['pipe', 'ignore', 'ignore']}),
+    /** Sends a line to a cluster that has the option `--controlled`. */
+    control: (line) => child.stdin.write(`${line}\n`),
     /** Interrupts the process, and returns its exit status. */
     stop: async () => {
       child.kill('SIGINT');

@@ -4,6 +4,8 @@ import {test} from 'node:test';
 
 import {bytes, duration, timestamp, UNKNOWN, whole} from '../../client/cli/src/http/console/web/format.js';
 import {formatJson} from '../../client/cli/src/http/console/web/json.js';
+import {health} from '../../client/cli/src/http/console/web/problems.js';
+import {bookieStates} from '../../client/cli/src/http/console/web/racks.js';
 import {runs, thinned, timeTicks, valueTicks} from '../../client/cli/src/http/console/web/series.js';
 
 const formatted = (text, isIndented) => formatJson(text, isIndented)?.map((piece) => piece.text).join('');
@@ -40,4 +42,13 @@ test('thinning keeps peaks and gaps', () => {
   const points = [[0, 1], [5, 9], [10, null], [20, null], [25, 4]];
   assert.deepEqual(thinned(points, 10, true), [[5, 9], [10, null], [25, 4]]);
   assert.deepEqual(runs(thinned(points, 10, false)), [[[5, 5]], [[25, 4]]]);
+});
+
+test('the headline names an unfinished restore', () => {
+  const overview = {findings: [{severity: 'warning'}], error: null, surveyed_at_ms: 0, now_ms: 0, survey_interval_ms: 1};
+  assert.deepEqual([0, 31].map((count) => health({...overview, restoring_logs: count})[1]), ['Healthy, 1 warning', 'Restore unfinished']);
+});
+
+test('a registered bookie is not called down', () => {
+  assert.deepEqual([true, false].map((registered) => bookieStates([])({down: true, registered})[1]), ['unresponsive', 'down']);
 });

@@ -1,5 +1,6 @@
 // The pages of a healthy cluster.
 import assert from 'node:assert/strict';
+import {dirname, join} from 'node:path';
 import {after, afterEach, before, test} from 'node:test';
 
 import {open, startBrowser, startCluster} from './harness.js';
@@ -12,12 +13,17 @@ let cluster, browser, page;
 before(async () => {
   [cluster, browser] = await Promise.all([startCluster('start', 'cluster'), startBrowser()]);
   cluster.run(['log', 'write', 'orders'], lines(100, (index) => `{"order":${index},"id":12345678901234567890}`));
+  // The archiver stays 50 records behind, which is more than any consumer.
+  const archive = join(dirname(cluster.config), 'archive');
+  cluster.run(['archive', 'init', archive]);
+  cluster.run(['archive', 'copy', archive, 'orders']);
   cluster.run(['log', 'write', 'orders'], lines(50, (index) => `second writer ${index}`));
   cluster.run(['log', 'cursors', 'orders', '--set', 'billing', '140']);
   cluster.run(['log', 'retain', 'orders', '--age', '7d']);
   cluster.run(['log', 'write', 'wide'], lines(3, () => 'x'.repeat(9000)));
   cluster.run(['log', 'write', HOSTILE], lines(30, () => '{"<b>key</b>":"<script>alert(1)</script>"}'));
   cluster.run(['log', 'cursors', HOSTILE, '--set', '<i>cursor</i>', '0']);
+  cluster.run(['log', 'cursors', HOSTILE, '--set', 'billing', '5']);
 });
 afterEach(async () => {
   assert.deepEqual(page.errors, []);
@@ -40,25 +46,48 @@ test('logs are sorted and found by keyboard, and a refresh keeps the focus', asy
   await page.keyboard.press('Tab');
   await page.keyboard.press('Enter');
   await shows('th[aria-sort]', ['Lag']);
-  await shows('td:last-child', ['30', '10', '']);
+  await shows('td:nth-last-child(2)', ['30', '10', '']);
+  await shows('td:last-child', ['', '50', '']);
   await page.getByRole('searchbox').pressSequentially('ord');
   await shows('td a', ['orders']);
 });
 
-test('the consumers of all logs are listed with the largest lag first', async () => {
+test('consumers are grouped by name with the largest lag first, and the archiver is apart', async () => {
   page = await open(browser, `${cluster.url}/#logs`);
   await page.getByRole('link', {name: 'Consumers'}).click();
-  await shows('[aria-label=Consumers] td:last-child', ['30', '10']);
+  await shows('[aria-label=Consumers] td', ['billing', HOSTILE, '2', '35', '<i>cursor</i>', HOSTILE, '1', '30']);
+  assert.match((await page.locator('[aria-label=Archivers] td').allInnerTexts()).join(), /^Archiver \(\w{8}\),orders,1,50$/);
+  await page.getByRole('link', {name: 'billing'}).click();
+  await shows('td', [HOSTILE, '5', '25', 'orders', '140', '10']);
   await page.getByRole('searchbox').pressSequentially('ord');
   await shows('td a', ['orders']);
+});
+
+test('an archive shows the age of its last pass', async () => {
+  page = await open(browser, cluster.url);
+  await page.getByText(/^1 log, last complete pass at least \d.* ago$/).waitFor();
+});
+
+test('a dead member is in its last rack, or else in that of its host', async () => {
+  const overview = await (await fetch(`${cluster.url}/overview`)).json();
+  const [member] = overview.metastore.members;
+  assert.deepEqual(overview.member_racks, {[member.id]: member.rack});
+  const sites = [['n1:1', 'a'], ['n2:1', 'b'], ['n3:1', 'a'], ['n3:2', 'b']];
+  overview.bookies = sites.map(([address, rack]) => ({...overview.bookies[0], address, rack}));
+  overview.metastore.members = ['n1', 'n2', 'n3'].map((id) => ({...member, id, address: `${id}:7000`, reachable: false, rack: null}));
+  overview.member_racks = {n1: 'c'};
+  page = await open(browser, 'about:blank');
+  await page.route((url) => url.pathname === '/overview', (route) => route.fulfill({json: overview}));
+  await page.goto(cluster.url);
+  await shows('.rack h3, .member .name', ['a', 'b', 'n2:7000', 'c', 'n1:7000', 'No rack', 'n3:7000']);
 });
 
 test('a log shows its policy, cursors and takeovers as the commands do', async () => {
   page = await open(browser, `${cluster.url}/#log=orders`);
-  const [cursor] = JSON.parse(cluster.run(['log', 'cursors', 'orders', '-o', 'json']));
+  const cursor = JSON.parse(cluster.run(['log', 'cursors', 'orders', '-o', 'json'])).find((it) => it.cursor === 'billing');
   const takeovers = JSON.parse(cluster.run(['log', 'takeovers', 'orders', '-o', 'json']));
   assert.deepEqual([cursor.lag, takeovers.map((it) => it.position)], [10, [0, 100]]);
-  await shows('[aria-label=Cursors] td.number', ['140', '10']);
+  await shows('[aria-label=Cursors] td.number', ['140', '10', '100', '50']);
   await shows('.timeline > span', takeovers.map((it) => `epoch ${it.epoch}`));
   await page.getByText('for 7 d, waits for cursors').waitFor();
 });
@@ -85,7 +114,7 @@ test('names and records stay text', async () => {
   page = await open(browser, cluster.url);
   await page.getByRole('link', {name: HOSTILE}).click();
   await shows('h1', [HOSTILE]);
-  await shows('[aria-label=Cursors] td.name', ['<i>cursor</i>']);
+  await shows('[aria-label=Cursors] td.name', ['<i>cursor</i>', 'billing']);
   await shows('.records li:first-child .string', ['"<script>alert(1)</script>"']);
   assert.equal(await page.locator('main :is(img, b, i, script)').count(), 0);
 });
@@ -114,7 +143,7 @@ test('of 300 bookies, the one that is down stands out', async () => {
   const overview = await (await fetch(`${cluster.url}/overview`)).json();
   overview.bookies = Array.from({length: 300}, (_, index) => ({
     ...overview.bookies[0], id: `id-${index}`, address: `b${index}:7001`, rack: `r${index % 10}`, down: index === 41, unresponsive: false,
-    state: 'running', incomplete_ledgers: 0,
+    registered: index !== 41, state: 'running', incomplete_ledgers: 0,
   }));
   overview.findings = [{severity: 'unhealthy', text: '2 under-replicated ledgers (bookie b41:7001 is down): restart it: now', logs: []}];
   page = await open(browser, 'about:blank');
@@ -149,7 +178,7 @@ test('no page is wider than a phone, and the dark theme is dark', async () => {
   page = await open(browser, cluster.url, {viewport: {width: 360, height: 740}, colorScheme: 'dark'});
   const bookie = await page.locator('a.daemon').first().getAttribute('href');
   const pages = [['#', '.plot text'], [bookie, '[aria-label=Ledgers]'], ['#logs', 'td a'], ['#log=wide', '.records'],
-    [`#log=${encodeURIComponent(HOSTILE)}`, '.records .key']];
+    ['#consumers', '[aria-label=Archivers]'], [`#log=${encodeURIComponent(HOSTILE)}`, '.records .key']];
   for (const [fragment, loaded] of pages) {
     await page.goto(`${cluster.url}/${fragment}`);
     await page.locator(loaded).first().waitFor();

@@ -56,6 +56,8 @@ pub struct Survey {
     pub cursors: Vec<CursorStats>,
     /// The sums over all ledgers and logs.
     pub totals: Totals,
+    /// How many logs have an unfinished restore from an archive.
+    pub restoring_logs: usize,
     /// What a recheck needs of the logs.
     takeovers: Logs,
 }
@@ -103,6 +105,7 @@ impl Census {
             let cursors = logs::cursors(&logs, &ledgers);
             let stats = logs::summarize(&logs, &ledgers, &rates, &health);
             let totals = Totals::new(&health, &ledgers, &stats, rates.total);
+            let restoring_logs = logs.restoring_count();
             logs.keep_only_takeovers();
             Survey {
                 health,
@@ -112,6 +115,7 @@ impl Census {
                 logs: stats,
                 cursors,
                 totals,
+                restoring_logs,
                 takeovers: logs,
             }
         };

@@ -6,7 +6,9 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use inkfast::placement::Rule;
 use inkfast::{BookieId, LedgerId, LedgerMetadata, LedgerState, Replication};
+use inkfast_protocol::Group;
 
 use crate::ends::Size;
 
@@ -33,6 +35,7 @@ struct Origin {
     log: Option<String>,
     owner: String,
     replication: Replication,
+    group: Option<Group>,
 }
 
 enum Contents {
@@ -71,6 +74,7 @@ impl Ledgers {
             log: metadata.log.clone(),
             owner: metadata.owner.clone(),
             replication: metadata.replication,
+            group: Rule::of(metadata).placement.group,
         });
         if let Some(shared) = self.origins.get(&origin) {
             origin = Arc::clone(shared);
@@ -158,6 +162,16 @@ impl Ledger {
         self.origin.log.as_deref()
     }
 
+    /// Returns the number of bookies in each fragment.
+    pub fn ensemble(&self) -> usize {
+        self.origin.replication.ensemble()
+    }
+
+    /// Returns the group of bookies that the ledger is restricted to.
+    pub fn group(&self) -> Option<&str> {
+        self.origin.group.as_ref().map(Group::as_str)
+    }
+
     /// Returns the name in its writer's certificate.
     pub(super) fn owner(&self) -> &str {
         &self.origin.owner
@@ -187,7 +201,7 @@ impl Ledger {
     pub(super) fn bookie_count(&self) -> usize {
         match self.details() {
             Some(details) => details.replicas.len(),
-            None => self.origin.replication.ensemble(),
+            None => self.ensemble(),
         }
     }
 

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use inkfast::LedgerId;
+use inkfast_catalog::cursors::is_archive_cursor;
 use inkfast_protocol::log::{LogMetadata, Positions};
 use serde::Serialize;
 
@@ -36,6 +37,10 @@ pub struct LogStats {
     pub lag: Option<u64>,
     /// The number of records among these positions.
     pub records_behind: Option<u64>,
+    /// The position of the slowest cursor that is not an archive's. Null if the log has none.
+    pub consumed_before: Option<u64>,
+    /// The number of records from that cursor to the end.
+    pub unconsumed_records: Option<u64>,
     /// The position of the slowest cursor of an archive. Null if the log is not archived.
     pub archived_before: Option<u64>,
     /// The number of positions from that cursor to the end.
@@ -132,6 +137,8 @@ pub(super) fn summarize(
         let records_from =
             |position: Option<u64>| Some(positions.as_ref()?.records_from(position?));
         let slowest_position = logs.cursors(name).iter().map(|(_, position)| *position).min();
+        let consumers = logs.cursors(name).iter().filter(|(cursor, _)| !is_archive_cursor(cursor));
+        let consumed_position = consumers.map(|(_, position)| *position).min();
         let archived_position = logs.archived_before(name);
 
         LogStats {
@@ -146,6 +153,8 @@ pub(super) fn summarize(
             bytes_per_second: rate.map(|rate| rate.bytes),
             slowest_cursor: slowest_position,
             lag: lag(slowest_position),
+            consumed_before: consumed_position,
+            unconsumed_records: records_from(consumed_position),
             archived_before: archived_position,
             // Positions that were trimmed cannot be archived any more, so they do not count.
             archive_lag: lag(archived_position.map(|position| position.max(log.first()))),

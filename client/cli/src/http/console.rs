@@ -11,10 +11,13 @@
 //!   in full.
 //! * **Leader** is the log's writer: its announcement, or else the name in its certificate. A crashed writer is shown
 //!   until the next takeover.
-//! * **Lag** is the number of records from a log's slowest cursor to its end.
+//! * **Lag** is the number of records from a log's slowest consumer to its end. An archiver is not a consumer. The
+//!   cursors with the same name count as one consumer, whose lag is the sum over its logs.
 //! * **Progress** is the share of the work that was done since the daemon first saw a repair, drain or placement
-//!   correction. A rebalance reports its own. A repair makes none during the repair delay, or without a spare bookie.
-//!   The estimate assumes the speed of the last five minutes.
+//!   correction. A rebalance reports its own. The estimate assumes the speed of the last five minutes. A repair or
+//!   drain shows what its ledgers wait for. The repair delay counts from when this daemon noticed the outage.
+//! * **The rack** of an unreachable member is the one that it last reported to this daemon, or else that of the bookies
+//!   on its host.
 //! * **Takeovers** are derived from the retained segments, so trimming removes them.
 //! * **Events** are differences between two samples, so a shorter outage is missed.
 //!
@@ -22,8 +25,9 @@
 //! * `unavailable`: all bookies of one of the log's segments are down, so it can be neither read nor repaired.
 //! * `no failover`: the log could not be taken over now. Its page gives the reason.
 //! * `Outdated`: the last sample was healthy, but the next scan of the ledgers is overdue.
-//! * `unresponsive`: a registered bookie did not report its load within 1 s. The next sample usually shows it as
-//!   `down`.
+//! * `unresponsive`: a registered bookie did not report its load within 1 s. It is `down` once its registration
+//!   has ended.
+//! * `Restore unfinished`: the cluster is healthy, but the restore of a log from an archive has not finished.
 //! * `slow`: a bookie's median write latency or its response time exceeds 50 ms, and five times the cluster's median.
 //!
 //! # Samples
@@ -53,6 +57,7 @@ use super::monitor::Monitor;
 pub(super) use files::{SECURITY_POLICY, file};
 
 mod bookies;
+mod consumers;
 mod files;
 mod logs;
 mod overview;
@@ -71,6 +76,7 @@ pub(super) enum Query {
     Bookie,
     LogStats,
     Cursors,
+    Consumers,
     Log,
     Records,
     /// No page uses this query or the next one. They remain because earlier releases have served them.
@@ -96,6 +102,7 @@ impl Query {
             "/bookie" => Some(Self::Bookie),
             "/log-stats" => Some(Self::LogStats),
             "/cursors" => Some(Self::Cursors),
+            "/consumers" => Some(Self::Consumers),
             "/log" => Some(Self::Log),
             "/records" => Some(Self::Records),
             "/loads" => Some(Self::Loads),
@@ -108,7 +115,12 @@ impl Query {
     pub(super) const fn reads_samples(self) -> bool {
         matches!(
             self,
-            Self::Overview | Self::History | Self::Bookie | Self::LogStats | Self::Cursors
+            Self::Overview
+                | Self::History
+                | Self::Bookie
+                | Self::LogStats
+                | Self::Cursors
+                | Self::Consumers
         )
     }
 
@@ -124,7 +136,8 @@ impl Query {
             Self::History => overview::history(monitor, parameters),
             Self::Bookie => bookies::bookie(monitor, parameters),
             Self::LogStats => logs::stats(monitor, parameters).await,
-            Self::Cursors => logs::cursors(monitor, parameters).await,
+            Self::Cursors => consumers::cursors(monitor, parameters).await,
+            Self::Consumers => consumers::grouped(monitor, parameters).await,
             Self::Log => logs::log(client, monitor, parameters).await,
             Self::Records => logs::records(client, parameters).await,
             Self::Loads => bookies::loads(client).await,

@@ -3,6 +3,7 @@
 //!
 //! A survey scans all ledgers. Where that is rare or slow, rechecks of the daemons run beside the surveys.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -33,6 +34,7 @@ pub(super) mod loads;
 mod pace;
 mod schedule;
 pub(super) mod tasks;
+mod waits;
 
 /// The shortest interval between samples.
 const INTERVAL_MIN: Duration = Duration::from_secs(2);
@@ -69,6 +71,8 @@ pub(super) struct State {
     check_began: Option<Instant>,
     /// The Raft entries that each member has applied per second, by its id.
     pub(super) member_loads: loads::MemberLoads,
+    /// The rack that each member has last reported, by its id. Only the member itself knows it.
+    pub(super) member_racks: BTreeMap<String, Option<String>>,
     pub(super) loads: Loads,
     pub(super) history: History,
     pub(super) events: Events,
@@ -302,8 +306,22 @@ impl State {
             }
         }
         self.check_began = Some(began);
+        self.remember_racks(&health.members);
         self.checked = Some(Checked { health, time_ms, at: Instant::now() });
         self.failure = None;
+    }
+
+    /// Notes the racks of the members that have responded, and forgets those of removed members.
+    fn remember_racks(&mut self, members: &Members) {
+        let mut earlier = std::mem::take(&mut self.member_racks);
+        for member in &members.all {
+            let id = member.id.to_string();
+            if let Ok(report) = &member.report {
+                self.member_racks.insert(id, report.rack.clone());
+            } else if let Some(rack) = earlier.remove(&id) {
+                self.member_racks.insert(id, rack);
+            }
+        }
     }
 
     fn on_failure(&mut self, began: Instant, failure: Failure) {

@@ -17,6 +17,9 @@ pub(crate) enum StatsOrder {
     Lag,
     /// The same in records, as in the table: gaps and trimmed positions do not count
     RecordsBehind,
+    /// The same without the cursors of archives. Only the console has that column.
+    #[value(skip)]
+    ConsumerLag,
 }
 
 impl StatsOrder {
@@ -31,6 +34,7 @@ impl StatsOrder {
             Self::Rate => rate(right).total_cmp(&rate(left)),
             Self::Lag => right.lag.cmp(&left.lag),
             Self::RecordsBehind => right.records_behind.cmp(&left.records_behind),
+            Self::ConsumerLag => right.unconsumed_records.cmp(&left.unconsumed_records),
         };
         by_figure.then_with(|| left.log.cmp(&right.log))
     }

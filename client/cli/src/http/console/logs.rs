@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use clap::ValueEnum;
 use inkfast::{Client, Error, SegmentInfo};
 use inkfast_control::health::Health;
-use inkfast_control::survey::{CursorStats, LogStats};
+use inkfast_control::survey::LogStats;
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 
@@ -30,13 +30,6 @@ struct LogsView<T> {
     /// How many logs match.
     count: usize,
     logs: Vec<T>,
-}
-
-#[derive(Serialize)]
-struct CursorsPage<'a> {
-    /// How many cursors match.
-    count: usize,
-    cursors: Vec<&'a CursorStats>,
 }
 
 #[derive(Serialize)]
@@ -79,8 +72,11 @@ struct ShownRecord<'a> {
 pub(super) async fn stats(monitor: &Monitor, parameters: &Parameters) -> Json {
     let sort = parameters.text("sort").unwrap_or("name");
     let ignore_case = false;
-    let order = StatsOrder::from_str(sort, ignore_case)
-        .map_err(|_| invalid("sort", sort, "name, size, rate, lag or records-behind"))?;
+    let orders = "consumer-lag, name, size, rate, lag or records-behind";
+    let order = match sort {
+        "consumer-lag" => StatsOrder::ConsumerLag,
+        _ => StatsOrder::from_str(sort, ignore_case).map_err(|_| invalid("sort", sort, orders))?,
+    };
     let is_wanted: fn(&LogStats) -> bool = match parameters.text("only").unwrap_or_default() {
         "" => |_| true,
         "under-replicated" => |log| log.under_replicated_segments > 0,
@@ -99,28 +95,6 @@ pub(super) async fn stats(monitor: &Monitor, parameters: &Parameters) -> Json {
             .filter(|stats| is_wanted(stats) && stats.log.contains(&name_part))
             .collect();
         json(&LogsView { count: logs.len(), logs: order.page(logs, offset, PAGE) })
-    })
-    .await
-    .map_err(|error| QueryError::Unavailable(error.to_string()))?
-}
-
-/// Returns a page of the cursors whose names or logs contain the parameter `find`, after skipping `from` of them. The
-/// survey has already sorted them, with the largest lag first.
-pub(super) async fn cursors(monitor: &Monitor, parameters: &Parameters) -> Json {
-    let name_part = parameters.text("find").unwrap_or_default().to_owned();
-    let offset = parameters.from();
-    let survey = survey(monitor)?;
-
-    // Searching many cursors would block one of the daemon's async worker threads.
-    spawn_blocking(move || {
-        let matching = survey
-            .cursors
-            .iter()
-            .filter(|stats| stats.log.contains(&name_part) || stats.cursor.contains(&name_part));
-        json(&CursorsPage {
-            count: matching.clone().count(),
-            cursors: matching.skip(offset).take(PAGE).collect(),
-        })
     })
     .await
     .map_err(|error| QueryError::Unavailable(error.to_string()))?

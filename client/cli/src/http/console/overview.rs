@@ -34,8 +34,12 @@ struct Overview<'a> {
     metastore: Option<StatusView>,
     /// The Raft entries that each member applies per second.
     member_loads: BTreeMap<String, f64>,
+    /// The rack that each member has last reported to this daemon.
+    member_racks: &'a BTreeMap<String, Option<String>>,
     bookies: Vec<BookieSummary>,
     totals: Option<&'a Totals>,
+    /// How many logs have an unfinished restore from an archive.
+    restoring_logs: usize,
     backups: Option<Backups>,
     tasks: Vec<TaskView>,
     events: &'a Events,
@@ -65,6 +69,8 @@ struct BookieSummary {
     #[serde(flatten)]
     view: BookieView,
     down: bool,
+    /// If a bookie is down but registered, it has only failed to respond.
+    registered: bool,
     /// Whether the last request for its load has failed.
     unresponsive: bool,
     capacity_bytes: Option<u64>,
@@ -94,6 +100,7 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
     let bookie_summary = |bookie: &Bookie| BookieSummary {
         view: BookieView::new(bookie),
         down: bookie.is_down(),
+        registered: bookie.entry.is_running,
         unresponsive: state.loads.unresponsive.contains(&bookie.id),
         capacity_bytes: bookie.registration().map(|it| it.capacity_bytes),
         stored_bytes: survey.map_or(0, |survey| survey.totals.stored_bytes(bookie.id)),
@@ -110,8 +117,10 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
         findings: findings.into_iter().map(FindingView::new).collect(),
         metastore: members.map(StatusView::new),
         member_loads: state.member_loads.iter().map(|(id, load)| (id.to_string(), *load)).collect(),
+        member_racks: &state.member_racks,
         bookies: health.into_iter().flat_map(|it| it.bookies.iter()).map(bookie_summary).collect(),
         totals: survey.map(|survey| &survey.totals),
+        restoring_logs: survey.map_or(0, |survey| survey.restoring_logs),
         backups: health.map(|health| Backups::new(health)),
         tasks: state.tasks.views(),
         events: &state.events,

@@ -7,9 +7,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use inkfast::{BookieId, LedgerId};
+use inkfast_control::bookies::Bookie;
 use inkfast_control::survey::Survey;
 use serde::Serialize;
 use tokio::time::Instant;
+
+use super::waits::{Absences, Waits};
 
 /// The work for a ledger besides its entries, in bytes. So empty ledgers also make progress.
 const LEDGER_BYTES: u64 = 4096;
@@ -21,7 +24,10 @@ const ESTIMATE_PROGRESS_MIN: f64 = 0.05;
 const ESTIMATE_TIME_MIN: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
-pub(in crate::http) struct Tasks(BTreeMap<Kind, Task>);
+pub(in crate::http) struct Tasks {
+    all: BTreeMap<Kind, Task>,
+    absences: Absences,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
@@ -45,6 +51,7 @@ struct Task {
     remaining: Work,
     /// The work done at each survey, beginning with the last one before any progress.
     done: VecDeque<(Instant, u64)>,
+    waits: Waits,
 }
 
 #[derive(Serialize)]
@@ -58,12 +65,14 @@ pub(in crate::http) struct TaskView {
     progress: f64,
     /// Null until there is enough recent progress.
     seconds_left: Option<f64>,
+    waits: Waits,
 }
 
 impl Tasks {
     /// Updates the tasks from a new survey, and drops those without remaining work.
     pub(super) fn update(&mut self, previous: Option<&Survey>, survey: &Survey) {
-        let mut previous_tasks = std::mem::take(&mut self.0);
+        self.absences.update(&survey.health.bookies, survey.taken_at);
+        let mut previous_tasks = std::mem::take(&mut self.all);
         // Compute the earlier work without the ledgers that were deleted since, so that a deletion is not progress.
         let earlier_work =
             previous.map(|previous| remaining(previous, |id| survey.ledgers.get(*id).is_some()));
@@ -74,7 +83,27 @@ impl Tasks {
             // The update measures progress as the decrease from this value.
             task.remaining = earlier_work.get(&kind).copied().unwrap_or_default();
             task.update(survey.taken_at, work);
-            self.0.insert(kind, task);
+            task.waits = self.waits(kind, survey);
+            // This daemon may have noticed an outage late. Steady progress shows that the delay is over.
+            if task.seconds_left().is_some() {
+                task.waits.for_delay = 0;
+            }
+            self.all.insert(kind, task);
+        }
+    }
+
+    fn waits(&self, kind: Kind, survey: &Survey) -> Waits {
+        match kind {
+            Kind::Repair => {
+                let ledgers = survey.health.under_replicated.iter();
+                Waits::count(survey, &self.absences, ledgers, Bookie::lacks)
+            }
+            Kind::Drain(id) => {
+                let drained = survey.health.bookies.get(id);
+                let ledgers = drained.into_iter().flat_map(|bookie| bookie.ledgers.iter());
+                Waits::count(survey, &self.absences, ledgers, |bookie, _| bookie.id == id)
+            }
+            Kind::Placement | Kind::Rebalance => Waits::default(),
         }
     }
 
@@ -93,9 +122,10 @@ impl Tasks {
                 remaining_ledgers: task.remaining.ledgers,
                 progress: task.progress(),
                 seconds_left: task.seconds_left(),
+                waits: task.waits,
             }
         };
-        self.0.iter().map(view).collect()
+        self.all.iter().map(view).collect()
     }
 }
 

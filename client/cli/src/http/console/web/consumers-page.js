@@ -1,37 +1,64 @@
-// The cursors of all logs, with the largest lag first. The daemon filters and pages them.
-/** @import {Page} from './types' */
+// The consumers, or the logs of one, with the largest lag first. The daemon groups, filters and pages them.
+/** @import {Child, Consumer, Page} from './types' */
 import {read} from './api.js';
 import {html, update} from './dom.js';
-import {counted, whole} from './format.js';
-import {changed, logLink, numberInRoute, route} from './links.js';
-import {note, pager, table} from './widgets.js';
+import {counted, cursorName, isArchiver, whole} from './format.js';
+import {changed, consumerAddress, link, logLink, numberInRoute, route} from './links.js';
+import {card, note, pager, table} from './widgets.js';
+
+/** @typedef {{name: string, count: string, cards: Child[]}} View */
 
 /** @returns {Page} */
 export function consumersPage() {
   const label = 'Log or cursor contains';
   const find = html('input', {type: 'search', placeholder: label, 'aria-label': label, autocomplete: 'off'});
   find.oninput = () => location.replace(changed({find: find.value || null, from: null}));
-  const [count, list] = [html('span', {class: 'quiet'}), html('div', {class: 'card'})];
+  const [title, lists] = [html('div', {class: 'title'}, html('h1', {}, 'Consumers')), html('div', {class: 'stack'})];
   /** The request whose result is shown. It changes only with a new survey. */
   let shown = '';
   return {
     title: 'Consumers',
-    element: html('div', {class: 'stack'},
-      html('div', {class: 'title'}, html('h1', {}, 'Consumers'), count), html('div', {class: 'controls'}, find), list),
+    element: html('div', {class: 'stack'}, title, html('div', {class: 'controls'}, find), lists),
     async refresh({surveyed_at_ms: surveyedAt}, signal) {
       const [text, from] = [route().get('find') ?? '', numberInRoute('from') ?? 0];
       if (document.activeElement !== find) find.value = text;
       const request = `${surveyedAt} ${location.hash}`;
       if (request === shown) return;
-      const found = await read('cursors', {find: text, from}, signal);
+      const cursor = route().get('cursor');
+      const view = await (cursor === null ? allConsumers(text, from, signal) : oneConsumer(cursor, text, from, signal));
       shown = request;
-      update(count, counted(found.count, 'cursor'));
-      update(list, found.count === 0 ? note(text ? 'No cursor matches.' : 'No consumer has stored a position.') : table('Consumers', [
-        {head: 'Cursor', kind: 'name', cell: (it) => it.cursor},
-        {head: 'Log', kind: 'name', cell: (it) => logLink(it.log)},
-        {head: 'Position', kind: 'wide number', cell: (it) => whole(it.position)},
-        {head: 'Lag', kind: 'number', cell: (it) => whole(it.records_behind)},
-      ], found.cursors), pager(from, found.count));
+      update(title, html('h1', {}, view.name), html('span', {class: 'quiet'}, view.count));
+      update(lists, ...view.cards);
     },
   };
+}
+
+/** @type {(find: string, from: number, signal: AbortSignal) => Promise<View>} */
+async function allConsumers(find, from, signal) {
+  const {count, consumers, archivers} = await read('consumers', {find, from}, signal);
+  const list = count > 0 ? groupTable('Consumer', 'Lag', consumers) : note(find ? 'No consumer matches.' : 'No consumer has stored a position.');
+  const cards = [
+    html('div', {class: 'card'}, list, pager(from, count)),
+    archivers.length > 0 && card('Archivers', 'new records wait for the next pass', groupTable('Archiver', 'Not archived', archivers)),
+  ];
+  return {name: 'Consumers', count: counted(count, 'consumer'), cards};
+}
+
+/** @type {(noun: string, lagHead: string, groups: Consumer[]) => HTMLElement} */
+const groupTable = (noun, lagHead, groups) => table(`${noun}s`, [
+  {head: noun, kind: 'name', cell: (it) => link(consumerAddress(it.cursor), cursorName(it.cursor))},
+  {head: 'Slowest log', kind: 'name', cell: (it) => logLink(it.slowest_log)},
+  {head: 'Logs', kind: 'wide number', cell: (it) => whole(it.logs)},
+  {head: lagHead, kind: 'number', cell: (it) => whole(it.records_behind)},
+], groups);
+
+/** @type {(cursor: string, find: string, from: number, signal: AbortSignal) => Promise<View>} */
+async function oneConsumer(cursor, find, from, signal) {
+  const {count, cursors} = await read('cursors', {cursor, find, from}, signal);
+  const list = count === 0 ? note('No cursor matches.') : table('Cursors', [
+    {head: 'Log', kind: 'name', cell: (it) => logLink(it.log)},
+    {head: 'Position', kind: 'number', cell: (it) => whole(it.position)},
+    {head: isArchiver(cursor) ? 'Not archived' : 'Lag', kind: 'number', cell: (it) => whole(it.records_behind)},
+  ], cursors);
+  return {name: cursorName(cursor), count: counted(count, 'log'), cards: [html('div', {class: 'card'}, list, pager(from, count))]};
 }

@@ -22,7 +22,7 @@ function describe(event) {
   switch (event.kind) {
     case 'bookie': {
       const [isDown, bookie] = [event.state === 'away', link(bookieAddress(event.id), event.name)];
-      return [isDown ? 'bad' : event.state === 'running' ? 'good' : 'warn', 'Bookie ', bookie, ` is ${isDown ? 'down' : event.state}`];
+      return [isDown ? 'bad' : event.state === 'running' ? 'good' : 'warn', 'Bookie ', bookie, ` is ${isDown ? 'unavailable' : event.state}`];
     }
     case 'member':
       return [event.reachable ? 'good' : 'bad', 'Metastore member ', link(memberAddress(event.address), event.address),

@@ -53,3 +53,12 @@ export const clock = orUnknown((ms) => dateTime(ms).slice(-8));
  * @param {string} noun With a regular plural.
  */
 export const counted = (count, noun) => `${whole(count)} ${noun}${count === 1 ? '' : 's'}`;
+
+/** @param {string} cursor */
+export const isArchiver = (cursor) => /^archive-[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/.test(cursor);
+
+/**
+ * Names a cursor. That of an archiver keeps the start of the archive's id, because a log can have several archives.
+ * @param {string} cursor
+ */
+export const cursorName = (cursor) => (isArchiver(cursor) ? `Archiver (${cursor.split('-')[1]})` : cursor);

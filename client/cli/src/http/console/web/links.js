@@ -30,6 +30,8 @@ export const logAddress = (name) => `#log=${encodeURIComponent(name)}`;
 export const bookieAddress = (id) => `#bookie=${encodeURIComponent(id)}`;
 /** @param {string} address */
 export const memberAddress = (address) => `#member=${encodeURIComponent(address)}`;
+/** @param {string} cursor */
+export const consumerAddress = (cursor) => `#consumers&cursor=${encodeURIComponent(cursor)}`;
 export const UNDER_REPLICATED_LOGS = '#logs&only=under-replicated';
 export const MISPLACED_LOGS = '#logs&only=misplaced';
 

@@ -2,7 +2,7 @@
 /** @import {LogDetails, Page} from './types' */
 import {read} from './api.js';
 import {html, update} from './dom.js';
-import {byteRate, bytes, counted, DOT, duration, short, whole} from './format.js';
+import {byteRate, bytes, counted, cursorName, DOT, duration, isArchiver, short, whole} from './format.js';
 import {replicaTags} from './log-table.js';
 import {recordBrowser} from './records.js';
 import {segmentCard} from './segments.js';
@@ -71,14 +71,14 @@ function summary({log, stats}) {
 /** @param {LogDetails} details */
 function cursors({cursors: all, log}) {
   if (all.length === 0) return card('Cursors', null, note('No consumer has stored a position.'));
-  const slowestFirst = all.toSorted((one, other) => one.position - other.position);
-  return card('Cursors', 'slowest first', table('Cursors', [
-    {head: 'Cursor', kind: 'name', cell: (it) => [it.cursor, it.holds_retention && tag('warn', 'holds retention')]},
+  const sorted = all.toSorted((one, other) => Number(isArchiver(one.cursor)) - Number(isArchiver(other.cursor)) || one.position - other.position);
+  return card('Cursors', 'slowest consumer first', table('Cursors', [
+    {head: 'Cursor', kind: 'name', cell: (it) => [html('span', {title: it.cursor}, cursorName(it.cursor)), it.holds_retention && tag('warn', 'holds retention')]},
     {head: 'Owner', kind: 'wide quiet clipped', cell: (it) => it.owner},
     {head: 'Consumed', kind: 'wide gauge', cell: (it) => log.records !== null && bar(1 - (it.records_behind ?? 0) / log.records)},
     {head: 'Position', kind: 'number', cell: (it) => whole(it.position)},
     {head: 'Lag', kind: 'number', cell: (it) => whole(it.records_behind)},
-  ], slowestFirst));
+  ], sorted));
 }
 
 /** @param {LogDetails} details */

@@ -31,7 +31,7 @@ export function logTable(logs, sort) {
     {...sortable('Size', 'size'), kind: 'number', cell: (log) => bytes(log.bytes)},
     {...sortable('Records/s', 'rate'), kind: 'number', cell: (log) => short(log.records_per_second)},
     {head: 'Bytes/s', kind: 'wide number', cell: (log) => byteRate(log.bytes_per_second)},
-    {...sortable('Lag', 'records-behind'), kind: 'number', cell: (log) => log.slowest_cursor !== null && whole(log.records_behind)},
+    {...sortable('Lag', 'consumer-lag'), kind: 'number', cell: (log) => log.consumed_before !== null && whole(log.unconsumed_records)},
   ];
   if (logs.some((log) => log.archived_before !== null)) {
     columns.push({head: 'Not archived', kind: 'wide number', cell: (log) => log.archived_before !== null && whole(log.unarchived_records)});

@@ -46,7 +46,9 @@ export function overviewPage() {
 
 /** @param {NonNullable<Overview['backups']>} backups */
 function backupCard({archived_logs: logs, behind_logs: behind, archive_lag_ms: lag, backup_age_ms: age}) {
-  const state = behind === 0 ? 'up to date' : `${behind} behind${lag === null ? '' : ` by ${duration(lag)}`}`;
+  // No time of a pass is stored, but the last complete one began before the oldest record that is not archived.
+  const lastPass = lag === null ? 'new records wait for the next pass' : `last complete pass at least ${duration(lag)} ago`;
+  const state = behind === 0 ? 'up to date' : lastPass;
   return card('Backups', null, facts([
     ['Archive', logs === 0 ? 'no log is archived' : `${counted(logs, 'log')}, ${state}`],
     ['Metastore', age === null ? 'no scheduled backup' : `backed up ${duration(age)} ago`],

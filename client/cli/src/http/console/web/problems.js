@@ -14,12 +14,13 @@ const OLD_SURVEY_MS = 30_000;
  * @param {Overview} overview
  * @returns {[Tone, string]}
  */
-export function health({findings, error, surveyed_at_ms: surveyedAt, now_ms: now, survey_interval_ms: interval}) {
+export function health({findings, error, surveyed_at_ms: surveyedAt, now_ms: now, survey_interval_ms: interval, restoring_logs: restoring}) {
   const problems = findings.filter(({severity}) => severity === 'unhealthy').length;
   if (error !== null) return ['bad', 'Unavailable'];
   if (surveyedAt === null) return ['plain', 'Loading'];
   if (problems > 0) return ['bad', counted(problems, 'problem')];
   if (now - surveyedAt > 2 * interval + OUTDATED_MS) return ['warn', 'Outdated'];
+  if (restoring > 0) return ['warn', 'Restore unfinished'];
   return findings.length > 0 ? ['warn', `Healthy, ${counted(findings.length, 'warning')}`] : ['good', 'Healthy'];
 }
 

@@ -14,8 +14,6 @@ const SLOW_MS = 50;
 const LATENCIES = [(load) => load.write_latency.p50_ms, (load) => load.response_ms];
 
 const ORDER = new Intl.Collator('en', {numeric: true});
-/** @type {Map<string, string | null>} A member that is down cannot report its rack. */
-const memberRacks = new Map();
 
 /**
  * Returns a function that names the state of a bookie.
@@ -27,8 +25,8 @@ export function bookieStates(bookies) {
     const sorted = bookies.flatMap(({load}) => (load && of(load)) ?? []).sort((one, other) => one - other);
     return Math.max(SLOW_MS, SLOW_TIMES * (sorted[Math.floor(sorted.length / 2)] ?? 0));
   });
-  return ({down, unresponsive, state, load, warnings, incomplete_ledgers: incomplete}) => {
-    if (down || unresponsive) return ['bad', down ? 'down' : 'unresponsive'];
+  return ({down, registered, unresponsive, state, load, warnings, incomplete_ledgers: incomplete}) => {
+    if (down || unresponsive) return ['bad', registered ? 'unresponsive' : 'down'];
     if (warnings.length > 0) return ['bad', state === 'running' ? 'faulty' : state];
     if (state !== 'running') return [state === 'read-only' ? 'warn' : 'info', state];
     if (incomplete > 0) return ['warn', 'catching up'];
@@ -36,11 +34,28 @@ export function bookieStates(bookies) {
   };
 }
 
+/** @param {string} address */
+const hostOf = (address) => address.replace(/:\d+$/, '');
+
+/**
+ * Returns the rack of a member, even if it is down and cannot report it.
+ * @param {Member} member
+ * @param {Overview} overview
+ */
+function memberRack(member, {member_racks: reported, bookies}) {
+  if (member.reachable) return member.rack;
+  if (member.id in reported) return reported[member.id];
+  // The daemon has never reached this member. If the others have no rack, it belongs with them.
+  if (Object.values(reported).every((rack) => rack === null)) return null;
+  const neighbors = bookies.filter((it) => hostOf(bookieName(it)) === hostOf(member.address));
+  return new Set(neighbors.map((it) => it.rack)).size === 1 ? neighbors[0].rack : null;
+}
+
 /** @param {Overview} overview */
-export function racks({bookies, metastore, member_loads: memberLoads, surveyed_at_ms: surveyedAt}) {
+export function racks(overview) {
+  const {bookies, metastore, member_loads: memberLoads, surveyed_at_ms: surveyedAt} = overview;
   const members = metastore?.members ?? [];
-  members.filter((it) => it.reachable).forEach((it) => memberRacks.set(it.id, it.rack));
-  const rackOf = (/** @type {Member} */ member) => memberRacks.get(member.id) ?? null;
+  const rackOf = (/** @type {Member} */ member) => memberRack(member, overview);
   const names = [...new Set([...bookies.map((it) => it.rack), ...members.map(rackOf)])];
   names.sort((one, other) => Number(one === null) - Number(other === null) || ORDER.compare(one ?? '', other ?? ''));
   const stateOf = bookieStates(bookies);

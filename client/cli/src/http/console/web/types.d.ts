@@ -10,8 +10,10 @@ export interface Overview {
   findings: Finding[];
   metastore: {cluster: string; term: number; members: Member[]} | null;
   member_loads: Record<string, number>;
+  member_racks: Record<string, string | null>;
   bookies: Bookie[];
   totals: Totals | null;
+  restoring_logs: number;
   backups: {archived_logs: number; behind_logs: number; archive_lag_ms: number | null; backup_age_ms: number | null} | null;
   tasks: Task[];
   events: ClusterEvent[];
@@ -42,6 +44,7 @@ export interface Bookie extends Daemon {
   address: string | null;
   state: string;
   down: boolean;
+  registered: boolean;
   unresponsive: boolean;
   reason: string | null;
   group: string | null;
@@ -84,6 +87,7 @@ export interface Task {
   remaining_ledgers: number | null;
   progress: number;
   seconds_left: number | null;
+  waits: {for_source: number; for_spare: number; for_delay: number; delay_ms: number};
 }
 
 export type ClusterEvent = {time_ms: number} & (
@@ -134,8 +138,8 @@ export interface LogStats {
   bytes: number | null;
   records_per_second: number | null;
   bytes_per_second: number | null;
-  slowest_cursor: number | null;
-  records_behind: number | null;
+  consumed_before: number | null;
+  unconsumed_records: number | null;
   archived_before: number | null;
   unarchived_records: number | null;
   writer: string | null;
@@ -145,6 +149,13 @@ export interface LogStats {
   under_replicated_segments: number;
   misplaced_segments: number;
   takeover_obstacle: string | null;
+}
+
+export interface Consumer {
+  cursor: string;
+  logs: number;
+  slowest_log: string;
+  records_behind: number | null;
 }
 
 export interface Log {
@@ -226,6 +237,7 @@ export interface Endpoints {
   bookie: BookieDetails;
   'log-stats': {count: number; logs: LogStats[]};
   cursors: {count: number; cursors: {log: string; cursor: string; position: number; records_behind: number | null}[]};
+  consumers: {count: number; consumers: Consumer[]; archivers: Consumer[]};
   log: LogDetails;
   records: LogRecord[];
 }
