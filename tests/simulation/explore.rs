@@ -11,7 +11,7 @@ use crate::faults;
 use crate::process::{self, Outcome};
 use crate::run::Report;
 
-/// The tests that make the eleven runs of a seed.
+/// The tests that make the twelve runs of a seed.
 pub(crate) const GENERAL: &str = "random_faults_break_no_promise";
 pub(crate) const RETENTION: &str = "nothing_is_deleted_by_mistake";
 pub(crate) const RESTORE: &str = "a_restore_loses_no_record";
@@ -23,9 +23,10 @@ pub(crate) const ARCHIVE: &str = "retention_deletes_only_what_the_archive_has";
 pub(crate) const REPLAY: &str = "every_replay_ends_with_bounded_disk_work";
 pub(crate) const DISASTERS: &str = "archived_records_outlive_their_cluster";
 pub(crate) const NETWORK: &str = "work_proceeds_while_network_faults_last";
-pub(crate) const ALL_RUNS: [&str; 11] = [
+pub(crate) const ALARMS: &str = "ordinary_events_raise_no_alarm";
+pub(crate) const ALL_RUNS: [&str; 12] = [
     GENERAL, RETENTION, RESTORE, SERVICE, RACKS, FAILOVER, MOVES, ARCHIVE, REPLAY, DISASTERS,
-    NETWORK,
+    NETWORK, ALARMS,
 ];
 
 /// After this many seeds, everything must have happened at least once.
@@ -114,7 +115,8 @@ const FAILOVER_EVENTS: [&str; 2] =
     ["blocked takeovers reported", "takeovers after a healthy status"];
 
 /// The same for the runs about moves.
-const MOVE_EVENTS: [&str; 6] = [
+const MOVE_EVENTS: [&str; 7] = [
+    "advised losses checked",
     "disks wiped during moves",
     "ledgers force-closed",
     "losses of closed ledgers accepted",
@@ -300,6 +302,7 @@ fn shorten(test: &str, seed: u64) {
         FAILOVER => " --failover",
         MOVES => " --moves",
         ARCHIVE => " --archive",
+        ALARMS => " --alarms",
         DISASTERS => " --disasters",
         REPLAY => " --replay",
         NETWORK => " --network",

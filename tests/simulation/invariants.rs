@@ -6,9 +6,11 @@ use inkfast::LedgerId;
 
 use crate::oracle::{Event, LedgerHistory};
 
+pub(crate) mod advised_losses_are_real;
 mod confirmations_are_in_order;
 mod confirmed_entries_are_kept;
 pub(crate) mod consumers_catch_up;
+mod critical_alerts;
 mod deleted_stays_deleted;
 pub(crate) mod denials_are_intended;
 mod errors_are_true;
@@ -16,6 +18,7 @@ pub(crate) mod floods_add_bounded_delay;
 pub(crate) mod healthy_means_failover;
 pub(crate) mod healthy_means_replicated;
 pub(crate) mod losses_are_accepted;
+pub(crate) mod no_false_alarms;
 mod one_end;
 pub(crate) mod only_holders_vouch;
 pub(crate) mod permitted_stop_is_safe;

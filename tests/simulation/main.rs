@@ -36,8 +36,8 @@ mod workloads;
 mod world;
 
 use explore::{
-    ALL_RUNS, ARCHIVE, DISASTERS, FAILOVER, GENERAL, MOVES, NETWORK, RACKS, REPLAY, RESTORE,
-    RETENTION, SERVICE,
+    ALARMS, ALL_RUNS, ARCHIVE, DISASTERS, FAILOVER, GENERAL, MOVES, NETWORK, RACKS, REPLAY,
+    RESTORE, RETENTION, SERVICE,
 };
 
 #[test]
@@ -93,6 +93,11 @@ fn archived_records_outlive_their_cluster() {
 #[test]
 fn work_proceeds_while_network_faults_last() {
     explore::test(NETWORK, run::network::run, 0);
+}
+
+#[test]
+fn ordinary_events_raise_no_alarm() {
+    explore::test(ALARMS, run::alarms::run, 1);
 }
 
 #[test]

@@ -19,6 +19,7 @@ use crate::oracle::Oracle;
 use crate::workloads::{self, metastore::operate};
 use crate::world::{Machine, elapsed};
 
+pub(crate) mod alarms;
 pub(crate) mod archive;
 pub(crate) mod disasters;
 pub(crate) mod failover;

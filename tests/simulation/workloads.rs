@@ -14,6 +14,7 @@ use crate::cluster::security;
 use crate::cluster::{Configs, Shape};
 use crate::oracle::{Event, Oracle};
 
+pub(crate) mod alarms;
 pub(crate) mod archive;
 pub(crate) mod check;
 mod delete;

@@ -38,6 +38,11 @@ impl Disks {
         Self { bookies, is_partial: exempt.is_some() }
     }
 
+    /// Returns whether a disk of the bookie was read.
+    pub(super) fn includes(&self, bookie: BookieId) -> bool {
+        self.bookies.contains_key(&bookie)
+    }
+
     pub(super) fn lacks(&self, bookie: BookieId, ledger: LedgerId, entry: EntryId) -> bool {
         let lacks = |entries: &Vec<_>| entries.binary_search(&(ledger, entry)).is_err();
         self.bookies.get(&bookie).map_or(!self.is_partial, lacks)

@@ -8,7 +8,6 @@ use fastrand::Rng;
 use inkfast::{LogOptions, LogWriter, Replication};
 use inkfast_catalog::Catalog;
 use inkfast_catalog::access::{Grant, Right};
-use inkfast_control::health::Health;
 use tokio::time::sleep;
 
 use super::{Operator, retry};
@@ -82,7 +81,7 @@ impl Operator {
     /// Replaces the writers as far as takeovers succeed. Most of the new ones stay open.
     async fn take_over_all(&self, writers: &mut [LogWriter], random: &mut Rng) {
         let oracle = &self.session.oracle;
-        let health = retry(|| Health::read(&self.session.client, &self.store)).await;
+        let health = self.health().await;
         for (name, writer) in LOGS.into_iter().zip(writers) {
             let outcome = self.application.client.log(name).take_over().await;
             if let Err(violation) = healthy_means_failover::check(&health, name, &outcome) {

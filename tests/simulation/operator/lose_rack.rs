@@ -7,7 +7,6 @@ use futures::future::{join, join_all};
 use inkfast::{Error, LedgerState};
 use inkfast_catalog::Catalog;
 use inkfast_catalog::repair::RepairSettings;
-use inkfast_control::health::Health;
 use inkfast_control::planner::Planner;
 use tokio::time::{sleep, timeout};
 
@@ -123,10 +122,6 @@ impl Operator {
         for server in self.servers_in(rack) {
             self.start(server).await;
         }
-    }
-
-    async fn health(&self) -> Health {
-        retry(|| Health::read(&self.session.client, &self.store)).await
     }
 
     /// Waits until the status is healthy without misplaced ledgers, which must then be true.

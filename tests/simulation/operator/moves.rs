@@ -176,6 +176,7 @@ impl Trial<'_> {
     async fn settle(&mut self) {
         loop {
             let health = retry(|| Health::read(&self.admin, &self.operator.store)).await;
+            self.operator.check_advice(&health).await;
             if health.is_healthy() {
                 return self.operator.wait_until_healthy().await;
             }

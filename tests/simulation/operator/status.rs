@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::TryStreamExt;
 use inkfast::{BookieId, EntryId, Error, LedgerId, LedgerMetadata};
-use inkfast_control::health::{Daemons, StopCheck};
+use inkfast_control::health::{Daemons, Health, StopCheck};
 use inkfast_metastore::{Metastore, Scan, Version};
 use tokio::time::sleep;
 
-use super::Operator;
+use super::{Operator, retry};
 use crate::cluster::Cluster;
+use crate::invariants::advised_losses_are_real::{self, ADVICE};
 use crate::invariants::healthy_means_replicated::{self, Disks};
 use crate::invariants::permitted_stop_is_safe;
 use crate::world::elapsed;
@@ -60,6 +62,30 @@ impl Operator {
         }
     }
 
+    /// Runs `status` as the admin.
+    pub(super) async fn health(&self) -> Health {
+        let health = retry(|| Health::read(&self.session.client, &self.store)).await;
+        self.check_advice(&health).await;
+        health
+    }
+
+    /// Compares each advice to accept a loss with the disks.
+    pub(super) async fn check_advice(&self, health: &Health) {
+        for finding in &health.findings {
+            if !finding.text.contains(ADVICE) {
+                continue;
+            }
+            let exempt = self.plan.loses_data.then(|| self.session.shape.unlucky_bookie());
+            let ledgers: Vec<_> =
+                retry(|| self.session.client.list_ledgers(None).try_collect()).await;
+            let disks = self.shell.run(move |cluster| Disks::read(cluster, exempt, &[])).await;
+            match advised_losses_are_real::check(&finding.text, health, &ledgers, &disks) {
+                Ok(()) => self.session.oracle.count("advised losses checked"),
+                Err(violation) => self.session.oracle.violation(violation),
+            }
+        }
+    }
+
     async fn report(&self) -> Report {
         match self.checked_report().await {
             Err(error) if error.is_metastore_unavailable() => Report::default(),
@@ -106,6 +132,7 @@ impl Operator {
             .into_iter()
             .filter_map(Result::err)
             .for_each(|violation| oracle.violation(violation));
+        self.check_advice(health).await;
         Ok(report)
     }
 

@@ -241,3 +241,10 @@ impl User {
         Ok(())
     }
 }
+
+/// Returns an archive in an empty bucket that never fails.
+pub(crate) fn faultless_archive() -> Archive {
+    let faultless = Oracle::default();
+    faultless.end_work();
+    Archive::new(Arc::new(FaultyBucket(Objects::default(), faultless)), "memory")
+}
