@@ -217,9 +217,18 @@ class ServerOperator(Operator):
         """bookie/docs/operate.md, "Add or remove a member": a fourth member joins, and leaves again."""
         member = await self.cluster.add_member(self.random.choice(RACKS))
         await self.cluster.can_stop(member)
-        await self.cluster.run("metastore", "remove-member", member.address)
+        await within(f"the removal of {member.name}", self._remove_member(member))
         await self.cluster.stop(member, signal.SIGTERM)
         self.cluster.retire(member)
+
+    async def _remove_member(self, member: Daemon) -> None:
+        """An attempt that times out may still remove the member, and then the next attempt does not find it."""
+        while True:
+            output, problem = await self.cluster.attempt("metastore", "remove-member", member.address)
+            if output is not None or "no member has the address" in problem:
+                return
+            report(f"  repeating the removal of {member.name}: {problem[-300:]}")
+            await asyncio.sleep(2)
 
     async def lose_bookie(self) -> None:
         """A bookie never returns, and a new one joins its rack."""
