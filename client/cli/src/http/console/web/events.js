@@ -7,7 +7,7 @@ import {note} from './widgets.js';
 
 /** @param {ClusterEvent[]} events */
 export function eventList(events) {
-  if (events.length === 0) return note('No failure, election or takeover has been observed.');
+  if (events.length === 0) return note('Nothing has changed since this daemon began to record.');
   return html('ol', {class: 'events'}, ...events.map((event) => {
     const [tone, ...text] = describe(event);
     return html('li', {class: tone}, html('time', {title: dateTime(event.time_ms)}, clock(event.time_ms)), html('span', {}, ...text));
