@@ -76,9 +76,7 @@ struct Unrepaired {
 /// Returns whether a fetch has failed because each bookie has responded that it has no intact replica of an entry.
 fn shows_loss(error: &Error) -> bool {
     let Error::Unreadable { lost, .. } = error else { return false };
-    lost.refusals
-        .iter()
-        .all(|(_, refusal)| matches!(refusal, Refusal::Absent | Refusal::Corrupt(_)))
+    lost.refusals.iter().all(|(_, refusal)| refusal.is_missing())
 }
 
 impl OwnReplicas {
@@ -405,5 +403,24 @@ impl OwnReplicas {
         self.fetcher.fetch(metadata, place, range).await?;
         tracing::info!(ledger = %metadata.value.ledger, %first, %last, "missing entries re-replicated");
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use inkfast_protocol::reader::UnreadableEntry;
+
+    use super::*;
+
+    #[test]
+    fn a_replaced_disk_shows_a_loss_and_a_timeout_does_not() {
+        let unreadable = |refusal| {
+            let corrupt = (BookieId(Uuid::from_u128(1)), Refusal::Corrupt("checksum".to_owned()));
+            let refusals = vec![corrupt, (BookieId(Uuid::from_u128(2)), refusal)];
+            let lost = UnreadableEntry { entry: EntryId::FIRST, refusals };
+            Error::Unreadable { ledger: LedgerId::new(1).unwrap(), lost }
+        };
+        assert!(shows_loss(&unreadable(Refusal::in_limbo())));
+        assert!(!shows_loss(&unreadable(Refusal::Unknown("timed out".to_owned()))));
     }
 }
