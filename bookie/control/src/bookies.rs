@@ -225,6 +225,18 @@ impl Bookies {
         ledgers
     }
 
+    /// Returns the replicas that a stop must not rely on: the [under-replicated](Self::under_replicated) ones, and all
+    /// those of a bookie that could not rule out a rollback of the metastore.
+    pub fn unproven(&self) -> BTreeMap<LedgerId, BTreeSet<BookieId>> {
+        let mut ledgers = self.under_replicated();
+        for bookie in self.iter().filter(|bookie| bookie.awaits_metastore) {
+            for ledger in bookie.ledgers.iter() {
+                ledgers.entry(*ledger).or_default().insert(bookie.id);
+            }
+        }
+        ledgers
+    }
+
     /// Returns the bookies whose replicas of a ledger are unavailable or incomplete.
     pub fn that_lack(&self, ledger: LedgerId) -> impl Iterator<Item = &Bookie> {
         self.iter().filter(move |bookie| bookie.lacks(ledger))

@@ -60,7 +60,8 @@ pub async fn prepare_rest(client: &Client, earlier: &Plan) -> Result<Plan, Error
     Ok(plan)
 }
 
-/// Plans until none of the awaited bookies is down. After `PLANNING_TIMEOUT`, returns the last result.
+/// Plans until none of the awaited bookies is down or waits for the metastore. After `PLANNING_TIMEOUT`, returns the
+/// last result.
 async fn plan_when_up(
     client: &Client,
     is_awaited: impl Fn(&Bookie) -> bool,
@@ -71,7 +72,9 @@ async fn plan_when_up(
         let is_last_try = Instant::now() >= deadline;
         let planned = plan_now(client).await;
         let may_improve = match &planned {
-            Ok((_, bookies)) => bookies.iter().any(|it| is_awaited(it) && it.is_down()),
+            Ok((_, bookies)) => {
+                bookies.iter().any(|it| is_awaited(it) && (it.is_down() || it.awaits_metastore))
+            }
             Err(error) => error.is_retryable(),
         };
         if is_last_try || !may_improve {
@@ -101,8 +104,7 @@ async fn plan_now(client: &Client) -> Result<(Plan, Bookies), Error> {
     audit::run(client, &mut bookies, &mut observe).await?;
 
     // Pinned ledgers count towards the usage of their bookies, but the plan does not move them.
-    let pinned =
-        bookies.under_replicated().into_keys().chain(intents.all.keys().copied()).collect();
+    let pinned = bookies.unproven().into_keys().chain(intents.all.keys().copied()).collect();
     let targets = Targets::new(bookies.roster().into(), &intents);
 
     let mut disks = BTreeMap::new();

@@ -7,6 +7,7 @@ use futures::TryStreamExt;
 use futures::future::{join_all, try_join_all};
 use inkfast::{Client, CreateOptions, LedgerId, LedgerMetadata, LogOptions, Replication};
 use inkfast_catalog::repair::RepairSettings;
+use inkfast_control::audit::audited_bookies;
 use inkfast_control::planner::Planner;
 use inkfast_control::rebalance;
 use inkfast_control::withdrawal::Withdrawal;
@@ -387,4 +388,30 @@ fn a_move_is_retryable_after_a_drain_but_not_after_a_cancellation() {
             });
         },
     );
+}
+
+#[test]
+fn a_bookie_with_a_slow_metastore_is_unproven_and_awaited() {
+    simulate("regressions::moves::a_bookie_with_a_slow_metastore_is_unproven_and_awaited", || {
+        let (mut scenario, machine, ids) = start(&[(None, None); 2]);
+        let slow = ids[&2];
+        let ledger = scenario.as_admin(machine, async |client| write(&client, [2, 2, 2]).await);
+        // The delay grows in steps, so that QUIC's estimate of the round trip follows.
+        for distance_ms in (250..=2250).step_by(250) {
+            scenario.cluster.change_link(METASTORE, 2, |link| link.distance_ms = distance_ms);
+            scenario.run_for(4);
+        }
+        let client = scenario.as_admin(machine, async move |client| {
+            let bookies = audited_bookies(&client).await.unwrap();
+            assert!(bookies.under_replicated().is_empty(), "{bookies:?}");
+            assert_eq!(bookies.unproven()[&ledger], BTreeSet::from([slow]));
+            client
+        });
+
+        let planning = scenario.begin(machine, async move { rebalance::prepare(&client).await });
+        scenario.run_for(5);
+        scenario.cluster.change_link(METASTORE, 2, |link| link.distance_ms = 0);
+        let (plan, _) = scenario.finish(planning).unwrap();
+        assert!(plan.after.contains_key(&slow), "{plan:?}");
+    });
 }

@@ -200,7 +200,7 @@ impl Check<'_> {
 
         let bookies = audited_bookies(self.client).await?;
         self.replicas_read += bookies.iter().map(|bookie| bookie.ledgers.len()).sum::<usize>();
-        Ok(bookies.under_replicated().len())
+        Ok(bookies.unproven().len())
     }
 }
 

@@ -39,7 +39,7 @@ impl ImpactView {
         let catalog = client.catalog();
         let audited = audited_bookies(client).await?;
         // For each under-replicated ledger, this has the bookies that are down or missing entries already.
-        let mut unavailable_by_ledger = audited.under_replicated();
+        let mut unavailable_by_ledger = audited.unproven();
         let named_bookies = bookies.iter().filter_map(|bookie| audited.get(*bookie));
         // The ledgers of the named bookies that the scan has not reached yet.
         let mut unseen: BTreeSet<_> =

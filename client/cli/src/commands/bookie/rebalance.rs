@@ -87,7 +87,7 @@ impl RebalanceArgs {
         }
 
         let (plan, bookies) = rebalance::prepare(client).await?;
-        for bookie in bookies.in_use().filter(|it| it.is_down()) {
+        for bookie in bookies.in_use().filter(|it| !it.is_available()) {
             note(format_args!(
                 "warning: bookie {} is unavailable: under-replicated ledgers are not moved",
                 bookie.name()
