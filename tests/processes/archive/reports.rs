@@ -65,6 +65,8 @@ fn every_option_takes_a_date_and_a_trim_refuses_the_future() {
     assert!(unquoted.expect_failure(2).contains("needs quotes"));
     let future = run(&cluster, "log trim orders --before 2999-01-01");
     assert!(future.expect_failure(2).contains("in the future"));
+    let ambiguous = run(&cluster, "log trim orders --before 2020-01-01+08:00");
+    assert!(ambiguous.expect_failure(2).contains("needs a time of day"));
 
     let (_, at_100) = time_of(&cluster, 100);
     assert_prints(&cluster, &format!("log read orders --since {at_100}"), 100..300);
