@@ -34,17 +34,29 @@ const DISTANCES_MAX_MS: [u64; 3] = [0, 30, 150];
 
 type Event = (&'static str, Length, fn(&mut Trial));
 
-const EVENTS: [Event; 10] = [
+/// The events of every seed.
+const FIRST_EVENTS: [Event; 3] = [
     ("the start", Length::AsSimulated, Trial::await_writer),
     ("the join of a member", Length::AsSimulated, Trial::add_member),
     ("the failovers", Length::AsSimulated, Trial::fail_over),
-    ("the rolling restart", Length::AsSimulated, Trial::restart_servers),
-    ("the join of a bookie", Length::AsSimulated, Trial::add_bookie),
-    ("the rebalance", Length::Unbounded, Trial::rebalance),
-    ("the drain", Length::Unbounded, Trial::drain),
-    ("the recovery of the metastore", Length::AsSimulated, Trial::recover_metastore),
-    ("the start of a new cluster", Length::AsSimulated, Trial::replace_cluster),
-    ("the restore from the archive", Length::Unbounded, Trial::restore),
+];
+const BOOKIE_JOIN: Event = ("the join of a bookie", Length::AsSimulated, Trial::add_bookie);
+/// The seeds take turns with these, because the handshakes of the samples make a long run expensive.
+const LATER_EVENTS: [&[Event]; 4] = [
+    &[("the rolling restart", Length::AsSimulated, Trial::restart_servers)],
+    &[
+        BOOKIE_JOIN,
+        ("the recovery of the metastore", Length::AsSimulated, Trial::recover_metastore),
+    ],
+    &[
+        BOOKIE_JOIN,
+        ("the rebalance", Length::Unbounded, Trial::rebalance),
+        ("the drain", Length::Unbounded, Trial::drain),
+    ],
+    &[
+        ("the start of a new cluster", Length::AsSimulated, Trial::replace_cluster),
+        ("the restore from the archive", Length::Unbounded, Trial::restore),
+    ],
 ];
 
 struct Trial {
@@ -62,7 +74,8 @@ struct Trial {
 /// Runs a seed. It has no planned faults that could be left out.
 pub(crate) fn run(seed: u64, _: Option<&[usize]>) -> Report {
     let mut trial = Trial::start(seed);
-    for (name, length, perform) in EVENTS {
+    let later_events = LATER_EVENTS[usize::try_from(seed % 4).unwrap()];
+    for &(name, length, perform) in FIRST_EVENTS.iter().chain(later_events) {
         if !trial.run.is_sound() {
             break;
         }
@@ -135,7 +148,7 @@ impl Trial {
             if client == self.monitor {
                 Vec::new()
             } else {
-                security::grants(&[PATTERN], &[Right::Write])
+                security::grants(&[PATTERN], &[Right::Read, Right::Write])
             }
         });
     }
@@ -205,7 +218,9 @@ impl Trial {
     /// Archives the logs, destroys all servers, and starts an empty cluster.
     fn replace_cluster(&mut self) {
         let archive = self.archive.clone();
-        self.command("the archiver's pass", |config| commands::archive(config, archive));
+        // An archiver needs the certificate of a client.
+        let client = self.run.cluster.config_beside_operator(self.standby);
+        self.command("the archiver's pass", |_| commands::archive(client, archive));
         let cluster = &mut self.run.cluster;
         for machine in [self.monitor, self.writer, self.shape.operator()] {
             cluster.kill(machine, None);

@@ -19,7 +19,7 @@ use crate::workloads::RETRY_PAUSE;
 use crate::workloads::alarms::{LOGS, PATTERN};
 
 /// Replicas move slowly, so that a rebalance and a drain last longer than a transient condition may.
-const MOVE_BYTES_PER_SECOND: u64 = 24 << 10;
+const MOVE_BYTES_PER_SECOND: u64 = 10 << 10;
 
 /// Returns how many ledgers have moved.
 pub(super) async fn rebalance(config: Config) -> Result<usize, Error> {
@@ -66,8 +66,8 @@ pub(super) async fn survey(
 
 pub(super) async fn archive(config: Config, archive: Archive) -> Result<(), Error> {
     archive.init().await?;
-    let admin = Client::connect(config).await?;
-    let archiver = Archiver::new(admin, archive, vec![PATTERN.parse().unwrap()], 0)?;
+    let client = Client::connect(config).await?;
+    let archiver = Archiver::new(client, archive, vec![PATTERN.parse().unwrap()], 0)?;
     archiver.pass(None, &|_| {}).await?;
     Ok(())
 }
