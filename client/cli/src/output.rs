@@ -125,7 +125,11 @@ pub(crate) fn date(unix_time_ms: u64) -> String {
 
 /// Formats a time to the millisecond, as options accept it.
 pub(crate) fn exact_date(time: SystemTime) -> String {
+    const YEAR_10000_MS: u64 = 253_402_300_800_000;
     let time_ms = to_unix_ms(time);
+    if time_ms >= YEAR_10000_MS {
+        return date(time_ms);
+    }
     format!("{}:{:02}.{:03}Z", date(time_ms).replace(' ', "T"), time_ms / 1000 % 60, time_ms % 1000)
 }
 
@@ -250,5 +254,9 @@ mod tests {
         assert_eq!(date(0), "1970-01-01 00:00");
         assert_eq!(date(1_709_251_199_999), "2024-02-29 23:59");
         assert_eq!(date(u64::MAX), "after the year 9999");
+
+        let exact = |ms| exact_date(SystemTime::UNIX_EPOCH + Duration::from_millis(ms));
+        assert_eq!(exact(253_402_300_799_999), "9999-12-31T23:59:59.999Z");
+        assert_eq!(exact(253_402_300_800_000), "after the year 9999");
     }
 }
