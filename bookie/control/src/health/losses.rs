@@ -23,6 +23,8 @@ pub(crate) struct Losses {
     undecided: BTreeMap<LedgerId, Option<String>>,
     /// The names of the bookies whose replicas of the undecided ledgers may yet turn out to be complete.
     awaited: BTreeSet<String>,
+    /// The ids of such bookies whose address another one has taken. They do not return by themselves.
+    replaced: BTreeSet<String>,
 }
 
 struct Loss {
@@ -64,7 +66,12 @@ pub(crate) fn find(ledgers: &[ReportedLedger], bookies: &Bookies) -> Losses {
 
         losses.undecided.insert(ledger.ledger, ledger.log.clone());
         for bookie in ledger.bookies().into_iter().filter_map(|id| bookies.get(id)) {
-            if bookie.is_suspect(ledger.ledger) && !bookie.is_decommissioned {
+            if !bookie.is_suspect(ledger.ledger) || bookie.is_decommissioned {
+                continue;
+            }
+            if bookie.entry.is_replaced {
+                losses.replaced.insert(bookie.id.to_string());
+            } else {
                 losses.awaited.insert(bookie.name());
             }
         }
@@ -134,12 +141,25 @@ fn of_undecided(losses: &Losses) -> Option<Finding> {
     for (ledger, log) in &losses.undecided {
         sample.add_ledger(*ledger, log.as_deref());
     }
-    let text = format!(
-        "the replicas of {} are not verified yet: wait until {} can check and complete them, and stop no bookie \
-         meanwhile; if this persists, see \"are not verified yet\" in the manual",
-        sample.describe("ledger")?,
-        Vec::from_iter(losses.awaited.iter().map(String::as_str)).join(", ")
-    );
+    let ledgers = sample.describe("ledger")?;
+
+    let list = |names: &BTreeSet<String>| Vec::from_iter(names.iter().cloned()).join(", ");
+    let mut advice = Vec::new();
+    if !losses.awaited.is_empty() {
+        advice.push(format!(
+            "wait until {} can check and complete them, and stop no bookie meanwhile",
+            list(&losses.awaited)
+        ));
+    }
+    if !losses.replaced.is_empty() {
+        advice.push(format!(
+            "a replaced bookie ({}) may have the only replica, so start it at another address if its disk still exists",
+            list(&losses.replaced)
+        ));
+    }
+    let condition = if losses.replaced.is_empty() { "this persists" } else { "the disk is lost" };
+    advice.push(format!("if {condition}, see \"are not verified yet\" in the manual"));
+    let text = format!("the replicas of {ledgers} are not verified yet: {}", advice.join("; "));
     Some(Finding::unhealthy(text).about(&sample))
 }
 
