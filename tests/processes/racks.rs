@@ -140,11 +140,25 @@ fn a_rebalance_outlasts_a_restart_of_its_target() {
     let mut command = cluster.cli.start(&["bookie", "rebalance"]);
     command.wait_for_line("   NOW MiB");
     cluster.bookies[3].kill();
+    // The target stays down until an attempt to plan has failed too.
     command.wait_for_log("planning again");
+    command.wait_for_log("planning again: cannot finish the rebalance");
     cluster.cli.run(&["bookie", "repairs", "--rate", "100"]).expect_success();
     cluster.bookies[3].restart();
     command.wait().expect_success();
     assert_eq!(rebalance(&cluster, &["--dry-run"])["ledgers"], 0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_rebalance_can_be_cancelled_between_two_plans() {
+    let mut cluster = uneven_cluster();
+    let mut command = cluster.cli.start(&["bookie", "rebalance"]);
+    command.wait_for_line("   NOW MiB");
+    cluster.bookies[3].kill();
+    command.wait_for_log("planning again");
+    cluster.cli.run(&["bookie", "rebalance", "--cancel"]).expect_success();
+    assert!(command.wait().expect_failure(1).contains("the rebalance was cancelled"));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Plans a rebalance, and hands its moves to their targets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use inkfast::placement::Site;
@@ -25,6 +25,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const TRIES_MAX: usize = 16;
 /// How long planning waits for the metastore, and for bookies that restart or do not respond.
 const PLANNING_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the metastore may take to replay the last changes of an intent.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What has come of an attempt to write the intent of a transfer.
 enum Attempt {
@@ -42,29 +44,37 @@ enum Attempt {
 /// A plan without a bookie that is merely slow would leave the cluster uneven. So this waits up to 30 s until each
 /// registered bookie responds, or its registration expires.
 pub async fn prepare(client: &Client) -> Result<(Plan, Bookies), Error> {
-    plan_when_up(client, |bookie| bookie.entry.is_running).await
+    plan_when_up(client, |bookie| bookie.entry.is_running, &BTreeSet::new()).await
 }
 
 /// Plans what is left after some moves of an earlier plan have failed. Waits up to 30 s for the bookies of that plan,
 /// and fails if one stays down: a plan without a new, empty bookie would have no moves, and pass for a success.
+///
+/// The same holds for the ledgers of `earlier.moves`, from which the caller removes those that were moved. A source that
+/// has restarted may not have verified them yet, and a plan would leave them out.
 pub async fn prepare_rest(client: &Client, earlier: &Plan) -> Result<Plan, Error> {
     let is_needed =
         |bookie: &Bookie| earlier.after.contains_key(&bookie.id) && !bookie.entry.is_withdrawn();
-    let (plan, bookies) = plan_when_up(client, is_needed).await?;
+    let unmoved = earlier.moves.keys().copied().collect();
+    let (plan, bookies) = plan_when_up(client, is_needed, &unmoved).await?;
     if let Some(missing) = bookies.iter().find(|it| is_needed(it) && !it.is_available()) {
         return Err(Error::NotEnoughBookies(format!(
             "cannot finish the rebalance: bookie {} is unavailable, and `inkfast status` shows why",
             missing.name()
         )));
     }
+    if let Some(ledger) = plan.unsettled.intersection(&unmoved).next() {
+        return Err(not_moved(*ledger, "it is under-replicated, or its last move has failed"));
+    }
     Ok(plan)
 }
 
-/// Plans until none of the awaited bookies is down or waits for the metastore. After `PLANNING_TIMEOUT`, returns the
-/// last result.
+/// Plans until none of the awaited bookies is down or waits for the metastore, and none of the awaited ledgers is
+/// unsettled. After `PLANNING_TIMEOUT`, returns the last result.
 async fn plan_when_up(
     client: &Client,
     is_awaited: impl Fn(&Bookie) -> bool,
+    awaited_ledgers: &BTreeSet<LedgerId>,
 ) -> Result<(Plan, Bookies), Error> {
     let deadline = Instant::now() + PLANNING_TIMEOUT;
     loop {
@@ -72,8 +82,9 @@ async fn plan_when_up(
         let is_last_try = Instant::now() >= deadline;
         let planned = plan_now(client).await;
         let may_improve = match &planned {
-            Ok((_, bookies)) => {
+            Ok((plan, bookies)) => {
                 bookies.iter().any(|it| is_awaited(it) && (it.is_down() || it.awaits_metastore))
+                    || !plan.unsettled.is_disjoint(awaited_ledgers)
             }
             Err(error) => error.is_retryable(),
         };
@@ -104,7 +115,8 @@ async fn plan_now(client: &Client) -> Result<(Plan, Bookies), Error> {
     audit::run(client, &mut bookies, &mut observe).await?;
 
     // Pinned ledgers count towards the usage of their bookies, but the plan does not move them.
-    let pinned = bookies.unproven().into_keys().chain(intents.all.keys().copied()).collect();
+    let unproven = bookies.unproven();
+    let pinned = unproven.keys().copied().chain(intents.all.keys().copied()).collect();
     let targets = Targets::new(bookies.roster().into(), &intents);
 
     let mut disks = BTreeMap::new();
@@ -118,7 +130,11 @@ async fn plan_now(client: &Client) -> Result<(Plan, Bookies), Error> {
             disks.insert(bookie.id, disk);
         }
     }
-    Ok((plan::plan(&ledgers, &pinned, &disks), bookies))
+
+    let mut plan = plan::plan(&ledgers, &pinned, &disks);
+    let failed = intents.all.iter().filter(|(_, intent)| intent.value.failure().is_some());
+    plan.unsettled = unproven.into_keys().chain(failed.map(|(ledger, _)| *ledger)).collect();
+    Ok((plan, bookies))
 }
 
 impl Planner {
@@ -195,32 +211,23 @@ impl Planner {
 
         // The intent of a single transfer is marked as a rebalance of 0 bytes.
         let is_ours = |intent: &Intent| intent.rebalance_bytes == Some(0);
+        let has_failed = |intent: &Intent| !is_ours(intent) || intent.failure().is_some();
         let has_ended = |watched: &Intents| {
             let intent = watched.all.get(&ledger).map(|it| &it.value);
 
             // Until the watch has reached our write, the absence of the intent means nothing.
-            watched.revision >= written_revision
-                && intent.is_none_or(|it| !is_ours(it) || it.failure().is_some())
+            watched.revision >= written_revision && intent.is_none_or(has_failed)
         };
 
         // Wait until the intent is gone, and cancel it if a target has given up or is down.
         let mut failure_reason = None;
+        let mut last_seen_revision = written_revision;
         loop {
             // The watch only shortens the wait. The read below decides, so a timeout is no error.
             let _ = timeout(CHECK_INTERVAL, intents.wait_for(has_ended)).await;
-            // The bookies soon remove an intent that has failed, so only the watch may show the reason.
-            if let Some(watched) = intents.borrow().all.get(&ledger)
-                && watched.version.0 >= written_revision
-            {
-                if !is_ours(&watched.value) {
-                    failure_reason = Some("another move has replaced this one".to_owned());
-                } else if let Some(failure) = watched.value.failure() {
-                    failure_reason = Some(failure.to_owned());
-                }
-            }
-            let Some(intent) = catalog.intent(ledger).await?.filter(|it| is_ours(&it.value)) else {
-                break;
-            };
+            let (current, revision) = catalog.intent_with_revision(ledger).await?;
+            let Some(intent) = current.filter(|it| is_ours(&it.value)) else { break };
+            last_seen_revision = revision;
 
             if let Some(obstacle) = self.obstacle(&intent.value).await? {
                 failure_reason = Some(obstacle);
@@ -238,6 +245,17 @@ impl Planner {
         }
         if let Some(reason) = failure_reason {
             return Err(not_moved(ledger, &reason));
+        }
+
+        // The bookies soon remove an intent that has failed. Our reads and the shared watch show only the latest state,
+        // so they may both have missed that.
+        let replay = catalog.find_later_intent(ledger, last_seen_revision, has_failed);
+        let Ok(Ok(failed)) = timeout(REPLAY_TIMEOUT, replay).await else {
+            return Err(not_moved(ledger, "the metastore cannot tell why the move has ended"));
+        };
+        if let Some(failed) = failed {
+            let why = failed.failure().unwrap_or("another move has replaced this one");
+            return Err(not_moved(ledger, why));
         }
 
         // The bookies also remove a move that has become impossible, for example because its target is drained. If the

@@ -1,14 +1,17 @@
-//! The progress of running rebalances, for display only.
+//! The progress of running rebalances, and their cancellation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::stream::TryStreamExt;
-use inkfast_metastore::{KeyValue, LeaseId, Transaction};
+use inkfast_metastore::{Error as StoreError, KeyValue, LeaseId, Transaction};
+use inkfast_protocol::{LedgerId, MetadataVersion, Versioned};
 use prost::Message;
 use uuid::Uuid;
 
+use crate::moves::Intent;
 pub use crate::proto::RebalanceProgress;
+use crate::store::{at, provided, store_version};
 use crate::value::Value;
 use crate::{Catalog, CatalogError, Key, Kind};
 
@@ -20,33 +23,49 @@ pub struct RebalanceReporter {
     catalog: Catalog,
     run: Uuid,
     lease: Option<LeaseId>,
+    /// Whether the report is known to have been stored under the current lease.
+    is_published: bool,
 }
 
 impl RebalanceReporter {
     /// Returns a reporter that has published nothing yet.
     pub fn new(catalog: &Catalog) -> Self {
-        Self { catalog: catalog.clone(), run: Uuid::new_v4(), lease: None }
+        Self { catalog: catalog.clone(), run: Uuid::new_v4(), lease: None, is_published: false }
     }
 
-    /// Publishes the progress, which stays visible for 10 s.
-    pub async fn report(&mut self, progress: RebalanceProgress) -> Result<(), CatalogError> {
+    /// Publishes the progress, which stays visible for 10 s. Returns false instead if the rebalance was cancelled.
+    ///
+    /// A report also disappears when its lease expires. So it was cancelled only if the lease has outlived it.
+    pub async fn report(&mut self, progress: RebalanceProgress) -> Result<bool, CatalogError> {
         let store = &self.catalog.store;
-        // The lease of the previous report may have expired. If it cannot be renewed, a new one replaces it.
-        let lease = if let Some(lease) = self.lease
-            && store.keep_alive(lease).await.is_ok()
-        {
-            lease
-        } else {
-            store.grant_lease(LEASE_TTL).await?
+        let key = Key::Rebalance(self.run);
+        let mut version = store.get(&key.to_string()).await?.map(|report| report.version);
+        self.is_published |= version.is_some();
+
+        if let Some(lease) = self.lease {
+            match store.keep_alive(lease).await {
+                Err(StoreError::LeaseNotFound) => {
+                    self.lease = None;
+                    self.is_published = false;
+                    version = None;
+                }
+                renewed => renewed?,
+            }
+        }
+        if self.is_published && version.is_none() {
+            return Ok(false);
+        }
+
+        let lease = match self.lease {
+            Some(lease) => lease,
+            None => store.grant_lease(LEASE_TTL).await?,
         };
         self.lease = Some(lease);
-
-        let put = Transaction::new().put_leased(
-            Key::Rebalance(self.run),
-            progress.encode_to_vec(),
-            lease,
-        );
-        self.catalog.commit(put).await.map(drop)
+        // The condition keeps this write from undoing a cancellation.
+        let unchanged = provided([at(key.clone(), version)]);
+        self.catalog.commit(unchanged.put_leased(key, progress.encode_to_vec(), lease)).await?;
+        self.is_published = true;
+        Ok(true)
     }
 
     /// Withdraws the report.
@@ -89,12 +108,72 @@ impl Catalog {
         Ok(rebalances)
     }
 
-    /// Cancels the moves of all rebalances.
+    /// Returns the intent of a ledger, if it has one, and the revision at which it was read.
+    pub async fn intent_with_revision(
+        &self,
+        ledger: LedgerId,
+    ) -> Result<(Option<Versioned<Intent>>, u64), CatalogError> {
+        let (found, revision) = self.get_at(Key::Intent(ledger)).await?;
+        Ok((found.as_ref().map(Intent::versioned).transpose()?, revision.get()))
+    }
+
+    /// Replays the changes of an intent after a recent revision. Returns the first value that `is_wanted`, or none if
+    /// the intent was deleted first. Waits until one of the two has happened.
+    pub async fn find_later_intent(
+        &self,
+        ledger: LedgerId,
+        after: u64,
+        is_wanted: impl Fn(&Intent) -> bool,
+    ) -> Result<Option<Intent>, CatalogError> {
+        let key = Key::Intent(ledger).to_string();
+        let mut watch = self.store.watch(&key, store_version(MetadataVersion(after))).await?;
+        loop {
+            for change in watch.next().await? {
+                let Some(stored) = change.now else { return Ok(None) };
+                let intent = Intent::of(&stored)?;
+                if is_wanted(&intent) {
+                    return Ok(Some(intent));
+                }
+            }
+        }
+    }
+
+    /// Cancels the moves of all rebalances. Also deletes their reports, which stops a command between two plans.
     pub async fn cancel_rebalances(&self) -> Result<(), CatalogError> {
+        let reports: Vec<KeyValue> = self.entries(Kind::Rebalance.prefix()).try_collect().await?;
+        for report in reports {
+            self.commit(Transaction::new().delete(report.key)).await?;
+        }
+
         let transaction = self.cancellation(|intent| intent.rebalance_bytes.is_some()).await?;
         if !transaction.writes.is_empty() {
             self.commit(transaction).await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use inkfast_metastore::MemoryMetastore;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_reporter_tells_a_cancellation_from_the_end_of_its_lease() {
+        let catalog = Catalog::new(Arc::new(MemoryMetastore::new()));
+        let progress = RebalanceProgress { planned_bytes: 2, finished_bytes: 1 };
+        let mut reporter = RebalanceReporter::new(&catalog);
+        assert_eq!(reporter.report(progress).await, Ok(true));
+
+        catalog.store.end_lease(reporter.lease.unwrap()).await.unwrap();
+        assert_eq!(reporter.report(progress).await, Ok(true));
+        assert_eq!(catalog.rebalances().await.unwrap(), [progress]);
+
+        catalog.cancel_rebalances().await.unwrap();
+        assert_eq!(reporter.report(progress).await, Ok(false));
+        assert_eq!(catalog.rebalances().await.unwrap(), []);
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::future::{join_all, try_join_all};
 use inkfast::{Client, CreateOptions, LedgerId, LedgerMetadata, LogOptions, Replication};
+use inkfast_catalog::moves::{Intent, Intents, Outcome};
 use inkfast_catalog::repair::RepairSettings;
 use inkfast_control::audit::audited_bookies;
 use inkfast_control::planner::Planner;
@@ -13,6 +14,7 @@ use inkfast_control::rebalance;
 use inkfast_control::withdrawal::Withdrawal;
 use inkfast_metastore::{DEFAULT_TIMEOUT, RemoteMetastore};
 use inkfast_wire::Endpoint;
+use tokio::sync::watch;
 use tokio::time::sleep;
 use uuid::Uuid;
 
@@ -413,5 +415,64 @@ fn a_bookie_with_a_slow_metastore_is_unproven_and_awaited() {
         scenario.cluster.change_link(METASTORE, 2, |link| link.distance_ms = 0);
         let (plan, _) = scenario.finish(planning).unwrap();
         assert!(plan.after.contains_key(&slow), "{plan:?}");
+    });
+}
+
+#[test]
+fn a_failure_that_the_watch_misses_is_no_cancellation() {
+    simulate("regressions::moves::a_failure_that_the_watch_misses_is_no_cancellation", || {
+        let (mut scenario, machine, ids) = start(&[(None, None); 2]);
+        let ledger = scenario.as_admin(machine, async |client| write(&client, [1, 1, 1]).await);
+        let [source] = scenario.ensemble(machine, ledger);
+        let target = 3 - source;
+        // The target stays registered, so its move remains in progress.
+        scenario.cluster.kill(target, None);
+        scenario.as_admin(machine, async move |client| {
+            let (_silent, intents) = watch::channel(Intents::default());
+            let planner = Planner { intents, ..Planner::new(&client) };
+            let catalog = client.catalog();
+            let fail_and_remove = async {
+                while catalog.intent(ledger).await.unwrap().is_none() {
+                    sleep(Duration::from_millis(10)).await;
+                }
+                let mut intent = catalog.intent(ledger).await.unwrap().unwrap();
+                intent.value.moves[0].outcome = Some(Outcome::Failed("no room".to_owned()));
+                catalog.replace_intent(ledger, intent.version, &intent.value).await.unwrap();
+                if let Some(failed) = catalog.intent(ledger).await.unwrap() {
+                    catalog
+                        .replace_intent(ledger, failed.version, &Intent::default())
+                        .await
+                        .unwrap();
+                }
+            };
+            let targets = [(ids[&source], ids[&target])].into();
+            let (moved, ()) = tokio::join!(planner.transfer(ledger, &targets), fail_and_remove);
+            let error = moved.unwrap_err();
+            assert!(error.is_retryable() && error.to_string().contains("no room"), "{error}");
+        });
+    });
+}
+
+#[test]
+fn a_new_plan_waits_for_an_unproven_ledger() {
+    simulate("regressions::moves::a_new_plan_waits_for_an_unproven_ledger", || {
+        let (mut scenario, machine, _) = start(&[(None, None); 2]);
+        let ledger = scenario.as_admin(machine, async |client| write(&client, [2, 2, 2]).await);
+        // This plan names no bookie, so only the ledger can hold up the next one.
+        let mut unmoved = rebalance::Plan::default();
+        unmoved.moves.insert(ledger, rebalance::Move::default());
+        scenario.cluster.stop(2);
+        scenario.run_for(1);
+        let (client, unmoved) = scenario.as_admin(machine, async move |client| {
+            let error = rebalance::prepare_rest(&client, &unmoved).await.unwrap_err();
+            assert!(error.to_string().contains("under-replicated"), "{error}");
+            (client, unmoved)
+        });
+
+        let planning = scenario
+            .begin(machine, async move { rebalance::prepare_rest(&client, &unmoved).await });
+        scenario.run_for(10);
+        scenario.cluster.start(2);
+        scenario.finish(planning).unwrap();
     });
 }

@@ -36,6 +36,8 @@ pub struct Plan {
     pub before: BTreeMap<BookieId, u64>,
     /// The same after the moves.
     pub after: BTreeMap<BookieId, u64>,
+    /// The ledgers that could not be considered, because a replica is unproven or a failed intent is still stored.
+    pub(super) unsettled: BTreeSet<LedgerId>,
     /// The bytes that move to each bookie. Those that leave it free their space only later.
     received: BTreeMap<BookieId, u64>,
 }

@@ -1,7 +1,6 @@
 //! `inkfast bookie rebalance`.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -110,96 +109,96 @@ impl RebalanceArgs {
             return Ok(());
         }
 
-        self.move_and_replan(&Planner::new(client), plan).await
+        let mut reporter = RebalanceReporter::new(client.catalog());
+        let moved = self.move_and_replan(&Planner::new(client), &mut reporter, plan).await;
+        // If the progress report cannot be removed in time, it expires automatically.
+        let _ = timeout(REPORT_INTERVAL, reporter.finish()).await;
+        moved
     }
 
     /// Carries out a plan. Bookies may restart and ledgers may change meanwhile, so the moves that fail for a temporary
     /// reason are planned again.
-    async fn move_and_replan(&self, planner: &Planner, mut plan: Plan) -> Result<(), CommandError> {
-        let is_temporary =
-            |error: &Error| matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Unknown);
+    async fn move_and_replan(
+        &self,
+        planner: &Planner,
+        reporter: &mut RebalanceReporter,
+        mut plan: Plan,
+    ) -> Result<(), CommandError> {
         let mut plan_count = 1;
-        loop {
-            let failures = self.move_with_progress(planner, &plan).await?;
+        while !plan.moves.is_empty() {
+            let planned_bytes = plan.bytes();
+            let finished_bytes = AtomicU64::new(0);
+            let progress = || RebalanceProgress {
+                planned_bytes,
+                finished_bytes: finished_bytes.load(Relaxed),
+            };
+
+            let moving = self.move_all(planner, &plan, &finished_bytes);
+            // With `--no-wait`, the intents show the progress. Only a command that plans again needs a report.
+            let failures = if self.no_wait && plan_count == 1 {
+                moving.await?
+            } else {
+                unless_cancelled(reporter, progress, moving).await?
+            };
             let Some(first_error) = failures.values().next() else { return Ok(()) };
-            let ledgers = counted(failures.len(), "ledger");
             if plan_count == PLANS_MAX || !failures.values().all(is_temporary) {
                 for error in failures.values().take(FAILURES_MAX) {
                     note(format_args!("error: {error}"));
                 }
                 return Err(CommandError::Failed(format!(
-                    "{ledgers} not moved: check `inkfast status`, and run the command again"
+                    "{} not moved: check `inkfast status`, and run the command again",
+                    counted(failures.len(), "ledger")
                 )));
             }
 
+            plan.moves.retain(|ledger, _| failures.contains_key(ledger));
+            let replan = self.replan(planner, &plan, first_error.clone(), &mut plan_count);
+            plan = tokio::select! {
+                rest = unless_cancelled(reporter, progress, replan) => rest?,
+                Ok(()) = ctrl_c() => return Err(interrupted()),
+            };
+        }
+        note("nothing is left to move");
+        Ok(())
+    }
+
+    /// Backs off and plans again, until that succeeds. Each attempt counts as a plan.
+    async fn replan(
+        &self,
+        planner: &Planner,
+        unmoved: &Plan,
+        mut cause: Error,
+        plan_count: &mut u32,
+    ) -> Result<Plan, CommandError> {
+        let ledgers = counted(unmoved.moves.len(), "ledger");
+        loop {
             // The full text of this error would advise the operator to retry.
-            let why = match first_error {
-                Error::NotEnoughBookies(why) => why.clone(),
+            let why = match cause {
+                Error::NotEnoughBookies(why) => why,
                 error => error.to_string(),
             };
             note(format_args!("{ledgers} not moved yet, planning again: {why}"));
-            let replan = async {
-                sleep(BACKOFF_STEP * plan_count).await;
-                self.plan_rest(planner, &plan, &failures).await
-            };
-            plan = tokio::select! {
-                rest = replan => rest?,
-                Ok(()) = ctrl_c() => return Err(interrupted()),
-            };
-            if plan.moves.is_empty() {
-                note("nothing is left to move");
-                return Ok(());
+            sleep(BACKOFF_STEP * *plan_count).await;
+
+            *plan_count += 1;
+            match self.plan_rest(planner, unmoved).await {
+                Err(error) if is_temporary(&error) && *plan_count < PLANS_MAX => cause = error,
+                rest => return Ok(rest?),
             }
-            plan_count += 1;
         }
     }
 
-    /// Returns the plan that follows one with failures.
-    async fn plan_rest(
-        &self,
-        planner: &Planner,
-        earlier: &Plan,
-        failures: &Failures,
-    ) -> Result<Plan, Error> {
-        // This also waits for the metastore and the bookies, which any move in progress needs.
-        let rest = rebalance::prepare_rest(&planner.client, earlier).await?;
-        if self.no_wait {
-            return Ok(rest);
-        }
-
+    /// Returns the plan that follows the failed moves of an earlier one.
+    async fn plan_rest(&self, planner: &Planner, unmoved: &Plan) -> Result<Plan, Error> {
         // A plan assumes that the moves in progress succeed, but the command must not end before its own have.
-        let mut in_progress = planner.client.catalog().intents().await?.all;
-        in_progress.retain(|ledger, intent| {
-            failures.contains_key(ledger) && intent.value.failure().is_none()
-        });
-        if in_progress.is_empty() {
-            return Ok(rest);
+        if !self.no_wait {
+            for (ledger, intent) in planner.client.catalog().intents().await?.all {
+                if unmoved.moves.contains_key(&ledger) && intent.value.failure().is_none() {
+                    planner.await_moves(ledger).await?;
+                }
+            }
         }
-        for ledger in in_progress.into_keys() {
-            planner.await_moves(ledger).await?;
-        }
-        rebalance::prepare_rest(&planner.client, earlier).await
-    }
-
-    /// Tries each move of a plan once, while it publishes the progress.
-    async fn move_with_progress(
-        &self,
-        planner: &Planner,
-        plan: &Plan,
-    ) -> Result<Failures, CommandError> {
-        let finished_bytes = AtomicU64::new(0);
-        let moving = self.move_all(planner, plan, &finished_bytes);
-        if self.no_wait {
-            return moving.await;
-        }
-        let mut reporter = RebalanceReporter::new(planner.client.catalog());
-        let moved = tokio::select! {
-            moved = moving => moved,
-            never = publish_progress(&mut reporter, plan.bytes(), &finished_bytes) => match never {},
-        };
-        // If the progress report cannot be removed in time, it expires automatically.
-        let _ = timeout(REPORT_INTERVAL, reporter.finish()).await;
-        moved
+        rebalance::prepare_rest(&planner.client, unmoved).await
     }
 
     /// Carries out the plan's moves, or with `--no-wait` only begins them. A semaphore for each target limits its
@@ -229,8 +228,13 @@ impl RebalanceArgs {
             } else {
                 planner.transfer(*ledger, &planned.targets).await
             };
-            // A failed move counts as finished too.
-            finished_bytes.fetch_add(planned.bytes, Relaxed);
+            if moved.is_ok() {
+                finished_bytes.fetch_add(planned.bytes, Relaxed);
+            }
+            // The move was cancelled, so no other may take its permits. A `--cancel` of 0.1.5 leaves no other sign.
+            if matches!(moved, Err(Error::Invalid(_))) {
+                permits.values().for_each(Semaphore::close);
+            }
             Some((*ledger, moved.map(|()| planned.bytes)))
         });
         let mut transfers = transfers.buffer_unordered(LEDGERS_MAX);
@@ -264,6 +268,10 @@ impl RebalanceArgs {
         }
         Ok(tally.failures)
     }
+}
+
+const fn is_temporary(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Unknown)
 }
 
 fn interrupted() -> CommandError {
@@ -326,20 +334,37 @@ impl Tally {
     }
 }
 
-/// Publishes the progress for `status` and the web console, until it is dropped.
-async fn publish_progress(
+/// Runs `work`, and publishes the progress for `status` and the web console. Fails once `--cancel` deletes the report.
+async fn unless_cancelled<T>(
     reporter: &mut RebalanceReporter,
-    planned_bytes: u64,
-    finished_bytes: &AtomicU64,
-) -> Infallible {
-    loop {
-        let progress =
-            RebalanceProgress { planned_bytes, finished_bytes: finished_bytes.load(Relaxed) };
-        if let Err(error) = reporter.report(progress).await {
-            tracing::debug!(%error, "cannot publish the progress of the rebalance");
+    progress: impl Fn() -> RebalanceProgress,
+    work: impl Future<Output = Result<T, CommandError>>,
+) -> Result<T, CommandError> {
+    // No move may begin if the rebalance was cancelled since the last report.
+    publish(reporter, progress()).await?;
+    let publishing = async {
+        loop {
+            sleep(REPORT_INTERVAL).await;
+            publish(reporter, progress()).await?;
         }
-        sleep(REPORT_INTERVAL).await;
+    };
+    tokio::select! {
+        outcome = work => outcome,
+        cancelled = publishing => cancelled,
     }
+}
+
+/// Publishes the progress once. Fails only if the rebalance was cancelled.
+async fn publish(
+    reporter: &mut RebalanceReporter,
+    progress: RebalanceProgress,
+) -> Result<(), CommandError> {
+    match reporter.report(progress).await {
+        Ok(true) => {}
+        Ok(false) => return Err(CommandError::Failed("the rebalance was cancelled".to_owned())),
+        Err(error) => tracing::debug!(%error, "cannot publish the progress of the rebalance"),
+    }
+    Ok(())
 }
 
 impl PlanView {
