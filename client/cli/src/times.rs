@@ -15,6 +15,39 @@ const LOCAL_TIME_ADVICE: &str =
     "times are in UTC, so add the offset to a local time, as in '2026-12-30 22:55 +01:00'";
 /// The number of words in the longest form, which is that of `git log`.
 const WORDS_MAX: usize = 6;
+/// A number from here on is probably a Unix time: as such it is in 2001 or later, and as an age it exceeds 31 years.
+const UNIX_TIME_MIN: u64 = 1_000_000_000;
+
+/// The value of `--since` in `log read` and `log tail`, which also take a bare number.
+#[derive(Clone, Copy)]
+pub(crate) struct Since {
+    pub(crate) time: SystemTime,
+    resembles_unix_time: bool,
+}
+
+impl Since {
+    /// Parses a time. A bare number is an age in seconds, and may be of any size.
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        match text.parse() {
+            Ok(seconds) => Ok(Self {
+                time: time_before(Duration::from_secs(seconds)),
+                resembles_unix_time: seconds >= UNIX_TIME_MIN,
+            }),
+            Err(_) => Ok(Self { time: parse_time(text)?, resembles_unix_time: false }),
+        }
+    }
+
+    /// Prints how the value was understood.
+    pub(crate) fn note(self) {
+        note_time("--since", self.time);
+        if self.resembles_unix_time {
+            note(
+                "warning: a bare number for --since is an age in seconds, not a Unix time: give a date and time \
+                 instead, as `date -Iseconds` prints them",
+            );
+        }
+    }
+}
 
 /// Parses an age, or a date with an optional time and offset. A bare number is refused, because it may be a position.
 pub(crate) fn parse_time(text: &str) -> Result<SystemTime, String> {
@@ -25,10 +58,20 @@ pub(crate) fn parse_time(text: &str) -> Result<SystemTime, String> {
         return Ok(time_before(age));
     }
 
-    match parse_iso_date(text).or_else(|| parse_git_date(text)) {
-        Some(time) => Ok(time.into()),
+    if let Some(time) = parse_iso_date(text).or_else(|| parse_git_date(text)) {
+        return Ok(time.into());
+    }
+    match nonexistent_day(text) {
+        Some(day) => Err(format!("use another date: there is no such day as {day}")),
         None => Err(FORMS.to_owned()),
     }
+}
+
+/// Returns the date at the start of `text` if it has the right form but is not in the calendar, such as `2026-02-30`.
+fn nonexistent_day(text: &str) -> Option<&str> {
+    let date = text.get(.."2026-12-30".len())?;
+    let form = date.replace(|character: char| character.is_ascii_digit(), "0");
+    (form == "0000-00-00" && parse_iso_date(date).is_none()).then_some(date)
 }
 
 /// Parses a date of ISO 8601 by completing it to RFC 3339. For example, `2026-12-30 21:55 +0100` has the clock `21:55`
@@ -68,7 +111,7 @@ fn parse_git_date(text: &str) -> Option<OffsetDateTime> {
 }
 
 /// Returns the time that is `age` ago.
-pub(crate) fn time_before(age: Duration) -> SystemTime {
+fn time_before(age: Duration) -> SystemTime {
     SystemTime::now().checked_sub(age).unwrap_or(UNIX_EPOCH)
 }
 
@@ -200,6 +243,25 @@ mod tests {
             "Wed Dec 30 21:55:00 2026 CST",
         ] {
             assert!(parse_time(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_a_day_that_is_not_in_the_calendar_is_said_not_to_exist() {
+        for text in ["2026-02-30", "2026-02-29 21:55", "2026-30-12"] {
+            assert!(parse_time(text).unwrap_err().contains("no such day"), "{text}");
+        }
+        for text in ["2028-02-29 25:00", "30-12-2026", "1798761600"] {
+            assert_eq!(parse_time(text).unwrap_err(), FORMS, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_unix_time_is_noticed_but_remains_an_age() {
+        let since = Since::parse("1798761600").unwrap();
+        assert!(since.resembles_unix_time && since.time < time_before(50 * 365 * DAY));
+        for text in ["31536000", "60y", "1970-01-02"] {
+            assert!(!Since::parse(text).unwrap().resembles_unix_time, "{text}");
         }
     }
 

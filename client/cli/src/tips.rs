@@ -2,7 +2,7 @@
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-use crate::times::advice_on_split_time;
+use crate::times::{advice_on_split_time, parse_time};
 
 /// Each subcommand of `log` and `ledger`, with the words that are often tried for it.
 const SYNONYMS: [(&str, &[&str]); 6] = [
@@ -14,18 +14,26 @@ const SYNONYMS: [(&str, &[&str]); 6] = [
     ("delete", &["rm", "remove", "drop"]),
 ];
 
+const END_OF_LOG_READ: &str = "`inkfast log read` ends at a position (`--to M`) or after a number of records \
+                               (`--limit N`); only `inkfast archive read` ends at a time (`--until`)";
+
 /// Replaces the parser's suggestion, which is based on spelling: for `log create`, it would be `read`.
 pub(crate) fn suggest(mut error: clap::Error, arguments: &[String]) -> clap::Error {
     let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     // The usage line, such as `inkfast log <COMMAND>`, shows under which command a word was typed.
     let usage = context(ContextKind::Usage);
+    let argument = context(ContextKind::InvalidArg);
+    let value = context(ContextKind::InvalidValue);
     let tip = match error.kind() {
         ErrorKind::InvalidSubcommand => {
             for_subcommand(&context(ContextKind::InvalidSubcommand), &usage)
         }
-        ErrorKind::UnknownArgument => for_argument(&context(ContextKind::InvalidArg), &usage)
+        ErrorKind::UnknownArgument => for_argument(&argument, &usage)
+            .or_else(|| for_negative_age(&argument, arguments))
             .or_else(|| advice_on_split_time(arguments)),
-        ErrorKind::ValueValidation => advice_on_split_time(arguments),
+        ErrorKind::ValueValidation => for_time_as_position(&argument, &value, arguments)
+            .or_else(|| for_negative_age(&value, arguments))
+            .or_else(|| advice_on_split_time(arguments)),
         _ => None,
     };
     let Some(tip) = tip else { return error };
@@ -48,19 +56,46 @@ fn for_subcommand(typed: &str, usage: &str) -> Option<String> {
     Some(tip)
 }
 
-/// Returns a tip for an argument that `tail` or `ls` would accept.
+/// Returns a tip for an argument that `tail`, `ls` or `inkfast archive` would accept.
 fn for_argument(typed: &str, usage: &str) -> Option<String> {
     let is_tail = usage.contains(" log tail ");
+    let is_read = usage.contains(" log read ");
     let tip = if is_tail && matches!(typed, "-n" | "--lines") {
         "use `--last N` to start with the last N records"
     } else if is_tail && matches!(typed, "-f" | "--follow") {
         "`inkfast log tail` always follows the log, so omit this option"
+    } else if (is_read || is_tail) && matches!(typed, "--until" | "--before") {
+        END_OF_LOG_READ
     } else if usage.contains(" log list ") && !typed.starts_with('-') {
         "to list only some logs, use `--matching` with a pattern in quotes, such as 'orders-*'"
     } else {
         return None;
     };
     Some(tip.to_owned())
+}
+
+/// Returns a tip for an age such as `-2h`. The parser takes that for short options, and refuses only the `-2`.
+fn for_negative_age(refused: &str, arguments: &[String]) -> Option<String> {
+    let mut words = arguments.iter().flat_map(|argument| argument.split('='));
+    let age = words.find(|word| word.starts_with(refused))?.strip_prefix('-')?;
+    parse_time(age).ok()?;
+    Some(format!("an age or a duration has no minus sign: use {age:?}"))
+}
+
+/// Returns a tip if an option that takes a position, such as `--from <N>`, was given a time.
+fn for_time_as_position(option: &str, value: &str, arguments: &[String]) -> Option<String> {
+    parse_time(value).ok()?;
+    let (option, _) = option.split_once(' ')?;
+    // An error about a value has no usage line, so the command is looked up in the arguments.
+    let command =
+        arguments.windows(2).find(|words| matches!(&*words[1], "read" | "tail" | "restore"))?;
+    let advice = match (command[0].as_str(), option) {
+        ("log" | "archive", "--from") => "use `--since`",
+        ("archive", "--to" | "--before") => "use `--until`",
+        ("log", "--to") => END_OF_LOG_READ,
+        _ => return None,
+    };
+    Some(format!("`{option}` takes a position, not a time: {advice}"))
 }
 
 #[cfg(test)]
@@ -80,6 +115,10 @@ mod tests {
         for (line, tip) in [
             ("tail orders -n 3", "`--last N`"),
             ("tail -f orders", "always follows"),
+            ("read orders --since -2h", "no minus sign: use \"2h\""),
+            ("read orders --since=-2h", "no minus sign: use \"2h\""),
+            ("trim orders --before -30m", "no minus sign: use \"30m\""),
+            ("read orders --until 2h ago", "`--to M`"),
             ("list orders-*", "`--matching`"),
             ("read orders --since 2h ago", "quotes: \"2h ago\""),
             ("read --since=2h ago orders", "quotes: \"2h ago\""),
@@ -90,6 +129,23 @@ mod tests {
             assert!(text.contains(tip) && !text.contains("'-- "), "{line}: {text}");
         }
         assert!(!refusal("inkfast log read orders --since 2h refunds").contains("quotes"));
+    }
+
+    #[test]
+    fn a_time_in_place_of_a_position_gets_the_option_for_times() {
+        for (line, tip) in [
+            ("log read orders --from 2h", "use `--since`"),
+            ("log tail orders --from=2026-12-30", "use `--since`"),
+            ("log read orders --to 2h", "`inkfast archive read`"),
+            ("archive read bucket orders --to 2h", "use `--until`"),
+            ("archive restore bucket orders --before 2h ago", "use `--until`"),
+        ] {
+            let text = refusal(&format!("inkfast {line}"));
+            assert!(text.contains("not a time") && text.contains(tip), "{line}: {text}");
+        }
+        for line in ["inkfast ledger read 7 --from 2h", "inkfast log read orders --from x"] {
+            assert!(!refusal(line).contains("--since"), "{line}");
+        }
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::commands::advice::for_advice;
 use crate::error::CommandError;
 use crate::input::confirm;
 use crate::output::{Format, Output, exact_date, note, print_line, records, say_if_long};
-use crate::times::{note_time, parse_time, time_before};
+use crate::times::Since;
 use cursors::archived_before;
 use selection::Filter;
 use takeovers::TakeoversView;
@@ -163,8 +163,8 @@ pub(crate) struct TailArgs {
 struct SourceArgs {
     /// Starts at this time: an age such as 2h, a date, or a date and time such as '2026-12-30 21:55', in UTC unless an
     /// offset follows. A bare number is an age in seconds
-    #[arg(long, value_name = "TIME", value_parser = parse_since, conflicts_with = "from")]
-    since: Option<SystemTime>,
+    #[arg(long, value_name = "TIME", value_parser = Since::parse, conflicts_with = "from")]
+    since: Option<Since>,
     /// Starts with the last N records that the bookies have. A gap among them is only a warning
     #[arg(long, value_name = "N", conflicts_with_all = ["from", "since"])]
     last: Option<u64>,
@@ -301,8 +301,9 @@ impl SourceArgs {
         log: &Log,
         from: Option<u64>,
     ) -> Result<Option<u64>, CommandError> {
-        let Some(time) = self.since else { return Ok(from) };
-        note_time("--since", time);
+        let Some(since) = self.since else { return Ok(from) };
+        since.note();
+        let time = since.time;
         let first = log.position_at(time).await?;
         if let Some(origin) =
             for_advice(restored_times::copied_from(client, log, first)).await.flatten()
@@ -471,12 +472,4 @@ async fn describe_size(log: &Log, first_position: u64) -> (String, Option<Positi
     // `info` comes from the metadata alone, which does not know where an open segment ends.
     let positions = Positions { end, ..info.positions };
     (format!("{range}, {}", records(positions.records())), Some(positions))
-}
-
-/// Parses a time. A bare number is an age in seconds, and may be of any size.
-fn parse_since(text: &str) -> Result<SystemTime, String> {
-    match text.parse() {
-        Ok(seconds) => Ok(time_before(Duration::from_secs(seconds))),
-        Err(_) => parse_time(text),
-    }
 }
