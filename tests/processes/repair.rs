@@ -164,7 +164,9 @@ fn a_ledger_without_enough_copies_can_be_closed_by_force() {
     // The lost bookies are asked until the deadlines.
     let cli = cluster.cli.with_deadlines(&[("quorum", "5s"), ("recovery", "5s")]);
     let recover = ["ledger", "recover", &ledger, "--accept-loss", "--yes", "-o", "json"];
-    assert_eq!(last_entry(cli.run(&recover)), 98, "the last one on the third bookie");
+    let forced = cli.run(&recover);
+    assert!(forced.stderr.starts_with("trying an ordinary recovery"), "{forced}");
+    assert_eq!(last_entry(forced), 98, "the last one on the third bookie");
     let shown = cluster.cli.show(&ledger);
     assert!(shown.contains("force-closed by admin; entries may be lost"), "{shown}");
     let read = |entry| cli.run(&["ledger", "read", &ledger, "--from", entry, "--to", entry]);
@@ -200,6 +202,7 @@ fn a_destroyed_bookie_with_the_only_replica_can_be_given_up() {
     assert!(status.contains(&format!("entries 0 to 99 of ledger {ledger}")), "{status}");
     let shown = cluster.cli.run(&recover[..4]);
     assert!(shown.status == Some(0) && shown.stderr.contains("entries 0 to 99"), "{shown}");
+    assert!(shown.stderr.contains("a preview") && !shown.stderr.contains("ordinary"), "{shown}");
     assert!(!cluster.cli.show(&ledger).contains("100 of the entries"));
     cluster.cli.run(&recover).expect_success();
     assert!(cluster.cli.show(&ledger).contains("100 of the entries 0 to 99"));

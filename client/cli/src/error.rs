@@ -85,6 +85,10 @@ fn next_step(error: &inkfast::Error) -> &'static str {
              crashed"
         }
         Error::Unreadable { .. } => "; `inkfast status` says what to do",
+        // For a permanent failure, the library's text names the remedy.
+        Error::NotRecovered { why, .. } if !why.is_permanent() => {
+            "; `inkfast status` shows the state of the bookies, and what to do"
+        }
         // The library's text ends with "read them from an archive that has them".
         Error::Trimmed { .. } => ", with --archive",
         Error::LogNotFound(name) if name.contains('*') => {
@@ -111,6 +115,14 @@ fn next_step(error: &inkfast::Error) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_recovery_that_times_out_points_to_the_status() {
+        let why = inkfast::RecoveryError::NotFenced { needed: 1, missing: Vec::new() };
+        let error = inkfast::Error::NotRecovered { ledger: "7".parse().unwrap(), why };
+        let text = CommandError::Client(error).to_string();
+        assert!(text.contains("try again; `inkfast status`"), "{text}");
+    }
 
     #[test]
     fn only_an_unreachable_cluster_is_suspected_to_be_down() {

@@ -187,20 +187,39 @@ impl RecoverArgs {
         let Self { id: Some(id), output, accept_loss, yes, .. } = self else {
             return recover_all(client).await;
         };
+        if accept_loss {
+            loss::announce_recovery(client, id).await?;
+        }
+        let mut is_preview = false;
         let reader = match client.recover_ledger(id).await {
             Err(Error::NotRecovered { why, .. }) if accept_loss => {
                 loss::force_close(client, id, &why, yes).await?
             }
             // The ledger is closed, but may still have entries that no bookie has.
-            Ok(reader) if accept_loss => loss::accept(client, reader, yes).await?,
+            Ok(reader) if accept_loss => match loss::examine(client, &reader).await? {
+                Some(remains) if yes => client.accept_losses(&remains).await?,
+                // Scripts of earlier releases expect neither a prompt nor a failure here.
+                Some(_) => {
+                    is_preview = true;
+                    reader
+                }
+                None => reader,
+            },
             recovered => recovered?,
         };
         let metadata = reader.metadata();
         let view = LedgerView::new(&metadata);
         match output.format {
-            Format::Table => Ok(print_line(view.summary())?),
-            Format::Json => Ok(output.print(&view)?),
+            Format::Table => print_line(view.summary())?,
+            Format::Json => output.print(&view)?,
         }
+        // This comes last, because "ledger 7 closed" reads as if the work were done.
+        if is_preview {
+            note(
+                "warning: this was a preview, and the entries were not given up: add --yes to accept the loss",
+            );
+        }
+        Ok(())
     }
 }
 

@@ -5,7 +5,9 @@
 use std::fmt::Write as _;
 
 use inkfast::admin::LostRange;
-use inkfast::{BookieId, Client, EntryId, LedgerId, LedgerReader, RecoveryError, Refusal, Remains};
+use inkfast::{
+    BookieId, Client, EntryId, LedgerId, LedgerReader, LedgerState, RecoveryError, Refusal, Remains,
+};
 
 use crate::error::CommandError;
 use crate::input::confirm;
@@ -14,6 +16,16 @@ use crate::output::note;
 /// How many lost ranges are shown.
 const RANGES_MAX: usize = 20;
 
+/// Explains the wait for the ordinary recovery, which asks missing bookies until its deadline.
+pub(super) async fn announce_recovery(client: &Client, id: LedgerId) -> Result<(), CommandError> {
+    if !matches!(client.ledger_metadata(id).await?.state, LedgerState::Closed { .. }) {
+        note(format_args!(
+            "trying an ordinary recovery of ledger {id} first, which waits for missing bookies (60 s by default)"
+        ));
+    }
+    Ok(())
+}
+
 /// Closes a ledger whose recovery has failed, after its last readable entry. Shows the loss and prompts first.
 pub(super) async fn force_close(
     client: &Client,
@@ -21,6 +33,7 @@ pub(super) async fn force_close(
     why: &RecoveryError,
     skip_prompt: bool,
 ) -> Result<LedgerReader, CommandError> {
+    note(format_args!("the recovery has failed: reading what is left of ledger {id}"));
     let remains = client.examine_remains(id).await?;
     let id_or_none =
         |entry: Option<EntryId>| entry.map_or_else(|| "none".to_owned(), |entry| entry.to_string());
@@ -43,27 +56,22 @@ pub(super) async fn force_close(
     Ok(reader)
 }
 
-/// Gives up the entries of a closed ledger that no bookie has. Without `yes`, it only shows them. Scripts of earlier
-/// releases expect neither a prompt nor a failure here.
-pub(super) async fn accept(
+/// Shows the entries of a closed ledger that no bookie has. Returns its remains, unless there is nothing to accept
+/// because the metadata records exactly these losses already.
+pub(super) async fn examine(
     client: &Client,
-    mut reader: LedgerReader,
-    yes: bool,
-) -> Result<LedgerReader, CommandError> {
+    reader: &LedgerReader,
+) -> Result<Option<Remains>, CommandError> {
     let id = reader.id();
+    note(format_args!("reading all of ledger {id} to find lost entries"));
     let remains = client.examine_losses(id).await?;
-    // There is nothing to accept if the metadata records exactly these losses already.
-    if remains.lost != reader.metadata().lost_entries() {
+    let has_changed = remains.lost != reader.metadata().lost_entries();
+    if has_changed {
         let lost = describe_lost(client, id, &remains).await?;
         note(format_args!("the entries of ledger {id} that will count as lost:{lost}"));
-        if yes {
-            reader = client.accept_losses(&remains).await?;
-        } else {
-            note("warning: these entries were not given up: add --yes to accept this");
-        }
     }
     warn_of_awaited(id, &remains);
-    Ok(reader)
+    Ok(has_changed.then_some(remains))
 }
 
 /// Lists the lost entries, also as positions of their log.
