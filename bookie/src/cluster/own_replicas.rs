@@ -76,7 +76,8 @@ struct Unrepaired {
 /// Returns whether a fetch has failed because each bookie has responded that it has no intact replica of an entry.
 fn shows_loss(error: &Error) -> bool {
     let Error::Unreadable { lost, .. } = error else { return false };
-    lost.refusals.iter().all(|(_, refusal)| refusal.is_missing())
+    // After a move, the entry is on a bookie that the fetch has not asked.
+    lost.refusals.iter().all(|(_, refusal)| refusal.is_missing() && *refusal != Refusal::moved())
 }
 
 impl OwnReplicas {
@@ -413,7 +414,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replaced_disk_shows_a_loss_and_a_timeout_does_not() {
+    fn a_replaced_disk_shows_a_loss_and_a_move_or_a_timeout_does_not() {
         let unreadable = |refusal| {
             let corrupt = (BookieId(Uuid::from_u128(1)), Refusal::Corrupt("checksum".to_owned()));
             let refusals = vec![corrupt, (BookieId(Uuid::from_u128(2)), refusal)];
@@ -421,6 +422,7 @@ mod tests {
             Error::Unreadable { ledger: LedgerId::new(1).unwrap(), lost }
         };
         assert!(shows_loss(&unreadable(Refusal::in_limbo())));
+        assert!(!shows_loss(&unreadable(Refusal::moved())));
         assert!(!shows_loss(&unreadable(Refusal::Unknown("timed out".to_owned()))));
     }
 }
