@@ -25,6 +25,8 @@ pub(super) struct Outage<'a> {
     /// The unreachable members on the machines of these racks.
     pub(super) members: Vec<&'a Member>,
     blocked: &'a Affected,
+    /// Whether the bookies have ledgers, and each of these has another bookie to copy from.
+    has_sources: bool,
 }
 
 impl<'a> Outage<'a> {
@@ -59,7 +61,7 @@ impl<'a> Outage<'a> {
 
         // If takeovers are blocked, even a bookie without ledgers may be the one that they need.
         let blocks_logs = blocked.describe().is_some();
-        let (bookies, idle) =
+        let (bookies, idle): (Vec<_>, Vec<_>) =
             down().partition(|bookie| bookie.is_in_use() || is_in_lost_rack(bookie) || blocks_logs);
 
         let is_in_outage = |member: &&Member| {
@@ -72,7 +74,8 @@ impl<'a> Outage<'a> {
                 && !up().any(shares_host)
         };
         let members = members.all.iter().filter(is_in_outage).collect();
-        Self { bookies, idle, unresponsive, racks, members, blocked }
+        let has_sources = has_sources(&bookies, all_bookies);
+        Self { bookies, idle, unresponsive, racks, members, blocked, has_sources }
     }
 
     pub(super) fn findings(&self, repair_delay: Duration) -> impl Iterator<Item = Finding> {
@@ -85,7 +88,7 @@ impl<'a> Outage<'a> {
     fn of_bookies(&self, repair_delay: Duration) -> Option<Finding> {
         let cause = self.describe(&self.bookies, &self.members)?;
         let mut advice = "restart each bookie that is down".to_owned();
-        if self.bookies.iter().any(|bookie| !bookie.ledgers.is_empty()) {
+        if self.has_sources {
             advice += &format!(
                 ", or wait for re-replication, which starts after {} s if there is a spare bookie",
                 repair_delay.as_secs()
@@ -141,10 +144,12 @@ impl<'a> Outage<'a> {
         let rack_advice = if is_rack_down { "replace the rack and " } else { "" };
         let removal = format!("{rack_advice}see \"Remove a bookie\" in the manual");
         Some(Finding::warning(if self.idle.len() == 1 {
-            format!("{cause}, and has no ledgers: start it; if it will not return, {removal}")
+            format!(
+                "{cause}, and has no ledgers: start it, unless it is starting; if it will not return, {removal}"
+            )
         } else {
             format!(
-                "{cause}, without any ledgers: start the bookies; if they will not return, {removal}"
+                "{cause}, without any ledgers: start the bookies, unless they are starting; if they will not return, {removal}"
             )
         }))
     }
@@ -176,6 +181,18 @@ impl<'a> Outage<'a> {
     fn is_in_a_rack_that_is_down(&self, bookie: &Bookie) -> bool {
         rack(bookie).is_some_and(|rack| self.racks.contains(rack))
     }
+}
+
+/// Returns whether the bookies that are `down` have ledgers, and each is known to be on a bookie that is not gone.
+fn has_sources(down: &[&Bookie], all_bookies: &Bookies) -> bool {
+    let mut without_source = BTreeSet::from_iter(down.iter().flat_map(|it| it.ledgers.iter()));
+    if without_source.is_empty() {
+        return false;
+    }
+    for ledger in all_bookies.iter().filter(|it| !it.is_gone()).flat_map(|it| it.ledgers.iter()) {
+        without_source.remove(ledger);
+    }
+    without_source.is_empty()
 }
 
 fn rack(bookie: &Bookie) -> Option<&str> {
