@@ -67,6 +67,8 @@ pub(crate) struct Findings {
     pub(crate) open_ends: BTreeMap<LedgerId, EntryId>,
     /// The closed ledgers that may have an entry without a complete replica.
     pub(crate) possibly_lost: Vec<ReportedLedger>,
+    /// The open ledgers that a bookie has reported to be in limbo.
+    pub(crate) in_limbo: Vec<LedgerInLimbo>,
     /// The error of a ledger whose metadata this release cannot decode.
     pub(crate) undecodable: Option<CatalogError>,
 }
@@ -77,10 +79,17 @@ pub(crate) struct ReportedLedger {
     pub(crate) progress: BTreeMap<BookieId, Progress>,
 }
 
+/// An open ledger, and the bookies that have responded that it is in limbo.
+pub(crate) struct LedgerInLimbo {
+    pub(crate) reported: ReportedLedger,
+    pub(crate) bookies: BTreeSet<BookieId>,
+}
+
 impl Findings {
     fn add_batch(&mut self, batch: Self) {
         self.open_ends.extend(batch.open_ends);
         self.possibly_lost.extend(batch.possibly_lost);
+        self.in_limbo.extend(batch.in_limbo);
     }
 }
 
@@ -212,6 +221,10 @@ pub(crate) async fn verify(
         }
         if metadata.entry_count().is_none() {
             findings.open_ends.insert(metadata.ledger, end);
+            if !in_limbo.is_empty() {
+                let reported = ReportedLedger { metadata: metadata.clone(), progress };
+                findings.in_limbo.push(LedgerInLimbo { reported, bookies: in_limbo });
+            }
             continue;
         }
 

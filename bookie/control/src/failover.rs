@@ -9,7 +9,7 @@
 //!   stored options has those of its last segment.
 //!
 //! The check does not cover ACLs, or options that a program passes to its next takeover. The JSON field `blocked_logs`
-//! of `inkfast status` counts the logs that fail it.
+//! of `inkfast status` counts the logs that fail it, and those whose open segment has [lost its end](Obstacle::LostEnd).
 
 use std::collections::HashMap;
 use std::fmt;
@@ -42,6 +42,8 @@ pub enum Obstacle {
     Ensemble(Arc<str>),
     /// Too few bookies of the open segment are running.
     Recovery,
+    /// Too many bookies of the open segment have lost data. Only an audit finds this, because a roster does not show it.
+    LostEnd,
 }
 
 /// Judges takeovers with one roster. It searches for an ensemble only once for each distinct rule.
@@ -167,6 +169,9 @@ impl fmt::Display for Obstacle {
         match self {
             Self::Full => write!(f, "the limit of {SEGMENTS_MAX} segments is reached"),
             Self::Ensemble(why) => f.write_str(why),
+            Self::LostEnd => {
+                f.write_str("too many bookies of the open segment have lost data to tell its end")
+            }
             Self::Recovery => {
                 f.write_str("too few bookies of the open segment are running to recover it")
             }

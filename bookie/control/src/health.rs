@@ -74,6 +74,7 @@ mod blocked;
 pub(crate) mod causes;
 mod finding;
 pub(crate) mod losses;
+mod lost_ends;
 pub(crate) mod members;
 mod misplaced;
 mod outage;
@@ -113,6 +114,8 @@ pub struct Health {
     pub rebalances: Vec<RebalanceProgress>,
     /// What needs attention, the most severe first.
     pub findings: Vec<Finding>,
+    /// The open ledgers whose end no recovery can decide.
+    lost_ends: BTreeSet<LedgerId>,
     /// The findings that only another scan can change.
     scan_findings: Vec<Finding>,
     /// The error of a ledger whose metadata this release cannot decode.
@@ -170,12 +173,18 @@ impl Health {
             Responses::read(client, store, &roster),
             audit::run(client, &mut bookies, &mut observe_all),
         );
-        let audit::Findings { open_ends, possibly_lost, undecodable } = audited?;
+        let audit::Findings { open_ends, possibly_lost, mut in_limbo, undecodable } = audited?;
         let (members, responses) = responses?;
+
+        let decommissioned =
+            bookies.iter().filter(|it| it.is_decommissioned).map(|it| it.id).collect();
+        in_limbo.retain(|ledger| lost_ends::is_lost(ledger, &decommissioned));
+        let lost_ends = in_limbo.iter().map(|ledger| ledger.reported.metadata.ledger).collect();
 
         let losses = losses::find(&possibly_lost, &bookies);
         let mut scan_findings = losses::findings(&losses, &logs);
-        scan_findings.extend(of_incomplete(catalog, &bookies, &losses).await);
+        scan_findings.extend(lost_ends::findings(&in_limbo));
+        scan_findings.extend(of_incomplete(catalog, &bookies, &losses, &lost_ends).await);
         scan_findings.extend(misplaced.findings());
         scan_findings.extend(warnings::of_logs(&logs));
         scan_findings.extend(warnings::of_restores(&logs, &open_ends));
@@ -191,6 +200,7 @@ impl Health {
             missing_since_restore: catalog.blocking_since_restore().await?,
             archived_logs,
             archive_lag,
+            lost_ends,
             scan_findings,
             undecodable,
             ..Self::new(members, bookies, scanned_at)
@@ -218,6 +228,7 @@ impl Health {
             missing_since_restore: self.missing_since_restore.clone(),
             archived_logs: self.archived_logs.clone(),
             archive_lag: self.archive_lag.clone(),
+            lost_ends: self.lost_ends.clone(),
             scan_findings,
             undecodable: self.undecodable.clone(),
             ..Self::new(members, bookies, self.scanned_at)
@@ -258,6 +269,7 @@ impl Health {
             archive_lag: None,
             rebalances: Vec::new(),
             findings: Vec::new(),
+            lost_ends: BTreeSet::new(),
             scan_findings: Vec::new(),
             undecodable: None,
         }
@@ -276,7 +288,13 @@ impl Health {
         }
 
         let bookies = &self.bookies;
-        let (causes, blocked_logs) = causes::find(&self.members, bookies, logs, unix_time_ms());
+        let (causes, mut blocked_logs) = causes::find(&self.members, bookies, logs, unix_time_ms());
+        for (name, takeover) in logs.takeovers() {
+            if takeover.open.is_some_and(|open| self.lost_ends.contains(&open.id)) {
+                blocked_logs.insert(name.to_owned(), Obstacle::LostEnd);
+            }
+        }
+
         let mut findings = Vec::from_iter(recovery::of_missing(&self.missing_since_restore));
         findings.extend(causes);
         findings.extend_from_slice(&self.scan_findings);
@@ -368,11 +386,16 @@ async fn ask_unregistered(client: &Client, roster: &Roster) -> BTreeMap<BookieId
 
 /// Describes the ledgers that running bookies are missing entries of, and names the first ones with their logs. Returns
 /// `None` if there are none.
-async fn of_incomplete(catalog: &Catalog, bookies: &Bookies, losses: &Losses) -> Option<Finding> {
+async fn of_incomplete(
+    catalog: &Catalog,
+    bookies: &Bookies,
+    losses: &Losses,
+    lost_ends: &BTreeSet<LedgerId>,
+) -> Option<Finding> {
     let mut incomplete = bookies.incomplete(|bookie| !bookie.is_down());
 
-    // The ledgers without any complete replica have findings of their own.
-    incomplete.retain(|ledger, _| !losses.contains(*ledger));
+    // The ledgers without any complete replica, or with a lost end, have findings of their own.
+    incomplete.retain(|ledger, _| !losses.contains(*ledger) && !lost_ends.contains(ledger));
 
     let mut sample = Sample::default();
     let mut has_open = false;
@@ -398,7 +421,7 @@ async fn of_incomplete(catalog: &Catalog, bookies: &Bookies, losses: &Losses) ->
     if has_open {
         text.push_str(
             "; if an open ledger stays listed, restart its writer, or run `inkfast ledger recover ID` \
-             if it has none; if that keeps failing, see \"Unrecoverable ledger\" in the manual",
+             if it has none",
         );
     }
     Some(Finding::unhealthy(text).about(&sample))

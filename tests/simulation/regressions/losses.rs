@@ -140,6 +140,46 @@ fn a_lost_segment_is_reported_and_becomes_a_gap() {
 }
 
 #[test]
+fn an_open_segment_that_has_lost_its_end_blocks_its_log() {
+    simulate("regressions::losses::an_open_segment_that_has_lost_its_end_blocks_its_log", || {
+        let (mut scenario, [writer, machine]) = Scenario::start(3);
+        let client = scenario.client(writer);
+        let _writing = scenario.begin(writer, async move {
+            let writer = client.log("orders").take_over().await.unwrap();
+            writer.append("a record").await.unwrap().await.unwrap();
+            std::future::pending::<()>().await;
+        });
+        scenario.run_for(3);
+        scenario.cluster.kill(writer, None);
+        for bookie in scenario.cluster.shape.bookies().skip(1) {
+            scenario.cluster.kill(bookie, None);
+            scenario.cluster.empty_disks(bookie);
+            scenario.cluster.start(bookie);
+        }
+        scenario.run_for(20);
+
+        inspect(&mut scenario, machine, async |admin, store| {
+            assert!(admin.log("orders").take_over().await.is_err());
+            let (scanned, logs) =
+                Health::read_observing(&admin, &store, &mut |_| {}).await.unwrap();
+            let rechecked = scanned.recheck(&admin, &store, &logs).await.unwrap();
+            for Health { blocked_logs, findings, .. } in [scanned, rechecked] {
+                let says = |text| findings.iter().any(|finding| finding.text.contains(text));
+                assert!(blocked_logs.contains_key("orders"), "{findings:?}");
+                assert!(says("waiting does not help") && !says("caught up"), "{findings:?}");
+            }
+
+            let ledger = admin.catalog().log("orders").await.unwrap().unwrap().value.last().ledger;
+            let remains = admin.examine_remains(ledger).await.unwrap();
+            admin.force_end(&remains, "a test".to_owned()).await.unwrap();
+            let health = Health::read(&admin, &store).await.unwrap();
+            assert!(health.blocked_logs.is_empty(), "{:?}", health.findings);
+            admin.log("orders").take_over().await.unwrap().close().await.unwrap();
+        });
+    });
+}
+
+#[test]
 fn one_lost_ledger_keeps_no_other_in_limbo() {
     simulate("regressions::losses::one_lost_ledger_keeps_no_other_in_limbo", || {
         let (mut scenario, machine, ids) = start(&[(None, None); 3]);

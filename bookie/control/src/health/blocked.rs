@@ -116,7 +116,9 @@ impl Blocked {
                     Obstacle::Ensemble(_) => {
                         "add bookies, or change the options with `inkfast log options`"
                     }
-                    Obstacle::Recovery => "see \"Unrecoverable ledger\" in the manual",
+                    Obstacle::Recovery | Obstacle::LostEnd => {
+                        "see \"Unrecoverable ledger\" in the manual"
+                    }
                 };
                 let text = format!("{}: {obstacle}; {advice}", affected.describe()?);
                 Some(Finding::unhealthy(text).about(&affected.logs))
