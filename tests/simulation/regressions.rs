@@ -8,6 +8,7 @@ mod contracts;
 mod control_plane;
 mod copied_disks;
 mod costs;
+mod drains;
 mod incomplete_round;
 mod losses;
 mod lost_fence;

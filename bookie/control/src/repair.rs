@@ -5,8 +5,9 @@
 //! delays its repair, or two, of whose intents the metastore accepts one.
 //!
 //! A round lists the ledgers of the leaving bookies, and reads only those that this bookie owns and has yet to plan.
+//! It plans a ledger again if the list shows that it has become more urgent, as when a drained replica is marked.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -30,6 +31,7 @@ use crate::topology::Topology;
 
 use due::{Due, FailedTargets, Outages, Roles, URGENCY_MIN};
 use owner::owner;
+use ranking::Leaving;
 
 mod abandoned;
 pub(crate) mod due;
@@ -180,10 +182,7 @@ impl Repairs {
     /// delays no other.
     async fn round(&self, watched: &Roles) -> Result<Backlog, Error> {
         let catalog = self.planner.client.catalog();
-        let mut ledgers_by_bookie = BTreeMap::new();
-        for bookie in watched.leaving() {
-            ledgers_by_bookie.insert(bookie, catalog.all_ledgers_of(bookie).await?);
-        }
+        let Leaving { ledgers_by_bookie, mut marked } = ranking::list(catalog, watched).await?;
         let listed_count: usize = ledgers_by_bookie.values().map(Vec::len).sum();
 
         // The watched roster may be outdated after an outage of the metastore, so a read confirms the roles before any
@@ -193,7 +192,10 @@ impl Repairs {
         } else {
             watched.confirmed_by(&*catalog.roster().await?)
         };
-        let due = roles.due(self.bookie, &ledgers_by_bookie);
+        let mut due = roles.due(self.bookie, &ledgers_by_bookie);
+        for due in &mut due {
+            due.estimate(&roles, &marked.remove(&due.ledger).unwrap_or_default());
+        }
         let due_count = due.len();
         self.failed_targets.lock().keep(&due);
 
@@ -279,7 +281,7 @@ impl Repairs {
         }
         let failed = self.failed_targets.lock().on_intent(due.ledger, &before);
         let (intent, planned) = due.plan(&round.targets, &known.value, &before, &failed);
-        if intent.moves != before.moves {
+        if intent.moves != before.moves || due.outranks(&before) {
             catalog.plan_moves(&known, version, &intent, &round.targets.roster).await?;
         }
         planned?;

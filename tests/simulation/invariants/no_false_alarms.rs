@@ -30,9 +30,6 @@ pub(crate) struct Alarms {
     alerts: Vec<Alert>,
     event: &'static str,
     length: Length,
-    /// Whether a drained bookie has missed entries during this event. It refuses to catch up, so the ledger really is
-    /// under-replicated until the drain has moved it. The alert about that then gets its whole delay.
-    has_drain_left_gap: bool,
     /// When the latest sample began.
     sampled_at: Duration,
     /// Its result, or `None` if it has failed.
@@ -49,7 +46,6 @@ impl Alarms {
             alerts: critical_alerts::shipped(),
             event: "the start",
             length: Length::AsSimulated,
-            has_drain_left_gap: false,
             sampled_at: Duration::ZERO,
             health: None,
             pending: BTreeMap::new(),
@@ -61,7 +57,6 @@ impl Alarms {
         println!("{:?}: {event}", elapsed());
         self.event = event;
         self.length = length;
-        self.has_drain_left_gap = false;
     }
 
     pub(crate) fn check_advice(&mut self, health: &Health) {
@@ -79,10 +74,6 @@ impl Alarms {
 
     /// Keeps a sample for the alerts, unless a later one has overtaken it.
     pub(crate) fn record(&mut self, began: Duration, health: Option<Health>) {
-        if let Some(health) = &health {
-            self.has_drain_left_gap |=
-                !health.bookies.incomplete(|it| it.entry.is_drained).is_empty();
-        }
         if began >= self.sampled_at {
             self.sampled_at = began;
             self.health = health;
@@ -104,8 +95,7 @@ impl Alarms {
             }
             let since = *self.pending.entry(alert.name).or_insert(now);
             let mut limit = alert.delay.saturating_sub(CHECK_INTERVAL);
-            let is_excused = alert.name == "InkfastProblems" && self.has_drain_left_gap;
-            if matches!(self.length, Length::Unbounded) && !is_excused {
+            if matches!(self.length, Length::Unbounded) {
                 limit = limit.min(TRANSIENT_MAX);
             }
             if now - since >= limit {

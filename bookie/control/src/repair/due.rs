@@ -14,6 +14,10 @@ use crate::planner::plans::{self, Targets};
 
 /// The urgency of a repair that has failed before. Moves that are no repairs have 0.
 pub(crate) const URGENCY_MIN: u32 = 1;
+/// The urgency of a closed ledger that leaves a drained bookie, and lacks no replica.
+const URGENCY_CLOSED: u32 = 2;
+/// The same for an open ledger. The drained bookie may have refused entries without being marked yet.
+const URGENCY_OPEN: u32 = 3;
 
 /// Since when each bookie has been down, as far as this process has seen it.
 #[derive(Default)]
@@ -38,7 +42,7 @@ pub(crate) struct Due {
     pub(crate) ledger: LedgerId,
     /// Its bookies that are lost or drained.
     pub(crate) leaving: BTreeSet<BookieId>,
-    /// Higher with each replica that is leaving, unavailable or incomplete.
+    /// Higher with each replica that is unavailable or incomplete.
     pub(crate) urgency: u32,
 }
 
@@ -145,29 +149,54 @@ pub(crate) fn sort_by_urgency(due: &mut [Due]) {
     due.sort_by_key(|due| Reverse(due.urgency));
 }
 
+/// Returns the urgency of a ledger by those of `bookies` that are down or marked, or `None` if there are none.
+fn urgency_of_lack(
+    roles: &Roles,
+    bookies: &BTreeSet<BookieId>,
+    marked: &BTreeSet<BookieId>,
+) -> Option<u32> {
+    let mut lacking_count = 0;
+    for bookie in bookies {
+        if !roles.running.contains(bookie) || marked.contains(bookie) {
+            lacking_count += 1;
+        }
+    }
+    (lacking_count > 0).then_some(URGENCY_OPEN + lacking_count)
+}
+
 impl Due {
+    /// Sets a lower bound of the [urgency](Self::rank) from the leaving bookies alone, without the ledger's metadata.
+    pub(crate) fn estimate(&mut self, roles: &Roles, marked: &BTreeSet<BookieId>) {
+        self.urgency = urgency_of_lack(roles, &self.leaving, marked).unwrap_or(URGENCY_CLOSED);
+    }
+
     /// Sets the urgency. `marked` has the bookies whose replicas of the ledger are marked as incomplete.
     ///
-    /// For example, a ledger is on A, B and C, and A is lost. Its urgency is 2, or 3 if B is also down or marked.
+    /// For example, a ledger is on A, B and C, and A is drained. Its urgency is 2, or 3 while it is open. It is 4 if A
+    /// is down or marked, and 5 if B is too.
     pub(crate) fn rank(
         &mut self,
         roles: &Roles,
         ledger: &LedgerMetadata,
         marked: &BTreeSet<BookieId>,
     ) {
-        self.urgency = URGENCY_MIN;
-        for bookie in ledger.bookies() {
-            let is_down = !roles.running.contains(&bookie);
-            if is_down || self.leaving.contains(&bookie) || marked.contains(&bookie) {
-                self.urgency += 1;
-            }
-        }
+        let is_closed = ledger.entry_count().is_some();
+        let if_complete = if is_closed { URGENCY_CLOSED } else { URGENCY_OPEN };
+        self.urgency = urgency_of_lack(roles, &ledger.bookies(), marked).unwrap_or(if_complete);
     }
 
-    /// Returns whether an intent replaces all leaving bookies, and has not failed.
+    /// Returns whether a repair has become more urgent since it was planned. One that has failed before stays last.
+    pub(crate) const fn outranks(&self, intent: &Intent) -> bool {
+        intent.urgency > URGENCY_MIN && self.urgency > intent.urgency
+    }
+
+    /// Returns whether an intent replaces all leaving bookies, is urgent enough, and has not failed.
     pub(crate) fn is_covered_by(&self, intent: &Intent) -> bool {
         let is_source = |bookie: &BookieId| intent.moves.iter().any(|it| it.source == *bookie);
-        intent.urgency > 0 && intent.failure().is_none() && self.leaving.iter().all(is_source)
+        intent.urgency > 0
+            && !self.outranks(intent)
+            && intent.failure().is_none()
+            && self.leaving.iter().all(is_source)
     }
 
     /// Returns the ledger's next intent, and why nothing more could be planned. The repairs in progress continue.

@@ -1,18 +1,45 @@
 //! Reads how urgent the due ledgers are, and the logs that a drain needs. It reads no key of any other ledger or log.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::{join_all, try_join_all};
 use inkfast::placement::Rule;
 use inkfast_catalog::{Catalog, CatalogError};
-use inkfast_protocol::LedgerMetadata;
 use inkfast_protocol::log::LogMetadata;
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 
 use super::due::{Due, Roles, sort_by_urgency};
 use crate::logs::Logs;
 
 /// How many ledgers or logs are read at once. Their reads share requests.
 const READS_MAX: usize = 256;
+
+/// The replicas on the leaving bookies.
+#[derive(Default)]
+pub(super) struct Leaving {
+    pub(super) ledgers_by_bookie: BTreeMap<BookieId, Vec<LedgerId>>,
+    /// The replicas that are marked as incomplete.
+    pub(super) marked: BTreeMap<LedgerId, BTreeSet<BookieId>>,
+}
+
+/// Lists the replicas on the leaving bookies. Their marks are the values of the listed keys, so they cost no read.
+pub(super) async fn list(catalog: &Catalog, roles: &Roles) -> Result<Leaving, CatalogError> {
+    let mut leaving = Leaving::default();
+    for bookie in roles.leaving() {
+        let Some(records) = skip_unreadable(catalog.replica_records(bookie).await.map(Some))?
+        else {
+            leaving.ledgers_by_bookie.insert(bookie, catalog.all_ledgers_of(bookie).await?);
+            continue;
+        };
+        for (ledger, record) in &records {
+            if record.missing.is_some() {
+                leaving.marked.entry(*ledger).or_default().insert(bookie);
+            }
+        }
+        leaving.ledgers_by_bookie.insert(bookie, records.into_keys().collect());
+    }
+    Ok(leaving)
+}
 
 /// Ranks the due ledgers, and puts the most urgent first. Returns the logs of those that leave a drained bookie, as far
 /// as they have stored options.
@@ -47,7 +74,7 @@ pub(super) async fn rank(
     Ok(logs)
 }
 
-/// Ranks a ledger by its metadata and the records of its remaining replicas. Returns the metadata, if it exists.
+/// Ranks a ledger by its metadata and the records of its available replicas. Returns the metadata, if it exists.
 async fn rank_one(
     catalog: &Catalog,
     roles: &Roles,
@@ -58,13 +85,13 @@ async fn rank_one(
         return Ok(None);
     }
     let Some(known) = catalog.existing_ledger(due.ledger).await? else { return Ok(None) };
-    let mut remaining = known.value.bookies();
-    remaining.retain(|bookie| roles.running.contains(bookie) && !due.leaving.contains(bookie));
-    let reads = remaining.iter().map(|bookie| catalog.replica_record(*bookie, due.ledger));
+    let mut running = known.value.bookies();
+    running.retain(|bookie| roles.running.contains(bookie));
+    let reads = running.iter().map(|bookie| catalog.replica_record(*bookie, due.ledger));
     let records = try_join_all(reads).await?;
 
     let mut marked = BTreeSet::new();
-    for (bookie, record) in remaining.into_iter().zip(records) {
+    for (bookie, record) in running.into_iter().zip(records) {
         if record.is_some_and(|record| record.missing.is_some()) {
             marked.insert(bookie);
         }

@@ -1,0 +1,105 @@
+//! A drained bookie fetches no entries, so a long drain must begin with the replicas that may be missing some.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use inkfast::{Client, CreateOptions, LedgerId, LedgerWriter, Replication};
+use inkfast_catalog::repair::RepairSettings;
+use inkfast_protocol::BookieId;
+use tokio::time::sleep;
+
+use super::placement::start;
+use crate::process::simulate;
+use crate::scenario::Scenario;
+
+/// A target pulls 64 ledgers at once, and among equally urgent ones the oldest first.
+const OLDER_LEDGERS: usize = 400;
+const SPARE: usize = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+async fn write(client: &Client, ack_quorum: usize) -> LedgerWriter {
+    let replication = Replication::new(2, 2, ack_quorum).unwrap();
+    let options = CreateOptions::default().with_replication(replication);
+    let writer = client.create_ledger(options).await.unwrap();
+    writer.append(vec![7; 10_000]).await.unwrap().await.unwrap();
+    writer
+}
+
+/// Fills two bookies while the spare is stopped. Returns the client's machine and the bookie to drain.
+fn prepare() -> (Scenario, usize, BookieId) {
+    let (mut scenario, machine, ids) = start(&[(None, None); 3]);
+    scenario.cluster.stop(SPARE);
+    scenario.run_for(1);
+    scenario.as_admin(machine, async |client| {
+        let write_closed = async |_| write(&client, 2).await.close().await.unwrap();
+        join_all((0..OLDER_LEDGERS).map(write_closed)).await;
+        let settings = RepairSettings { delay_ms: None, bytes_per_second: Some(16 << 10) };
+        client.catalog().set_repair_settings(&settings).await.unwrap();
+    });
+    (scenario, machine, ids[&1])
+}
+
+async fn assert_moves_early(client: &Client, drained: BookieId, ledger: LedgerId) {
+    while client.ledger_metadata(ledger).await.unwrap().bookies().contains(&drained) {
+        sleep(POLL_INTERVAL).await;
+    }
+    let left = client.catalog().all_ledgers_of(drained).await.unwrap().len();
+    println!("ledger {ledger} has overtaken {left} of {OLDER_LEDGERS} older ones");
+    assert!(left > OLDER_LEDGERS / 4);
+}
+
+#[test]
+fn incomplete_and_open_replicas_move_first() {
+    simulate("regressions::drains::incomplete_and_open_replicas_move_first", || {
+        let (mut scenario, machine, drained) = prepare();
+        let (client, incomplete, open) = scenario.as_admin(machine, async move |client| {
+            let incomplete = write(&client, 1).await;
+            let open = write(&client, 2).await;
+            client.catalog().set_drained(drained, true).await.unwrap();
+            (client, incomplete, open)
+        });
+        scenario.run_for(3);
+        let incomplete = scenario.as_admin(machine, async move |client| {
+            incomplete.append("the drained bookie refuses this").await.unwrap().await.unwrap();
+            incomplete.close().await.unwrap();
+            let ledger = incomplete.id();
+            let catalog = client.catalog();
+            while catalog.replica_record(drained, ledger).await.unwrap().unwrap().missing.is_none()
+            {
+                sleep(POLL_INTERVAL).await;
+            }
+            ledger
+        });
+
+        scenario.cluster.start(SPARE);
+        scenario.run_for(3);
+        scenario.finish(scenario.begin(machine, async move {
+            open.append("this goes to the spare").await.unwrap().await.unwrap();
+            assert_moves_early(&client, drained, incomplete).await;
+            assert_moves_early(&client, drained, open.id()).await;
+        }));
+    });
+}
+
+#[test]
+fn a_mark_advances_a_move_that_is_already_planned() {
+    simulate("regressions::drains::a_mark_advances_a_move_that_is_already_planned", || {
+        let (mut scenario, machine, drained) = prepare();
+        let ledger = scenario.as_admin(machine, async |client| {
+            let writer = write(&client, 2).await;
+            writer.close().await.unwrap();
+            writer.id()
+        });
+        scenario.cluster.start(SPARE);
+        scenario.run_for(10);
+        scenario.as_admin(machine, async move |client| {
+            let catalog = client.catalog();
+            catalog.set_drained(drained, true).await.unwrap();
+            while catalog.intent(ledger).await.unwrap().is_none() {
+                sleep(POLL_INTERVAL).await;
+            }
+            catalog.mark_replica(drained, ledger).await.unwrap();
+            assert_moves_early(&client, drained, ledger).await;
+        });
+    });
+}
