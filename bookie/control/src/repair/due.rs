@@ -16,7 +16,8 @@ use crate::planner::plans::{self, Targets};
 pub(crate) const URGENCY_MIN: u32 = 1;
 /// The urgency of a closed ledger that leaves a drained bookie, and lacks no replica.
 const URGENCY_CLOSED: u32 = 2;
-/// The same for an open ledger. The drained bookie may have refused entries without being marked yet.
+/// The same for an open ledger. The drained bookie may have refused entries without being marked yet, so the ledger
+/// counts as lacking one replica. This must not be higher, because 0.1.5 gives 3 to a ledger that lacks two.
 const URGENCY_OPEN: u32 = 3;
 
 /// Since when each bookie has been down, as far as this process has seen it.
@@ -161,7 +162,7 @@ fn urgency_of_lack(
             lacking_count += 1;
         }
     }
-    (lacking_count > 0).then_some(URGENCY_OPEN + lacking_count)
+    (lacking_count > 0).then_some(URGENCY_CLOSED + lacking_count)
 }
 
 impl Due {
@@ -172,8 +173,8 @@ impl Due {
 
     /// Sets the urgency. `marked` has the bookies whose replicas of the ledger are marked as incomplete.
     ///
-    /// For example, a ledger is on A, B and C, and A is drained. Its urgency is 2, or 3 while it is open. It is 4 if A
-    /// is down or marked, and 5 if B is too.
+    /// For example, a ledger is on A, B and C, and A is drained. Its urgency is 2, or 3 while it is open. It is also 3
+    /// if A is down or marked, and 4 if B is too.
     pub(crate) fn rank(
         &mut self,
         roles: &Roles,
