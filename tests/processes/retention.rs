@@ -102,7 +102,10 @@ fn trim_warns_if_it_is_meant_to_keep_no_record() {
     let cluster = Cluster::start(3);
     write(&cluster, "orders", 3);
     let trim = |before| notes(&cluster, &["trim", "orders", "--before", before]);
-    assert_eq!(trim("100") + &trim("1d"), "");
+    assert_eq!(trim("100"), "");
+    let understood = trim("1d");
+    assert!(understood.starts_with("--before means "), "{understood}");
+    assert_eq!(understood.lines().count(), 1, "{understood}");
     assert!(trim("99999999").contains("deletes all its records except those of its last segment"));
     log(&cluster, &["write", "orders"]).expect_success();
     assert!(trim("0s").contains("ends before position 300, so this deletes all its records\n"));
