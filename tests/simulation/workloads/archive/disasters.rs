@@ -340,10 +340,12 @@ impl Process {
             self.archive.clone()
         };
         let sources = (&self.admin, &archive, backup.as_deref());
-        let mut restore_all = RestoreAll::plan(sources, &selection, |_, _| {}).await?;
+        // The plans alone can take longer than a stall, so their progress counts too.
+        let plan = || RestoreAll::plan(sources, &selection, |_, _| progress.notify_one());
+        let mut restore_all = plan().await?;
         // The operator may have started the command twice.
         let mut second = match fastrand::bool() {
-            true => Some(RestoreAll::plan(sources, &selection, |_, _| {}).await?),
+            true => Some(plan().await?),
             false => None,
         };
         let late = async {
