@@ -1,6 +1,7 @@
 //! Racks and groups of bookies, and rebalancing.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -227,7 +228,8 @@ fn a_rack_is_lost_during_a_rebalance_and_replaced() {
     let mut writers = RACKS.map(|log| write(&cluster, log, 20_000..20_100));
     writers.iter_mut().for_each(|writer| confirm(writer, 20_099));
     wait_until("repairs have misplaced ledgers", || misplaced(&cluster) > 0);
-    drop(rebalance.wait());
+    // The command waits for the lost bookies in five further plans, which take up to 30 s and a backoff each.
+    drop(rebalance.wait_within(Duration::from_secs(240)));
     let new = cluster.add_bookie_with(&["--rack", RACKS[rack], "--new-bookie"]);
     cluster.cli.run(&["bookie", "repairs", "--rate", "32"]).expect_success();
     wait_until("the placement is correct", || cluster.cli.run(&["status"]).status == Some(0));

@@ -143,8 +143,13 @@ impl Process {
     }
 
     /// Waits until the process exits by itself. Does not close its input.
-    pub(crate) fn wait(mut self) -> Outcome {
-        let deadline = Instant::now() + TIMEOUT;
+    pub(crate) fn wait(self) -> Outcome {
+        self.wait_within(TIMEOUT)
+    }
+
+    /// Like `wait`, for a command whose own deadline is longer than the usual timeout.
+    pub(crate) fn wait_within(mut self, timeout: Duration) -> Outcome {
+        let deadline = Instant::now() + timeout;
         let mut stdout = Vec::new();
         while let Some(line) = self.next_line_before(deadline) {
             stdout.extend(line);
