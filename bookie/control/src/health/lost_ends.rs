@@ -71,7 +71,9 @@ mod tests {
 
     /// Judges an empty ledger with Qw=3 and Qa=2. Each bookie is `i`ntact, in `l`imbo, `s`ilent or `d`ecommissioned.
     fn is_lost_with(states: &str) -> bool {
-        let with = |state| BTreeSet::from_iter(states.match_indices(state).map(|it| bookie(it.0)));
+        let with = |state| {
+            BTreeSet::from_iter(states.match_indices(state).map(|(index, _)| bookie(index)))
+        };
         let metadata = LedgerMetadata::new(
             LedgerId::new(1).unwrap(),
             WriterId(Uuid::nil()),

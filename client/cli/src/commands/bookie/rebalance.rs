@@ -233,7 +233,9 @@ impl RebalanceArgs {
             }
             // The move was cancelled, so no other may take its permits. A `--cancel` of 0.1.5 leaves no other sign.
             if matches!(moved, Err(Error::Invalid(_))) {
-                permits.values().for_each(Semaphore::close);
+                for semaphore in permits.values() {
+                    semaphore.close();
+                }
             }
             Some((*ledger, moved.map(|()| planned.bytes)))
         });
