@@ -5,7 +5,7 @@
 
   <groupId>io.inkfast</groupId>
   <artifactId>inkfast</artifactId>
-  <version>0.1.5</version>
+  <version>0.1.6</version>
   <name>Inkfast</name>
   <description>The Java client of Inkfast, a replicated log store.</description>
   <!-- scripts/package replaces the property by the address of the repository. -->
