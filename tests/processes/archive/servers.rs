@@ -8,9 +8,9 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command};
 use std::sync::Arc;
-use std::thread;
+use std::{env, thread};
 
-use super::amazon::{self, KEY, REGION, SECRET};
+use super::amazon::{self, KEY, REGION, SECRET, Violation};
 use crate::harness::{Cluster, Outcome, wait_until};
 
 /// A server with the bucket `logs`.
@@ -156,7 +156,11 @@ pub(super) fn proxy(
                 let (head, body) = receive(&client)?;
                 let response = match amazon::check(&head, &body) {
                     Ok(()) => edit(&head, forward(&head, &body, &server)?),
-                    Err(violation) => rejection(violation.status, violation.code, "Amazon's rules"),
+                    Err(Violation { status, code }) => {
+                        let request = head.lines().next().unwrap_or_default();
+                        eprintln!("Amazon would refuse {request} with {code}");
+                        rejection(status, code, "Amazon's rules")
+                    }
                 };
                 client.write_all(&response)
             });
@@ -168,6 +172,18 @@ pub(super) fn proxy(
 /// Starts a proxy without faults, and returns its address.
 pub(super) fn strict_proxy(server: &str) -> String {
     proxy(server, |_, response| response)
+}
+
+/// Prints the variables that lead to the strict proxy and MinIO, and serves until the standard input closes.
+#[test]
+#[ignore = "serves a bucket in INKFAST_FOLDER, for scripts/soak"]
+fn serve_for_the_soak_test() {
+    let home = env::var("INKFAST_FOLDER").unwrap();
+    let server = Server::minio(Path::new(&home));
+    let variables = server.as_ref().map(|server| variables(&strict_proxy(&server.address)));
+    // The test program may have begun a line with the test's name.
+    writeln!(io::stdout(), "\ns3 {}", serde_json::to_string(&variables).unwrap()).unwrap();
+    io::copy(&mut io::stdin(), &mut io::sink()).unwrap();
 }
 
 pub(super) fn response(status: u16, body: &str) -> Vec<u8> {
