@@ -23,8 +23,10 @@ mod rust_driver_6d3af7e;
 #[path = "../releases/dfa58ec/tests/bindings/rust_driver.rs"]
 mod rust_driver_dfa58ec;
 
-/// The current drivers and scripts, and those of each release that has them.
-const RELEASES: [Option<&str>; 4] = [None, Some("dfa58ec"), Some("0c6f473"), Some("6d3af7e")];
+/// The drivers and scripts that the quick tier runs: the current ones, those of 0.1.3, and those of the latest release.
+const MAIN_RELEASES: &[Option<&str>] = &[None, Some("dfa58ec"), Some("6d3af7e")];
+/// The other releases that have drivers.
+const OTHER_RELEASES: &[Option<&str>] = &[Some("0c6f473")];
 
 /// Starts three bookies in a runtime of their own.
 fn start() -> (Runtime, Cluster) {
@@ -33,8 +35,8 @@ fn start() -> (Runtime, Cluster) {
     (runtime, cluster)
 }
 
-fn run_golden_scripts(language: Language) {
-    for release in RELEASES {
+fn run_golden_scripts(language: Language, releases: &[Option<&'static str>]) {
+    for &release in releases {
         for script in fs::read_dir(sources(release).join("tests/bindings/golden")).unwrap() {
             let script = script.unwrap().path();
             let (runtime, cluster) = start();
@@ -55,18 +57,29 @@ fn read(path: &str) -> String {
 
 #[test]
 fn golden_scripts_in_rust() {
-    run_golden_scripts(Language::Rust);
+    run_golden_scripts(Language::Rust, MAIN_RELEASES);
 }
 
 #[test]
 fn golden_scripts_in_c() {
-    run_golden_scripts(Language::C);
+    run_golden_scripts(Language::C, MAIN_RELEASES);
 }
 
 #[test]
 #[ignore = "slow"]
 fn golden_scripts_in_python_and_java() {
-    [Language::Python, Language::Asyncio, Language::Java].into_iter().for_each(run_golden_scripts);
+    for language in [Language::Python, Language::Asyncio, Language::Java] {
+        run_golden_scripts(language, MAIN_RELEASES);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn golden_scripts_of_other_releases() {
+    use Language::{Asyncio, C, Java, Python, Rust};
+    for language in [Rust, C, Python, Asyncio, Java] {
+        run_golden_scripts(language, OTHER_RELEASES);
+    }
 }
 
 #[test]

@@ -149,7 +149,8 @@ fn custom_metadata() -> BTreeMap<String, Bytes> {
 }
 
 #[test]
-fn programs_of_earlier_releases_run() {
+#[ignore = "slow"]
+fn programs_of_other_releases_run() {
     program_b821692::main().unwrap();
     program_f4f10b6::main().unwrap();
     Runtime::new().unwrap().block_on(async {

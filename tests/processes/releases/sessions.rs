@@ -50,14 +50,28 @@ fn record() {
 /// The index of 0.1.3 among the releases. From that one on, no exit status may change.
 const FIRST_STABLE: usize = 3;
 
+/// The indexes of the releases that the quick tier replays.
+const MAIN_RELEASES: [usize; 2] = [FIRST_STABLE, RELEASES.len() - 1];
+
 #[test]
-fn sessions_of_earlier_releases_have_the_same_results() {
+fn sessions_of_the_first_stable_and_the_latest_release_have_the_same_results() {
+    assert_same_results(MAIN_RELEASES);
+}
+
+#[test]
+#[ignore = "slow"]
+fn sessions_of_other_releases_have_the_same_results() {
+    assert_same_results((0..RELEASES.len()).filter(|release| !MAIN_RELEASES.contains(release)));
+}
+
+/// Replays the sessions of the releases with these indexes.
+fn assert_same_results(releases: impl IntoIterator<Item = usize>) {
     let sessions = &RELEASES.map(|release| {
         let text = fs::read_to_string(folder(release).join(FILE)).unwrap();
         Vec::from_iter(text.lines().map(|line| serde_json::from_str::<Step>(line).unwrap()))
     });
     let mut differences = Vec::new();
-    for release in 0..RELEASES.len() {
+    for release in releases {
         thread::scope(|scope| {
             let runs = [false, true]
                 .map(|terminal| scope.spawn(move || replay(sessions, release, terminal)));
