@@ -33,6 +33,7 @@ mod ensemble_changes;
 mod everyday;
 mod failover;
 mod foreign_peers;
+mod gate;
 mod harness;
 mod health;
 mod help;

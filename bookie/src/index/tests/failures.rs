@@ -63,7 +63,7 @@ fn assert_has(disk: &MemoryDisk, models: &[Model], done: usize) {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "needs --profile optimised")]
+#[ignore = "needs --profile optimised"]
 fn a_power_loss_leaves_the_last_checkpoint_or_the_one_in_progress() {
     let history = history();
     let models = models(&history);
@@ -126,7 +126,7 @@ fn a_failed_sync_loses_one_checkpoint_and_no_read() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "needs --profile optimised")]
+#[ignore = "needs --profile optimised"]
 fn a_flipped_bit_causes_an_error_or_no_difference() {
     let history = history();
     let model = models(&history).pop().unwrap();

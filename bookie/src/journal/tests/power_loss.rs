@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "needs --profile optimised")]
+#[ignore = "needs --profile optimised"]
 fn acknowledged_records_survive_a_power_loss_at_any_step() {
     let mut steps = 0;
     for seed in 0..40 {

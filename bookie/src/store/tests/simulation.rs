@@ -292,13 +292,13 @@ impl Expected {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "needs --profile optimised")]
+#[ignore = "needs --profile optimised"]
 fn acknowledged_records_survive_all_failures_of_the_disk() {
     simulate(fail_the_disk());
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "needs --profile optimised")]
+#[ignore = "needs --profile optimised"]
 fn acknowledged_entries_are_never_absent_after_the_journal_has_decayed() {
     simulate(decay_the_journal());
 }

@@ -1,0 +1,100 @@
+//! `scripts/gate`, in a small repository whose steps only note that they have run.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::process::{Command, Output};
+
+use tempfile::TempDir;
+
+const GATE: &str = include_str!("../../scripts/gate");
+
+/// A step fails if the file `target/failing` has its name.
+const CHECK: &str = r#"#!/bin/sh
+echo "${1:-quick}" >>target/ran
+! grep -qx "${1:-quick}" target/failing
+"#;
+const MUTANTS: &str = "#!/bin/sh\necho mutants \"$@\" >>target/ran\n";
+
+struct Repository(TempDir);
+
+impl Repository {
+    fn new() -> Self {
+        let repository = Self(TempDir::new().unwrap());
+        for (name, script) in [("gate", GATE), ("check", CHECK), ("mutants", MUTANTS)] {
+            repository.write(&format!("scripts/{name}"), script);
+            let path = repository.0.path().join("scripts").join(name);
+            fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+        }
+        repository.write(".gitignore", "target\n");
+        repository.write("target/failing", "");
+        repository.write("tests/gate.tsv", "");
+        repository.write("tests/mutants/journal.patch", "+++ b/bookie/src/journal/writer.rs\n");
+        repository.write("tests/mutants/store.patch", "+++ b/bookie/src/store.rs\n");
+        assert!(repository.shell("git init").status.success());
+        repository.commit("Cargo.toml", "version = \"1.0.0\"\n");
+        repository
+    }
+
+    fn write(&self, path: &str, text: &str) {
+        let path = self.0.path().join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+
+    fn commit(&self, path: &str, text: &str) {
+        self.write(path, text);
+        let commit = "git add . && git -c user.name=test -c user.email=test@invalid commit -m test";
+        assert!(self.shell(commit).status.success());
+    }
+
+    fn shell(&self, line: &str) -> Output {
+        let mut shell = Command::new("timeout");
+        shell.args(["120", "bash", "-c", line]).current_dir(self.0.path());
+        shell.env("GIT_CONFIG_GLOBAL", "/dev/null").output().unwrap()
+    }
+
+    /// Runs the gate, expects an exit status, and returns the steps that have run, sorted.
+    fn run_gate(&self, arguments: &str, status: i32) -> Vec<String> {
+        self.write("target/ran", "");
+        let output = self.shell(&format!("bash scripts/gate {arguments}"));
+        assert_eq!(output.status.code(), Some(status), "{output:?}");
+        let ran = fs::read_to_string(self.0.path().join("target/ran")).unwrap();
+        let mut steps: Vec<_> = ran.lines().map(str::to_owned).collect();
+        steps.sort();
+        steps
+    }
+}
+
+#[test]
+fn the_gate_continues_with_the_steps_that_have_not_passed() {
+    let repository = Repository::new();
+    assert_eq!(repository.run_gate("docs seeds", 1), ["docs", "seeds"]);
+    repository.write("target/failing", "quick\nrandom-seeds\n");
+    assert_eq!(repository.run_gate("", 1).len(), 14);
+    repository.write("target/failing", "");
+    assert!(repository.run_gate("--status", 1).is_empty());
+    assert_eq!(repository.run_gate("", 0), ["quick", "random-seeds"]);
+    assert!(repository.run_gate("", 0).is_empty());
+
+    // A later failure on the same commit cancels the pass.
+    repository.write("target/failing", "seeds\n");
+    assert_eq!(repository.run_gate("seeds", 1), ["seeds"]);
+}
+
+#[test]
+fn a_late_fix_repeats_the_quick_tier_and_the_steps_and_mutants_of_its_area() {
+    let repository = Repository::new();
+    assert_eq!(repository.run_gate("", 0).len(), 16);
+
+    repository.commit("README.md", "a correction");
+    assert_eq!(repository.run_gate("", 0), ["quick"]);
+
+    repository.write("bookie/src/journal/reader.rs", "an uncommitted fix");
+    assert!(repository.run_gate("", 2).is_empty());
+    repository.commit("bookie/src/journal/reader.rs", "a fix");
+    let repeated = ["docs", "mutants ^journal$", "platforms", "quick", "seeds", "slow-tests"];
+    assert_eq!(repository.run_gate("", 0), repeated);
+
+    repository.commit("Cargo.toml", "version = \"1.0.1\"\n");
+    assert_eq!(repository.run_gate("", 0).len(), 16);
+}
