@@ -33,8 +33,8 @@ const LISTING_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) enum ArchiveCommand {
     /// Creates an archive in a directory, or in an existing bucket. It is safe to repeat
     ///
-    /// Creates the directory, but not its parent. No other command creates it, so a missing mount is an error. Prints
-    /// the archive's id: its cursor in each log is named archive-ID.
+    /// Creates the directory, but not its parent. No other command creates the directory, so a missing mount is an
+    /// error. Prints the archive's id. The archive's cursor in each log is named archive-ID.
     Init {
         #[command(flatten)]
         archive: UrlArg,
@@ -46,9 +46,10 @@ pub(crate) enum ArchiveCommand {
     /// Needs the permission to read the logs, and deletes nothing. A log that fails does not stop the others, but a
     /// single pass then exits with 1.
     ///
-    /// A policy with --archived-by waits for each archive to which that client has begun to copy the log. Positions
-    /// that a log no longer has are skipped with a warning, and are a hole in the archive. If all objects of a log were
-    /// deleted, the archiver may copy what the bookies still have again.
+    /// If a policy has --archived-by CLIENT, retention waits for each archive to which that client has begun to copy
+    /// the log. If a log no longer has some positions, the archiver skips them with a warning, which leaves a hole in
+    /// the archive. If all objects of a log were deleted, the archiver may again copy the records that the bookies
+    /// still have.
     Copy(copy::CopyArgs),
     /// Lists the logs in an archive. Needs no cluster
     List(list::ListArgs),
@@ -60,15 +61,21 @@ pub(crate) enum ArchiveCommand {
     Check(check::CheckArgs),
     /// Creates a log, or all logs, from the archived records, at their positions. Requires an admin certificate
     ///
-    /// The log gets a new id, higher epochs and new timestamps, and accepts no writer until it is complete. If the command
-    /// is killed or fails, repeat it: it continues. A single restore ends at the first hole, and then exits with 1.
+    /// A restored log gets a new id, higher epochs and new timestamps, and accepts no writer until it is complete.
+    /// `inkfast status` and `log show` print the progress. If the command is killed or fails, repeat it: the restore
+    /// continues where it stopped. If two commands restore the same log at once, one of them is fenced.
     ///
-    /// Without --from, a single restore begins with the log's own records, and leaves those of its origin in the
-    /// archive, unless it is to end before its own.
-    /// If several logs have had the name, it takes the one that descends from all others, or else needs --id.
-    /// After Ctrl-C or a failure, a writer can take the log over, with a gap; --all keeps its unfinished logs locked.
-    /// If a reader has skipped that gap, delete the log before you repeat the command. Of two restores of one log at
-    /// once, one is fenced. `inkfast status` and `log show` print the progress.
+    /// Without --all, the command restores a single log. If the archive has a hole, the restore ends at the first hole,
+    /// and the command exits with 1. If several logs have had the name, the command takes the log that descends from
+    /// all the others. If there is no such log, pass --id.
+    ///
+    /// The archived log may itself have been restored from an earlier log, its origin. Without --from, a single restore
+    /// then begins with the log's own records, and leaves the origin's records in the archive. But if --before or
+    /// --until ends the restore before the log's own records, the origin's records are restored.
+    ///
+    /// After Ctrl-C or a failure, --all keeps its unfinished logs locked. A single restore unlocks its unfinished log,
+    /// so that a writer can take the log over, with a gap. If a reader has skipped that gap, delete the log before you
+    /// repeat the command.
     Restore(restore::RestoreArgs),
 }
 
@@ -103,7 +110,8 @@ struct HistoryArgs {
     /// Takes the records of the latest writer, if a restore of the metastore has left two histories
     #[arg(long)]
     newest: bool,
-    /// Takes the history of the writer with this epoch instead: either one of the first divergence that `archive check` lists
+    /// Takes the history of the writer with this epoch instead. Pass one of the two epochs of the first divergence that
+    /// `archive check` lists
     #[arg(long, value_name = "N", conflicts_with = "newest")]
     epoch: Option<u64>,
 }

@@ -85,37 +85,38 @@ pub(crate) enum MetastoreCommand {
     /// sources are. The cluster keeps its id, all writers are fenced, and retention is paused. Prints the remaining
     /// steps. Needs the client configuration with admin.pem.
     ///
-    /// The newest mirror on a bookie wins over an older backup, so a recovery does not undo a mistaken change. A bookie
-    /// that was restarted takes part while it waits for the metastore. If the metastore has failed while a starting
-    /// bookie replayed its journal, restart that bookie.
+    /// Each bookie keeps a mirror of the metadata. The newest mirror wins over an older backup, so a recovery does not
+    /// undo a mistaken change. If a bookie was restarted and is waiting for the metastore, it still takes part. If the
+    /// metastore has failed while a starting bookie replayed its journal, restart that bookie.
     ///
-    /// If you run the command twice, start only the directory of the last run. The bookies refuse all others, and a
-    /// starting bookie that meets one exits.
+    /// If you run the command more than once, start a member only on the directory of the last run. The bookies refuse
+    /// a member that has the directory of an earlier run, and a starting bookie exits if it reaches such a member.
     Recover(restore::RecoverArgs),
     /// Superseded by `recover`: restores a lost metastore from a backup, into the data directory of a new first member
     ///
-    /// With --bookies, this equals `recover`. Without it, the command contacts nothing, and all changes
-    /// after the backup are lost: every log gets a gap, ledgers that have moved since may be unreadable, and takeovers
-    /// wait until each bookie has registered or is decommissioned. `recover` can undo that for each log until it is
-    /// taken over. Do not restore one backup twice in this way, and check this machine's clock, which orders such
-    /// restores.
+    /// With --bookies, this command equals `recover`. The rest of this text describes a restore without --bookies,
+    /// which contacts no server and loses all changes after the backup.
     ///
-    /// Without --bookies, the records in newer segments become unreadable. A log that was created after the backup does
-    /// not exist, so its writer creates it again at position 0, without a gap. Logs that were sealed since are not
-    /// sealed. Until a log's takeover, what you read in its last segment is provisional, and a read that reaches its
-    /// end fails with `Lost`.
+    /// Every log gets a gap, and takeovers wait until each bookie has registered or is decommissioned. Segments that
+    /// are newer than the backup become unreadable, and ledgers that have moved since the backup may be unreadable too.
+    /// If a log was created after the backup, the log does not exist, so its writer creates it again at position 0,
+    /// without a gap. If a log was sealed after the backup, it is no longer sealed.
     ///
-    /// Two such restores of one backup would continue each log at the same position. If the clock is behind that of the
-    /// last restore, the bookies refuse the member: use `recover` then.
+    /// Until a log is taken over, `recover` can undo the restore for that log. Meanwhile, the records in the log's last
+    /// segment are provisional, and a read that reaches the end of that segment fails with `Lost`.
     ///
-    /// To keep the result, close the ledgers with `inkfast ledger recover --all`, although that may close one too
-    /// early. A ledger that the bookies have deleted since the backup needs `inkfast ledger recover ID --accept-loss
-    /// --yes`.
+    /// Do not restore the same backup twice in this way: both restores would continue each log at the same position.
+    /// Check this machine's clock too, because it orders such restores. If the clock shows an earlier time than the
+    /// last restore used, the bookies refuse the new member. Use `recover` in that case.
+    ///
+    /// To keep the result, close the ledgers with `inkfast ledger recover --all`, although that command may close a
+    /// ledger too early. If the bookies have deleted a ledger since the backup, close that ledger with `inkfast ledger
+    /// recover ID --accept-loss --yes`.
     Restore {
         /// The backup file
         file: PathBuf,
-        /// The addresses of bookies, separated by commas. The others are found at their last addresses. Needs the
-        /// client configuration with admin.pem
+        /// The addresses of bookies, separated by commas. The other bookies are found at their last addresses. Needs
+        /// the client configuration with admin.pem
         #[arg(long, value_delimiter = ',', value_name = "ADDR")]
         bookies: Vec<String>,
         #[command(flatten)]
@@ -132,7 +133,7 @@ pub(crate) enum MetastoreCommand {
         #[command(flatten)]
         args: restore::RestoreArgs,
     },
-    /// Lets retention policies delete records again after a restore
+    /// Lets retention policies delete records again after a recovery or a restore
     ///
     /// Review the policies and cursors first: they may be older than those that were in force.
     ResumeRetention,

@@ -37,38 +37,45 @@ pub(crate) struct RestoreArgs {
     /// The name of the log. With --all, any number of names, or of prefixes that end with *
     #[arg(value_name = "NAME", required_unless_present = "all")]
     names: Vec<String>,
-    /// Restores the newest log of each name, after its last hole. Skips the logs that are complete
+    /// Restores the newest log of each name, after its last hole. Skips the logs that are already complete in the
+    /// cluster
     ///
-    /// A log is newer than its origins, and than those with lower ids in its cluster. If that does not decide, repeat
-    /// the command with the name and --id. --until applies to all logs.
+    /// If several logs have had a name, a restored log is newer than its origins (the logs that it was restored from),
+    /// and within one cluster a higher id is newer. If these rules do not decide, repeat the command with the name and
+    /// --id. --until and --before apply to all logs.
     ///
-    /// If the backup has the log or its origin, the log begins at the backup's first position, or after the last hole
-    /// if that is later. A sealed log is sealed again, after a gap if the archive lacks its last records. A log that
-    /// only the backup has gets its settings and a gap.
+    /// If the backup has the log or its origin, the restored log begins at the first position that the backup shows, or
+    /// after the archive's last hole if that is later. A sealed log is sealed again, after a gap if the archive lacks
+    /// its last records. If the backup has a log of which the archive has no records, the restored log has its settings
+    /// and consists of a gap.
     ///
-    /// A log without a limit of age or size begins earlier if its last trim may depend on a snapshot that is not restored.
+    /// A program may have trimmed its log after a snapshot that is not among the restored records. So if a log has no
+    /// retention limit of age or size, the restore can begin at an earlier trim than the backup shows.
     ///
-    /// A log that was created after the backup gets all its own records after the last hole, and no settings. Without
-    /// --settings, so does every log.
+    /// If a log was created after the backup, it gets all its own records after the last hole, and no settings. Without
+    /// --settings, that applies to every log.
     ///
-    /// A log that was deleted before the backup is listed, and not restored. One of an earlier cluster than the backup
-    /// counts as deleted only if the backup's cluster had been restored from this archive with --all, without patterns
-    /// or failures. Otherwise pass a backup of the log's own cluster, or --id. If you pass the exact name of a deleted
-    /// log, a warning names the last backup in the same directory that has it, and the command that restores it.
+    /// If a log was deleted before the backup, it is listed but not restored. If you have passed its exact name, a
+    /// warning names the last backup in the same directory that has the log, and the command that restores it.
     ///
-    /// If the present or the chosen log does not descend from the backup's log of that name, a warning has the command
-    /// that restores the backup's log.
+    /// If a log belongs to an earlier cluster than the backup, the log counts as deleted only if the backup's cluster
+    /// had been restored from this archive with --all, without patterns or failures. Otherwise pass a backup of the
+    /// log's own cluster, or --id.
     ///
-    /// A log that the cluster already has is left alone, with a warning if it lacks records or settings. The command
-    /// exits with 1 if another log has the name, or if the backup says that the log is in another archive.
+    /// If the log in the cluster, or the log chosen for the restore, does not descend from the backup's log of that
+    /// name, a warning shows the command that restores the backup's log.
+    ///
+    /// If the cluster already has a log, the command leaves that log alone, and warns if it lacks records or settings.
+    /// The command exits with 1 if an unrelated log has the name, or if the backup says that the log is in another
+    /// archive.
     #[arg(long, conflicts_with_all = ["target", "from", "since", "no_gap"])]
     all: bool,
     /// Takes ACLs, first positions, options, properties, seals, cursors and policies from a backup of the metastore, or
-    /// from the newest one in a directory
+    /// from the newest backup in a directory
     ///
-    /// If the directory has backups of several clusters, those of the running cluster count last. The ACLs are added
-    /// once to those of the running cluster. The cursors of archives are left out, because the restored log is not
-    /// archived yet. Options such as --ensemble replace the backup's replication and placement.
+    /// If the directory has backups of several clusters, a backup of the running cluster is the last choice. The
+    /// backup's ACLs are added once to the ACLs of the running cluster. The cursors of archives are left out, because
+    /// the restored log is not archived yet. Options such as --ensemble replace the backup's replication and placement.
     #[arg(long, value_name = "BACKUP", requires = "all")]
     settings: Option<PathBuf>,
     /// Prints what --all would restore, and changes nothing
@@ -76,7 +83,7 @@ pub(crate) struct RestoreArgs {
     dry_run: bool,
     #[command(flatten)]
     history: HistoryArgs,
-    /// The name of the new log, which must not exist [default: that in the archive]
+    /// The name of the new log, which must not exist [default: the name in the archive]
     #[arg(long = "as", value_name = "NAME")]
     target: Option<String>,
     /// The first position to restore [default: the oldest archived record]
@@ -87,8 +94,8 @@ pub(crate) struct RestoreArgs {
     before: Option<u64>,
     #[command(flatten)]
     period: PeriodArgs,
-    /// Lets the next writer continue at the next position. By default it leaves a gap, so that no position that the
-    /// original log may have used gets another record
+    /// Lets the next writer continue at the next position. By default the writer leaves a gap, because the original log
+    /// may have had later records, whose positions must not be used again
     #[arg(long)]
     no_gap: bool,
     #[command(flatten)]

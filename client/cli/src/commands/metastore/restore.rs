@@ -22,14 +22,15 @@ mod view;
 
 #[derive(clap::Args)]
 pub(crate) struct RecoverArgs {
-    /// Backup files, directories of backups, and data directories of stopped members. They have the addresses of the
-    /// bookies, and the keys that programs have written to the metastore directly
+    /// Backup files, directories of backups, and data directories of stopped members. These sources supply the
+    /// addresses of the bookies, and the keys that programs have written to the metastore directly
     #[arg(value_name = "SOURCE")]
     sources: Vec<PathBuf>,
     /// The new member's data directory, which must be empty or not exist
     #[arg(long, required_unless_present = "dry_run")]
     dir: Option<PathBuf>,
-    /// Addresses of bookies, separated by commas. One that was running when the metastore was lost is enough: it knows the others
+    /// Addresses of bookies, separated by commas. One bookie is enough if it was running when the metastore was lost,
+    /// because it knows the other bookies
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
     bookies: Vec<String>,
     /// Prints what the recovery would find. Creates nothing, and fences no writer
@@ -39,9 +40,9 @@ pub(crate) struct RecoverArgs {
     /// affected logs get a gap
     ///
     /// These logs cannot be taken over until every bookie has registered or is decommissioned. A decommission needs a
-    /// bookie to move the ledgers to, so replace lost bookies first. A closed segment whose bookies are all missing
-    /// gets no gap: it is unreadable until one returns, or until `inkfast ledger recover ID --accept-loss` gives up its
-    /// entries.
+    /// bookie to move the ledgers to, so replace lost bookies first. If all bookies of a closed segment are missing,
+    /// the segment gets no gap. It is unreadable until one of its bookies returns, or until you give up its entries
+    /// with `inkfast ledger recover ID --accept-loss`.
     #[arg(long)]
     accept_loss: bool,
 }
