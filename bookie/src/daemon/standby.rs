@@ -58,7 +58,7 @@ pub(super) async fn serve_until<T>(
         // No directory is formatted, so there is nothing to serve.
         Ok(None) => metastore_ready.await,
         Err(error) => {
-            tracing::warn!(%error, "cannot serve a restore of the metastore");
+            tracing::warn!(%error, "cannot serve a recovery of the metastore");
             metastore_ready.await
         }
     };

@@ -1,4 +1,4 @@
-//! The requests of a restore of the metastore. Only admins may make them.
+//! The requests of a recovery of the metastore. Only admins may make them.
 
 use std::cmp::max_by_key;
 use std::sync::Arc;
@@ -26,15 +26,15 @@ const LISTED_MAX: usize = 1 << 16;
 const MIRROR_STEP_BYTES: usize = 64 << 10;
 
 impl BookieService {
-    /// Reports what a restore can get from this bookie. With `fence_below`, first fences the writers of all lower
+    /// Reports what a recovery can get from this bookie. With `fence_below`, first fences the writers of all lower
     /// ledgers. Without it, checks whether the bookie still reaches a metastore.
     pub(super) async fn survey(&self, request: &Frame) -> Result<SurveyResult, Refusal> {
         let Survey { fence_below } = decode(request)?;
         let mut has_metastore = false;
         if let Some(first) = fence_below.and_then(LedgerId::new) {
-            tracing::warn!(%first, "fencing all writers for a restore of the metastore");
-            // `first` is the generation of the restored metastore. We refuse members of older generations from here on,
-            // because they could accept changes that the restored metastore lacks.
+            tracing::warn!(%first, "fencing all writers for a recovery of the metastore");
+            // `first` is the generation of the recovered metastore. We refuse members of older generations from here on,
+            // because they could accept changes that the recovered metastore lacks.
             if let Some(endpoint) = &self.metastore {
                 endpoint.learn_generation(first.get());
             }

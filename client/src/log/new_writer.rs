@@ -248,13 +248,13 @@ pub(super) fn warn_of_failed_attempt(log: &Log, error: &Error) {
     );
 }
 
-/// Fails if some bookies have not registered since the metastore was restored.
+/// Fails if some bookies have not registered since the metastore was recovered or restored.
 async fn check_bookies(log: &Log) -> Result<(), Error> {
     let missing = log.client.catalog().missing_since_restore().await?;
     let missing: Vec<_> = missing.iter().map(ToString::to_string).collect();
     if !missing.is_empty() {
         return Err(Error::NotEnoughBookies(format!(
-            "the metastore was restored, and these bookies may still accept pre-restore writers: {}; \
+            "the metastore was recovered or restored, and these bookies may still accept earlier writers: {}; \
              wait until they have registered, and run `inkfast status` if this persists",
             missing.join(", ")
         )));

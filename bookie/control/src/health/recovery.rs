@@ -28,13 +28,13 @@ pub(super) fn of_rollback(history: &History) -> Option<Finding> {
     })
 }
 
-/// Names the bookies that the takeovers after a restore wait for.
+/// Names the bookies that the takeovers after a recovery or restore wait for.
 pub(super) fn of_missing(missing: &BTreeSet<BookieId>) -> Option<Finding> {
     let missing: Vec<_> = missing.iter().map(ToString::to_string).collect();
     (!missing.is_empty()).then(|| {
         Finding::unhealthy(format!(
-            "the metastore was restored, and logs with a possible gap cannot be taken over until these \
-             bookies have registered: {}; wait for those that are running, and start the others; {IF_LOST}",
+            "the metastore was recovered or restored, and logs with a possible gap cannot be taken over until \
+             these bookies have registered: {}; wait for those that are running, and start the others; {IF_LOST}",
             missing.join(", ")
         ))
     })

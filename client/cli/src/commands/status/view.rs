@@ -213,7 +213,10 @@ impl fmt::Display for ClusterView {
             write!(f, "\n\nrebalancing: {left} of {} left", mebibytes(planned_bytes))?;
         }
         for bookie in &self.missing_since_restore {
-            write!(f, "\n\nbookie {bookie} has not registered since the metastore was restored")?;
+            write!(
+                f,
+                "\n\nbookie {bookie} has not registered since the metastore was recovered or restored"
+            )?;
         }
         for warning in &self.warnings {
             write!(f, "\n\nWARNING: {warning}")?;
