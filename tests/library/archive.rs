@@ -1,10 +1,10 @@
-//! Races of the archiver.
+//! Races of the archiver, and trims that wait for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use inkfast::{Client, LogOptions, Replication};
+use inkfast::{Client, LogOptions, Replication, Retention};
 use inkfast_archive::Archive;
 use inkfast_archive::internal::{Archiver, Copied, folder_id};
 use tempfile::TempDir;
@@ -39,6 +39,34 @@ async fn an_archiver_returns_to_a_cursor_that_was_moved_back_during_its_pass() {
     let archiver = Archiver::new(client, archive, vec!["*".parse().unwrap()], 0).unwrap();
     assert!(archiver.pass(None, &report).await.unwrap().failed.is_empty());
     assert_eq!(copied.into_inner(), 3 + 6);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_trim_of_an_adapter_waits_for_the_archiver_but_for_no_consumer() {
+    let ((cluster, client), home) = (start(3).await, TempDir::new().unwrap());
+    let log = client.log("orders");
+    let write_segment = async || {
+        let writer = log.take_over().await.unwrap();
+        append(&writer, 3).await;
+        writer.close().await.unwrap();
+    };
+    write_segment().await;
+    write_segment().await;
+    log.set_retention(Retention::default().with_archiver("client".parse().unwrap())).await.unwrap();
+    let stale = log.cursor("billing");
+    let (_, version) = stale.get().await.unwrap();
+    stale.set(1, version).await.unwrap();
+    assert_eq!(log.trim_archived(6).await.unwrap(), 0);
+
+    let archive = Archive::open(home.path().to_str().unwrap()).unwrap();
+    archive.init().await.unwrap();
+    let archiver = Archiver::new(client.clone(), archive, vec!["*".parse().unwrap()], 0).unwrap();
+    assert!(archiver.pass(None, &|_| {}).await.unwrap().failed.is_empty());
+    write_segment().await;
+    write_segment().await;
+    assert_eq!(log.trim_archived(3).await.unwrap(), 3);
+    assert_eq!(log.trim_archived(9).await.unwrap(), 6);
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -33,12 +33,7 @@ impl WalGc for Trimmer {
         let young = SystemTime::now().checked_sub(min_age).unwrap_or(UNIX_EPOCH);
         let trim = async {
             let young = self.log.position_at(young).await?;
-            let before = needed.min(young);
-            if self.log.retention().await?.archived_by.is_some() {
-                self.log.trim_consumed(before).await
-            } else {
-                self.log.trim(before).await
-            }
+            self.log.trim_archived(needed.min(young)).await
         };
         match trim.await {
             Ok(_) | Err(Error::LogNotFound(_)) => Ok(()),

@@ -37,7 +37,7 @@
 //!
 //! SlateDB replays the log when it opens a database. To have the log trimmed, pass
 //! [`garbage_collector`](InkfastWal::garbage_collector) to SlateDB's garbage collector. If the log's policy names an
-//! archiver, the trims wait for that archiver, and for all cursors.
+//! archiver, the trims wait for that archiver.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -88,6 +88,26 @@ impl Log {
         self.needing(&[Right::Delete], trim).await?.map_err(|error| self.error(error))
     }
 
+    /// Like [`trim`](Self::trim), but keeps the records that are not archived yet if the log's policy names an
+    /// archiver. The cursors of consumers do not hold it back.
+    #[doc(hidden)]
+    pub async fn trim_archived(&self, before: u64) -> Result<u64, Error> {
+        let trim = async {
+            let catalog = self.client.catalog();
+            let id = self.metadata().await?.value.id;
+            let (policy, _) = catalog.retention_or_default(&self.name, id).await?;
+            let mut before = before;
+            if let Some(archiver) = policy.limits().archiver {
+                let cursors = catalog.cursors_for(id, Some(archiver)).await?;
+                // An archiver without a cursor has not copied anything yet.
+                let archived_end = cursors.archived_by(archiver).map_or(0, |(_, end)| end);
+                before = before.min(archived_end);
+            }
+            run(self, Trim::of(id, before)).await
+        };
+        self.needing(&[Right::Delete], trim).await?.map_err(|error| self.error(error))
+    }
+
     /// Like [`trim_consumed`](Self::trim_consumed), for the log with this id.
     #[doc(hidden)]
     pub async fn trim_consumed_of(&self, id: LedgerId, before: u64) -> Result<u64, Error> {
