@@ -53,13 +53,29 @@ fn a_restore_stops_if_it_may_not_read_the_newest_backup() {
         .unwrap();
 
     let restore = "archive restore ./archive --all --dry-run --settings backups";
-    for line in
-        [restore, "metastore recover --dry-run backups", "metastore backup --inspect backups"]
-    {
+    let name = newest.file_name().unwrap().to_str().unwrap();
+    let assert_stops = |line: &str| {
         let error = run_unprivileged(&cluster, line).expect_failure(1);
-        assert!(error.contains(newest.file_name().unwrap().to_str().unwrap()), "{error}");
+        assert!(error.contains(name), "{error}");
         assert!(error.contains("pass the file of another backup"), "{error}");
-    }
+    };
+    assert_stops(restore);
+    assert_stops("metastore backup --inspect backups");
+
+    // A recovery takes its metadata from a mirror, if a readable source leads to the bookies.
+    let recover = "metastore recover --dry-run backups";
+    let mut warnings = String::new();
+    wait_until("a mirror is newer than the old backup", || {
+        let outcome = run_unprivileged(&cluster, recover);
+        warnings = outcome.stderr;
+        String::from_utf8_lossy(&outcome.stdout).contains("metadata: the mirror")
+    });
+    assert!(warnings.contains(&format!("warning: skipping backups/{name}")), "{warnings}");
+    let old = cluster.home().join("backups/old.backup");
+    fs::set_permissions(&old, Permissions::from_mode(0o000)).unwrap();
+    assert_stops(recover);
+    fs::set_permissions(&old, Permissions::from_mode(0o600)).unwrap();
+
     run_unprivileged(&cluster, &format!("{restore}/old.backup")).expect_success();
     run_unprivileged(&cluster, "metastore backup backups/new.backup").expect_success();
     run_unprivileged(&cluster, restore).expect_success();

@@ -10,7 +10,8 @@ use inkfast_catalog::guard::describe_acl;
 use inkfast_control::recovery::InForce;
 use serde::Serialize;
 
-use super::sources::{Backup, best_of};
+use super::sources::{Backup, Sources, best_of};
+use super::unreadable::check_superseded;
 use crate::commands::log::options::OptionsView;
 use crate::commands::log::policy::PolicyView;
 use crate::commands::log::properties::PropertiesView;
@@ -50,12 +51,13 @@ struct LogView {
 
 /// Verifies and prints a backup, the newest one in a directory, or the directory of a stopped member.
 pub(super) async fn run(source: PathBuf, output: &Output) -> Result<(), CommandError> {
-    let unreadable =
+    let no_backup =
         || CommandError::Failed(format!("no backup in {} can be read", source.display()));
     // Only a recovery needs the outlines that `best_of` collects.
     let mut unused_outlines = Vec::new();
-    let backup =
-        best_of(vec![source.clone()], &mut unused_outlines).await?.ok_or_else(unreadable)?;
+    let Sources { best, unreadable } = best_of(vec![source.clone()], &mut unused_outlines).await?;
+    check_superseded(&unreadable, best.as_ref().map(Backup::as_chosen))?;
+    let backup = best.ok_or_else(no_backup)?;
 
     let Settings { time_ms, logs, .. } = backup.settings()?;
     let Backup { path, summary, snapshot, .. } = backup;

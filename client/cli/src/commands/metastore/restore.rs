@@ -10,7 +10,8 @@ use inkfast_disk::Disks;
 use inkfast_metastore_server::{RestoreSummary, first_number, prepare_member, restore};
 use inkfast_wire::Endpoint;
 
-use super::sources::{Backup, best_of, blocking};
+use super::sources::{Backup, Sources, best_of, blocking};
+use super::unreadable::{check_superseded, warn_beside_mirror};
 use crate::commands::{addresses, reject_config};
 use crate::config::{self, User};
 use crate::error::CommandError;
@@ -108,10 +109,14 @@ impl RecoverArgs {
         };
 
         let progress = Progress::spinner("asking the bookies".to_owned());
+        let Sources { best, unreadable } = best_of(sources, &mut request.outlines).await?;
+        let chosen = best.as_ref().map(Backup::as_chosen);
+        if chosen.is_none() && request.bookies.is_empty() {
+            // No source names a bookie, so no mirror can replace the backups.
+            check_superseded(&unreadable, None)?;
+        }
         let mut backup_path = None;
-        if let Some(Backup { path, summary, snapshot, .. }) =
-            best_of(sources, &mut request.outlines).await?
-        {
+        if let Some(Backup { path, summary, snapshot, .. }) = best {
             // Bind the endpoint to the backup's cluster, so that bookies of another cluster are refused.
             endpoint.adopt_or_match_cluster(summary.cluster);
             backup_path = Some(path);
@@ -129,6 +134,11 @@ impl RecoverArgs {
         let prepared = prepare(endpoint, request).await?;
         let report = prepared.plan.report();
         drop(progress);
+        if prepared.mirror.is_some() {
+            warn_beside_mirror(&unreadable);
+        } else {
+            check_superseded(&unreadable, chosen)?;
+        }
         print_prepared(&prepared, &report, backup_path.as_deref())?;
 
         if report.is_contested && !accept_loss {

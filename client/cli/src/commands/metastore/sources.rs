@@ -75,7 +75,7 @@ impl Backup {
         Ok(Settings::new(self.summary.cluster, self.next_ledger, &self.snapshot)?)
     }
 
-    fn as_chosen(&self) -> Chosen {
+    pub(super) fn as_chosen(&self) -> Chosen {
         Chosen {
             cluster: self.summary.cluster,
             revision: self.summary.revision.get(),
@@ -97,13 +97,19 @@ impl Backup {
     }
 }
 
-/// Reads all sources and returns the newest, or `None` if there is none. Fails if they belong to several clusters.
+/// The newest source that could be read, and the backups that this user may not read.
+pub(super) struct Sources {
+    pub(super) best: Option<Backup>,
+    pub(super) unreadable: Vec<Unreadable>,
+}
+
+/// Reads all sources, and finds the newest. Fails if they belong to several clusters.
 ///
 /// Adds an outline of each source to `outlines`: the state of its catalog, and the bookies that may have its records.
 pub(super) async fn best_of(
     sources: Vec<PathBuf>,
     outlines: &mut Vec<Outline>,
-) -> Result<Option<Backup>, CommandError> {
+) -> Result<Sources, CommandError> {
     let mut best = None::<Backup>;
     let mut unreadable = Vec::new();
     for source in sources.into_iter().flat_map(expand) {
@@ -124,12 +130,7 @@ pub(super) async fn best_of(
             best = Some(backup);
         }
     }
-
-    // A file that this user may not read could be newer than `best`. Fail unless that can be ruled out.
-    if !unreadable.is_empty() {
-        check_superseded(&unreadable, best.as_ref().map(Backup::as_chosen))?;
-    }
-    Ok(best)
+    Ok(Sources { best, unreadable })
 }
 
 /// Returns the newest backup of a source, for a restore from an archive. If a directory has backups of several

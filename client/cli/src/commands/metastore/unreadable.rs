@@ -94,6 +94,18 @@ pub(super) fn check_superseded(
     Ok(())
 }
 
+/// Warns that a recovery which takes its metadata from a mirror skips each backup.
+pub(super) fn warn_beside_mirror(unreadable: &[Unreadable]) {
+    for file in unreadable {
+        note(format_args!(
+            "warning: skipping {}: {}; if that backup may be newer than the mirror, or has keys that programs wrote \
+             to the metastore directly, repeat the command as a user who may read it",
+            file.path.display(),
+            io::Error::from(file.error)
+        ));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
