@@ -85,6 +85,8 @@ pub struct Summary {
     /// Whether the backup has a trim that is newer than the last archived record, and the archive has no notes of the
     /// log's trims, or lacks the records from the last justified one. The log may then have no complete snapshot.
     pub may_lack_snapshot: bool,
+    /// The first position in the backup, if the log begins earlier because that trim may depend on a later snapshot.
+    pub omitted_trim: Option<u64>,
     /// Whether a hole in the archive has moved the first position beyond that of the last restored trim.
     pub is_cut_by_hole: bool,
     /// Whether the selected position or time leaves the log without records, although the archive has later ones.

@@ -266,6 +266,10 @@ fn a_trim_comes_back_only_with_the_snapshot_that_follows_it() {
     };
     assert_eq!(plan("behind"), (0..10, false));
     assert_eq!(plan("current"), (10..12, false));
+    let restore = "archive restore ./bucket --all --settings saved.backup --dry-run behind current";
+    let warnings = run(&cluster, restore).stderr;
+    assert!(warnings.contains("behind begins at position 0, although it was trimmed before 10"));
+    assert!(!warnings.contains("current begins"), "{warnings}");
     assert_eq!(plan("current --before 11"), (0..11, false));
     assert_eq!(plan("late"), (10..12, false));
     assert_eq!(plan("late --before 11"), (10..11, true));

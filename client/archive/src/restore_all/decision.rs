@@ -267,6 +267,15 @@ fn summarize(
     let after_hole = lineage.index(&source, branch).after_last_hole(end).unwrap_or(0);
     let is_cut_by_hole = saved.is_some() && after_hole > wanted_first;
 
+    let mut omitted_trim = None;
+    if let Some(saved) = saved
+        && is_trimmed_by_program(saved)
+        && plan.records() > 0
+        && plan.positions().start < saved.metadata.first()
+    {
+        omitted_trim = Some(saved.metadata.first());
+    }
+
     let archived_end = lineage.index(&source, branch).positions().end;
     let has_earlier_end = matches!(facts.before, Ok(Some(before)) if before < archived_end);
 
@@ -274,6 +283,7 @@ fn summarize(
         ends_too_early: has_earlier_end && plan.records() == 0,
         longer_origin,
         may_lack_snapshot: saved.is_some_and(|saved| may_lack_snapshot(facts, saved, &source, end)),
+        omitted_trim,
         is_cut_by_hole,
         warnings: lineage.warnings(),
         source,

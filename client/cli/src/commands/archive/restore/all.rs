@@ -191,6 +191,13 @@ fn warn_of_plan(name: &str, summary: &Summary) {
             summary.positions.start
         ));
     }
+    if let Some(trim) = summary.omitted_trim {
+        note(format_args!(
+            "warning: log {name} begins at position {}, although it was trimmed before {trim} in the backup, because \
+             that trim may depend on a snapshot that is not restored; if the log has no snapshots, trim it again",
+            summary.positions.start
+        ));
+    }
     if summary.may_lack_snapshot {
         note(format_args!(
             "warning: the backup is newer than the restored records of log {name}, so the log may begin after its \
