@@ -109,6 +109,7 @@ fn a_time_before_a_restore_leads_to_the_original_records_or_a_warning() {
     assert_sets("orders", "0s", 300, false);
     assert_sets("orders", &at_200, 150, true);
     assert_sets("orders", &format!("{at_200} --archive ./unmounted"), 150, true);
+    assert_sets("orders", &format!("{at_200} --archive ftp://invalid"), 150, true);
     fs::remove_file(&objects[1]).unwrap();
     assert_sets("orders", &format!("{at_200} --archive ./bucket"), 150, true);
 }
