@@ -21,6 +21,7 @@ from .health import HealthWatch
 from .operators import LONG_RUN, ClientOperator, ServerOperator
 from .processes import DEADLINE, Failure, Supervisor, for_each, report, require, until, within
 from .resources import ResourceWatch, require_no_panics
+from .s3 import S3
 from .service import Service
 from .workloads import Workloads, note_json, note_takeover
 
@@ -33,7 +34,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--tenants", type=int, default=200, help="the number of the service's logs (default: 200)")
     parser.add_argument("--old", type=Path, help="the command of an earlier release, from which to upgrade")
     parser.add_argument("--dir", type=Path, default=ROOT / "target/soak", help="where the run's directory is created")
-    for name in ("--inkfast", "--library", "--rust-driver"):
+    for name in ("--inkfast", "--library", "--rust-driver", "--processes"):
         parser.add_argument(name, type=Path, required=True, help=argparse.SUPPRESS)
     return parser.parse_args()
 
@@ -44,6 +45,7 @@ class Soak:
         inkfast = Path(shutil.copy(arguments.inkfast, home / "inkfast"))
         library = Path(shutil.copy(arguments.library, home / "libinkfast_c.so"))
         rust_driver = Path(shutil.copy(arguments.rust_driver, home / "rust-driver"))
+        processes = Path(shutil.copy(arguments.processes, home / "processes"))
         self.seconds: int = arguments.seconds
         self.supervisor = Supervisor(home / "logs")
         self.cluster = Cluster(self.supervisor, home, inkfast, arguments.old and arguments.old.resolve())
@@ -51,6 +53,7 @@ class Soak:
         self.workloads = Workloads(self.context, arguments.rate << 10)
         self.service = Service(self.context, max(2, arguments.tenants))
         self.logs = [*self.workloads.logs, *self.service.logs]
+        self.s3 = S3(self.supervisor, processes, home)
         # Each pass stores an object for each active log.
         self.archiver = Archiver(self.cluster, interval=max(2, arguments.tenants // 10))
         programs = [*self.workloads.identities(), self.service.identity, self.archiver.identity]
@@ -72,6 +75,7 @@ class Soak:
             await self.supervisor.close()
             self._summarise()
         require_no_panics(self.supervisor.logs)
+        self.s3.require_no_refusals()
         self.access.check_audit_logs()
         self.access.require_intended_denials()
         self.resources.require_no_leaks()
@@ -80,6 +84,7 @@ class Soak:
         workloads, service, spawn = self.workloads, self.service, self.supervisor.spawn
         spawn(self.resources.run())
         spawn(self.access.watch_audit_logs())
+        await self.s3.start()
         await self.cluster.slow_down_disks(ROOT / "scripts/bench/volume.c")
         await self.cluster.deploy(list(self.access.identities))
         await self.access.set_up()
@@ -95,7 +100,7 @@ class Soak:
             await asyncio.sleep(min(120, self.seconds / 4))  # The earlier release stores and trims some segments.
             await self.servers.perform(self.servers.upgrade)
             await workloads.set_policies()
-        await self.archiver.set_up(workloads.logs)
+        await self.archiver.set_up(workloads.logs, await self.s3.connect())
         await service.set_policies()
         archiving = spawn(self.archiver.run())
         # These need upgraded servers. After the roll, a trim of the log `archive` has something to delete.
@@ -191,7 +196,7 @@ class Soak:
     async def _restore(self, backup: Path, sealed: list[History]) -> None:
         """bookie/docs/disaster-recovery.md, "The whole cluster"."""
         cluster = self.cluster
-        await cluster.run("archive", "restore", self.archiver.directory, "--all", "--settings", backup)
+        await cluster.run("archive", "restore", self.archiver.url, "--all", "--settings", backup)
         # The restore itself must deny access by default. It gives the logs new ledgers, and deletes ledger 0.
         await self.access.verify_acls()
         await cluster.run("status", *WAIT)

@@ -1,4 +1,4 @@
-"""An archiver that copies all logs to a directory, and the check that this alone has every confirmed record."""
+"""An archiver that copies all logs, and the check that the archive alone has every confirmed record."""
 
 import asyncio
 
@@ -11,14 +11,18 @@ from .workloads import note_json
 
 class Archiver:
     def __init__(self, cluster: Cluster, interval: int) -> None:
-        self.cluster, self.directory, self.interval = cluster, cluster.home / "archive", interval
+        self.cluster, self.interval = cluster, interval
+        self.url = str(cluster.home / "archive")
         self.identity = Identity("archiver", {"*": ["read"]})
         self.process: Process | None = None
         # The first position from which a log's policy has waited for the archiver, if it had one before.
         self.firsts: dict[str, int] = {}
 
-    async def set_up(self, logs: list[History]) -> None:
-        await self.cluster.run("archive", "init", self.directory)
+    async def set_up(self, logs: list[History], bucket: str | None) -> None:
+        """Without the URL of a bucket, the archive is a directory."""
+        if bucket:
+            self.url = bucket
+        await self.cluster.run("archive", "init", self.url)
         for log in logs:
             if log.max_age or log.max_bytes:
                 self.firsts[log.name] = (await self.cluster.query("log", "show", log.name))["first"]
@@ -26,7 +30,7 @@ class Archiver:
     async def run(self) -> None:
         """Restarts the archiver after each kill. It also exits if it finds no metastore at its start."""
         config = {"INKFAST_CONFIG": self.cluster.config("archiver")}
-        command = [self.cluster.inkfast, "archive", "copy", self.directory, "*", "--every", f"{self.interval}s"]
+        command = [self.cluster.inkfast, "archive", "copy", self.url, "*", "--every", f"{self.interval}s"]
         while True:
             self.process = process = await self.cluster.supervisor.start("archiver", command, config)
             status = await process.child.wait()
@@ -35,12 +39,12 @@ class Archiver:
 
     async def finish(self) -> None:
         """Copies the rest, while the other archiver is still running."""
-        await self.cluster.run("--config", self.cluster.config("archiver"), "archive", "copy", self.directory, "*")
-        await self.cluster.run("archive", "check", self.directory, *(["--allow-holes"] * any(self.firsts.values())))
+        await self.cluster.run("--config", self.cluster.config("archiver"), "archive", "copy", self.url, "*")
+        await self.cluster.run("archive", "check", self.url, *(["--allow-holes"] * any(self.firsts.values())))
 
     async def verify(self, log: History) -> None:
         position = self.firsts.get(log.name, 0)
-        command = [self.cluster.inkfast, "archive", "read", self.directory, log.name, "--from", position, "--json"]
+        command = [self.cluster.inkfast, "archive", "read", self.url, log.name, "--from", position, "--json"]
         process = await self.cluster.supervisor.start("command-archive", command, {})
         while line := await within(f"reading {log.name} from the archive", process.receive()):
             note_json(log, "the archive", position, line)

@@ -82,6 +82,9 @@ class Process:
         self.stdin, self.stdout = child.stdin, child.stdout
         self.log_offset = log_offset
         self.was_stopped = False
+        # A fixture is not part of the product, so its resources have no limit. It exits at the end of its input, after
+        # it has stopped its own children.
+        self.is_fixture = False
 
     @property
     def is_running(self) -> bool:
@@ -132,12 +135,21 @@ class Process:
         return f"{self.name} exited with {self.child.returncode}: {self.last_words()}"
 
 
+def is_inherited(variable: str) -> bool:
+    """The caller's own cluster, archive, credentials and proxies must stay out of reach."""
+    if variable in ("INKFAST_CONFIG", "INKFAST_ARCHIVE"):
+        return False
+    return not variable.startswith(("AWS_", "INKFAST_S3_")) and not variable.lower().endswith("_proxy")
+
+
 class Supervisor:
     """Owns all processes and tasks of a run."""
 
     def __init__(self, logs: Path) -> None:
         logs.mkdir()
         self.logs = logs
+        # The environment of all processes.
+        self.variables = {key: value for key, value in os.environ.items() if is_inherited(key)}
         self.processes: list[Process] = []
         self.tasks: set[asyncio.Task[None]] = set()
         self.outcome: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -147,8 +159,6 @@ class Supervisor:
 
     async def start(self, name: str, command: Sequence[object], variables: Mapping[str, object]) -> Process:
         log, words = self.log_of(name), [str(word) for word in command]
-        # The caller's own cluster must stay out of reach.
-        inherited = {key: value for key, value in os.environ.items() if key != "INKFAST_CONFIG"}
         with log.open("a") as errors:
             print(f"== {time.strftime('%H:%M:%S', time.gmtime())}", *words, file=errors, flush=True)
             offset = errors.tell()
@@ -157,7 +167,7 @@ class Supervisor:
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=errors,
-                env=inherited | {key: str(value) for key, value in variables.items()},
+                env=self.variables | {key: str(value) for key, value in variables.items()},
                 limit=64 << 20,
             )
         process = Process(name, child, log, offset)
@@ -187,5 +197,8 @@ class Supervisor:
         for task in asyncio.all_tasks() - {asyncio.current_task()}:
             task.cancel()
         for process in self.processes:
-            process.kill(signal.SIGKILL)
+            if process.is_fixture:
+                process.stdin.close()
+            else:
+                process.kill(signal.SIGKILL)
         await asyncio.gather(*(process.wait() for process in self.processes))

@@ -62,7 +62,7 @@ class ResourceWatch:
         with (self.cluster.supervisor.logs / "resources.tsv").open("w", buffering=1) as table:
             while True:
                 for process in self.cluster.supervisor.processes:
-                    if process.is_running and (values := measure(process)):
+                    if process.is_running and not process.is_fixture and (values := measure(process)):
                         print(process.name, process.child.pid, *values.values(), sep="\t", file=table)
                         for resource, value in values.items():
                             self._check_process(process, resource, value)
