@@ -111,6 +111,8 @@ class Soak:
         spawn(self.health.watch_status())
         spawn(self.health.watch_metrics())
         await self._ordinary_events()
+        if self.seconds >= LONG_RUN:
+            await self._change_addresses()
         end = time.monotonic() + self.seconds
         await asyncio.gather(self.servers.run(end), self.clients.run(end))
         await within("the end of the paused commands", asyncio.gather(*self.servers.paused, *self.clients.paused))
@@ -154,6 +156,12 @@ class Soak:
         if self.seconds >= LONG_RUN:
             operations += [servers.rolling_restart, servers.join_member, servers.drain_bookie, servers.rebalance]
         for operation in operations:
+            await servers.perform(operation)
+
+    async def _change_addresses(self) -> None:
+        """No client is restarted yet, so those that are running must find the new addresses."""
+        servers = self.servers
+        for operation in (servers.move_member, servers.swap_members, servers.move_bookies, servers.swap_bookies):
             await servers.perform(operation)
 
     async def _await_retention(self, log: History) -> None:

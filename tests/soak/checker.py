@@ -64,6 +64,8 @@ class History:
     positions: dict[Record, int] = field(default_factory=dict)
     refusals: dict[Record, float] = field(default_factory=dict)
     confirmations: int = 0
+    # When the newest confirmed record was submitted.
+    newest_confirmed: float = 0
     # The first position of each epoch.
     takeovers: dict[int, int] = field(default_factory=dict)
     fenced_below: int = 0
@@ -95,6 +97,7 @@ class History:
         self.require(not record.burst.is_from_fenced_writer, f"{record} was submitted after a fence, and confirmed")
         self._place(record, position, "its writer")
         self.confirmations += 1
+        self.newest_confirmed = max(self.newest_confirmed, record.burst.submitted)
 
     def refuse(self, record: Record) -> None:
         self.refusals[record] = time.monotonic()

@@ -17,6 +17,8 @@ from . import network
 from .processes import DEADLINE, Failure, Process, Supervisor, report, require, within
 
 RACKS = ("r1", "r2", "r3")
+# A bookie that cannot reach the metastore's leader loses its registration after this many seconds.
+LEASE = 5
 # For the commands that wait: they give up, and print the reason, before the deadline.
 WAIT = ("--wait", f"{DEADLINE - 60}s")
 
@@ -27,7 +29,9 @@ class Daemon:
     name: str
     rack: str
     directory: Path
-    address: str = field(default_factory=network.new_address)
+    host: str = field(default_factory=network.new_host)
+    # The port is 0 until the first start.
+    port: int = 0
     process: Process | None = None
     # Holds the port while the daemon is down, so that the system gives it to no other program.
     placeholder: socket.socket | None = None
@@ -38,12 +42,16 @@ class Daemon:
         return self.process
 
     @property
-    def host(self) -> str:
-        return self.address.split(":")[0]
+    def host_name(self) -> str:
+        """Only the names of members resolve."""
+        return f"{self.name}.soak.test"
 
     @property
-    def port(self) -> int:
-        return int(self.address.split(":")[1])
+    def address(self) -> str:
+        """Returns the advertised address. That of a member stays the same when its IP address changes."""
+        if self.kind == "metastore":
+            return f"{self.host_name}:{self.port}"
+        return f"{self.host}:{self.port}"
 
 
 class Cluster:
@@ -56,6 +64,11 @@ class Cluster:
         self.retired: list[Daemon] = []
         self.certs = home / "certs"
         self.backups = home / "backups"
+        # The IP address of each host name: see `host.c`.
+        self.names = home / "names"
+        # All members use the port of this socket, so that a stale IP address can lead to another member.
+        self.member_port_holder = socket.socket(type=socket.SOCK_DGRAM)
+        self.member_port_holder.bind((network.CLIENT_HOST, 0))
         # The names in the clients' certificates.
         self.identities: list[str] = []
         # The libraries that each kind of daemon preloads.
@@ -81,7 +94,9 @@ class Cluster:
     async def deploy(self, identities: list[str]) -> None:
         """Follows bookie/docs/deploy.md, with one bookie in the first rack and two in each of the others."""
         self.identities = identities
-        await self._preload(Path(__file__).with_name("host.c"), "metastore", "bookie")
+        library = await self._preload(Path(__file__).with_name("host.c"), "metastore", "bookie")
+        self.names.mkdir()
+        self.supervisor.variables.update(LD_PRELOAD=str(library), SOAK_NAMES=str(self.names))
         await self.run("certs", "create", "--dir", self.certs, "--cluster", "soak", command=self.installed)
         await self.run("certs", "create", "--dir", self.certs, "--name", *identities, command=self.installed)
         self.distribute("*")
@@ -91,14 +106,15 @@ class Cluster:
         """Gives the bookies a model of a cloud volume."""
         await self._preload(source, "bookie")
 
-    async def _preload(self, source: Path, *kinds: str) -> None:
+    async def _preload(self, source: Path, *kinds: str) -> Path:
         """Compiles a library, for some kinds of daemons to preload."""
         library = self.home / f"{source.stem}.so"
-        command: list[object] = ["cc", "-Wall", "-Wextra", "-shared", "-fPIC", "-o", library, source]
+        command: list[object] = ["cc", "-Wall", "-Wextra", "-shared", "-fPIC", "-o", library, source, "-ldl"]
         compiler = await self.supervisor.start("cc", command, {})
         require(await compiler.wait() == 0, compiler.describe_exit())
         for kind in kinds:
             self.libraries[kind].append(str(library))
+        return library
 
     async def rebuild(self) -> None:
         """Destroys all servers with their disks, and creates an empty cluster with the same certificates."""
@@ -149,11 +165,12 @@ class Cluster:
 
     def _options(self, daemon: Daemon, joins: bool) -> list[object]:
         options: list[object] = ["--dir", daemon.directory, "--certs", self.home / f"certs-{daemon.rack}"]
-        options += ["--listen", daemon.address, "--http", "127.0.0.1:0"]
-        others = ",".join(it.address for it in self.members if it is not daemon and not it.address.endswith(":0"))
+        options += ["--listen", f"{daemon.host}:{daemon.port}", "--http", "127.0.0.1:0"]
+        others = ",".join(it.address for it in self.members if it is not daemon and it.port)
         if daemon.kind == "bookie":
             # The smallest memory budget fills early, after which growth is a leak.
-            return [*options, "--metastore", others, "--rack", daemon.rack, "--memory", 32 << 20, "--lease", "5s"]
+            return [*options, "--metastore", others, "--rack", daemon.rack, "--memory", 32 << 20, "--lease", f"{LEASE}s"]
+        options += ["--advertise", daemon.address]
         if self.is_upgraded:
             options += ["--rack", daemon.rack, "--backup-dir", self.backups / daemon.name]
             options += ["--backup-interval", "10s", "--backup-keep", 3]
@@ -162,6 +179,10 @@ class Cluster:
     async def start(self, daemon: Daemon, *options: str, joins: bool = True) -> None:
         if daemon.placeholder:
             daemon.placeholder.close()
+        if daemon.kind == "metastore":
+            daemon.port = self.member_port_holder.getsockname()[1]
+            if not (name := self.names / daemon.host_name).is_symlink():
+                name.symlink_to(daemon.host)
         command = [self.installed, "start", daemon.kind, *self._options(daemon, joins), *options]
         variables: dict[str, object] = {"LD_PRELOAD": ":".join(self.libraries[daemon.kind]), "SOAK_HOST": daemon.host}
         if "RUST_LOG" in os.environ:
@@ -169,9 +190,9 @@ class Cluster:
             variables["RUST_LOG"] = f"{os.environ['RUST_LOG']},inkfast_audit=info,inkfast::http=info"
         daemon.process = process = await self.supervisor.start(daemon.name, command, variables)
         line = await within(f"the start of {daemon.name}", process.receive())
-        if not (ready := re.match(r"ready .*?(127\.[\d.]+:\d+)", line or "")):
+        if not (ready := re.match(r"ready \w+ \S+:(\d+)", line or "")):
             raise Failure(f"{daemon.name} printed {line!r} instead of `ready`: {process.last_words()}")
-        daemon.address = ready[1]
+        daemon.port = int(ready[1])
         # The placeholder leaves the port free while a daemon starts, which is when others open sockets too.
         network.reserve(it.port for it in self.daemons if it.port)
         self.supervisor.spawn(self._watch(process))
@@ -186,6 +207,16 @@ class Cluster:
         require(status == (0 if number == signal.SIGTERM else -number), f"{number.name}: {process.describe_exit()}")
         daemon.placeholder = socket.socket(type=socket.SOCK_DGRAM)
         daemon.placeholder.bind((daemon.host, daemon.port))
+
+    def move(self, daemon: Daemon, host: str, port: int) -> None:
+        """Gives a stopped daemon another address. As with a container, its name does not resolve until it starts."""
+        assert daemon.placeholder and not daemon.process, f"{daemon.name} is not stopped"
+        report(f"  {daemon.name} moves from {daemon.host}:{daemon.port} to {host}:{port}")
+        daemon.placeholder.close()
+        daemon.host = host
+        daemon.port = port
+        if daemon.kind == "metastore":
+            (self.names / daemon.host_name).unlink()
 
     async def attempt(
         self,

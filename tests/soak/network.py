@@ -46,9 +46,9 @@ def can_partition() -> bool:
     return IS_ISOLATED in os.environ
 
 
-def new_address() -> str:
-    """Returns an address for a daemon, with a loopback IP address of its own and a port that the system picks."""
-    return f"{IPv4Address(CLIENT_HOST) + next(_host_numbers)}:0"
+def new_host() -> str:
+    """Returns a loopback IP address that no daemon has had."""
+    return str(IPv4Address(CLIENT_HOST) + next(_host_numbers))
 
 
 def reserve(ports: Iterable[int]) -> None:

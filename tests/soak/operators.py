@@ -14,7 +14,7 @@ from .access import Access
 from .archive import Archiver
 from .checker import History
 from .clients import Client
-from .cluster import RACKS, WAIT, Cluster, Daemon, spell
+from .cluster import LEASE, RACKS, WAIT, Cluster, Daemon, spell
 from .health import HealthWatch
 from .processes import DEADLINE, Process, first_of, report, require, until, within
 from .service import Service
@@ -104,13 +104,14 @@ class ServerOperator(Operator):
             *(self.freeze_bookie, self.freeze_member, self.transfer_leader),
             *(self.replace_disk, self.replace_member, self.lose_bookie, self.drain_bookie, self.rebalance),
             *(self.renew_certificates, self.rotate_ca, self.join_member),
+            *(self.move_member, self.swap_members, self.move_bookies, self.swap_bookies),
             *([self.partition] * 4 if network.can_partition() else []),
             *([self.restore_metastore] if self.counts["restore_metastore"] < 3 else []),
         ]
 
     async def perform(self, operation: Operation) -> None:
         ordinary = [
-            *(self.rolling_restart, self.restart_rack, self.join_member, self.transfer_leader),
+            *(self.rolling_restart, self.restart_rack, self.join_member, self.transfer_leader, self.move_member),
             *(self.drain_bookie, self.rebalance, self.renew_certificates, self.rotate_ca, self.restore_metastore),
         ]
         period = self.health.event(operation.__name__) if operation in ordinary else self.health.fault()
@@ -193,6 +194,66 @@ class ServerOperator(Operator):
         await self.linger(40)
         network.heal()
         self.dropped = network.dropped()
+
+    async def move_member(self) -> None:
+        """A member returns at a new IP address, under its old host name."""
+        member = await self._stoppable(self.cluster.members[1:])
+        await self._move([member], [(network.new_host(), member.port)], signal.SIGTERM)
+        await self._require_found_as_leader(member)
+
+    async def swap_members(self) -> None:
+        """Two members return at each other's IP addresses. The metastore has no majority in between."""
+        members = self.cluster.members[1:]
+        for member in members:
+            await self.cluster.can_stop(member)
+        await self._swap(members)
+        await self._require_found_as_leader(self.random.choice(members))
+
+    async def move_bookies(self) -> None:
+        """bookie/docs/operate.md, "Move a daemon": the bookies of a rack return at new addresses."""
+        bookies = [daemon for daemon in await self._stoppable_rack() if daemon.kind == "bookie"]
+        await self._move(bookies, [(network.new_host(), bookie.port) for bookie in bookies], signal.SIGTERM)
+        await self._require_found_by_writers(bookies)
+
+    async def swap_bookies(self) -> None:
+        """The bookies of a rack return at each other's addresses."""
+        bookies = [daemon for daemon in await self._stoppable_rack() if daemon.kind == "bookie"]
+        await self._swap(bookies)
+        await self._require_found_by_writers(bookies)
+
+    async def _swap(self, daemons: list[Daemon]) -> None:
+        first, second = daemons
+        addresses = [(second.host, second.port), (first.host, first.port)]
+        await self._move(daemons, addresses, self.random.choice([signal.SIGTERM, signal.SIGKILL]))
+
+    async def _move(self, daemons: list[Daemon], addresses: list[tuple[str, int]], number: signal.Signals) -> None:
+        await asyncio.gather(*(self.cluster.stop(daemon, number) for daemon in daemons))
+        for daemon, (host, port) in zip(daemons, addresses, strict=True):
+            self.cluster.move(daemon, host, port)
+        await self.linger(5)
+        await asyncio.gather(*(self.cluster.start(daemon) for daemon in daemons))
+
+    async def _require_found_as_leader(self, member: Daemon) -> None:
+        """Makes a moved member the leader, which the bookies and the readers must find. No reader ever restarts."""
+        await self.cluster.run("metastore", "transfer-leader", member.address)
+        since = time.monotonic()
+        # Until its lease expires, a bookie that cannot find the leader still counts as running.
+        await asyncio.sleep(LEASE + 1)
+        readers = self.workloads.readers
+        await until(f"the readers' way to {member.name}", lambda: all(it.reached_metastore > since for it in readers))
+        await self.cluster.run("status", *WAIT)
+
+    async def _require_found_by_writers(self, moved: list[Daemon]) -> None:
+        """Stops all other bookies but the first, so that each confirmation needs an acknowledgement of a moved one."""
+        others = [bookie for bookie in self.cluster.bookies[1:] if bookie not in moved]
+        await self.cluster.can_stop(*others)
+        await asyncio.gather(*(self.cluster.stop(bookie, signal.SIGTERM) for bookie in others))
+        since = time.monotonic()
+        # One log is enough. The other operator may kill a writer whose newest segment is on both stopped bookies, and
+        # then the takeover of that log must wait for them.
+        logs = [self.workloads.bulk, self.workloads.events]
+        await until("a confirmation by a moved bookie", lambda: any(log.newest_confirmed > since for log in logs))
+        await asyncio.gather(*(self.cluster.start(bookie) for bookie in others))
 
     async def transfer_leader(self) -> None:
         self.pause("metastore", "transfer-leader", self.random.choice(self.cluster.members).address)

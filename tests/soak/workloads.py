@@ -210,11 +210,15 @@ class Reader(Driver):
     def __init__(self, context: Context, language: Language, logs: list[History]) -> None:
         super().__init__(context, "reader", language, {log.name: ["read"] for log in logs})
         self.logs = logs
+        # When the reader sent its last request that the metastore has responded to.
+        self.reached_metastore = 0.0
 
     async def work(self) -> None:
         while not await is_set_within(self.context.ending, 2):
             log = self.random.choice(self.logs)
+            asked = time.monotonic()
             if (info := await self.call(f"info {log.name}")).is_ok:
+                self.reached_metastore = asked
                 first, end = map(int, info.words[:2])
                 log.starts_at(first)
                 await self._read(log, self.random.randint(first, end), self.random.randint(1, 30))
@@ -268,6 +272,7 @@ class Workloads:
         self.context = context
         bulk, events, archive = History("bulk", max_bytes=16 * rate), History("events", max_age=10), History("archive")
         lines, idle = History("lines"), [History(f"idle-{language}") for language in LANGUAGES]
+        self.bulk, self.events = bulk, events
         self.busy_logs = [bulk, events, archive]
         self.logs = [*self.busy_logs, lines, *idle]
         self.busy_writers = [
