@@ -18,7 +18,8 @@ from .checker import History
 from .clients import ROOT, Context
 from .cluster import WAIT, Cluster
 from .health import HealthWatch
-from .operators import LONG_RUN, ClientOperator, ServerOperator
+from .imports import Imports
+from .operators import LONG_RUN, ClientOperator, ServerOperator, scale_of
 from .processes import DEADLINE, Failure, Supervisor, for_each, report, require, until, within
 from .resources import ResourceWatch, require_no_panics
 from .s3 import S3
@@ -52,17 +53,21 @@ class Soak:
         self.context = Context(self.cluster, arguments.seed, library, rust_driver, asyncio.Event())
         self.workloads = Workloads(self.context, arguments.rate << 10)
         self.service = Service(self.context, max(2, arguments.tenants))
-        self.logs = [*self.workloads.logs, *self.service.logs]
+        self.imports = Imports(self.context, arguments.rate << 10, scale_of(self.seconds))
+        self.logs = [*self.workloads.logs, *self.service.logs, *self.imports.logs]
         self.s3 = S3(self.supervisor, processes, home)
         # Each pass stores an object for each active log.
         self.archiver = Archiver(self.cluster, interval=max(2, arguments.tenants // 10))
         programs = [*self.workloads.identities(), self.service.identity, self.archiver.identity]
+        programs += [importer.identity for importer in self.imports.importers]
         self.access = Access(self.cluster, programs)
         self.health = HealthWatch(self.cluster)
         self.servers = ServerOperator(
-            self.cluster, self.workloads, self.service, self.seconds, self.access, self.health
+            self.cluster, self.workloads, self.service, self.imports, self.seconds, self.access, self.health
         )
-        self.clients = ClientOperator(self.cluster, self.workloads, self.service, self.seconds, self.archiver)
+        self.clients = ClientOperator(
+            self.cluster, self.workloads, self.service, self.imports, self.seconds, self.archiver
+        )
         self.resources = ResourceWatch(self.cluster, self.logs)
 
     async def run(self) -> None:
@@ -102,6 +107,8 @@ class Soak:
             await workloads.set_policies()
         await self.archiver.set_up(workloads.logs, await self.s3.connect())
         await service.set_policies()
+        for importer in self.imports.importers:
+            await importer.set_up()
         archiving = spawn(self.archiver.run())
         # These need upgraded servers. After the roll, a trim of the log `archive` has something to delete.
         await self.cluster.run("log", "roll", "archive")
@@ -116,6 +123,8 @@ class Soak:
         end = time.monotonic() + self.seconds
         await asyncio.gather(self.servers.run(end), self.clients.run(end))
         await within("the end of the paused commands", asyncio.gather(*self.servers.paused, *self.clients.paused))
+        # Retention may have trimmed all earlier imports, and the restore is to have one.
+        await self.imports.fast.run()
 
         report("verifying")
         self.context.ending.set()
@@ -152,8 +161,10 @@ class Soak:
             await self.clients.perform(self.clients.kill_leader)
             await self.clients.perform(self.clients.fail_over_service)
             await self.workloads.await_confirmations(self.workloads.busy_logs)
-        operations = [servers.restart_rack]
+        operations = [servers.restart_rack, servers.import_over_limited_link]
         if self.seconds >= LONG_RUN:
+            with self.health.event("import_file"):
+                await self.clients.perform(self.clients.import_file)
             operations += [servers.rolling_restart, servers.join_member, servers.drain_bookie, servers.rebalance]
         for operation in operations:
             await servers.perform(operation)
@@ -217,8 +228,8 @@ class Soak:
             if any(log is it for it in sealed):
                 log.require((await cluster.query("log", "show", log.name))["sealed"], "the restore has lost the seal")
             else:
-                # Only logs of tenants are not sealed.
-                output = await cluster.run("--config", cluster.config(self.service.name), "log", "write", log.name)
+                writer = self.service.name if log.name.startswith("tenant-") else "admin"
+                output = await cluster.run("--config", cluster.config(writer), "log", "write", log.name)
                 restored = History(log.name)
                 note_takeover(restored, output)
                 log.require(min(restored.takeovers.values()) > end, f"the restore has left no gap: {output}")
@@ -231,7 +242,8 @@ class Soak:
         require(output is None and stranger in problem, f"the restore has lost the ACLs: {problem}")
 
     def _summarise(self) -> None:
-        groups = {f"log {log.name}": [log] for log in self.workloads.logs} | {"tenants": self.service.logs}
+        groups = {f"log {log.name}": [log] for log in (*self.workloads.logs, *self.imports.logs)}
+        groups["tenants"] = self.service.logs
         for name, logs in groups.items():
             report(
                 f"{name}: {sum(log.confirmations for log in logs)} confirmed, "

@@ -85,11 +85,19 @@ class History:
         self.takeovers[epoch] = start
         self.fenced_below = max(self.fenced_below, epoch)
 
-    def submit(self, epoch: int, payload: str, count: int, task: int = 0) -> tuple[Burst, str]:
-        """Returns a new burst, and the prefix of its records."""
+    def next_prefix(self, payload: str) -> str:
+        """Returns the prefix of the records of the next burst."""
+        return f"{payload}.{len(self.bursts)}."
+
+    def submit(
+        self, epoch: int, payload: str, count: int, task: int = 0, submitted: float | None = None
+    ) -> tuple[Burst, str]:
+        """Returns a new burst, and the prefix of its records. By default, it is submitted now."""
+        if submitted is None:
+            submitted = time.monotonic()
         number, checksum = len(self.bursts), zlib.crc32(payload.encode())
-        prefix = f"{payload}.{number}."
-        burst = Burst(number, count, checksum, len(prefix), epoch, task, time.monotonic(), epoch < self.fenced_below)
+        prefix = self.next_prefix(payload)
+        burst = Burst(number, count, checksum, len(prefix), epoch, task, submitted, epoch < self.fenced_below)
         self.bursts.append(burst)
         return burst, prefix
 

@@ -169,7 +169,17 @@ class Cluster:
         others = ",".join(it.address for it in self.members if it is not daemon and it.port)
         if daemon.kind == "bookie":
             # The smallest memory budget fills early, after which growth is a leak.
-            return [*options, "--metastore", others, "--rack", daemon.rack, "--memory", 32 << 20, "--lease", f"{LEASE}s"]
+            return [
+                *options,
+                "--metastore",
+                others,
+                "--rack",
+                daemon.rack,
+                "--memory",
+                32 << 20,
+                "--lease",
+                f"{LEASE}s",
+            ]
         options += ["--advertise", daemon.address]
         if self.is_upgraded:
             options += ["--rack", daemon.rack, "--backup-dir", self.backups / daemon.name]

@@ -1,4 +1,4 @@
-"""Network partitions. The run has a network namespace of its own, whose loopback device silently drops datagrams."""
+"""Partitions and a limited link. The run has a network namespace, whose loopback device drops and delays datagrams."""
 
 import itertools
 import os
@@ -15,17 +15,27 @@ Link = tuple[str, str]
 
 CLIENT_HOST = "127.0.0.1"
 _host_numbers = itertools.count(1)
+# A client at this address is behind a link of 5 Mbit/s in each direction. The rate is in bytes per second.
+LIMITED_HOST = "127.1.0.1"
+LINK_RATE = 5_000_000 // 8
 
 ISOLATE = ("unshare", "--net", "--map-root-user")
 IS_ISOLATED = "INKFAST_SOAK_IS_ISOLATED"
-# The class 1:1 has no room in its queue. All other traffic bypasses the classes.
-SET_UP = """
+# The class 1:1 has no room in its queue, and the filters of priority 1 lead to it. The classes 1:2 and 1:3 are the two
+# directions of the limited link, with queues of 200 ms. All other traffic bypasses the classes.
+SET_UP = f"""
     ip link set lo up
     tc qdisc add dev lo root handle 1: htb direct_qlen 100000
     tc class add dev lo parent 1: classid 1:1 htb rate 1gbit quantum 1500
     tc qdisc add dev lo parent 1:1 pfifo limit 0
     tc filter add dev lo parent 1: protocol ip prio 1 u32 match ip dport 0 0xffff flowid 1:1
-    tc filter del dev lo parent 1:
+    tc filter del dev lo parent 1: prio 1
+    for class in 1:2 1:3; do
+        tc class add dev lo parent 1: classid $class htb rate {8 * LINK_RATE}bit quantum 1500
+        tc qdisc add dev lo parent $class bfifo limit {LINK_RATE // 5}
+    done
+    tc filter add dev lo parent 1: protocol ip prio 2 u32 match ip src {LIMITED_HOST}/32 flowid 1:2
+    tc filter add dev lo parent 1: protocol ip prio 2 u32 match ip dst {LIMITED_HOST}/32 flowid 1:3
 """
 
 
@@ -67,13 +77,19 @@ def cut(links: Iterable[Link]) -> None:
 
 
 def heal() -> None:
-    _tc("filter", "del", "dev", "lo", "parent", "1:")
+    _tc("filter", "del", "dev", "lo", "parent", "1:", "prio", "1")
 
 
 def dropped() -> int:
-    """Returns how many datagrams were dropped in this run."""
+    """Returns how many datagrams the partitions have dropped in this run."""
     words = _tc("-s", "qdisc", "show", "dev", "lo", "parent", "1:1").split()
     return int(words[words.index("(dropped") + 1].rstrip(","))
+
+
+def sent_over_limited_link() -> int:
+    """Returns how many bytes the limited link has carried away from its client in this run."""
+    words = _tc("-s", "class", "show", "dev", "lo", "classid", "1:2").split()
+    return int(words[words.index("Sent") + 1])
 
 
 def _rule(source: str, destination: str) -> str:

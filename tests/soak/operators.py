@@ -16,6 +16,7 @@ from .checker import History
 from .clients import Client
 from .cluster import LEASE, RACKS, WAIT, Cluster, Daemon, spell
 from .health import HealthWatch
+from .imports import Imports
 from .processes import DEADLINE, Process, first_of, report, require, until, within
 from .service import Service
 from .workloads import Workloads, note_json, note_takeover
@@ -26,11 +27,18 @@ Operation = Callable[[], Awaitable[None]]
 LONG_RUN = 300
 
 
+def scale_of(seconds: int) -> float:
+    """A short run has short faults, and so reaches more kinds of operation."""
+    return min(1, seconds / LONG_RUN)
+
+
 class Operator:
-    def __init__(self, cluster: Cluster, workloads: Workloads, service: Service, seconds: int) -> None:
+    def __init__(
+        self, cluster: Cluster, workloads: Workloads, service: Service, imports: Imports, seconds: int
+    ) -> None:
         self.cluster, self.workloads, self.service = cluster, workloads, service
-        # A short run has short faults, and so reaches more kinds of operation.
-        self.scale = min(1, seconds / LONG_RUN)
+        self.imports = imports
+        self.scale = scale_of(seconds)
         self.random = random.Random(f"{workloads.context.seed} {type(self).__name__}")
         self.paused: list[asyncio.Task[None]] = []
         self.counts: Counter[str] = Counter()
@@ -89,11 +97,12 @@ class ServerOperator(Operator):
         cluster: Cluster,
         workloads: Workloads,
         service: Service,
+        imports: Imports,
         seconds: int,
         access: Access,
         health: HealthWatch,
     ) -> None:
-        super().__init__(cluster, workloads, service, seconds)
+        super().__init__(cluster, workloads, service, imports, seconds)
         self.access = access
         self.health = health
         self.dropped = 0
@@ -105,6 +114,7 @@ class ServerOperator(Operator):
             *(self.replace_disk, self.replace_member, self.lose_bookie, self.drain_bookie, self.rebalance),
             *(self.renew_certificates, self.rotate_ca, self.join_member),
             *(self.move_member, self.swap_members, self.move_bookies, self.swap_bookies),
+            self.import_over_limited_link,
             *([self.partition] * 4 if network.can_partition() else []),
             *([self.restore_metastore] if self.counts["restore_metastore"] < 3 else []),
         ]
@@ -113,6 +123,7 @@ class ServerOperator(Operator):
         ordinary = [
             *(self.rolling_restart, self.restart_rack, self.join_member, self.transfer_leader, self.move_member),
             *(self.drain_bookie, self.rebalance, self.renew_certificates, self.rotate_ca, self.restore_metastore),
+            self.import_over_limited_link,
         ]
         period = self.health.event(operation.__name__) if operation in ordinary else self.health.fault()
         with period:
@@ -255,6 +266,11 @@ class ServerOperator(Operator):
         await until("a confirmation by a moved bookie", lambda: any(log.newest_confirmed > since for log in logs))
         await asyncio.gather(*(self.cluster.start(bookie) for bookie in others))
 
+    async def import_over_limited_link(self) -> None:
+        """This operator runs the import, so that no fault of the servers can excuse a failure or a low rate."""
+        await self.cluster.run("status", *WAIT)
+        await self.imports.slow.run()
+
     async def transfer_leader(self) -> None:
         self.pause("metastore", "transfer-leader", self.random.choice(self.cluster.members).address)
         await self.cluster.run("metastore", "transfer-leader", self.random.choice(self.cluster.members).address)
@@ -351,7 +367,7 @@ class ServerOperator(Operator):
         bookies = ",".join(bookie.address for bookie in cluster.bookies)
         output = await cluster.run("metastore", "recover", *source, "--dir", first.directory, "--bookies", bookies)
         report("  " + output.strip().replace("\n", "\n" + " " * 20))
-        for log in (*self.workloads.logs, *self.service.logs):
+        for log in (*self.workloads.logs, *self.service.logs, *self.imports.logs):
             log.restored(lost_at)
         await cluster.start(first, joins=False)
         await cluster.run("status", *WAIT)
@@ -373,15 +389,21 @@ class ClientOperator(Operator):
     """Disturbs the applications, whatever the state of the cluster. Readers and intruders run undisturbed."""
 
     def __init__(
-        self, cluster: Cluster, workloads: Workloads, service: Service, seconds: int, archiver: Archiver
+        self,
+        cluster: Cluster,
+        workloads: Workloads,
+        service: Service,
+        imports: Imports,
+        seconds: int,
+        archiver: Archiver,
     ) -> None:
-        super().__init__(cluster, workloads, service, seconds)
+        super().__init__(cluster, workloads, service, imports, seconds)
         self.archiver = archiver
 
     def operations(self) -> list[Operation]:
         return [
             *(self.kill_leader, self.freeze_leader, self.fence_leader, self.roll_log, self.pause_commands),
-            *(self.replay_after_failover, self.fail_over_service),
+            *(self.replay_after_failover, self.fail_over_service, self.import_file),
             *(self.kill_idle_writer, self.kill_reader, self.freeze_reader, self.disturb_archiver),
         ]
 
@@ -428,6 +450,9 @@ class ClientOperator(Operator):
 
     async def fail_over_service(self) -> None:
         await within("the takeover and replay of all tenants", self.service.fail_over())
+
+    async def import_file(self) -> None:
+        await self.imports.fast.run()
 
     async def freeze_leader(self) -> None:
         """Its announcement expires after 5 s, and the standby takes over."""
