@@ -51,7 +51,7 @@ class Soak:
         self.supervisor = Supervisor(home / "logs")
         self.cluster = Cluster(self.supervisor, home, inkfast, arguments.old and arguments.old.resolve())
         self.context = Context(self.cluster, arguments.seed, library, rust_driver, asyncio.Event())
-        self.workloads = Workloads(self.context, arguments.rate << 10)
+        self.workloads = Workloads(self.context, arguments.rate << 10, scale_of(self.seconds))
         self.service = Service(self.context, max(2, arguments.tenants))
         self.imports = Imports(self.context, arguments.rate << 10, scale_of(self.seconds))
         self.logs = [*self.workloads.logs, *self.service.logs, *self.imports.logs]
@@ -98,6 +98,7 @@ class Soak:
         report("deployed")
         until_ending = [spawn(it.run()) for it in (*workloads.quiet_writers, *workloads.readers)]
         until_seal = [spawn(it.run()) for it in (*workloads.busy_writers, *workloads.followers, service)]
+        until_seal += [spawn(consumer.run()) for consumer in workloads.late_consumers]
         await workloads.await_confirmations(workloads.logs)
         await until("a confirmation for each tenant", lambda: all(log.confirmations for log in service.logs))
         until_ending.append(spawn(workloads.watch_progress()))
@@ -125,6 +126,7 @@ class Soak:
         await within("the end of the paused commands", asyncio.gather(*self.servers.paused, *self.clients.paused))
         # Retention may have trimmed all earlier imports, and the restore is to have one.
         await self.imports.fast.run()
+        await workloads.await_late_consumers()
 
         report("verifying")
         self.context.ending.set()
@@ -165,6 +167,7 @@ class Soak:
         if self.seconds >= LONG_RUN:
             with self.health.event("import_file"):
                 await self.clients.perform(self.clients.import_file)
+            await self.clients.perform(self.clients.delay_consumer)
             operations += [servers.rolling_restart, servers.join_member, servers.drain_bookie, servers.rebalance]
         for operation in operations:
             await servers.perform(operation)
@@ -194,7 +197,7 @@ class Soak:
         first, end = info["first"], info["next"]
         log.starts_at(first)
         await self._read(log, "the final read", first, end)
-        for it in (*self.workloads.followers, *self.service.consumers):
+        for it in (*self.workloads.followers, *self.workloads.late_consumers, *self.service.consumers):
             log.require(it.log is not log or it.position == end, f"{it.name} ended at {it.position}, not at {end}")
         log.verify(end)
 
@@ -253,6 +256,9 @@ class Soak:
             )
         if times := self.service.failovers:
             report(f"the service's failovers: median {statistics.median(times):.1f} s, longest {max(times):.1f} s")
+        for consumer in self.workloads.late_consumers:
+            times = consumer.catch_ups
+            report(f"{consumer.name}: {len(times)} catch-ups, the longest in {max(times, default=0):.1f} s")
         for operator in (self.servers, self.clients):
             report(", ".join(f"{kind} {count}" for kind, count in operator.counts.items()))
         paused = len(self.servers.paused) + len(self.clients.paused)

@@ -64,6 +64,8 @@ class History:
     positions: dict[Record, int] = field(default_factory=dict)
     refusals: dict[Record, float] = field(default_factory=dict)
     confirmations: int = 0
+    # The position after the last confirmed record.
+    confirmed_end: int = 0
     # When the newest confirmed record was submitted.
     newest_confirmed: float = 0
     # The first position of each epoch.
@@ -105,6 +107,7 @@ class History:
         self.require(not record.burst.is_from_fenced_writer, f"{record} was submitted after a fence, and confirmed")
         self._place(record, position, "its writer")
         self.confirmations += 1
+        self.confirmed_end = max(self.confirmed_end, position + 1)
         self.newest_confirmed = max(self.newest_confirmed, record.burst.submitted)
 
     def refuse(self, record: Record) -> None:

@@ -125,8 +125,12 @@ class Driver(Client):
         """Runs the workload in a new process, until the end of the run."""
         raise NotImplementedError
 
+    async def before_start(self) -> None:
+        """A workload can delay the start of each process."""
+
     async def run(self) -> None:
         while True:
+            await self.before_start()
             try:
                 await within(f"the connection of {self.name}", self._connect())
                 await self.work()

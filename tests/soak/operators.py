@@ -403,7 +403,7 @@ class ClientOperator(Operator):
     def operations(self) -> list[Operation]:
         return [
             *(self.kill_leader, self.freeze_leader, self.fence_leader, self.roll_log, self.pause_commands),
-            *(self.replay_after_failover, self.fail_over_service, self.import_file),
+            *(self.replay_after_failover, self.fail_over_service, self.import_file, self.delay_consumer),
             *(self.kill_idle_writer, self.kill_reader, self.freeze_reader, self.disturb_archiver),
         ]
 
@@ -478,6 +478,14 @@ class ClientOperator(Operator):
 
     async def kill_reader(self) -> None:
         await (await self._process(self.workloads.followers)).stop()
+
+    async def delay_consumer(self) -> None:
+        """Kills a late consumer, which stays down until it is far behind. It catches up during later operations."""
+        consumers = self.workloads.late_consumers
+        await until("a late consumer that has caught up", lambda: any(it.has_caught_up for it in consumers))
+        consumer = self.random.choice([it for it in consumers if it.has_caught_up])
+        consumer.has_caught_up = False
+        await (await self._process([consumer])).stop()
 
     async def freeze_reader(self) -> None:
         """Long enough for retention to reach a consumer's cursor, or to overtake a tail."""

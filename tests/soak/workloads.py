@@ -8,7 +8,7 @@ import time
 from .access import Identity, Permissions
 from .checker import Cursor, History, Record
 from .clients import LANGUAGES, Client, Code, Command, Context, Driver, Language
-from .processes import Failure, Process, is_set_within, require, until, within
+from .processes import Failure, Process, is_set_within, report, require, until, within
 
 # The mean time between two bursts of a busy writer, in seconds.
 PERIOD = 0.4
@@ -148,8 +148,8 @@ class CommandWriter(Command):
 class Consumer(Driver):
     """Reads a log up to its seal, and commits its cursor from time to time."""
 
-    def __init__(self, context: Context, language: Language, log: History) -> None:
-        super().__init__(context, "consumer", language, {log.name: ["read"]})
+    def __init__(self, context: Context, language: Language, log: History, role: str = "consumer") -> None:
+        super().__init__(context, role, language, {log.name: ["read"]})
         self.log, self.position = log, 0
         self.cursor = log.cursors[self.name] = Cursor()
 
@@ -178,6 +178,37 @@ class Consumer(Driver):
                 if response.is_ok:
                     self.log.committed(self.name, self.position, asked)
         return True
+
+
+class LateConsumer(Consumer):
+    """Starts only when it is `backlog` records behind, and must then catch up while the writers continue."""
+
+    def __init__(self, context: Context, language: Language, log: History, backlog: int) -> None:
+        super().__init__(context, language, log, "late-consumer")
+        self.backlog = backlog
+        self.has_caught_up = False
+        # The seconds that each catch-up took.
+        self.catch_ups: list[float] = []
+
+    @property
+    def lag(self) -> int:
+        return self.log.confirmed_end - self.position
+
+    async def before_start(self) -> None:
+        self.has_caught_up = False
+        # `watch_progress` has the deadline. At the end of the run, the cursor must no longer hold back retention.
+        while self.lag < self.backlog:
+            if await is_set_within(self.context.ending, 0.5):
+                return
+        self.context.cluster.supervisor.spawn(self._await_catch_up())
+
+    async def _await_catch_up(self) -> None:
+        lag = self.lag
+        started = time.monotonic()
+        await until(f"the catch-up of {self.name} from {lag} positions behind", lambda: self.lag <= 0)
+        self.catch_ups.append(time.monotonic() - started)
+        self.has_caught_up = True
+        report(f"  {self.name} has caught up from {lag} positions behind in {self.catch_ups[-1]:.1f} s")
 
 
 class Tail(Command):
@@ -266,9 +297,12 @@ class Intruder(Driver):
 
 
 class Workloads:
-    """All logs and their clients. `rate` is that of the log `bulk`, in bytes per second."""
+    """All logs and their clients. `rate` is that of the log `bulk`, in bytes per second.
 
-    def __init__(self, context: Context, rate: int) -> None:
+    A short run has a `scale` below 1.
+    """
+
+    def __init__(self, context: Context, rate: int, scale: float) -> None:
         self.context = context
         bulk, events, archive = History("bulk", max_bytes=16 * rate), History("events", max_age=10), History("archive")
         lines, idle = History("lines"), [History(f"idle-{language}") for language in LANGUAGES]
@@ -287,6 +321,12 @@ class Workloads:
         self.followers: list[Consumer | Tail] = [
             *(Consumer(context, *it) for it in zip(LANGUAGES, (bulk, events, events), strict=True)),
             *(Tail(context, log) for log in self.busy_logs),
+        ]
+        # In a long run, they miss about 40 s. At the default rate, that is 20 MiB of the log `bulk`, which is more than
+        # its policy keeps, and more than a bookie pushes to a tail.
+        self.late_consumers = [
+            LateConsumer(context, "rust", bulk, backlog=int(400 * max(0.25, scale))),
+            LateConsumer(context, "python", archive, backlog=int(2000 * max(0.25, scale))),
         ]
         self.readers = [Reader(context, language, self.busy_logs) for language in LANGUAGES]
         self.stranger = Intruder(
@@ -308,7 +348,8 @@ class Workloads:
         self.intruders = [self.stranger, deleting_writer]
 
     def identities(self) -> list[Identity]:
-        clients = (*self.busy_writers, *self.quiet_writers, *self.followers, *self.readers, *self.intruders)
+        clients = [*self.busy_writers, *self.quiet_writers, *self.followers, *self.late_consumers]
+        clients += [*self.readers, *self.intruders]
         return [identity for client in clients for identity in client.identities()]
 
     async def set_up(self) -> None:
@@ -335,6 +376,9 @@ class Workloads:
         while not await is_set_within(self.context.ending, 5):
             await self.await_confirmations(self.busy_logs)
         await self.await_confirmations(self.busy_logs)
+
+    async def await_late_consumers(self) -> None:
+        await until("a catch-up of each late consumer", lambda: all(it.catch_ups for it in self.late_consumers))
 
     async def await_confirmations(self, logs: list[History]) -> None:
         async def grows(log: History, count: int) -> None:
