@@ -1,4 +1,4 @@
-"""Runs the phases of a soak test: deployment, operations under load, and verification."""
+"""Runs the phases of a soak test: deployment, operations under load, verification, and a disaster."""
 
 import argparse
 import asyncio
@@ -17,14 +17,15 @@ from .archive import Archiver
 from .checker import History
 from .clients import ROOT, Context
 from .cluster import WAIT, Cluster
+from .disaster import Disaster
 from .health import HealthWatch
 from .imports import Imports
 from .operators import LONG_RUN, ClientOperator, ServerOperator, scale_of
-from .processes import DEADLINE, Failure, Supervisor, for_each, report, require, until, within
+from .processes import DEADLINE, Failure, Supervisor, for_each, report, until, within
 from .resources import ResourceWatch, require_no_panics
 from .s3 import S3
 from .service import Service
-from .workloads import Workloads, note_json, note_takeover
+from .workloads import Workloads, read_range
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -68,6 +69,7 @@ class Soak:
         self.clients = ClientOperator(
             self.cluster, self.workloads, self.service, self.imports, self.seconds, self.archiver
         )
+        self.disaster = Disaster(self.context, self.workloads, self.service, self.imports, self.access)
         self.resources = ResourceWatch(self.cluster, self.logs)
 
     async def run(self) -> None:
@@ -134,9 +136,7 @@ class Soak:
         await within("the end of the tenants", service.has_stopped_writing.wait())
         await for_each([log for log in self.logs if log.max_age or log.max_bytes], self._await_retention)
         await self.cluster.run("log", "retain", "--matching", "*", "--forever", "--yes")
-        sealed = [*workloads.logs, *(consumer.log for consumer in service.consumers)]
-        for log in sealed:
-            await self.cluster.run("log", "seal", log.name, "--yes")
+        await self.disaster.seal_and_back_up()
         await within("the end of the busy writers, consumers and tails", asyncio.gather(*until_seal))
         await self.cluster.run("status", *WAIT)
         await self.access.verify()
@@ -148,10 +148,13 @@ class Soak:
         await for_each(self.logs, self.archiver.verify)
         with self.health.fault():
             await self._verify_replicas()
-            backup = await self._lose_cluster()
+            report("destroying all servers")
+            await self.cluster.rebuild()
         await self.health.await_calm()
         with self.health.event("restore_archive"):
-            await self._restore(backup, sealed)
+            await self.disaster.restore(self.archiver.url)
+        with self.health.event("run_again"):
+            await self.disaster.run_again()
         await self.health.verify()
         self.supervisor.end()
 
@@ -196,53 +199,10 @@ class Soak:
         info = await self.cluster.query("log", "show", log.name)
         first, end = info["first"], info["next"]
         log.starts_at(first)
-        await self._read(log, "the final read", first, end)
+        await read_range(self.cluster, log, "the final read", range(first, end))
         for it in (*self.workloads.followers, *self.workloads.late_consumers, *self.service.consumers):
             log.require(it.log is not log or it.position == end, f"{it.name} ended at {it.position}, not at {end}")
         log.verify(end)
-
-    async def _read(self, log: History, reader: str, first: int, end: int, *options: object) -> None:
-        lines = (await self.cluster.run("log", "read", log.name, "--json", *options)).splitlines()
-        for position, line in enumerate(lines, first):
-            note_json(log, reader, position, line)
-        log.require(first + len(lines) == end, f"has positions {first} to {end}, but {reader} has {len(lines)} records")
-
-    async def _lose_cluster(self) -> Path:
-        """Replaces the cluster by an empty one, and returns the last backup of its metastore."""
-        report("destroying all servers")
-        cluster, backup = self.cluster, self.cluster.home / "last.backup"
-        await cluster.run("metastore", "backup", backup)
-        await cluster.rebuild()
-        return backup
-
-    async def _restore(self, backup: Path, sealed: list[History]) -> None:
-        """bookie/docs/disaster-recovery.md, "The whole cluster"."""
-        cluster = self.cluster
-        await cluster.run("archive", "restore", self.archiver.url, "--all", "--settings", backup)
-        # The restore itself must deny access by default. It gives the logs new ledgers, and deletes ledger 0.
-        await self.access.verify_acls()
-        await cluster.run("status", *WAIT)
-        report("reading the restored logs")
-
-        async def verify(log: History) -> None:
-            first, end = max(log.trims, default=0), max(log.records) + 1
-            if first < end:
-                await self._read(log, "the restored log", first, end, "--to", end - 1)
-            if any(log is it for it in sealed):
-                log.require((await cluster.query("log", "show", log.name))["sealed"], "the restore has lost the seal")
-            else:
-                writer = self.service.name if log.name.startswith("tenant-") else "admin"
-                output = await cluster.run("--config", cluster.config(writer), "log", "write", log.name)
-                restored = History(log.name)
-                note_takeover(restored, output)
-                log.require(min(restored.takeovers.values()) > end, f"the restore has left no gap: {output}")
-
-        await for_each(self.logs, verify)
-        reader = self.workloads.readers[0].name
-        await cluster.run("--config", cluster.config(reader), "log", "read", "archive")
-        stranger = self.workloads.stranger.name
-        output, problem = await cluster.attempt("--config", cluster.config(stranger), "log", "read", "archive")
-        require(output is None and stranger in problem, f"the restore has lost the ACLs: {problem}")
 
     def _summarise(self) -> None:
         groups = {f"log {log.name}": [log] for log in (*self.workloads.logs, *self.imports.logs)}

@@ -52,7 +52,7 @@ class Cursor:
     requested: int = 0
 
 
-@dataclass
+@dataclass(eq=False)
 class History:
     name: str
     max_age: int | None = None
@@ -78,12 +78,16 @@ class History:
     trims: dict[int, float] = field(default_factory=dict)
     # The periods in which a restore may have undone what clients were told.
     restores: list[tuple[float, float]] = field(default_factory=list)
+    # The positions that the restore of the whole cluster has skipped, and the highest epoch before that restore.
+    gap: range | None = None
+    last_lost_epoch: int = -1
 
     def require(self, condition: object, message: str) -> None:
         require(condition, f"log {self.name}: {message}")
 
     def took_over(self, epoch: int, start: int) -> None:
         self.require(epoch not in self.takeovers, f"epoch {epoch} was given out twice")
+        self.require(epoch > self.last_lost_epoch, f"epoch {epoch} is not above those of the lost cluster")
         self.takeovers[epoch] = start
         self.fenced_below = max(self.fenced_below, epoch)
 
@@ -163,6 +167,11 @@ class History:
 
     def verify(self, end: int) -> None:
         """Checks the whole history, once the log is sealed at `end` and all that remains of it was read."""
+        self.verify_records(end)
+        for first, when in self.trims.items():
+            self._verify_trim(first, when, end)
+
+    def verify_records(self, end: int) -> None:
         self.require(self.confirmations, "no record was confirmed")
         last = max(self.records)
         self.require(last < end, f"ends at {end}, but had {self.records[last]} at {last}")
@@ -170,8 +179,6 @@ class History:
             if record in self.positions and not any(since <= when <= to for since, to in self.restores):
                 raise Failure(f"log {self.name}: {record} was refused, but is at {self.positions[record]}")
         self._verify_order()
-        for first, when in self.trims.items():
-            self._verify_trim(first, when, end)
 
     def _verify_order(self) -> None:
         """Each task's records are in the order of their submission, between their takeover and the next."""

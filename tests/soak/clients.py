@@ -24,6 +24,7 @@ class Code(IntEnum):
     FENCED = 1
     UNKNOWN = 2
     TRIMMED = 3
+    LOST = 4
     CURSOR_MOVED = 8
     WRITER_ENDED = 18
     DENIED = 27

@@ -6,7 +6,7 @@ import time
 
 from .checker import History
 from .clients import Code, Context, Driver, Response, parse_response
-from .processes import is_set_within
+from .processes import Failure, is_set_within
 from .workloads import Consumer, Writer, note_words
 
 # Tenants keep their records for about this many seconds, by a policy or by snapshots.
@@ -39,6 +39,8 @@ class Tenant(Session, Writer):
         super().__init__(service.context, log.name, "python", log)
         self.service, self.period = service, period
         self.has_replayed = asyncio.Event()
+        # The positions of the records that the first replay has loaded after the restore of the whole cluster.
+        self.restored_state: list[int] | None = None
 
     async def work(self) -> None:
         while True:
@@ -54,18 +56,31 @@ class Tenant(Session, Writer):
 
     async def _replay(self, end: int) -> bool:
         """Returns False if the writer has ended."""
+        gap = self.log.gap
+        state: list[int] = []
         start = 0
         while start < end:
-            response = await self.call(f"replay w {start} {end}", Code.TRIMMED, Code.FENCED)
+            # A driver prints no records if its read fails, so the records before the gap need a read of their own.
+            stop = gap.start if gap and start < gap.start else end
+            response = await self.call(f"replay w {start} {stop}", Code.TRIMMED, Code.FENCED, Code.LOST)
             if response.code == Code.FENCED:
                 return False
             if response.code == Code.TRIMMED:
                 start = int(response.words[0])
                 self.log.starts_at(start)
+                state.clear()
+            elif response.code == Code.LOST:
+                if gap is None or start != gap.start:
+                    raise Failure(f"log {self.log.name}: a replay from {start} got Lost, but the gap is {gap}")
+                start = gap.stop
             elif response.is_ok:
+                self.log.require(gap is None or start != gap.start, "a replay has passed the gap without Lost")
                 note_words(self.log, self.name, start, response.words)
+                state += range(start, start + len(response.words))
                 start += len(response.words)
-                self.log.require(start == end, f"a replay ended at {start}, not at {end}")
+                self.log.require(start == stop, f"a replay ended at {start}, not at {stop}")
+        if gap and self.restored_state is None:
+            self.restored_state = state
         self.has_replayed.set()
         return True
 
@@ -75,7 +90,8 @@ class Tenant(Session, Writer):
         appends = (self.append(self.random.randint(1, 3), size, task) for task, size in enumerate(sizes))
         if not all(await asyncio.gather(*appends)):
             return False
-        is_due = self.random.random() < max(0.05, self.period / KEPT)
+        # The first snapshot is due at once, so that even a short run restores some.
+        is_due = self.random.random() < max(0.05, self.period / KEPT) or not self.log.snapshot
         return await self._snapshot() if is_due and self.service.is_archived and not self.log.max_age else True
 
     async def _snapshot(self) -> bool:

@@ -8,6 +8,7 @@ import time
 from .access import Identity, Permissions
 from .checker import Cursor, History, Record
 from .clients import LANGUAGES, Client, Code, Command, Context, Driver, Language
+from .cluster import Cluster
 from .processes import Failure, Process, is_set_within, report, require, until, within
 
 # The mean time between two bursts of a busy writer, in seconds.
@@ -33,6 +34,16 @@ def note_words(log: History, reader: str, start: int, words: list[str]) -> None:
     for expected, word in enumerate(words, start):
         position, text = word.split(":", 1)
         log.read(reader, expected, int(position), text)
+
+
+async def read_range(cluster: Cluster, log: History, reader: str, positions: range, *options: object) -> None:
+    """Requires that `inkfast log read` with these options prints the records at these positions."""
+    lines = (await cluster.run("log", "read", log.name, "--json", *options)).splitlines()
+    for position, line in enumerate(lines, positions.start):
+        note_json(log, reader, position, line)
+    log.require(
+        len(lines) == len(positions), f"has the positions in {positions}, but {reader} has {len(lines)} records"
+    )
 
 
 class Writer(Driver):
@@ -165,7 +176,10 @@ class Consumer(Driver):
     async def _consume(self) -> bool:
         """Returns True at the seal, and False if the cursor was moved."""
         opened = time.monotonic()
-        while (response := await self.call("next c")).words != ["-"]:
+        while (response := await self.call("next c", Code.LOST)).words != ["-"]:
+            if response.code == Code.LOST:
+                await self._skip_gap()
+                continue
             note_words(self.log, self.name, self.position, response.words)
             self.position += len(response.words)
             if self.random.random() < 0.05:
@@ -178,6 +192,15 @@ class Consumer(Driver):
                 if response.is_ok:
                     self.log.committed(self.name, self.position, asked)
         return True
+
+    async def _skip_gap(self) -> None:
+        """The operator has accepted only the gap that the restore of the whole cluster has left."""
+        gap = self.log.gap
+        if gap is None or self.position != gap.start:
+            raise Failure(f"log {self.log.name}: {self.name} got Lost at {self.position}, but the gap is {gap}")
+        response = await self.call(f"seek c {gap.stop}")
+        self.log.require(response.is_ok, f"{self.name} cannot skip the gap: {response}")
+        self.position = gap.stop
 
 
 class LateConsumer(Consumer):
