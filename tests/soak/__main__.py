@@ -166,7 +166,7 @@ class Soak:
             await self.clients.perform(self.clients.kill_leader)
             await self.clients.perform(self.clients.fail_over_service)
             await self.workloads.await_confirmations(self.workloads.busy_logs)
-        operations = [servers.restart_rack, servers.import_over_limited_link]
+        operations = [servers.import_over_limited_link, servers.restart_rack]
         if self.seconds >= LONG_RUN:
             with self.health.event("import_file"):
                 await self.clients.perform(self.clients.import_file)

@@ -349,7 +349,7 @@ class Workloads:
         # its policy keeps, and more than a bookie pushes to a tail.
         self.late_consumers = [
             LateConsumer(context, "rust", bulk, backlog=int(400 * max(0.25, scale))),
-            LateConsumer(context, "python", archive, backlog=int(2000 * max(0.25, scale))),
+            LateConsumer(context, "python", events, backlog=int(500 * max(0.25, scale))),
         ]
         self.readers = [Reader(context, language, self.busy_logs) for language in LANGUAGES]
         self.stranger = Intruder(
