@@ -255,14 +255,16 @@ class ServerOperator(Operator):
         await self.cluster.run("status", *WAIT)
 
     async def _require_found_by_writers(self, moved: list[Daemon]) -> None:
-        """Stops all other bookies but the first, so that each confirmation needs an acknowledgement of a moved one."""
+        """Stops all other bookies but the first, so that each confirmation needs an acknowledgement of a moved one.
+
+        This outage does not wait for `can-stop`, so it also meets the writers that have left the moved bookies.
+        """
         others = [bookie for bookie in self.cluster.bookies[1:] if bookie not in moved]
-        await self.cluster.can_stop(*others)
         await asyncio.gather(*(self.cluster.stop(bookie, signal.SIGTERM) for bookie in others))
         since = time.monotonic()
         # One log is enough. The other operator may kill a writer whose newest segment is on both stopped bookies, and
         # then the takeover of that log must wait for them.
-        logs = [self.workloads.bulk, self.workloads.events]
+        logs = [*self.workloads.logs, *self.service.logs]
         await until("a confirmation by a moved bookie", lambda: any(log.newest_confirmed > since for log in logs))
         await asyncio.gather(*(self.cluster.start(bookie) for bookie in others))
 
