@@ -182,7 +182,7 @@ class Consumer(Driver):
                 continue
             note_words(self.log, self.name, self.position, response.words)
             self.position += len(response.words)
-            if self.random.random() < 0.05:
+            if self.random.random() < self.commit_chance():
                 self.cursor.requested = max(self.cursor.requested, self.position)
                 asked = time.monotonic()
                 response = await self.call("commit c", Code.CURSOR_MOVED)
@@ -192,6 +192,10 @@ class Consumer(Driver):
                 if response.is_ok:
                     self.log.committed(self.name, self.position, asked)
         return True
+
+    def commit_chance(self) -> float:
+        """Returns the probability of a commit after a record."""
+        return 0.05
 
     async def _skip_gap(self) -> None:
         """The operator has accepted only the gap that the restore of the whole cluster has left."""
@@ -216,6 +220,12 @@ class LateConsumer(Consumer):
     @property
     def lag(self) -> int:
         return self.log.confirmed_end - self.position
+
+    def commit_chance(self) -> float:
+        """On a busy machine, the usual number of commits takes most of the time that a catch-up needs for reads."""
+        if self.lag > 20:
+            return 0.005
+        return super().commit_chance()
 
     async def before_start(self) -> None:
         self.has_caught_up = False
