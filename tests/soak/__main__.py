@@ -211,7 +211,7 @@ class Soak:
             report(
                 f"{name}: {sum(log.confirmations for log in logs)} confirmed, "
                 f"{sum(len(log.refusals) for log in logs)} refused, "
-                f"{sum(max(log.trims, default=0) for log in logs)} trimmed, "
+                f"{sum(log.trimmed_records() for log in logs)} trimmed, "
                 f"{sum(len(log.takeovers) for log in logs)} takeovers"
             )
         if times := self.service.failovers:

@@ -207,6 +207,10 @@ class History:
             size = sum(record.size for record in kept)
             self.require(size >= self.max_bytes, f"the trim to {first} kept {size} of {self.max_bytes} bytes")
 
+    def trimmed_records(self) -> int:
+        first = max(self.trims, default=0)
+        return sum(1 for position in self.records if position < first)
+
     def retained_bytes(self) -> int:
         """Estimates the size of the records that are not known to be trimmed, with a header for each."""
         oldest = self.records.get(max(self.trims, default=0))
