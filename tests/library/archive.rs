@@ -65,6 +65,10 @@ async fn the_trim_of_an_adapter_waits_for_the_archiver_but_for_no_consumer() {
     write_segment().await;
     write_segment().await;
     assert_eq!(log.trim_archived(3).await.unwrap(), 3);
+    let admin = Client::connect(cluster.admin_config()).await.unwrap();
+    admin.catalog().pause_retention().await.unwrap();
+    assert_eq!(log.trim_archived(9).await.unwrap(), 3);
+    admin.catalog().resume_retention().await.unwrap();
     assert_eq!(log.trim_archived(9).await.unwrap(), 6);
     cluster.stop().await;
 }

@@ -89,7 +89,7 @@ impl Log {
     }
 
     /// Like [`trim`](Self::trim), but keeps the records that are not archived yet if the log's policy names an
-    /// archiver. The cursors of consumers do not hold it back.
+    /// archiver. Such a log is not trimmed while retention is paused. The cursors of consumers do not hold it back.
     #[doc(hidden)]
     pub async fn trim_archived(&self, before: u64) -> Result<u64, Error> {
         let trim = async {
@@ -102,6 +102,9 @@ impl Log {
                 // An archiver without a cursor has not copied anything yet.
                 let archived_end = cursors.archived_by(archiver).map_or(0, |(_, end)| end);
                 before = before.min(archived_end);
+                if catalog.is_retention_paused().await? {
+                    before = 0;
+                }
             }
             run(self, Trim::of(id, before)).await
         };
