@@ -75,7 +75,7 @@ mod tests;
 mod undo;
 
 /// What to recover from.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Request {
     /// The keys of a backup, if there is one.
     pub backup: Snapshot,
@@ -101,6 +101,8 @@ pub struct Prepared {
     pub first_number: u64,
     /// The bookie whose mirror the plan starts from, instead of the backup.
     pub mirror: Option<String>,
+    /// The revision of the mirror or the backup that the plan starts from.
+    pub source_revision: u64,
     /// Whether a source has changes that are not part of the recovered history.
     pub has_foreign_source: bool,
     /// Why each bookie that was asked and has not responded has failed, by its address.

@@ -65,12 +65,18 @@ fn a_restore_stops_if_it_may_not_read_the_newest_backup() {
     // A recovery takes its metadata from a mirror, if a readable source leads to the bookies.
     let recover = "metastore recover --dry-run backups";
     let mut warnings = String::new();
-    wait_until("a mirror is newer than the old backup", || {
+    wait_until("a mirror is as new as the unreadable backup", || {
         let outcome = run_unprivileged(&cluster, recover);
         warnings = outcome.stderr;
         String::from_utf8_lossy(&outcome.stdout).contains("metadata: the mirror")
     });
     assert!(warnings.contains(&format!("warning: skipping backups/{name}")), "{warnings}");
+    let (cluster_id, _) = name.rsplit_once('-').unwrap();
+    let ahead_of_mirrors = newest.with_file_name(format!("{cluster_id}-{:020}.backup", 999_999));
+    fs::rename(&newest, &ahead_of_mirrors).unwrap();
+    let error = run_unprivileged(&cluster, recover).expect_failure(1);
+    assert!(error.contains("999999.backup, which may be the newest"), "{error}");
+    fs::rename(&ahead_of_mirrors, &newest).unwrap();
     let old = cluster.home().join("backups/old.backup");
     fs::set_permissions(&old, Permissions::from_mode(0o000)).unwrap();
     assert_stops(recover);

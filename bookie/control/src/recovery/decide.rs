@@ -118,6 +118,7 @@ fn decide_from_listing(
         plan,
         first_number,
         mirror: sources.mirror_bookie.map(|bookie| bookie.address.clone()),
+        source_revision: sources.catalog.revision,
         has_foreign_source: has_foreign_source(request, sources),
         failures: facts.failures.clone(),
         is_exact: facts.is_admin(),

@@ -11,7 +11,7 @@ use inkfast_metastore_server::{RestoreSummary, first_number, prepare_member, res
 use inkfast_wire::Endpoint;
 
 use super::sources::{Backup, Sources, best_of, blocking};
-use super::unreadable::{check_superseded, warn_beside_mirror};
+use super::unreadable::{Chosen, Unreadable, check_superseded};
 use crate::commands::{addresses, reject_config};
 use crate::config::{self, User};
 use crate::error::CommandError;
@@ -111,10 +111,6 @@ impl RecoverArgs {
         let progress = Progress::spinner("asking the bookies".to_owned());
         let Sources { best, unreadable } = best_of(sources, &mut request.outlines).await?;
         let chosen = best.as_ref().map(Backup::as_chosen);
-        if chosen.is_none() && request.bookies.is_empty() {
-            // No source names a bookie, so no mirror can replace the backups.
-            check_superseded(&unreadable, None)?;
-        }
         let mut backup_path = None;
         if let Some(Backup { path, summary, snapshot, .. }) = best {
             // Bind the endpoint to the backup's cluster, so that bookies of another cluster are refused.
@@ -122,6 +118,7 @@ impl RecoverArgs {
             backup_path = Some(path);
             request.backup = snapshot;
         }
+        check_unreadable(endpoint, &request, &unreadable, chosen).await?;
 
         // Prepare the directory first, so that an unusable one fails the command before any writer is fenced.
         let dir = if dry_run { None } else { dir };
@@ -134,11 +131,6 @@ impl RecoverArgs {
         let prepared = prepare(endpoint, request).await?;
         let report = prepared.plan.report();
         drop(progress);
-        if prepared.mirror.is_some() {
-            warn_beside_mirror(&unreadable);
-        } else {
-            check_superseded(&unreadable, chosen)?;
-        }
         print_prepared(&prepared, &report, backup_path.as_deref())?;
 
         if report.is_contested && !accept_loss {
@@ -170,6 +162,37 @@ impl RecoverArgs {
         print_line(format_args!("{verb} {} with {ledgers} and {logs}", dir.display()))?;
         Ok(Some(Recovered { dir, summary, report }))
     }
+}
+
+/// Fails if a backup that this user may not read could be newer than both the `chosen` backup and the newest mirror.
+async fn check_unreadable(
+    endpoint: &Endpoint,
+    request: &Request,
+    unreadable: &[Unreadable],
+    chosen: Option<Chosen>,
+) -> Result<(), CommandError> {
+    let Err(refusal) = check_superseded(unreadable, chosen) else { return Ok(()) };
+    if chosen.is_none() && request.bookies.is_empty() {
+        // No source names a bookie, so there is no mirror to look for.
+        return Err(refusal);
+    }
+
+    // A dry run finds the newest mirror, and fences no writer.
+    let prepared = prepare(endpoint, Request { is_dry_run: true, ..request.clone() }).await?;
+    let Some(cluster) = endpoint.cluster() else { return Err(refusal) };
+    let newest = Chosen {
+        cluster,
+        revision: prepared.source_revision,
+        // A mirror is chosen only if it has all changes of the backup.
+        changed_ms: chosen.map_or(0, |backup| backup.changed_ms),
+        is_last_resort: false,
+    };
+    check_superseded(unreadable, Some(newest))?;
+    note(
+        "warning: mirrors lack the keys that programs write to the metastore directly, and a skipped backup may have \
+         newer ones; if you need those keys, repeat the command as a user who may read all backups",
+    );
+    Ok(())
 }
 
 impl RestoreArgs {

@@ -20,7 +20,7 @@ pub(super) struct Unreadable {
     modified_ms: Option<u64>,
 }
 
-/// The best backup among those that could be read.
+/// The best backup among those that could be read, or a mirror that is newer.
 #[derive(Clone, Copy)]
 pub(super) struct Chosen {
     pub(super) cluster: Uuid,
@@ -86,24 +86,12 @@ pub(super) fn check_superseded(
 
     for file in unreadable {
         note(format_args!(
-            "warning: skipping {}, which is not newer than the chosen backup: {}",
+            "warning: skipping {}, which is not newer than the chosen source: {}",
             file.path.display(),
             io::Error::from(file.error)
         ));
     }
     Ok(())
-}
-
-/// Warns that a recovery which takes its metadata from a mirror skips each backup.
-pub(super) fn warn_beside_mirror(unreadable: &[Unreadable]) {
-    for file in unreadable {
-        note(format_args!(
-            "warning: skipping {}: {}; if that backup may be newer than the mirror, or has keys that programs wrote \
-             to the metastore directly, repeat the command as a user who may read it",
-            file.path.display(),
-            io::Error::from(file.error)
-        ));
-    }
 }
 
 #[cfg(test)]
