@@ -18,13 +18,13 @@ mod failover;
 mod rust_driver;
 #[path = "../releases/0c6f473/tests/bindings/rust_driver.rs"]
 mod rust_driver_0c6f473;
-#[path = "../releases/6d3af7e/tests/bindings/rust_driver.rs"]
-mod rust_driver_6d3af7e;
+#[path = "../releases/d246cc6/tests/bindings/rust_driver.rs"]
+mod rust_driver_d246cc6;
 #[path = "../releases/dfa58ec/tests/bindings/rust_driver.rs"]
 mod rust_driver_dfa58ec;
 
 /// The drivers and scripts that the quick tier runs: the current ones, those of 0.1.3, and those of the latest release.
-const MAIN_RELEASES: &[Option<&str>] = &[None, Some("dfa58ec"), Some("6d3af7e")];
+const MAIN_RELEASES: &[Option<&str>] = &[None, Some("dfa58ec"), Some("d246cc6")];
 /// The other releases that have drivers.
 const OTHER_RELEASES: &[Option<&str>] = &[Some("0c6f473")];
 
