@@ -4,22 +4,17 @@
 //! retry from the same port is lost, and also keeps the entry alive. Once handshakes with an address keep failing, they
 //! therefore alternate between the endpoint's *main* socket and a *spare* one, whose port changes. The main socket stays
 //! in use, because a firewall may allow only its port. An established connection never changes its socket.
-//! After an outage, a spare socket is closed once it has no connection.
 
 use std::{
     collections::{BTreeMap, VecDeque},
     io,
     net::SocketAddr,
-    sync::{Arc, Weak},
     time::Duration,
 };
 
-use tokio::{
-    runtime::Handle,
-    time::{Instant, sleep},
-};
+use tokio::{runtime::Handle, time::Instant};
 
-use crate::{Net, quic_config::endpoint_config, sync::Mutex};
+use crate::{Net, quic_config::endpoint_config};
 
 /// How long handshakes with an address fail before they begin to alternate.
 const MAIN_ONLY: Duration = Duration::from_secs(1);
@@ -30,9 +25,6 @@ const SPARE_TURN: Duration = Duration::from_secs(3);
 /// The most spare sockets. If all have connections, they take turns without changing their ports. A port's next turn
 /// is then at least 48 s later, and Linux forgets an unanswered flow after 30 s.
 const SPARES_MAX: usize = 16;
-
-/// How long after the last turn unused spare sockets stay open, and how often they are looked for.
-const SPARE_LINGER: Duration = Duration::from_secs(10);
 
 /// The most addresses whose failures are remembered.
 const UNREACHED_MAX: usize = 4096;
@@ -45,15 +37,10 @@ pub(crate) struct SourcePorts {
     /// The runtime of the main socket. A spare socket must not end with the runtime of some caller.
     runtime: Handle,
     main: quinn::Endpoint,
-    /// While there are spare sockets, one task runs [`close_unused`] on them.
-    spares: Arc<Mutex<Spares>>,
-    unreached: BTreeMap<SocketAddr, Unreached>,
-}
-
-struct Spares {
-    /// The socket whose turn began last is at the back.
-    sockets: VecDeque<quinn::Endpoint>,
+    /// The spare socket whose turn began last is at the back.
+    spares: VecDeque<quinn::Endpoint>,
     turn_ends_at: Instant,
+    unreached: BTreeMap<SocketAddr, Unreached>,
 }
 
 /// An address with which handshakes have begun, none of which has succeeded.
@@ -64,12 +51,12 @@ struct Unreached {
 
 impl SourcePorts {
     pub(crate) fn new(net: &Net, main: quinn::Endpoint) -> Self {
-        let spares = Spares { sockets: VecDeque::new(), turn_ends_at: Instant::now() };
         Self {
             net: net.clone(),
             runtime: Handle::current(),
             main,
-            spares: Arc::new(Mutex::new(spares)),
+            spares: VecDeque::new(),
+            turn_ends_at: Instant::now(),
             unreached: BTreeMap::new(),
         }
     }
@@ -81,7 +68,7 @@ impl SourcePorts {
     /// Returns all sockets, the main one first.
     pub(crate) fn into_sockets(self) -> Vec<quinn::Endpoint> {
         let mut sockets = vec![self.main];
-        sockets.extend(self.spares.lock().sockets.drain(..));
+        sockets.extend(self.spares);
         sockets
     }
 
@@ -99,14 +86,13 @@ impl SourcePorts {
         }
 
         unreached.is_spare_next = false;
-        let mut spares = self.spares.lock();
-        if Instant::now() >= spares.turn_ends_at {
-            spares.turn_ends_at = Instant::now() + SPARE_TURN;
-            if let Err(error) = self.begin_turn(&mut spares.sockets) {
+        if Instant::now() >= self.turn_ends_at {
+            self.turn_ends_at = Instant::now() + SPARE_TURN;
+            if let Err(error) = self.begin_turn() {
                 tracing::debug!(%error, "cannot open a socket on another port");
             }
         }
-        spares.sockets.back().unwrap_or(&self.main).clone()
+        self.spares.back().unwrap_or(&self.main).clone()
     }
 
     /// Notes that a handshake with an address has succeeded.
@@ -132,10 +118,10 @@ impl SourcePorts {
     }
 
     /// Puts another spare socket at the back, with a new port if possible.
-    fn begin_turn(&self, spares: &mut VecDeque<quinn::Endpoint>) -> io::Result<()> {
-        let unused_index = spares.iter().position(|spare| spare.open_connections() == 0);
-        if unused_index.is_none() && spares.len() >= SPARES_MAX {
-            spares.rotate_left(1);
+    fn begin_turn(&mut self) -> io::Result<()> {
+        let unused_index = self.spares.iter().position(|spare| spare.open_connections() == 0);
+        if unused_index.is_none() && self.spares.len() >= SPARES_MAX {
+            self.spares.rotate_left(1);
             return Ok(());
         }
 
@@ -145,36 +131,16 @@ impl SourcePorts {
         let _runtime = self.runtime.enter();
         let socket = self.net.bind(address)?;
 
-        let spare = if let Some(unused) = unused_index.and_then(|index| spares.remove(index)) {
+        let spare = if let Some(unused) = unused_index.and_then(|index| self.spares.remove(index)) {
             // Quinn's endpoint has a receive buffer of several megabytes, so it is used again.
             unused.rebind_abstract(socket)?;
             unused
         } else {
             // Without a server configuration, the socket accepts no connections.
             let config = endpoint_config(None);
-            let runtime = self.net.runtime();
-            let new = quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?;
-            if spares.is_empty() {
-                self.runtime.spawn(close_unused(Arc::downgrade(&self.spares)));
-            }
-            new
+            quinn::Endpoint::new_with_abstract_socket(config, None, socket, self.net.runtime())?
         };
-        spares.push_back(spare);
+        self.spares.push_back(spare);
         Ok(())
-    }
-}
-
-/// Closes the spare sockets that have no connection, unless handshakes still take turns. Returns when none is left.
-async fn close_unused(spares: Weak<Mutex<Spares>>) {
-    loop {
-        sleep(SPARE_LINGER).await;
-        let Some(spares) = spares.upgrade() else { return };
-        let mut spares = spares.lock();
-        if Instant::now() >= spares.turn_ends_at + SPARE_LINGER {
-            spares.sockets.retain(|socket| socket.open_connections() > 0);
-        }
-        if spares.sockets.is_empty() {
-            return;
-        }
     }
 }

@@ -5,7 +5,6 @@ use std::{
     io,
     net::{SocketAddr, UdpSocket},
     sync::{Arc, Weak},
-    time::Duration,
 };
 
 use inkfast_wire::sync::Mutex;
@@ -67,26 +66,4 @@ async fn silent_address_is_tried_from_new_ports_and_the_main_one_with_few_socket
     // Cancelled handshakes keep their sockets for some seconds. The clock is paused, so this takes no time.
     sleep(LONG).await;
     assert_eq!(sockets.open(), 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn spare_sockets_are_closed_after_each_outage() {
-    let certs = Certs::new("main");
-    let sockets = Arc::new(CountedSockets::default());
-    let net = Net::Given(sockets.clone(), Arc::new(TokioRuntime));
-    let identity = certs.identity(Role::Metastore);
-    let endpoint = Endpoint::server(&net, &identity, server("127.0.0.1:0")).await.unwrap();
-    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let address = silent.local_addr().unwrap().to_string();
-
-    for _ in 0..2 {
-        let started_at = Instant::now();
-        while started_at.elapsed().as_secs() < 30 {
-            remote(&endpoint, &address).connection().await.unwrap_err();
-        }
-        assert!(sockets.open() > 1, "the outage has opened no spare socket");
-
-        sleep(Duration::from_secs(40)).await;
-        assert_eq!(sockets.open(), 1);
-    }
 }
