@@ -64,7 +64,8 @@ struct Shared {
     unavailable: Vec<String>,
     /// The fault of corrupt entries that could not be repaired from other replicas.
     corruption: Mutex<Option<String>>,
-    /// The revision of the mirror of the catalog, while that is kept up to date.
+    /// The revision of the mirror of the catalog, while that is kept up to date. It is 0 during the first scan, so that
+    /// deletions wait for that scan too.
     mirrored: watch::Sender<Option<u64>>,
     /// Whether the mirror is getting the changes now. If not, deletions may still wait for it to resume.
     is_mirror_current: AtomicBool,
@@ -157,7 +158,7 @@ impl LedgerDirectories {
             open,
             unavailable: unavailable.iter().map(ToString::to_string).collect(),
             corruption: Mutex::default(),
-            mirrored: watch::Sender::default(),
+            mirrored: watch::Sender::new(Some(0)),
             is_mirror_current: AtomicBool::new(false),
             has_set_aside: AtomicBool::new(false),
             mirror_awaited: Notify::new(),

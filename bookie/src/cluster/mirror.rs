@@ -41,7 +41,7 @@ pub(crate) async fn run(catalog: Catalog, history: HistoryCheck, directories: Le
             Err(why) => {
                 // `None` says that the mirror is not kept up to date, so nobody waits for it.
                 let last_mirrored = directories.set_mirrored(None);
-                // We warn only when a working mirror fails, and not at each retry.
+                // We warn only when the first scan or a working mirror fails, and not at each retry.
                 if last_mirrored.is_some() {
                     tracing::warn!(why, "cannot mirror the catalog, retrying");
                 }
@@ -234,6 +234,7 @@ async fn verify(check: &HistoryCheck, is_retried: fn(&Error) -> bool) -> Result<
 mod tests {
     use std::sync::Arc;
 
+    use futures::FutureExt;
     use inkfast_catalog::Key;
     use inkfast_catalog::mirror::Snapshot;
     use inkfast_disk::{Executor, MemoryDisk};
@@ -276,13 +277,16 @@ mod tests {
             store.commit(write).await.unwrap().get()
         };
 
-        put("unchanged", 1).await;
+        let first_revision = put("unchanged", 1).await;
+        let may_delete = || directories.until_mirrored(first_revision).now_or_never().is_some();
         let catalog = Catalog::new(store.clone());
         let mut mirror = Mirror::start(&catalog, &check, &directories).await.unwrap();
         while mirror.new.is_some() {
             assert!(!directories.has_mirror());
+            assert!(!may_delete(), "a deletion does not wait for the first scan");
             assert!(mirror.step().await.unwrap().is_continue());
         }
+        assert!(may_delete());
         while mirror.new.is_none() {
             put("busy", VALUE_BYTES_MAX).await;
             assert!(mirror.step().await.unwrap().is_continue());
