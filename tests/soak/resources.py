@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
@@ -23,8 +24,13 @@ class Limit(NamedTuple):
     slack: int
 
 
-MEMORY, DESCRIPTORS = "MiB of memory", "descriptors"
-LIMITS = {MEMORY: Limit(ceiling=400, slack=32), DESCRIPTORS: Limit(ceiling=200, slack=4)}
+MEMORY, UDP_SOCKETS, DESCRIPTORS = "MiB of memory", "UDP sockets", "other descriptors"
+LIMITS = {
+    MEMORY: Limit(ceiling=400, slack=32),
+    # After an outage, a process keeps up to 16 spare ports, each with its current and its previous socket.
+    UDP_SOCKETS: Limit(ceiling=40, slack=32),
+    DESCRIPTORS: Limit(ceiling=200, slack=4),
+}
 
 
 def measure(process: Process) -> dict[str, int]:
@@ -32,8 +38,18 @@ def measure(process: Process) -> dict[str, int]:
     directory = Path(f"/proc/{process.child.pid}")
     with contextlib.suppress(OSError, IndexError):
         kibibytes = int((directory / "status").read_text().split("RssAnon:")[1].split()[0])
-        return {MEMORY: kibibytes >> 10, DESCRIPTORS: len(list((directory / "fd").iterdir()))}
+        descriptors = list((directory / "fd").iterdir())
+        sockets = sum(1 for descriptor in descriptors if is_udp_socket(descriptor))
+        return {MEMORY: kibibytes >> 10, UDP_SOCKETS: sockets, DESCRIPTORS: len(descriptors) - sockets}
     return {}
+
+
+def is_udp_socket(descriptor: Path) -> bool:
+    try:
+        return os.getxattr(descriptor, "system.sockprotoname").startswith(b"UDP")
+    except OSError:
+        # The descriptor is not a socket, or has just been closed.
+        return False
 
 
 def disk_usage(directory: Path) -> int:
