@@ -118,7 +118,7 @@ impl RecoverArgs {
             backup_path = Some(path);
             request.backup = snapshot;
         }
-        check_unreadable(endpoint, &request, &unreadable, chosen).await?;
+        let needed_revision = check_unreadable(endpoint, &request, &unreadable, chosen).await?;
 
         // Prepare the directory first, so that an unusable one fails the command before any writer is fenced.
         let dir = if dry_run { None } else { dir };
@@ -131,6 +131,13 @@ impl RecoverArgs {
         let prepared = prepare(endpoint, request).await?;
         let report = prepared.plan.report();
         drop(progress);
+        if prepared.source_revision < needed_revision {
+            return Err(CommandError::Failed(
+                "the bookie with the newest mirror has stopped responding, and a backup that this user may not read \
+                 may be newer than the other mirrors: start that bookie, and repeat the command"
+                    .to_owned(),
+            ));
+        }
         print_prepared(&prepared, &report, backup_path.as_deref())?;
 
         if report.is_contested && !accept_loss {
@@ -165,13 +172,15 @@ impl RecoverArgs {
 }
 
 /// Fails if a backup that this user may not read could be newer than both the `chosen` backup and the newest mirror.
+///
+/// Returns the revision that the recovery must start from at least, which is 0 if the `chosen` backup is enough.
 async fn check_unreadable(
     endpoint: &Endpoint,
     request: &Request,
     unreadable: &[Unreadable],
     chosen: Option<Chosen>,
-) -> Result<(), CommandError> {
-    let Err(refusal) = check_superseded(unreadable, chosen) else { return Ok(()) };
+) -> Result<u64, CommandError> {
+    let Err(refusal) = check_superseded(unreadable, chosen) else { return Ok(0) };
     if chosen.is_none() && request.bookies.is_empty() {
         // No source names a bookie, so there is no mirror to look for.
         return Err(refusal);
@@ -192,7 +201,7 @@ async fn check_unreadable(
         "warning: mirrors lack the keys that programs write to the metastore directly, and a skipped backup may have \
          newer ones; if you need those keys, repeat the command as a user who may read all backups",
     );
-    Ok(())
+    Ok(newest.revision)
 }
 
 impl RestoreArgs {
