@@ -89,6 +89,10 @@ impl LogOperation for Roll {
     type Output = Result<OpenSegment, LogError>;
 
     fn begin(&mut self) -> Step {
+        // A bookie has recovered the writer's ledger and appended a segment, which does not change the log's epoch.
+        if self.log.value.last().ledger != self.closed.value.ledger {
+            return LogStep::Done(Err(LogError::Fenced));
+        }
         if self.log.value.segments.len() >= SEGMENTS_MAX {
             return LogStep::Done(Err(LogError::Full));
         }

@@ -6,9 +6,12 @@ use goldenscript::{Command, Context};
 use inkfast_protocol::log::{
     Deletion, Fate, Fates, LedgerChange, LogError, LogMetadata, LogOperation, LogRequest,
     LogResponse, LogStep, LogTransaction, OpenSegment, Roll, Settlement, TakeOver, Trim,
+    VersionedLedger,
 };
 use inkfast_protocol::writer::CasOutcome;
-use inkfast_protocol::{Entry, EntryHeader, EntryId, LedgerId, LedgerState, Versioned};
+use inkfast_protocol::{
+    Entry, EntryHeader, EntryId, LedgerId, LedgerMetadata, LedgerState, Versioned,
+};
 
 use crate::store::Store;
 
@@ -28,6 +31,8 @@ pub(crate) enum Input {
     TakeOver,
     /// Rolls the log, whose last ledger ends after its records.
     Roll,
+    /// Prepares a roll, and begins it only after a bookie has recovered and ended the segment.
+    LateRoll,
     /// Determines the outcome of the records of a fenced writer.
     Settle {
         #[arg(key)]
@@ -91,13 +96,15 @@ impl goldenscript::Runner for Runner {
             }
             Input::TakeOver => self.begin(Operation::TakeOver(TakeOver::new())),
             Input::Roll => {
-                let log = self.store.log.clone().ok_or("there is no log")?;
-                let mut closed = self.store.ledger(log.value.last().ledger).ok_or("gone")?;
-                let count = self.store.ledgers[&closed.value.ledger].entries.len() as u64;
-                closed.value.state =
-                    LedgerState::Closed { last: EntryId::new(count).previous(), length: count };
-                let next = self.store.prepare_ledger();
-                self.begin(Operation::Roll(Box::new(Roll::new(log, closed, next))))
+                let (closed, next) = self.prepare_roll()?;
+                self.roll(closed, next)?
+            }
+            Input::LateRoll => {
+                let (closed, next) = self.prepare_roll()?;
+                while self.store.recover(closed.value.ledger).is_none() {}
+                let ending = self.store.end_last_segment().ok_or("nothing to end")?;
+                self.store.commit(&ending);
+                self.describe_store() + &self.roll(closed, next)?
             }
             Input::Settle { epoch, ledger } => {
                 let mut own = self.store.log.clone().ok_or("there is no log")?.value;
@@ -161,6 +168,26 @@ impl Runner {
             self.respond().expect("a request");
         }
         self.running = running;
+    }
+
+    /// Returns the last ledger as its writer would close it, and the ledger that is to follow.
+    fn prepare_roll(&mut self) -> Result<(VersionedLedger, LedgerMetadata), Box<dyn Error>> {
+        let log = self.store.log.as_ref().ok_or("there is no log")?;
+        let mut closed = self.store.ledger(log.value.last().ledger).ok_or("gone")?;
+        let count = self.store.ledgers[&closed.value.ledger].entries.len() as u64;
+        closed.value.state =
+            LedgerState::Closed { last: EntryId::new(count).previous(), length: count };
+        Ok((closed, self.store.prepare_ledger()))
+    }
+
+    /// Begins a roll with the log as it is stored now.
+    fn roll(
+        &mut self,
+        closed: VersionedLedger,
+        next: LedgerMetadata,
+    ) -> Result<String, Box<dyn Error>> {
+        let log = self.store.log.clone().ok_or("there is no log")?;
+        Ok(self.begin(Operation::Roll(Box::new(Roll::new(log, closed, next)))))
     }
 
     fn remove(&mut self, before: Option<u64>) -> String {
