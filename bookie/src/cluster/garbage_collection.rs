@@ -30,8 +30,8 @@ const ROUND: Duration = Duration::from_secs(3600);
 const LATE_MAX: Duration = Duration::from_secs(1800);
 /// The timeout for asking a store which ledgers it has.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a deletion waits for the mirror of the catalog.
-const MIRROR_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a deletion waits for the mirror of the catalog. After an outage, all bookies scan the catalog at once.
+const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many ledgers are collected at once.
 const LEDGERS_MAX: usize = 256;
 const _: () = assert!(2 * LEDGERS_MAX <= TRANSACTION_OPERATIONS_MAX);
@@ -169,8 +169,8 @@ impl Collector {
     }
 
     /// Waits until the mirror of the catalog has these deletions, because a tombstone alone does not tell a restore
-    /// whether a log was trimmed or deleted. The wait is bounded, so that a failing mirror cannot keep a full disk from
-    /// being freed.
+    /// whether a log was trimmed or deleted. A mirror that fails ends the wait, and the timeout ends the wait for one
+    /// that hangs, so that a full disk is still freed.
     async fn wait_for_mirror(&self, deleted: &[DeletedLedger]) {
         if let Some(needed) = deleted.iter().map(|deleted| deleted.version.get()).max() {
             let _ = timeout(MIRROR_TIMEOUT, self.directories.until_mirrored(needed)).await;
@@ -328,6 +328,15 @@ pub(super) mod tests {
             sleep(ROUND / 2).await;
             assert_eq!(directories.store(0).status(ledger).await.is_ok(), is_kept);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deletion_waits_for_a_slow_mirror_but_not_for_ever() {
+        let (_, directories, ledger) = collect_beside(Some(WRITER)).await;
+        sleep(Duration::from_secs(20)).await;
+        assert!(directories.store(0).status(ledger).await.is_ok());
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(directories.store(0).status(ledger).await.err(), Some(Refusal::Deleted));
     }
 
     #[tokio::test(start_paused = true)]
