@@ -83,7 +83,10 @@ impl Lineage {
         Self { is_skimmed: true, ..Self::default() }.with(archive, logs).await
     }
 
-    /// Returns the chain of a log's origins, which begins with `origin`.
+    /// Returns the chain of a log's origins, which begins with `origin`, for a reader of the log itself.
+    ///
+    /// The bucket's policy may limit that reader to the log's own folder. The chain then ends before the origin that it
+    /// may not list, and the reader gets `Trimmed` for the records there. Refused objects remain an error.
     pub(crate) async fn origins_of(
         archive: &Archive,
         log: &LogIdentity,
@@ -93,7 +96,13 @@ impl Lineage {
         // The caller has supplied the link, so the log's own folder need not be read.
         lineage.folders.insert(log.clone(), Folder::empty(log, origin));
         lineage.read_origins(archive, log).await?;
-        Ok(lineage.source(log, None).origins)
+
+        let mut origins = lineage.source(log, None).origins;
+        if let Err(error) = lineage.check_origins() {
+            tracing::warn!(log = log.name, %error, "the records of the log's origin are left out");
+            origins.refused = None;
+        }
+        Ok(origins)
     }
 
     /// Reads a log, unless it is known, and its origins. `backup_origin` is used only if the log's objects name no

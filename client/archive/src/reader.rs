@@ -169,7 +169,7 @@ impl Reader {
     }
 
     /// Returns the bucket's refusal if that may be why the next record was not found. Programs skip records after
-    /// `Trimmed` and `Lost`, so those errors must mean that the archive does not have them.
+    /// `Trimmed` and `Lost`, so a refusal must not look like one of those.
     fn refusal_behind(&self, obstacle: &Error) -> Option<Error> {
         let RefusedOrigins { end, refusal } = self.refused.as_ref()?;
         let position = self.rest.start;

@@ -200,9 +200,12 @@ fn a_restored_log_is_read_without_the_permission_for_its_origin() {
         run_with(&cluster, &strict_proxy(&server.address), "", line).expect_success();
     }
     // A listing has the folder in its query, where slashes are escaped.
-    for (denied, warning) in
-        [("orders", "origin orders are left out"), ("/orders/", "times of log orders are unknown")]
-    {
+    for (denied, warning, readers_error) in [
+        // A policy that hides the origin's folder makes the log begin with its own records.
+        ("orders", "origin orders are left out", "position 100"),
+        // Records that are listed, but refused, must not count as trimmed.
+        ("/orders/", "times of log orders are unknown", "AccessDenied"),
+    ] {
         let address = proxy(&server.address, move |head, original| match head.contains(denied) {
             true => rejection(403, "AccessDenied", "Access Denied"),
             false => original,
@@ -211,13 +214,13 @@ fn a_restored_log_is_read_without_the_permission_for_its_origin() {
         let read = run("archive read s3://logs/prod shop");
         assert!(read.stderr.contains(warning), "{read}");
         assert!(read.expect_success() == lines(100..300));
-        for line in [
-            "log read shop --from 0 --archive s3://logs/prod",
-            "archive read s3://logs/prod shop --from 0",
+        for (line, error) in [
+            ("log read shop --from 0 --archive s3://logs/prod", readers_error),
+            ("archive read s3://logs/prod shop --from 0", "AccessDenied"),
         ] {
-            // The error follows the warnings, and must not say that the records are trimmed.
+            // The error follows the warnings.
             let output = run(line).expect_failure(1);
-            assert!(output.lines().last().unwrap().contains("AccessDenied"), "{line}: {output}");
+            assert!(output.lines().last().unwrap().contains(error), "{line}: {output}");
         }
         let search = run("archive read s3://logs/prod shop --since 1h");
         assert!(search.expect_failure(1).contains("AccessDenied"));
