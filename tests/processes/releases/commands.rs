@@ -71,6 +71,9 @@ pub(super) fn assert_data_opens(home: &Path) {
     if home.join("archive/logs/returned").exists() {
         release.assert_restores();
     }
+    if home.join("archive/trims/noted").exists() {
+        release.assert_noted_trim();
+    }
     if home.join("archive").exists() {
         release.assert_archive();
     }
@@ -240,6 +243,13 @@ impl<'a> Release<'a> {
         assert!(append(&self.cli, "unfinished", 21).expect_failure(1).contains("being restored"));
         self.text(&["archive", "restore", "./archive", "archived", "--as", "unfinished"]);
         self.assert_log(&["unfinished", "--to", "39"], 1..=40);
+    }
+
+    /// The backup has two trims of the log. A restore repeats only the one that the archive has a note of.
+    fn assert_noted_trim(&self) {
+        self.text(&["log", "delete", "noted", "--yes"]);
+        self.text(&["archive", "restore", "./archive", "--all", "noted", "--settings", "backup"]);
+        self.assert_log(&["noted", "--to", "29"], 11..=30);
     }
 
     /// Checks that the archive is readable and can be continued, and that the policy waits for it.
