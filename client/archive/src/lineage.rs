@@ -19,6 +19,7 @@ use crate::index::{Index, is_gap};
 use crate::listing::{Listing, Outline};
 use crate::names::ObjectName;
 use crate::object::ObjectRecords;
+use crate::requests::is_denial;
 
 /// Where the records of a log are.
 #[derive(Clone, Debug)]
@@ -86,7 +87,7 @@ impl Lineage {
     /// Returns the chain of a log's origins, which begins with `origin`, for a reader of the log itself.
     ///
     /// The bucket's policy may limit that reader to the log's own folder. The chain then ends before the origin that it
-    /// may not list, and the reader gets `Trimmed` for the records there. Refused objects remain an error.
+    /// may not access, and the reader gets `Trimmed` for the records there. Any other refusal remains an error.
     pub(crate) async fn origins_of(
         archive: &Archive,
         log: &LogIdentity,
@@ -98,9 +99,10 @@ impl Lineage {
         lineage.read_origins(archive, log).await?;
 
         let mut origins = lineage.source(log, None).origins;
-        if let Err(error) = lineage.check_origins() {
+        if let Some(denied) = origins.refused.take_if(|refused| is_denial(&refused.refusal)) {
+            let error = denied.refusal;
             tracing::warn!(log = log.name, %error, "the records of the log's origin are left out");
-            origins.refused = None;
+            origins.listed.retain(|origin| lineage.folders[&origin.log].refusal.is_none());
         }
         Ok(origins)
     }

@@ -220,6 +220,14 @@ fn unmounted() -> BucketError {
     BucketError::Unavailable("the marker has disappeared; is the directory mounted?".to_owned())
 }
 
+/// Returns whether a request has failed for lack of a permission, and not, for example, for an expired token.
+///
+/// Every refusal is [`Error::Invalid`] to programs, so only the text has the code of S3 or of the operating system.
+pub(crate) fn is_denial(error: &Error) -> bool {
+    let Error::Invalid(why) = error else { return false };
+    why.contains("(status 403 AccessDenied") || why.ends_with("(os error 13)")
+}
+
 #[cfg(test)]
 mod tests {
     use async_trait::async_trait;

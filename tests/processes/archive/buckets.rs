@@ -200,14 +200,16 @@ fn a_restored_log_is_read_without_the_permission_for_its_origin() {
         run_with(&cluster, &strict_proxy(&server.address), "", line).expect_success();
     }
     // A listing has the folder in its query, where slashes are escaped.
-    for (denied, warning, readers_error) in [
-        // A policy that hides the origin's folder makes the log begin with its own records.
-        ("orders", "origin orders are left out", "position 100"),
-        // Records that are listed, but refused, must not count as trimmed.
-        ("/orders/", "times of log orders are unknown", "AccessDenied"),
+    for (denied, code, warning, readers_error) in [
+        // A policy that hides the origin makes the log begin with its own records.
+        ("orders", "AccessDenied", "origin orders are left out", "position 100"),
+        ("/orders/", "AccessDenied", "times of log orders are unknown", "position 100"),
+        // After any other refusal, the records must not count as trimmed.
+        ("orders", "ExpiredToken", "origin orders are left out", "ExpiredToken"),
+        ("/orders/", "InvalidObjectState", "times of log orders are unknown", "InvalidObjectState"),
     ] {
         let address = proxy(&server.address, move |head, original| match head.contains(denied) {
-            true => rejection(403, "AccessDenied", "Access Denied"),
+            true => rejection(403, code, "Refused"),
             false => original,
         });
         let run = |line| run_with(&cluster, &address, "", line);
@@ -216,14 +218,14 @@ fn a_restored_log_is_read_without_the_permission_for_its_origin() {
         assert!(read.expect_success() == lines(100..300));
         for (line, error) in [
             ("log read shop --from 0 --archive s3://logs/prod", readers_error),
-            ("archive read s3://logs/prod shop --from 0", "AccessDenied"),
+            ("archive read s3://logs/prod shop --from 0", code),
         ] {
             // The error follows the warnings.
             let output = run(line).expect_failure(1);
             assert!(output.lines().last().unwrap().contains(error), "{line}: {output}");
         }
         let search = run("archive read s3://logs/prod shop --since 1h");
-        assert!(search.expect_failure(1).contains("AccessDenied"));
+        assert!(search.expect_failure(1).contains(code));
     }
 }
 
