@@ -405,6 +405,11 @@ impl LedgerDirectories {
         Ok(())
     }
 
+    /// Lets deletions wait for the mirror again, after it has failed and a new scan has begun.
+    pub(crate) fn expect_mirror(&self) {
+        self.0.mirrored.send_modify(|mirrored| *mirrored = Some(mirrored.unwrap_or(0)));
+    }
+
     /// Sets the revision of the mirror, and returns the one before.
     pub(crate) fn set_mirrored(&self, revision: Option<u64>) -> Option<u64> {
         self.0.mirrored.send_replace(revision)

@@ -36,7 +36,7 @@
 //!   holds even if their writer was told that they are not in the log.
 //! - Trimmed or deleted records are back, unless a bookie has already deleted them. The deletion is then completed.
 //! - If a takeover has replaced an empty segment, and a bookie has already deleted that segment, the log gets a gap
-//!   unless the new segment has an entry. A bookie waits for its mirror before it deletes, but for 3 s at most.
+//!   unless the new segment has an entry. A bookie waits for its mirror before it deletes, but for 30 s at most.
 //! - A segment that a writer before 0.1.3 has started becomes a ledger without a log. The logs that it may belong to
 //!   get a gap.
 //! - A new ledger cannot be rebuilt if bookies of 0.1.3 or earlier have replaced all its replicas. Its log gets a gap.

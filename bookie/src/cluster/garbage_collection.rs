@@ -153,13 +153,17 @@ impl Collector {
     /// Deletes what this bookie has of some deleted ledgers, once the metastore has confirmed each deletion and has
     /// passed the check of its history.
     async fn collect(&self, deleted: &[DeletedLedger]) -> Result<(), String> {
+        let mut has_waited = false;
         for batch in deleted.chunks(LEDGERS_MAX) {
             let due = self.due(batch).await;
             if due.is_empty() {
                 continue;
             }
-            // A recovery of the metastore needs the mirror to tell whether a log was trimmed or deleted.
-            self.wait_for_mirror(&due).await;
+            // One wait covers all batches, so a mirror that hangs costs only one timeout.
+            if !has_waited {
+                self.wait_for_mirror(deleted).await;
+                has_waited = true;
+            }
             let confirmed = self.catalog.confirm_deletions(&due).await;
             let confirmed = confirmed.map_err(|error| error.to_string())?;
             self.history.verify().await.map_err(|error| error.to_string())?;

@@ -32,6 +32,7 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 /// Mirrors the catalog for as long as the bookie runs.
 pub(crate) async fn run(catalog: Catalog, history: HistoryCheck, directories: LedgerDirectories) {
     let mut backoff = Backoff::from_millis(200, 30_000);
+    let mut has_warned = false;
     loop {
         let outcome = follow(&catalog, &history, &directories).await;
         directories.set_mirror_current(false);
@@ -41,8 +42,10 @@ pub(crate) async fn run(catalog: Catalog, history: HistoryCheck, directories: Le
             Err(why) => {
                 // `None` says that the mirror is not kept up to date, so nobody waits for it.
                 let last_mirrored = directories.set_mirrored(None);
-                // We warn only when the first scan or a working mirror fails, and not at each retry.
-                if last_mirrored.is_some() {
+                // We warn only at the first failure and when a working mirror fails, and not at each retry.
+                let has_worked = last_mirrored.is_some_and(|revision| revision > 0);
+                if has_worked || !has_warned {
+                    has_warned = true;
                     tracing::warn!(why, "cannot mirror the catalog, retrying");
                 }
             }
@@ -107,6 +110,7 @@ impl<'a> Mirror<'a> {
             lag: None,
         };
         mirror.start_scan(&history).await?;
+        directories.expect_mirror();
         Ok(mirror)
     }
 
@@ -280,10 +284,13 @@ mod tests {
         let first_revision = put("unchanged", 1).await;
         let may_delete = || directories.until_mirrored(first_revision).now_or_never().is_some();
         let catalog = Catalog::new(store.clone());
+        assert!(!may_delete(), "a deletion does not wait for the mirror's start");
+        // An attempt has failed.
+        directories.set_mirrored(None);
         let mut mirror = Mirror::start(&catalog, &check, &directories).await.unwrap();
         while mirror.new.is_some() {
             assert!(!directories.has_mirror());
-            assert!(!may_delete(), "a deletion does not wait for the first scan");
+            assert!(!may_delete(), "a deletion does not wait for the scan");
             assert!(mirror.step().await.unwrap().is_continue());
         }
         assert!(may_delete());
