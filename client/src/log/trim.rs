@@ -14,6 +14,15 @@ use crate::Error;
 /// How often a trim is decided again, because the policy or a cursor has changed.
 const TRIES_MAX: usize = 10;
 
+/// Whose records a trim keeps.
+#[derive(Clone, Copy)]
+enum KeptFor {
+    /// Every consumer and every archiver.
+    AllCursors,
+    /// The archiver that the log's policy names, if it names one.
+    NamedArchiver,
+}
+
 /// What keeps the records of a log from [`Log::trim_consumed`].
 pub struct Holders {
     /// The name and the position of the slowest cursor, or of an archiver without one.
@@ -93,33 +102,34 @@ impl Log {
     #[doc(hidden)]
     pub async fn trim_archived(&self, before: u64) -> Result<u64, Error> {
         let trim = async {
-            let catalog = self.client.catalog();
             let id = self.metadata().await?.value.id;
-            let (policy, _) = catalog.retention_or_default(&self.name, id).await?;
-            let mut before = before;
-            if let Some(archiver) = policy.limits().archiver {
-                let cursors = catalog.cursors_for(id, Some(archiver)).await?;
-                // An archiver without a cursor has not copied anything yet.
-                let archived_end = cursors.archived_by(archiver).map_or(0, |(_, end)| end);
-                before = before.min(archived_end);
-                if catalog.is_retention_paused().await? {
-                    before = 0;
-                }
-            }
-            run(self, Trim::of(id, before)).await
+            self.trim_unneeded(id, before, KeptFor::NamedArchiver).await
         };
-        self.needing(&[Right::Delete], trim).await?.map_err(|error| self.error(error))
+        self.needing(&[Right::Delete], self.client.runtime().run(trim)).await
     }
 
     /// Like [`trim_consumed`](Self::trim_consumed), for the log with this id.
     #[doc(hidden)]
     pub async fn trim_consumed_of(&self, id: LedgerId, before: u64) -> Result<u64, Error> {
+        self.trim_unneeded(id, before, KeptFor::AllCursors).await
+    }
+
+    /// Trims as far as the holders allow, provided that they have not changed since they were read.
+    async fn trim_unneeded(
+        &self,
+        id: LedgerId,
+        before: u64,
+        kept_for: KeptFor,
+    ) -> Result<u64, Error> {
         for _ in 0..TRIES_MAX {
             // A cursor can move back within the open segment unnoticed, so later segments do not count.
             let last_segment_start = self.metadata_of(id).await?.value.last().first;
             let before = before.min(last_segment_start);
 
-            let holders = self.holders(id).await?;
+            let holders = match kept_for {
+                KeptFor::AllCursors => self.holders(id).await?,
+                KeptFor::NamedArchiver => self.archiver_as_holder(id).await?,
+            };
             let unneeded_before = holders.limit(before);
             match self.trim_provided(id, unneeded_before, holders.unchanged).await {
                 // The policy or a cursor has changed, so decide again.
@@ -165,5 +175,20 @@ impl Log {
             cursors.first_needed(archiver).map(|(name, position)| (name.to_owned(), position));
         let is_paused = catalog.is_retention_paused().await?;
         Ok(Holders { slowest, is_paused, unchanged: policy_unchanged })
+    }
+
+    /// Like [`holders`](Self::holders), but counts only the archiver that the policy names.
+    async fn archiver_as_holder(&self, id: LedgerId) -> Result<Holders, Error> {
+        let catalog = self.client.catalog();
+        let (policy, unchanged) = catalog.retention_or_default(&self.name, id).await?;
+        let Some(archiver) = policy.limits().archiver else {
+            return Ok(Holders { slowest: None, is_paused: false, unchanged });
+        };
+
+        let cursors = catalog.cursors_for(id, Some(archiver)).await?;
+        // An archiver without a cursor has not copied anything yet.
+        let archived_end = cursors.archived_by(archiver).map_or(0, |(_, end)| end);
+        let is_paused = catalog.is_retention_paused().await?;
+        Ok(Holders { slowest: Some((archiver.to_owned(), archived_end)), is_paused, unchanged })
     }
 }
