@@ -261,8 +261,10 @@ impl LogTask {
     /// and the trimmed segments would still count towards the limit.
     async fn refresh(&mut self, driver: &Arc<Mutex<WriterDriver>>) {
         let catalog = self.log.client.catalog();
-        // If another writer has taken over, keep the old metadata. The next roll then fails as fenced.
+        // If another writer has taken over, keep the old metadata. The next roll then fails as fenced. The same holds
+        // if the log ends with another ledger: a bookie has ended the segment, or the metastore was rolled back.
         if let Ok(Some(found)) = catalog.log_of_writer(&self.log.name, self.known.value.epoch).await
+            && found.value.last().ledger == self.known.value.last().ledger
         {
             self.set_known(found);
         }

@@ -1,9 +1,11 @@
 //! A metastore that starts from an older copy of its directory, and a journal that has lost its end.
 
-use inkfast::{EntryId, Error, LedgerId, Replication};
+use futures::future::try_join_all;
+use inkfast::{EntryId, Error, LedgerId, LogOptions, Replication};
 use inkfast_control::health::Health;
 use inkfast_control::recovery::Request;
 use inkfast_disk::MemoryDisk;
+use tokio::time::{Duration, sleep};
 
 use super::restores::{
     STEP_SECONDS, bookies, call, leap_beyond, read, restore, survey, survey_with, write,
@@ -195,6 +197,38 @@ fn a_writer_does_not_take_the_record_of_another_history_for_its_own() {
 fn a_writer_without_its_ledger_confirms_nothing() {
     simulate("regressions::rollbacks::a_writer_without_its_ledger_confirms_nothing", || {
         assert_unknown_after_a_reissued_epoch(true);
+    });
+}
+
+/// The rollback undoes the writer's last roll, but not its takeover. The writer rereads the log before its next roll.
+#[test]
+fn a_writer_settles_nothing_by_a_log_from_before_its_last_roll() {
+    let name =
+        "regressions::rollbacks::a_writer_settles_nothing_by_a_log_from_before_its_last_roll";
+    simulate(name, || {
+        let (mut scenario, [client]) = Scenario::start(3);
+        let writer = call(&mut scenario, client, async |log| {
+            let log = log.with_options(LogOptions::default().with_segment_bytes(4096));
+            let writer = log.take_over().await.unwrap();
+            writer.append("one").await.unwrap().await.unwrap();
+            writer
+        });
+        let copies = scenario.cluster.snapshot_metastore();
+        call(&mut scenario, client, async |log| log.roll().await.unwrap());
+        scenario.run_for(STEP_SECONDS);
+        bookies(&scenario).into_iter().for_each(|it| scenario.cut(METASTORE, it, true));
+        scenario.cluster.roll_back_metastore(copies);
+
+        let first_failure = scenario.begin(client, async move {
+            let mut appends = Vec::new();
+            while let Ok(append) = writer.append(vec![0; 1024]).await {
+                appends.push(append);
+                sleep(Duration::from_millis(1)).await;
+            }
+            try_join_all(appends).await.unwrap_err()
+        });
+        let error = scenario.finish(first_failure);
+        assert!(matches!(error, Error::Unknown { .. }), "{error:?}");
     });
 }
 
