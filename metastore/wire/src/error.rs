@@ -132,7 +132,9 @@ impl Error {
                 return Self::Refused { by: "the peer".into(), why, temporary: false };
             }
             // A peer sends a stateless reset for a connection that it no longer knows.
-            ConnectionError::Reset => "the peer has restarted".into(),
+            ConnectionError::Reset => {
+                "the peer has restarted, or has dropped the connection after a timeout".into()
+            }
             ConnectionError::TimedOut => "the peer sent nothing until the idle timeout".into(),
             ConnectionError::LocallyClosed => "closed by this process".into(),
             ConnectionError::ApplicationClosed(close) => {

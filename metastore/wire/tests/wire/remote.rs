@@ -103,7 +103,7 @@ async fn restart_of_a_crashed_peer_is_noticed_at_once() {
     let _second = IsolatedServer::start(&certs, server(&address));
     let error = connection.request(frame(1, "x"), LONG).await.unwrap_err();
     // Without the stateless reset, the error would name the idle timeout.
-    let why = "the peer has restarted".into();
+    let why = "the peer has restarted, or has dropped the connection after a timeout".into();
     assert_eq!(error, Error::Lost { why });
     assert_answers(&remote).await;
 }
