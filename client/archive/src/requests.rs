@@ -225,7 +225,10 @@ fn unmounted() -> BucketError {
 /// Every refusal is [`Error::Invalid`] to programs, so only the text has the code of S3 or of the operating system.
 pub(crate) fn is_denial(error: &Error) -> bool {
     let Error::Invalid(why) = error else { return false };
-    why.contains("(status 403 AccessDenied") || why.ends_with("(os error 13)")
+    // Some servers have the same code for a wrong key, for which the advice names this variable.
+    let is_s3_denial =
+        why.contains("(status 403 AccessDenied") && !why.contains("AWS_ACCESS_KEY_ID");
+    is_s3_denial || why.ends_with("(os error 13)")
 }
 
 #[cfg(test)]

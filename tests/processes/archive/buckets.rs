@@ -200,16 +200,19 @@ fn a_restored_log_is_read_without_the_permission_for_its_origin() {
         run_with(&cluster, &strict_proxy(&server.address), "", line).expect_success();
     }
     // A listing has the folder in its query, where slashes are escaped.
-    for (denied, code, warning, readers_error) in [
+    let listing = ("orders", "origin orders are left out");
+    let objects = ("/orders/", "times of log orders are unknown");
+    for ((denied, warning), code, message, readers_error) in [
         // A policy that hides the origin makes the log begin with its own records.
-        ("orders", "AccessDenied", "origin orders are left out", "position 100"),
-        ("/orders/", "AccessDenied", "times of log orders are unknown", "position 100"),
+        (listing, "AccessDenied", "Access Denied", "position 100"),
+        (objects, "AccessDenied", "Access Denied", "position 100"),
         // After any other refusal, the records must not count as trimmed.
-        ("orders", "ExpiredToken", "origin orders are left out", "ExpiredToken"),
-        ("/orders/", "InvalidObjectState", "times of log orders are unknown", "InvalidObjectState"),
+        (listing, "AccessDenied", "No such key", "AccessDenied"),
+        (listing, "ExpiredToken", "Expired", "ExpiredToken"),
+        (objects, "InvalidObjectState", "Frozen", "InvalidObjectState"),
     ] {
         let address = proxy(&server.address, move |head, original| match head.contains(denied) {
-            true => rejection(403, code, "Refused"),
+            true => rejection(403, code, message),
             false => original,
         });
         let run = |line| run_with(&cluster, &address, "", line);
