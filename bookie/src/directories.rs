@@ -405,7 +405,7 @@ impl LedgerDirectories {
         Ok(())
     }
 
-    /// Lets deletions wait for the mirror again, after it has failed and a new scan has begun.
+    /// Lets deletions wait for the mirror again, after it has failed and a new attempt has begun.
     pub(crate) fn expect_mirror(&self) {
         self.0.mirrored.send_modify(|mirrored| *mirrored = Some(mirrored.unwrap_or(0)));
     }

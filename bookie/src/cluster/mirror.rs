@@ -96,6 +96,8 @@ impl<'a> Mirror<'a> {
         check: &'a HistoryCheck,
         directories: &'a LedgerDirectories,
     ) -> Result<Self, String> {
+        // Deletions need the same check, and must not overtake the scan once the metastore has passed it.
+        directories.expect_mirror();
         // We keep the old mirror until the metastore has passed the check, however long that takes.
         let retry_any_error = |_: &Error| true;
         let history = verify(check, retry_any_error).await?;
@@ -110,7 +112,6 @@ impl<'a> Mirror<'a> {
             lag: None,
         };
         mirror.start_scan(&history).await?;
-        directories.expect_mirror();
         Ok(mirror)
     }
 
