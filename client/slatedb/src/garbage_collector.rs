@@ -36,7 +36,7 @@ impl WalGc for Trimmer {
             self.log.trim_archived(needed.min(young)).await
         };
         match trim.await {
-            Ok(_) | Err(Error::LogNotFound(_)) => Ok(()),
+            Ok(_) | Err(Error::LogNotFound(_) | Error::LogDeleted(_)) => Ok(()),
             Err(error) => Err(wal_error(error)),
         }
     }
