@@ -200,6 +200,8 @@ impl Removal {
         match store.verify(metadata.into()).await {
             // The store's entries belong to another ledger with the same id.
             Err(Refusal::OtherWriter) => return Ok(Decision::Keep),
+            // Garbage collection has deleted the entries meanwhile.
+            Err(Refusal::Deleted) => return Ok(Decision::Keep),
             verified => verified?,
         }
 
@@ -261,9 +263,10 @@ impl Removal {
         }
 
         let count = spare.len();
-        if let Err(refusal) = store.remove_entries(spare).await {
-            // The removal may still take effect despite the error. We leak the guards, so that no move relies on these
-            // entries before the bookie restarts.
+        let fenced = store.fence_for_removal(spare).await?;
+        if let Err(refusal) = store.remove_entries(fenced).await {
+            // The store has failed, but the removal may still take effect. We leak the guards, so that no move relies on
+            // these entries before the bookie restarts.
             mem::forget(held_guards);
             return Err(refusal.into());
         }

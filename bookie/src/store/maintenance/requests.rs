@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use futures::future::try_join_all;
+use futures::future::join_all;
 use inkfast_protocol::{LedgerId, Refusal};
 use tokio::sync::oneshot;
 
@@ -15,6 +15,9 @@ use crate::store::{Store, stopped};
 
 /// How many ledgers of the index are read at once.
 const LEDGERS_PER_TURN: usize = 1000;
+
+/// Ledgers that a store has fenced durably, so that no writer can add to them once their entries are removed.
+pub(crate) struct FencedLedgers(Vec<LedgerId>);
 
 impl Store {
     /// Refuses the writers of all ledgers below this id as fenced, until the store is closed. When
@@ -68,10 +71,27 @@ impl Store {
         Ok((with_entries.map(|(id, _)| id).collect(), next_after))
     }
 
-    /// Fences ledgers and removes their entries, which other bookies have. Entries that are added before it
-    /// returns may be removed too, although they were acknowledged.
-    pub(crate) async fn remove_entries(&self, ledgers: Vec<LedgerId>) -> Result<(), Refusal> {
-        try_join_all(ledgers.iter().map(|ledger| self.fence(*ledger))).await?;
+    /// Fences ledgers whose entries are to be removed. Leaves out those that were deleted, and so have no entries.
+    pub(crate) async fn fence_for_removal(
+        &self,
+        ledgers: Vec<LedgerId>,
+    ) -> Result<FencedLedgers, Refusal> {
+        let outcomes = join_all(ledgers.iter().map(|ledger| self.fence(*ledger))).await;
+        let mut fenced = Vec::new();
+        for (ledger, outcome) in ledgers.into_iter().zip(outcomes) {
+            match outcome {
+                Ok(_) => fenced.push(ledger),
+                Err(Refusal::Deleted) => {}
+                Err(refusal) => return Err(refusal),
+            }
+        }
+        Ok(FencedLedgers(fenced))
+    }
+
+    /// Removes the entries of ledgers, which other bookies have. Entries that are added before it returns may be removed
+    /// too, although they were acknowledged.
+    pub(crate) async fn remove_entries(&self, fenced: FencedLedgers) -> Result<(), Refusal> {
+        let FencedLedgers(ledgers) = fenced;
         self.maintain(|done| MaintenanceCommand::RemoveEntries { ledgers: ledgers.clone(), done })
             .await?;
 

@@ -11,6 +11,12 @@ impl World {
         all(self.start_adds(source, entries).await).await;
     }
 
+    pub(super) async fn remove_entries(&self, ledgers: &[u64]) {
+        let ledgers = ledgers.iter().copied().map(ledger).collect();
+        let fenced = self.store.fence_for_removal(ledgers).await.unwrap();
+        self.store.remove_entries(fenced).await.unwrap();
+    }
+
     /// Frees all segments that are worth it, and returns how many there were.
     pub(super) async fn compact(&self, free: FreeSpace) -> usize {
         let mut freed = 0;
@@ -264,7 +270,7 @@ async fn removed_entries_free_their_segments_and_are_unknown() {
     world.store.checkpoint().await.unwrap();
     let both = vec![ledger(7), ledger(8)];
     assert_eq!(world.store.ledgers_with_entries(None).await, Ok((both, Some(ledger(8)))));
-    world.store.remove_entries(vec![ledger(7)]).await.unwrap();
+    world.remove_entries(&[7]).await;
     world.store.leave_segment().await.unwrap();
     assert_eq!(
         world.store.ledgers_with_entries(None).await,
@@ -283,13 +289,24 @@ async fn removed_entries_free_their_segments_and_are_unknown() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_deleted_ledger_does_not_fail_the_removal_of_others() {
+    let world = World::new().await;
+    world.add_many(&writer(1), 7, 0..3, "a").await;
+    world.add_many(&writer(1), 8, 0..3, "a").await;
+    world.store.delete(ledger(7)).await.unwrap();
+    world.remove_entries(&[7, 8]).await;
+    assert_eq!(world.read(7, 0).await, Err(Refusal::Deleted));
+    assert!(matches!(world.read(8, 0).await, Err(Refusal::Unknown(_))));
+}
+
+#[tokio::test(start_paused = true)]
 async fn moved_replicas_are_reclaimed_from_segments_that_are_mostly_live() {
     let (world, payload) = (World::new().await, "x".repeat(1000));
     for round in 0..20 {
         world.add_many(&writer(1), 7, round * 10..(round + 1) * 10, &payload).await;
         world.add_many(&writer(1), 8, round * 30..(round + 1) * 30, &payload).await;
     }
-    world.store.remove_entries(vec![ledger(7)]).await.unwrap();
+    world.remove_entries(&[7]).await;
     let (_free, free) = watch::channel(FreeSpace::PLENTY);
     tokio::spawn(compaction::run(world.store.clone(), free));
     let bytes_later = async || {

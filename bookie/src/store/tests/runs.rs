@@ -156,7 +156,7 @@ async fn compaction_moves_whole_runs_and_the_live_part_of_others() {
     let world = World::new().await;
     world.add_run(&writer(1), 7, 0..20).await;
     // A second copy of a run's first entry, as a repair during a rebuild of the index leaves it.
-    world.store.remove_entries(vec![ledger(7)]).await.unwrap();
+    world.remove_entries(&[7]).await;
     world.add(&recovery(), &small(7, 0)).await.unwrap();
     let world = world.rebuild().await;
     let other = world.create_ledger();
