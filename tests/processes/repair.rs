@@ -300,8 +300,9 @@ fn operators_see_and_steer_bookies() {
 
 /// Returns whether the status of the cluster lists a bookie.
 fn is_listed(cluster: &Cluster, id: &str) -> bool {
-    let status = cluster.cli.run(&["status", "-o", "json"]);
-    let status: Value = serde_json::from_slice(&status.stdout).unwrap();
+    let outcome = cluster.cli.run(&["status", "-o", "json"]);
+    let status: Value =
+        serde_json::from_slice(&outcome.stdout).unwrap_or_else(|_| panic!("{outcome}"));
     status["bookies"].as_array().unwrap().iter().any(|bookie| bookie["id"] == id)
 }
 
