@@ -9,9 +9,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use inkfast_archive::internal::{Bucket, BucketError, Entry};
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::oracle::Oracle;
+
+/// Only a request that hangs takes this long.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The objects by their paths. Clones share them.
 #[derive(Clone, Default)]
@@ -19,6 +22,9 @@ pub(crate) struct Objects(Arc<Mutex<BTreeMap<String, Bytes>>>);
 
 /// It has faults until the work is over.
 pub(super) struct FaultyBucket(pub(super) Objects, pub(super) Oracle);
+
+/// Fails a request that hangs, as the client of a real bucket does. That one's timeouts are as long as a whole run.
+pub(super) struct TimedBucket(pub(super) FaultyBucket);
 
 impl Objects {
     /// Returns the epoch and the position of each record of a log, by the names of the objects.
@@ -109,4 +115,31 @@ impl Bucket for FaultyBucket {
         let later = entries.into_iter().filter(|(key, _)| key.as_str() > after);
         Ok(later.map(|(_, entry)| entry).take(limit.min(fastrand::usize(1..400))).collect())
     }
+}
+
+#[async_trait]
+impl Bucket for TimedBucket {
+    async fn put(&self, path: &str, bytes: Bytes) -> Result<(), BucketError> {
+        with_timeout(self.0.put(path, bytes)).await
+    }
+
+    async fn get(&self, path: &str, bytes_max: usize) -> Result<Option<Bytes>, BucketError> {
+        with_timeout(self.0.get(path, bytes_max)).await
+    }
+
+    async fn list(
+        &self,
+        folder: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<Entry>, BucketError> {
+        with_timeout(self.0.list(folder, after, limit)).await
+    }
+}
+
+async fn with_timeout<T>(
+    request: impl Future<Output = Result<T, BucketError>>,
+) -> Result<T, BucketError> {
+    let timed_out = |_| Err(BucketError::Unavailable("timed out".to_owned()));
+    timeout(REQUEST_TIMEOUT, request).await.unwrap_or_else(timed_out)
 }

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::bucket::{FaultyBucket, Objects};
+use super::bucket::{FaultyBucket, Objects, TimedBucket};
 use crate::cluster::security;
 use crate::cluster::{Configs, Shape};
 use crate::oracle::Oracle;
@@ -314,7 +314,7 @@ impl Process {
         while !self.world.has_single() && !attempt(self.restore_single()).await {}
         while !self.world.is_restored() {
             // The operator interrupts the command only if it makes no progress.
-            let progress = Notify::new();
+            let progress = Arc::new(Notify::new());
             let stall = async { while timeout(STEP_TIMEOUT, progress.notified()).await.is_ok() {} };
             let outcome = tokio::select! {
                 biased;
@@ -329,13 +329,14 @@ impl Process {
         }
     }
 
-    async fn restore_all(&self, patterns: &[&str], progress: &Notify) -> Result<(), Error> {
+    async fn restore_all(&self, patterns: &[&str], progress: &Arc<Notify>) -> Result<(), Error> {
         let backup = self.world.state.lock().backup.clone();
         let patterns = patterns.iter().map(|it| it.parse().unwrap()).collect();
         let selection = Selection { patterns, ..Selection::default() };
-        // The command repeats a failed request. In the other attempts, a failure stands for an outage that outlasts it.
+        // The command repeats a request that fails or times out. In the other attempts, a failure stands for an outage
+        // that outlasts it, and a hang lasts until the operator interrupts the command.
         let archive = if fastrand::bool() {
-            self.archive.patient(Arc::new(|_| {}))
+            self.patient_archive(Arc::clone(progress))
         } else {
             self.archive.clone()
         };
@@ -370,6 +371,12 @@ impl Process {
             }
         }
         Ok(())
+    }
+
+    /// Returns the archive as the command has it. Its report of a wait keeps the operator from interrupting it.
+    fn patient_archive(&self, progress: Arc<Notify>) -> Archive {
+        let bucket = TimedBucket(FaultyBucket(self.world.objects.clone(), self.oracle.clone()));
+        Archive::new(Arc::new(bucket), "memory").patient(Arc::new(move |_| progress.notify_one()))
     }
 
     async fn check_not_archived(&self, log: &Log) -> Result<(), Error> {
@@ -418,7 +425,7 @@ impl Process {
             state.left_out = state.owed.get_mut(SINGLE).unwrap().split_off(&end);
         } else {
             // The archive has no record of the log, so only the backup can bring it back.
-            self.restore_all(&[SINGLE], &Notify::new()).await?;
+            self.restore_all(&[SINGLE], &Arc::default()).await?;
         }
         self.world.state.lock().lacks_single = false;
         Ok(())
