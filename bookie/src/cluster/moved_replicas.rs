@@ -200,8 +200,6 @@ impl Removal {
         match store.verify(metadata.into()).await {
             // The store's entries belong to another ledger with the same id.
             Err(Refusal::OtherWriter) => return Ok(Decision::Keep),
-            // Garbage collection has deleted the entries meanwhile.
-            Err(Refusal::Deleted) => return Ok(Decision::Keep),
             verified => verified?,
         }
 
