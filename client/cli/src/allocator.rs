@@ -8,18 +8,20 @@ const M_ARENA_MAX: c_int = -8;
 
 /// Limits glibc to one arena for each core, but at least two.
 ///
-/// The default is eight for each core. An arena keeps much of what it has freed, so a process that reads its database
+/// The default is eight for each core. An arena keeps much of what it has freed, so a server that reads its disk
 /// from a pool of threads grows until every arena has served a burst.
 pub(crate) fn limit_arenas() {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     set("MALLOC_ARENA_MAX", M_ARENA_MAX, c_int::try_from(cores.max(2)).unwrap_or(c_int::MAX));
 }
 
-/// Keeps as much freed memory as a read has in flight. Otherwise a command returns its buffers to the system all the
-/// time, and takes a page fault for each page of the next ones.
-pub(crate) fn keep_buffers() {
+/// Sets how much freed memory is kept, and from which size an allocation gets a mapping of its own. By default, glibc
+/// derives both from the largest allocation that was freed.
+pub(crate) fn set_thresholds() {
+    // This is as much as a read has in flight. With less, a command returns its buffers to the system all the time, and
+    // takes a page fault for each page of the next ones.
     set("MALLOC_TRIM_THRESHOLD_", M_TRIM_THRESHOLD, 16 << 20);
-    // Once the trim threshold is set, glibc no longer raises the mmap threshold automatically.
+    // Each socket has a receive buffer of 13 MiB, most of which is never used. In a mapping, that part takes no memory.
     set("MALLOC_MMAP_THRESHOLD_", M_MMAP_THRESHOLD, 4 << 20);
 }
 

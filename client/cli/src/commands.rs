@@ -136,11 +136,6 @@ impl Arguments {
         matches!(self.command, Command::Start(Metastore(_) | Bookie(_)))
     }
 
-    /// Returns whether the process is one member of the metastore.
-    pub(crate) const fn starts_one_member(&self) -> bool {
-        matches!(self.command, Command::Start(start::StartCommand::Metastore(_)))
-    }
-
     /// Runs the chosen command. The futures of the commands are boxed, so that this one does not grow to the largest.
     pub(crate) async fn run(self) -> Result<(), CommandError> {
         let config = self.config.as_deref();

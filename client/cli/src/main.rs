@@ -86,6 +86,11 @@ fn run() -> ExitCode {
         Err(error) => error.exit(),
     };
 
+    allocator::set_thresholds();
+    if arguments.starts_one_server() {
+        allocator::limit_arenas();
+    }
+
     if arguments.starts_servers()
         && let Err(error) = output::daemon::start()
     {
@@ -93,12 +98,6 @@ fn run() -> ExitCode {
     }
     let levels = if arguments.starts_servers() { SERVER_LEVELS } else { COMMAND_LEVELS };
     log_to_stderr(levels, &arguments);
-
-    if arguments.starts_one_member() {
-        allocator::limit_arenas();
-    } else if !arguments.starts_servers() {
-        allocator::keep_buffers();
-    }
 
     let mut runtime = Builder::new_multi_thread();
     if arguments.starts_one_server() {
