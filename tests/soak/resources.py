@@ -27,12 +27,13 @@ class Limit(NamedTuple):
 MEMORY, UDP_SOCKETS, DESCRIPTORS = "MiB of memory", "UDP sockets", "other descriptors"
 LIMITS = {
     MEMORY: Limit(ceiling=400, slack=32),
-    # After an outage, a process keeps up to 16 spare ports, each with its current and its previous socket.
+    # After an outage, an endpoint keeps up to 16 spare ports, each with its current and its previous socket.
     UDP_SOCKETS: Limit(ceiling=40, slack=32),
     DESCRIPTORS: Limit(ceiling=200, slack=4),
 }
-# bookie/docs/sizing.md: a member has 144 MiB of caches and recent changes. Under this load, they fill in half an hour.
-MEMBER_LIMITS = LIMITS | {MEMORY: Limit(ceiling=400, slack=144)}
+# bookie/docs/sizing.md: a member has 144 MiB of caches and recent changes. If they fill steadily, up to a third of that
+# falls between the two periods that `has_grown` compares.
+MEMBER_LIMITS = LIMITS | {MEMORY: Limit(ceiling=400, slack=64)}
 
 
 def measure(process: Process) -> dict[str, int]:
