@@ -141,7 +141,6 @@ class Soak:
         await self.cluster.run("status", *WAIT)
         await self.access.verify()
         await self.archiver.finish()
-        await self.archiver.check(self.seconds)
         archiving.cancel()
         if self.archiver.process:
             await self.archiver.process.stop()

@@ -5,7 +5,7 @@ import asyncio
 from .access import Identity
 from .checker import History
 from .cluster import Cluster
-from .processes import DEADLINE, Process, require, within
+from .processes import Process, require, within
 from .workloads import note_json
 
 
@@ -40,15 +40,7 @@ class Archiver:
     async def finish(self) -> None:
         """Copies the rest, while the other archiver is still running."""
         await self.cluster.run("--config", self.cluster.config("archiver"), "archive", "copy", self.url, "*")
-
-    async def check(self, seconds_of_load: int) -> None:
-        """The command reads every object, so its time grows with the length of the run."""
-        command: list[object] = [self.cluster.inkfast, "archive", "check", self.url]
-        if any(self.firsts.values()):
-            command.append("--allow-holes")
-        process = await self.cluster.supervisor.start("command-archive", command, {})
-        output = await within("the check of the archive", process.stdout.read(), DEADLINE + seconds_of_load / 10)
-        require(await process.wait() == 0, f"{process.describe_exit()} {output.decode()[-1500:]}")
+        await self.cluster.run("archive", "check", self.url, *(["--allow-holes"] * any(self.firsts.values())))
 
     async def verify(self, log: History) -> None:
         position = self.firsts.get(log.name, 0)

@@ -43,10 +43,10 @@ async def first_of(futures: Collection[asyncio.Future[T]], seconds: float) -> as
             future.cancel()
 
 
-async def within(what: str, awaitable: Awaitable[T], seconds: float = DEADLINE) -> T:
-    if done := await first_of([asyncio.ensure_future(awaitable)], seconds):
+async def within(what: str, awaitable: Awaitable[T]) -> T:
+    if done := await first_of([asyncio.ensure_future(awaitable)], DEADLINE):
         return done.result()
-    raise Failure(f"timed out after {seconds:.0f} s: {what}")
+    raise Failure(f"timed out after {DEADLINE} s: {what}")
 
 
 async def until(what: str, condition: Callable[[], object]) -> None:
