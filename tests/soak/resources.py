@@ -31,9 +31,6 @@ LIMITS = {
     UDP_SOCKETS: Limit(ceiling=40, slack=32),
     DESCRIPTORS: Limit(ceiling=200, slack=4),
 }
-# bookie/docs/sizing.md: a member has 144 MiB of caches and recent changes. If they fill steadily, up to a third of that
-# falls between the two periods that `has_grown` compares.
-MEMBER_LIMITS = LIMITS | {MEMORY: Limit(ceiling=400, slack=64)}
 
 
 def measure(process: Process) -> dict[str, int]:
@@ -99,12 +96,10 @@ class ResourceWatch:
         require(value <= ceiling, f"{name} uses {value} {resource}, more than {ceiling}")
 
     def _check_process(self, process: Process, resource: str, value: int) -> None:
-        is_member = any(member.process is process for member in self.cluster.members)
-        limit = (MEMBER_LIMITS if is_member else LIMITS)[resource]
-        self._check(process.name, resource, value, limit.ceiling)
+        self._check(process.name, resource, value, LIMITS[resource].ceiling)
         samples = self.samples[process, resource]
         samples.append(value)
-        if (process, resource) not in self.leaks and has_grown(samples, limit.slack):
+        if (process, resource) not in self.leaks and has_grown(samples, LIMITS[resource].slack):
             trend = samples[:: max(1, len(samples) // 10)]
             self.leaks[process, resource] = leak = f"{process.name} leaks: {trend} {resource}"
             report(leak)
