@@ -23,7 +23,8 @@ pub(crate) struct Objects(Arc<Mutex<BTreeMap<String, Bytes>>>);
 /// It has faults until the work is over.
 pub(super) struct FaultyBucket(pub(super) Objects, pub(super) Oracle);
 
-/// Fails a request that hangs, as the client of a real bucket does. That one's timeouts are as long as a whole run.
+/// Fails a request that hangs, so that a command repeats it. The archive's own timeouts, of 60 and 300 s, are too long
+/// for a simulated restore, which must finish in 300 s.
 pub(super) struct TimedBucket(pub(super) FaultyBucket);
 
 impl Objects {
