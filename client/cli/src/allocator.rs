@@ -1,6 +1,12 @@
-//! Configures glibc's memory allocator. The functions must run before any thread starts.
+//! Keeps the memory of a process near what it uses, if the allocator is glibc's.
+//!
+//! The functions that set a parameter must run before any thread starts.
 
 use std::ffi::c_int;
+use std::time::Duration;
+
+/// How often a daemon returns its freed memory. That locks one arena at a time, so it should be rare.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(60);
 
 const M_TRIM_THRESHOLD: c_int = -1;
 const M_MMAP_THRESHOLD: c_int = -3;
@@ -23,6 +29,30 @@ pub(crate) fn set_thresholds() {
     set("MALLOC_TRIM_THRESHOLD_", M_TRIM_THRESHOLD, 16 << 20);
     // Each socket has a receive buffer of 13 MiB, most of which is never used. In a mapping, that part takes no memory.
     set("MALLOC_MMAP_THRESHOLD_", M_MMAP_THRESHOLD, 4 << 20);
+}
+
+/// Returns freed memory to the system periodically, until it is dropped.
+///
+/// By itself, glibc returns only the end of an arena, so a daemon would keep the memory of its largest burst.
+pub(crate) async fn release_periodically() {
+    loop {
+        tokio::time::sleep(RELEASE_INTERVAL).await;
+        // The task fails only while the runtime shuts down.
+        let _ = tokio::task::spawn_blocking(release).await;
+    }
+}
+
+/// Returns the free pages of all arenas to the system. Does nothing on other systems.
+fn release() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    {
+        #[expect(unsafe_code, reason = "the function is glibc's, and takes only a number")]
+        unsafe extern "C" {
+            safe fn malloc_trim(kept_bytes: usize) -> c_int;
+        }
+        // The result only says whether there was something to return.
+        malloc_trim(0);
+    }
 }
 
 /// Sets a parameter of glibc's allocator, unless the user has chosen a value with the environment variable `variable`.

@@ -110,6 +110,10 @@ fn run() -> ExitCode {
         }
     };
 
+    if arguments.starts_servers() {
+        runtime.spawn(allocator::release_periodically());
+    }
+
     // PID 1 of a container receives only the signals that it handles. Servers install their own handlers.
     let needs_handler = std::process::id() == 1 && !arguments.starts_servers();
     let result = runtime.block_on(async {
