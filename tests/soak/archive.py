@@ -5,7 +5,7 @@ import asyncio
 from .access import Identity
 from .checker import History
 from .cluster import Cluster
-from .processes import Process, require, within
+from .processes import Process, for_each, require, within
 from .workloads import note_json
 
 
@@ -40,7 +40,13 @@ class Archiver:
     async def finish(self) -> None:
         """Copies the rest, while the other archiver is still running."""
         await self.cluster.run("--config", self.cluster.config("archiver"), "archive", "copy", self.url, "*")
-        await self.cluster.run("archive", "check", self.url, *(["--allow-holes"] * any(self.firsts.values())))
+        names = {log["log"] for log in await self.cluster.query("archive", "list", self.url)}
+        await for_each(sorted(names), self._check)
+
+    async def _check(self, name: str) -> None:
+        """Only a log that was trimmed before its policy waited for the archiver may have a hole."""
+        options = ["--allow-holes"] if self.firsts.get(name) else []
+        await self.cluster.run("archive", "check", self.url, name, *options)
 
     async def verify(self, log: History) -> None:
         position = self.firsts.get(log.name, 0)
