@@ -1,6 +1,7 @@
 """An archiver that copies all logs, and the check that the archive alone has every confirmed record."""
 
 import asyncio
+import json
 
 from .access import Identity
 from .checker import History
@@ -40,8 +41,16 @@ class Archiver:
     async def finish(self) -> None:
         """Copies the rest, while the other archiver is still running."""
         await self.cluster.run("--config", self.cluster.config("archiver"), "archive", "copy", self.url, "*")
-        names = {log["log"] for log in await self.cluster.query("archive", "list", self.url)}
-        await for_each(sorted(names), self._check)
+        await for_each(await self._names(), self._check)
+
+    async def _names(self) -> list[str]:
+        """The listing only warns of a folder that belongs to no log, and no check by name would find that folder."""
+        command = [self.cluster.inkfast, "archive", "list", self.url, "-o", "json"]
+        process = await self.cluster.supervisor.start("archive-list", command, {})
+        output = await process.output()
+        require(await process.wait() == 0, process.describe_exit())
+        require("warning:" not in process.errors(), f"the listing of the archive has warned: {process.last_words()}")
+        return sorted({log["log"] for log in json.loads(output)})
 
     async def _check(self, name: str) -> None:
         """Only a log that was trimmed before its policy waited for the archiver may have a hole."""
