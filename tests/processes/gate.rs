@@ -13,7 +13,11 @@ const CHECK: &str = r#"#!/bin/sh
 echo "${1:-quick}" >>target/ran
 ! grep -qx "${1:-quick}" target/failing
 "#;
-const MUTANTS: &str = "#!/bin/sh\necho mutants \"$@\" >>target/ran\n";
+/// The file `target/report` has the output. The run fails if that is not empty.
+const MUTANTS: &str = r#"#!/bin/sh
+echo mutants "$@" >>target/ran
+! grep . target/report
+"#;
 
 struct Repository(TempDir);
 
@@ -27,6 +31,7 @@ impl Repository {
         }
         repository.write(".gitignore", "target\n");
         repository.write("target/failing", "");
+        repository.write("target/report", "");
         repository.write("tests/gate.tsv", "");
         repository.write("tests/mutants/journal.patch", "+++ b/bookie/src/journal/writer.rs\n");
         repository.write("tests/mutants/store.patch", "+++ b/bookie/src/store.rs\n");
@@ -97,4 +102,22 @@ fn a_late_fix_repeats_the_quick_tier_and_the_steps_and_mutants_of_its_area() {
 
     repository.commit("Cargo.toml", "version = \"1.0.1\"\n");
     assert_eq!(repository.run_gate("", 0).len(), 16);
+}
+
+#[test]
+fn only_the_surviving_mutants_are_repeated_after_a_complete_run() {
+    let repository = Repository::new();
+    repository.write("target/report", "store  3 s  SURVIVES\n");
+    assert_eq!(repository.run_gate("", 1).len(), 16);
+
+    // The previous run has ended before its summary, so none of its results counts.
+    repository.write("target/report", "store  3 s  SURVIVES\n1 of 2 mutants are caught\n");
+    assert_eq!(repository.run_gate("", 1), ["mutants"]);
+
+    repository.write("target/report", "error: could not compile\n");
+    assert_eq!(repository.run_gate("", 1), ["mutants ^store$"]);
+
+    repository.write("target/report", "");
+    assert_eq!(repository.run_gate("", 0), ["mutants ^store$"]);
+    assert!(repository.run_gate("", 0).is_empty());
 }
