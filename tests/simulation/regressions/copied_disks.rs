@@ -1,12 +1,24 @@
 //! The disks of a bookie are copied while it runs, and a process starts with the copies.
 
+use std::time::Duration;
+
 use inkfast::Replication;
 
 use crate::process::simulate;
 use crate::scenario::{METASTORE, Scenario};
+use crate::world::elapsed;
 
 /// Until the registration of a bookie that cannot reach the metastore has ended.
 const LEASE_SECONDS: u64 = 15;
+
+/// Also returns after `timeout`, because a copy must not serve while its original does.
+fn run_until_the_copy_serves(scenario: &mut Scenario, timeout: Duration) {
+    let deadline = elapsed() + timeout;
+    let cluster = &mut scenario.cluster;
+    while !cluster.is_serving(cluster.shape.spare()) && elapsed() < deadline {
+        cluster.run_for(Duration::from_millis(10));
+    }
+}
 
 #[test]
 fn a_copy_of_a_running_bookie_loses_nothing_that_the_original_confirms() {
@@ -19,7 +31,9 @@ fn a_copy_of_a_running_bookie_loses_nothing_that_the_original_confirms() {
             scenario.cut(old, without, true);
             let disks = vec![scenario.cluster.disk(copied, 0).copy()];
             scenario.cluster.start_copy(copied, disks);
-            // Before the copy learns that the original still runs.
+            // A copy that serves too early has checked its directories when these entries arrive, so it cannot find out
+            // that it lacks them. The original has not noticed it yet.
+            run_until_the_copy_serves(&mut scenario, Duration::from_secs(5));
             scenario.append(ledger, 10).unwrap();
             scenario.cluster.kill(old, None);
             scenario.run_for(1);
