@@ -26,6 +26,11 @@ impl Admin<'_> {
 
     pub(super) fn change_members(&mut self) -> Result<(), Violation> {
         let members = self.cluster.shape.metastores;
+        // The random steps below may lose no volume, so each run begins with such a loss.
+        let lost = self.random.usize(..members);
+        self.cluster.count_operation("member volumes lost");
+        self.replace(lost)?;
+
         let mut down = BTreeSet::new();
         for _ in 0..STEPS {
             // The step follows the failure at once, while the last heartbeats are recent.
