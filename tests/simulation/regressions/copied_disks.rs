@@ -1,24 +1,12 @@
 //! The disks of a bookie are copied while it runs, and a process starts with the copies.
 
-use std::time::Duration;
-
 use inkfast::Replication;
 
 use crate::process::simulate;
 use crate::scenario::{METASTORE, Scenario};
-use crate::world::elapsed;
 
 /// Until the registration of a bookie that cannot reach the metastore has ended.
 const LEASE_SECONDS: u64 = 15;
-
-/// Also returns after `timeout`, because a copy must not serve while its original does.
-fn run_until_the_copy_serves(scenario: &mut Scenario, timeout: Duration) {
-    let deadline = elapsed() + timeout;
-    let cluster = &mut scenario.cluster;
-    while !cluster.is_serving(cluster.shape.spare()) && elapsed() < deadline {
-        cluster.run_for(Duration::from_millis(10));
-    }
-}
 
 #[test]
 fn a_copy_of_a_running_bookie_loses_nothing_that_the_original_confirms() {
@@ -28,20 +16,25 @@ fn a_copy_of_a_running_bookie_loses_nothing_that_the_original_confirms() {
             let (mut scenario, [old, new]) = Scenario::start(3);
             let (ledger, [copied, two, without]) = scenario.create(old, Replication::DEFAULT);
             scenario.append(ledger, 10).unwrap();
-            scenario.cut(old, without, true);
+            // The copy must have these entries, and the original must publish no later batch. Otherwise the comparison
+            // with the metastore would show that the copy is stale.
+            scenario.run_for(1);
+            scenario.cut(copied, METASTORE, true);
+            scenario.cluster.kill(without, None);
             let disks = vec![scenario.cluster.disk(copied, 0).copy()];
             scenario.cluster.start_copy(copied, disks);
-            // A copy that serves too early has checked its directories when these entries arrive, so it cannot find out
-            // that it lacks them. The original has not noticed it yet.
-            run_until_the_copy_serves(&mut scenario, Duration::from_secs(5));
+            // Before the copy learns that the original still runs.
             scenario.append(ledger, 10).unwrap();
             scenario.cluster.kill(old, None);
-            scenario.run_for(1);
             scenario.cluster.kill(two, None);
+            // A copy that did not wait for its original would serve within this time.
+            scenario.run_for(5);
+            scenario.cut(copied, METASTORE, false);
             scenario.cluster.move_to_copy(copied);
             scenario.cluster.stop(scenario.cluster.shape.spare());
 
             // Two of three bookies lack the entries, which would be enough to end the ledger.
+            scenario.cluster.start(without);
             let recovery = scenario.begin_recovery(new, ledger);
             scenario.run_for(20);
             scenario.cluster.start(two);
