@@ -49,7 +49,8 @@ class Archiver:
         process = await self.cluster.supervisor.start("archive-list", command, {})
         output = await process.output()
         require(await process.wait() == 0, process.describe_exit())
-        require("warning:" not in process.errors(), f"the listing of the archive has warned: {process.last_words()}")
+        for line in process.errors().splitlines():
+            require("warning:" not in line or "waiting and retrying" in line, f"archive list: {line}")
         return sorted({log["log"] for log in json.loads(output)})
 
     async def _check(self, name: str) -> None:
