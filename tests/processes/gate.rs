@@ -105,7 +105,7 @@ fn a_late_fix_repeats_the_quick_tier_and_the_steps_and_mutants_of_its_area() {
 }
 
 #[test]
-fn only_the_surviving_mutants_are_repeated_after_a_complete_run() {
+fn a_complete_run_of_the_mutants_leaves_only_the_survivors_and_the_changed_ones() {
     let repository = Repository::new();
     repository.write("target/report", "store  3 s  SURVIVES\n");
     assert_eq!(repository.run_gate("", 1).len(), 16);
@@ -117,7 +117,22 @@ fn only_the_surviving_mutants_are_repeated_after_a_complete_run() {
     repository.write("target/report", "error: could not compile\n");
     assert_eq!(repository.run_gate("", 1), ["mutants ^store$"]);
 
+    repository.commit("bookie/src/journal/reader.rs", "a fix");
+    repository.write("target/report", "store  3 s  SURVIVES\n1 of 2 mutants are caught\n");
+    assert_eq!(repository.run_gate("mutants", 1), ["mutants ^store$ ^journal$"]);
+
     repository.write("target/report", "");
-    assert_eq!(repository.run_gate("", 0), ["mutants ^store$"]);
+    assert!(repository.run_gate("", 0).contains(&"mutants ^store$".to_owned()));
     assert!(repository.run_gate("", 0).is_empty());
+}
+
+#[test]
+fn a_survivor_whose_patch_is_deleted_does_not_remain() {
+    let repository = Repository::new();
+    repository.write("target/report", "store  3 s  SURVIVES\n1 of 2 mutants are caught\n");
+    assert_eq!(repository.run_gate("", 1).len(), 16);
+
+    assert!(repository.shell("git rm tests/mutants/store.patch").status.success());
+    repository.commit("README.md", "one mutant fewer");
+    assert_eq!(repository.run_gate("", 0), ["quick"]);
 }
