@@ -33,7 +33,7 @@ pub(crate) fn set_thresholds() {
 
 /// Returns freed memory to the system periodically, until it is dropped.
 ///
-/// By itself, glibc returns only the end of an arena, so a daemon would keep the memory of its largest burst.
+/// glibc automatically trims only the top of an arena, so a daemon's resident memory would stay at its peak.
 pub(crate) async fn release_periodically() {
     loop {
         tokio::time::sleep(RELEASE_INTERVAL).await;
