@@ -1,0 +1,330 @@
+//! The driver in Rust, with which the others have to agree.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::io::stdin;
+use std::ops::Bound;
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures::{StreamExt, TryStreamExt};
+use inkfast::{
+    Client, Consumer, CursorVersion, Error, Log, LogOptions, LogWriter, Properties, Record,
+    Replication, Retention, Start,
+};
+
+type Results = Result<Vec<String>, Error>;
+
+struct State {
+    client: Client,
+    writers: BTreeMap<String, LogWriter>,
+    consumers: BTreeMap<String, Consumer>,
+    version: CursorVersion,
+    properties: Option<Properties>,
+}
+
+/// The other tests start this program again, and make this test the driver. Otherwise it does nothing.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn run() {
+    if std::env::var_os("INKFAST_DRIVER").is_none() {
+        return;
+    }
+    let archive = inkfast_archive::Archive::from_env().unwrap();
+    let client = archive.into_iter().fold(Client::from_env().await.unwrap(), Client::with_archive);
+    let mut state = State {
+        client,
+        writers: BTreeMap::new(),
+        consumers: BTreeMap::new(),
+        version: CursorVersion::UNSET,
+        properties: None,
+    };
+    println!();
+    for line in stdin().lines().map(Result::unwrap) {
+        match state.execute(&line.split(' ').collect::<Vec<_>>()).await {
+            Ok(results) => println!("{}", [vec!["ok".to_owned()], results].concat().join(" ")),
+            Err(Error::Trimmed { first, .. }) => println!("error ended 3 {first}"),
+            // The other languages have one code for a closed client and a closed writer.
+            Err(Error::RuntimeEnded { .. }) => println!("error ended 19"),
+            Err(error) => println!("error {} {}", snake_case(error.kind()), error.code()),
+        }
+    }
+}
+
+impl State {
+    async fn execute(&mut self, words: &[&str]) -> Results {
+        let log = |name| self.client.log(name);
+        match *words {
+            ["take", writer, name, ref options @ ..] => {
+                let mut take_over = log_options(options)?
+                    .into_iter()
+                    .fold(log(name), Log::with_options)
+                    .take_over();
+                if let Some(after) = option(options, "after") {
+                    take_over = take_over.after(self.writers.get(after).map(LogWriter::epoch));
+                }
+                if let Some(text) = option(options, "announce") {
+                    take_over = take_over.announce(text.to_owned());
+                }
+                if option(options, "only_existing").is_some() {
+                    take_over = take_over.only_existing();
+                }
+                self.add_writer(writer, take_over.await?)
+            }
+            ["campaign", writer, name, text, ref options @ ..] => {
+                let mut campaign = log(name).campaign(text.to_owned());
+                if option(options, "only_existing").is_some() {
+                    campaign = campaign.only_existing();
+                }
+                self.add_writer(writer, campaign.await?)
+            }
+            ["outcome", name, writer, position] => one(snake_case(
+                log(name).outcome(self.writers[writer].epoch(), number(position)).await?,
+            )),
+            ["logs"] => self.client.list_logs().await,
+            ["disconnect"] => {
+                self.client.close().await;
+                Ok(Vec::new())
+            }
+            ["cursor_get", name, cursor] => {
+                let (position, version) = log(name).cursor(cursor).get().await?;
+                self.version = version;
+                one(position)
+            }
+            ["cursor_set", name, cursor, position] => {
+                log(name).cursor(cursor).set(number(position), self.version).await.map(none)
+            }
+            ["consumer", consumer, name, cursor, start] => {
+                let opened = log(name)
+                    .consumer(cursor, if start == "end" { Start::End } else { Start::Beginning })
+                    .await?;
+                let position = opened.position();
+                self.consumers.insert(consumer.to_owned(), opened);
+                one(position)
+            }
+            [command @ ("next" | "commit" | "commit_at" | "seek" | "lag"), consumer, ..] => {
+                let consumer = self.consumers.get_mut(consumer).unwrap();
+                match command {
+                    "next" => one(or_dash(consumer.next().await.transpose()?.as_ref().map(show))),
+                    "commit" => consumer.commit().await.map(none),
+                    "commit_at" => consumer.commit_at(number(words[2])).await.map(none),
+                    "lag" => one(consumer.lag().await?),
+                    _ => {
+                        consumer.seek(number(words[2]));
+                        Ok(Vec::new())
+                    }
+                }
+            }
+            ["properties", name] => self.read_properties(&log(name)).await,
+            ["set_property", name, key, value] => self.set_property(&log(name), key, value).await,
+            [command, name, ref rest @ ..] => match self.writers.get(name) {
+                Some(writer) => on_writer(writer, command, rest).await,
+                None => on_log(&log(name), command, rest).await,
+            },
+            _ => panic!("{words:?}"),
+        }
+    }
+
+    async fn read_properties(&mut self, log: &Log) -> Results {
+        let values = &self.properties.insert(log.properties().await?).values;
+        Ok(values.iter().map(|(name, value)| format!("{name}:{}", text(value))).collect())
+    }
+
+    async fn set_property(&self, log: &Log, name: &str, value: &str) -> Results {
+        let mut properties = self.properties.clone().unwrap();
+        properties.values.insert(name.to_owned(), value.to_owned().into());
+        log.set_properties(&mut properties).await.map(none)
+    }
+
+    fn add_writer(&mut self, name: &str, writer: LogWriter) -> Results {
+        let next = writer.status().end;
+        self.writers.insert(name.to_owned(), writer);
+        one(next)
+    }
+}
+
+async fn on_writer(writer: &LogWriter, command: &str, rest: &[&str]) -> Results {
+    match (command, rest) {
+        ("epoch", []) => one(writer.epoch()),
+        ("append", [text]) => one(writer.append((*text).to_owned()).await?.await?),
+        ("large", [bytes]) => one(writer.append(vec![0; bytes.parse().unwrap()]).await?.await?),
+        ("commands", texts) => {
+            let encode = |text: &&str| {
+                [&[b'\n', u8::try_from(text.len()).unwrap()], text.as_bytes()].concat()
+            };
+            one(writer.append(texts.iter().flat_map(encode).collect::<Vec<_>>()).await?.await?)
+        }
+        ("burst", [prefix, count]) => {
+            let (mut appends, mut results) = (Vec::new(), Vec::new());
+            for index in 0..number(count) {
+                let Ok(append) = writer.append(format!("{prefix}{index}")).await else { break };
+                appends.push(append);
+            }
+            for append in appends {
+                results.push(format!(
+                    "{}:{}",
+                    append.position(),
+                    append.await.map_or_else(|it| it.code(), |_| 0)
+                ));
+            }
+            Ok(results)
+        }
+        ("replay", [from, to]) => {
+            writer.read(number(from)..number(to)).map_ok(|it| show(&it)).try_collect().await
+        }
+        ("flush", []) => one(writer.flush().await?),
+        ("linearize", []) => one(writer.ensure_linearizable().await?),
+        ("close", []) => one(writer.close().await?),
+        ("finish", []) => one(writer.seal().await?),
+        ("closed", []) => Err(writer.closed().await),
+        ("status", []) => {
+            let status = writer.status();
+            one(format!(
+                "{} {} {}",
+                u8::from(writer.is_closed()),
+                status.end,
+                status.unconfirmed_records
+            ))
+        }
+        _ => panic!("{command} {rest:?}"),
+    }
+}
+
+async fn on_log(log: &Log, command: &str, rest: &[&str]) -> Results {
+    match (command, rest) {
+        ("read", [from, to]) => {
+            let from = from.parse::<u64>().map_or(Bound::Unbounded, Bound::Included);
+            let to = to.parse::<u64>().map_or(Bound::Unbounded, Bound::Excluded);
+            log.read((from, to)).map_ok(|record| show(&record)).try_collect().await
+        }
+        ("tail", [from, count]) => {
+            log.tail(number(from))
+                .take(count.parse().unwrap())
+                .map_ok(|it| show(&it))
+                .try_collect()
+                .await
+        }
+        ("unpack", [position]) => {
+            let record = log.read(number(position)..).next().await.unwrap()?;
+            Ok(record.commands()?.iter().map(|command| text(command)).collect())
+        }
+        ("leader", []) => {
+            let leader = log.leaders().next().await.unwrap()?;
+            one(format!(
+                "{} {}",
+                u8::from(leader.epoch.is_some()),
+                or_dash(leader.announcement.as_deref().map(text))
+            ))
+        }
+        ("info", []) => {
+            let info = log.info().await?;
+            let [is_open, is_sealed] = [info.is_open, info.is_sealed].map(u8::from);
+            let announcement = or_dash(info.announcement.as_deref().map(text));
+            one(format!(
+                "{} {} {} {} {is_open} {is_sealed} {announcement}",
+                info.first, info.end, info.segments, info.bytes
+            ))
+        }
+        ("first", []) => one(log.first().await?),
+        ("end", []) => one(log.end().await?),
+        ("seal", []) => one(log.seal().await?),
+        ("position_at", [time]) => {
+            one(log.position_at(UNIX_EPOCH + Duration::from_millis(number(time))).await?)
+        }
+        ("position_near", [position, micros]) => {
+            let time = log.read(number(position)..).next().await.unwrap()?.time;
+            one(log.position_at(time + Duration::from_micros(number(micros))).await?)
+        }
+        ("trim_older", [time]) => {
+            one(log.trim_older(UNIX_EPOCH + Duration::from_millis(number(time))).await?)
+        }
+        ("roll", []) => one(log.roll().await?),
+        ("trim_consumed", [position]) => one(log.trim_consumed(number(position)).await?),
+        ("trim", [position]) => one(log.trim(number(position)).await?),
+        ("created", []) => log.created().await.map(none),
+        ("delete", []) => log.delete().await.map(none),
+        ("cursors", []) => {
+            Ok(log.cursors().await?.iter().map(|(name, at)| format!("{name}:{at}")).collect())
+        }
+        ("cursor_delete", [cursor]) => log.cursor(cursor).delete().await.map(none),
+        _ => on_settings(log, command, rest).await,
+    }
+}
+
+async fn on_settings(log: &Log, command: &str, rest: &[&str]) -> Results {
+    match (command, rest) {
+        ("set_options", options) => {
+            log.set_options(log_options(options)?.unwrap_or_default()).await.map(none)
+        }
+        ("options", []) => {
+            let LogOptions { replication: it, strict_racks, segment_bytes, segment_age, .. } =
+                log.options().await?;
+            let (strict_racks, age) = (u8::from(strict_racks), segment_age.as_millis());
+            one(format!(
+                "{} {} {} {strict_racks} {segment_bytes} {age}",
+                it.ensemble(),
+                it.write_quorum(),
+                it.ack_quorum()
+            ))
+        }
+        ("retain", [age, bytes]) => {
+            let mut retention = Retention::default();
+            (retention.age, retention.bytes) =
+                (age.parse().ok().map(Duration::from_millis), bytes.parse().ok());
+            log.set_retention(retention).await.map(none)
+        }
+        ("retention", []) => {
+            let Retention { age, bytes, ignores_cursors, .. } = log.retention().await?;
+            one(format!(
+                "{} {} {}",
+                or_dash(age.map(|age| age.as_millis())),
+                or_dash(bytes),
+                u8::from(ignores_cursors)
+            ))
+        }
+        _ => panic!("{command} {rest:?}"),
+    }
+}
+
+fn log_options(options: &[&str]) -> Result<Option<LogOptions>, Error> {
+    let given = ["ensemble", "ack_quorum", "segment_bytes"]
+        .map(|name| option(options, name).map(|it| it.parse().unwrap()));
+    let replication = Replication::new(given[0].unwrap_or(3), 3, given[1].unwrap_or(2))
+        .map_err(Error::Invalid)?;
+    let options = LogOptions::default()
+        .with_replication(replication)
+        .with_segment_bytes(given[2].unwrap_or(1 << 30) as u64);
+    Ok((given != [None; 3]).then_some(options))
+}
+
+fn option<'a>(options: &[&'a str], name: &str) -> Option<&'a str> {
+    options.iter().find_map(|option| option.strip_prefix(name)?.strip_prefix('='))
+}
+
+fn number(word: &str) -> u64 {
+    word.parse().unwrap()
+}
+
+fn one(result: impl Display) -> Results {
+    Ok(vec![result.to_string()])
+}
+
+fn none<T>(_: T) -> Vec<String> {
+    Vec::new()
+}
+
+fn or_dash(value: Option<impl Display>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+fn show(record: &Record) -> String {
+    format!("{}:{}", record.position, text(&record.bytes))
+}
+
+fn snake_case(value: impl std::fmt::Debug) -> String {
+    let split =
+        |letter: char| [letter.is_uppercase().then_some('_'), Some(letter.to_ascii_lowercase())];
+    format!("{value:?}").chars().flat_map(split).flatten().skip(1).collect()
+}
