@@ -8,6 +8,8 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
 import java.util.OptionalLong;
+import java.util.SortedMap;
+import java.util.TreeMap;
 
 /** A native operation, and then its result. Closing it frees the handle, which cancels the operation. */
 final class Call implements AutoCloseable {
@@ -48,7 +50,7 @@ final class Call implements AutoCloseable {
             return failure.withCurrentStack();
         }
         // Another thread may have cancelled the call, which then has no fields.
-        String message = bytes("message").map(bytes -> new String(bytes, UTF_8)).orElse("the call was cancelled");
+        String message = optionalText("message").orElse("the call was cancelled");
         return InkfastException.of(code, message, this::number);
     }
 
@@ -66,6 +68,14 @@ final class Call implements AutoCloseable {
 
     long number(String name, int index) {
         return bound(Native.inkfast_result_number(id, name, index));
+    }
+
+    List<Long> numbers(String name) {
+        List<Long> numbers = new ArrayList<>();
+        for (long next = number(name, 0); next != -1; next = number(name, numbers.size())) {
+            numbers.add(next);
+        }
+        return List.copyOf(numbers);
     }
 
     boolean flag(String name) {
@@ -88,6 +98,20 @@ final class Call implements AutoCloseable {
 
     String text(String name) {
         return new String(bytes(name).orElseThrow(), UTF_8);
+    }
+
+    Optional<String> optionalText(String name) {
+        return bytes(name).map(bytes -> new String(bytes, UTF_8));
+    }
+
+    /** Returns the map that consists of a list of names and a list of their values. */
+    SortedMap<String, byte[]> map(String namesField, String valuesField) {
+        SortedMap<String, byte[]> map = new TreeMap<>();
+        List<String> names = texts(namesField);
+        for (int index = 0; index < names.size(); index++) {
+            map.put(names.get(index), bytes(valuesField, index).orElseThrow());
+        }
+        return map;
     }
 
     List<String> texts(String name) {

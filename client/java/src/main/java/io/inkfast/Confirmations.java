@@ -12,21 +12,27 @@ final class Confirmations {
     /** With fewer waiting threads, groups would save too little CPU time to be worth their delay. */
     static final int MANY_WAITERS = 32;
 
+    /** Creates the error of an append whose outcome the native writer can no longer report. */
+    interface Undecided {
+        /** The code is {@link Native#BAD_HANDLE} if the writer was freed, and otherwise {@link Native#INTERNAL}. */
+        InkfastException error(long position, int code);
+    }
+
     /** How many threads are blocked on an append of the writer. */
     private final AtomicInteger waiters = new AtomicInteger();
     private final Handle writer;
-    private final long epoch;
     /** The appends without an outcome, in the order of their positions. */
     private final Queue<Append> pending = new ArrayDeque<>();
     private final Deliveries deliveries;
+    private final Undecided undecided;
     private boolean isAsking;
     /** The position after the last append. */
     private long end;
 
-    Confirmations(Handle writer, long epoch, long start, Deliveries deliveries) {
+    Confirmations(Handle writer, long start, Deliveries deliveries, Undecided undecided) {
         this.writer = writer;
-        this.epoch = epoch;
         this.deliveries = deliveries;
+        this.undecided = undecided;
         end = start;
     }
 
@@ -69,8 +75,9 @@ final class Confirmations {
         InkfastException error;
         long limit;
         try (call) {
-            boolean hasNoOutcome = call.code() == Native.BAD_HANDLE || call.code() == Native.INTERNAL;
-            error = hasNoOutcome ? new InkfastException.UnknownOutcome(epoch, position) : call.error();
+            int code = call.code();
+            boolean hasNoOutcome = code == Native.BAD_HANDLE || code == Native.INTERNAL;
+            error = hasNoOutcome ? undecided.error(position, code) : call.error();
             // An error applies to one position only: the outcomes of the later ones can differ.
             limit = error == null ? call.number("end") : position + 1;
         }

@@ -1,15 +1,11 @@
 package io.inkfast;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
-
 import java.time.Duration;
-import java.util.Objects;
 import java.util.Optional;
 
 /** How a log's writers replicate records and when they start a new segment. Immutable. */
 public final class LogOptions {
-    private static final LogOptions DEFAULTS =
-            new LogOptions(3, 3, 2, new Placement(false, false, Optional.empty()), 1 << 30, Duration.ofHours(1));
+    private static final LogOptions DEFAULTS = new LogOptions(3, 3, 2, Placement.NONE, 1 << 30, Duration.ofHours(1));
 
     private final int ensemble;
     private final int writeQuorum;
@@ -17,8 +13,6 @@ public final class LogOptions {
     private final Placement placement;
     private final long segmentBytes;
     private final Duration segmentAge;
-
-    private record Placement(boolean strictRacks, boolean surviveRackLoss, Optional<String> group) {}
 
     private LogOptions(
             int ensemble, int writeQuorum, int ackQuorum, Placement placement, long segmentBytes, Duration segmentAge) {
@@ -40,10 +34,7 @@ public final class LogOptions {
                 (int) result.number("ensemble"),
                 (int) result.number("write_quorum"),
                 (int) result.number("ack_quorum"),
-                new Placement(
-                        result.flag("strict_racks"),
-                        result.flag("survive_rack_loss"),
-                        result.bytes("group").map(name -> new String(name, UTF_8))),
+                Placement.of(result),
                 // Rust programs can store any unsigned number.
                 saturate(result.number("segment_bytes")),
                 Duration.ofMillis(saturate(result.number("segment_age"))));
@@ -54,13 +45,10 @@ public final class LogOptions {
     }
 
     Options addTo(Options options) {
-        return group().map(name -> options.with("group", name))
-                .orElse(options)
+        return placement.addTo(options)
                 .with("ensemble", ensemble)
                 .with("write_quorum", writeQuorum)
                 .with("ack_quorum", ackQuorum)
-                .with("strict_racks", strictRacks())
-                .with("survive_rack_loss", surviveRackLoss())
                 .with("segment_bytes", segmentBytes)
                 .with("segment_age", segmentAge);
     }
@@ -112,22 +100,22 @@ public final class LogOptions {
 
     /** Sets {@link #strictRacks}. */
     public LogOptions withStrictRacks(boolean strictRacks) {
-        return with(new Placement(strictRacks, surviveRackLoss(), group()));
+        return with(placement.withStrictRacks(strictRacks));
     }
 
     /** Sets {@link #surviveRackLoss}. */
     public LogOptions withSurviveRackLoss(boolean surviveRackLoss) {
-        return with(new Placement(strictRacks(), surviveRackLoss, group()));
+        return with(placement.withSurviveRackLoss(surviveRackLoss));
     }
 
     /** Sets {@link #group}. */
     public LogOptions withGroup(String group) {
-        return with(new Placement(strictRacks(), surviveRackLoss(), Optional.of(Objects.requireNonNull(group, "group"))));
+        return with(placement.withGroup(group));
     }
 
     /** Removes the {@link #group}. */
     public LogOptions withoutGroup() {
-        return with(new Placement(strictRacks(), surviveRackLoss(), Optional.empty()));
+        return with(placement.withoutGroup());
     }
 
     private LogOptions with(Placement placement) {

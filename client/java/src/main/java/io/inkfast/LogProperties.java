@@ -1,7 +1,6 @@
 package io.inkfast;
 
 import java.util.Collections;
-import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
@@ -24,12 +23,7 @@ public final class LogProperties {
     }
 
     static LogProperties of(Call result) {
-        SortedMap<String, byte[]> values = new TreeMap<>();
-        List<String> names = result.texts("names");
-        for (int index = 0; index < names.size(); index++) {
-            values.put(names.get(index), result.bytes("values", index).orElseThrow());
-        }
-        return new LogProperties(result.number("log_id"), result.number("version"), values);
+        return new LogProperties(result.number("log_id"), result.number("version"), result.map("names", "values"));
     }
 
     /** Returns the names, sorted. */

@@ -1,0 +1,190 @@
+package io.inkfast;
+
+import java.nio.ByteBuffer;
+import java.util.Objects;
+import java.util.concurrent.CompletableFuture;
+import java.util.function.Function;
+import java.util.function.IntFunction;
+import java.util.function.LongSupplier;
+import java.util.function.LongUnaryOperator;
+
+/**
+ * Owns a native writer, and implements what {@link LogWriter} and {@link LedgerWriter} have in common. Their methods
+ * specify the behavior. For a ledger, a record is an entry, and a position is the id of an entry.
+ */
+final class Appender {
+    private final Handle client;
+    private final Handle handle;
+    private final Deliveries deliveries;
+    private final Confirmations confirmations;
+    private volatile boolean isAborted;
+    /** Null until it is first needed. Guarded by the monitor of {@link #confirmations}. */
+    private CompletableFuture<InkfastException> closed;
+
+    /** Takes the writer out of the result of a call. Its first record gets the position {@code start}. */
+    Appender(Handle client, Call result, long start, Confirmations.Undecided undecided) {
+        this.client = client;
+        handle = new Handle(result.number("writer"), client);
+        // Pending callbacks get half of the budget, because a writer's unconfirmed records can take the other half.
+        long bytesMax = result.number("unconfirmed_bytes") / 2;
+        deliveries = new Deliveries(handle.callbacks, result.duration("close_deadline").orElseThrow(), bytesMax, start);
+        confirmations = new Confirmations(handle, start, deliveries, undecided);
+    }
+
+    /** Copies the remaining bytes of a buffer, and leaves its position unchanged. */
+    static byte[] remaining(ByteBuffer buffer, String name) {
+        byte[] bytes = new byte[Objects.requireNonNull(buffer, name).remaining()];
+        buffer.get(buffer.position(), bytes);
+        return bytes;
+    }
+
+    Append append(byte[] record) {
+        return append(record, true);
+    }
+
+    Append tryAppend(byte[] record) {
+        return append(record, false);
+    }
+
+    private Append append(byte[] record, boolean waits) {
+        deliveries.checkBudget(waits);
+        return send(0, record, code -> {
+            // For a record that is too large, the reservation fails at once, with the library's message.
+            if (code == Native.TOO_LARGE || code == Native.BUDGET_FULL && waits) {
+                return handle.call(
+                        id -> Native.inkfast_reserve(id, record.length),
+                        reservation -> send(reservation.id(), record, this::refuse));
+            }
+            return refuse(code);
+        });
+    }
+
+    private Append send(long reservation, byte[] record, IntFunction<Append> onRefusal) {
+        long position;
+        synchronized (confirmations) {
+            if (reservation == 0 && confirmations.hasManyWaiters()) {
+                position = Native.inkfast_append_grouped(handle.id, record, record.length);
+            } else {
+                position = Native.inkfast_append(handle.id, reservation, record, record.length);
+            }
+            if (position >= 0) {
+                return confirmations.add(position, record.length);
+            }
+        }
+        return onRefusal.apply((int) -position);
+    }
+
+    private Append refuse(int code) {
+        if (code == Native.WRITER_ENDED) {
+            // The code does not say why the writer has ended. This call throws an exception with the reason.
+            handle.run(Native::inkfast_closed);
+        }
+        throw InkfastException.ofCode(code);
+    }
+
+    <T> LogIterator<T> read(Options range, Function<Item, T> convert) {
+        long reader = handle.number(id -> range.pass(it -> Native.inkfast_writer_read(id, it)), "reader");
+        return new LogIterator<>(new Handle(reader, client), convert);
+    }
+
+    long flush() {
+        long end = confirmations.end();
+        return afterCallbacks(() -> end, () -> handle.number(Native::inkfast_flush, "end"));
+    }
+
+    CompletableFuture<Long> flushAsync() {
+        long end = confirmations.end();
+        return handle.callAsync(Native::inkfast_flush, call -> deliveries.reached(end), call -> call.number("end"));
+    }
+
+    /** Makes a call that returns the end of the confirmed records, and then waits for the callbacks before a limit. */
+    private long afterCallbacks(LongSupplier limit, LongSupplier call) {
+        long end;
+        try {
+            end = confirmations.confirmBefore(call.getAsLong());
+        } catch (InkfastException failure) {
+            deliveries.await(limit.getAsLong());
+            throw failure;
+        }
+        deliveries.await(limit.getAsLong());
+        return end;
+    }
+
+    long ensureLinearizable() {
+        return confirmations.confirmBefore(handle.number(Native::inkfast_ensure_linearizable, "end"));
+    }
+
+    CompletableFuture<Long> ensureLinearizableAsync() {
+        return handle.callAsync(Native::inkfast_ensure_linearizable, call -> call.number("end"));
+    }
+
+    <T> T status(Function<Call, T> convert) {
+        return handle.call(Native::inkfast_status, convert);
+    }
+
+    boolean isClosed() {
+        try {
+            return status(result -> result.flag("is_closed"));
+        } catch (InkfastException.Closed freed) {
+            return true;
+        }
+    }
+
+    CompletableFuture<InkfastException> closed() {
+        synchronized (confirmations) {
+            if (closed == null) {
+                // `this::reason` refers to this object, so the writer is not freed while the user waits for its end.
+                closed = handle.submit(Native::inkfast_closed, this::reason).thenApplyAsync(it -> it, handle.callbacks);
+            }
+            return closed.copy();
+        }
+    }
+
+    private InkfastException reason(Call closedCall) {
+        return closedCall.error();
+    }
+
+    long seal() {
+        return finish(Options.NONE.with("seal", true));
+    }
+
+    void close() {
+        if (!isAborted) {
+            finish(Options.NONE);
+        }
+    }
+
+    CompletableFuture<Void> closeAsync() {
+        if (isAborted) {
+            return CompletableFuture.completedFuture(null);
+        }
+        CompletableFuture<Void> done = handle.callAsync(closing(Options.NONE), call -> {
+            if (call.code() == Native.TIMED_OUT) {
+                abort();
+            }
+            return deliveries.reached(confirmations.end());
+        }, call -> null);
+        // Return a copy, so that the close continues if the user cancels the future.
+        return done.copy();
+    }
+
+    private long finish(Options options) {
+        return afterCallbacks(confirmations::end, () -> {
+            try {
+                return handle.number(closing(options), "end");
+            } catch (UncheckedInterruptedException | InkfastException.TimedOut failure) {
+                abort();
+                throw failure;
+            }
+        });
+    }
+
+    private static LongUnaryOperator closing(Options options) {
+        return id -> options.pass(it -> Native.inkfast_close(id, it));
+    }
+
+    void abort() {
+        isAborted = true;
+        handle.free();
+    }
+}
