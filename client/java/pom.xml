@@ -7,7 +7,7 @@
   <artifactId>inkfast</artifactId>
   <version>0.1.6</version>
   <name>Inkfast</name>
-  <description>The Java client of Inkfast, a replicated log store.</description>
+  <description>The Java client of Inkfast, a replicated store of ledgers and logs.</description>
   <!-- scripts/package replaces the property by the address of the repository. -->
   <url>${repository.url}</url>
   <scm>

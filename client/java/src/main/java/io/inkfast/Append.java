@@ -6,7 +6,10 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicInteger;
 
-/** A record that has a position and is in flight, but may not be confirmed yet. */
+/**
+ * A record of a log, or an entry of a ledger, that is in flight but may not be confirmed yet. The position of an entry
+ * is its id.
+ */
 public final class Append {
     /** A record with a callback takes at least this many bytes of the budget, as in the native library. */
     private static final int COST_MIN = 1024;
@@ -101,7 +104,7 @@ public final class Append {
         confirmed = new Confirmed(waiters);
     }
 
-    /** Returns the position that the record has if it is confirmed. */
+    /** Returns the position that the record has, or the id that the entry has, if it is confirmed. */
     public long position() {
         return position;
     }
@@ -109,7 +112,10 @@ public final class Append {
     /**
      * Waits until the record is confirmed, and returns its position. An interrupt does not cancel the append.
      *
-     * @throws InkfastException.UnknownOutcome if the record may be in the log; after any other error it is not
+     * <p>After any error, even {@link InkfastException.Fenced}, an entry of a ledger may still be in the ledger.
+     * {@link Client#recoverLedger} decides that.
+     *
+     * @throws InkfastException.UnknownOutcome if a record of a log may be in the log; after any other error it is not
      */
     public long await() {
         if (!hasOutcome) {

@@ -2,6 +2,7 @@ package io.inkfast;
 
 import java.util.List;
 import java.util.Objects;
+import java.util.concurrent.CompletableFuture;
 
 /** The connections to a cluster. A process usually needs only one client. */
 public final class Client implements AutoCloseable {
@@ -35,6 +36,100 @@ public final class Client implements AutoCloseable {
         }
     }
 
+    /** Creates a ledger with the {@linkplain LedgerOptions#defaults default options}, and returns its only writer. */
+    public LedgerWriter createLedger() {
+        return createLedger(LedgerOptions.defaults());
+    }
+
+    /**
+     * Creates a ledger, and returns its only writer. After an error that
+     * {@linkplain InkfastException#mayHaveHappened may have happened}, or an interrupt, an empty ledger may remain.
+     */
+    public LedgerWriter createLedger(LedgerOptions options) {
+        Objects.requireNonNull(options, "options");
+        return handle.call(options::startCreation, result -> new LedgerWriter(handle, result));
+    }
+
+    /** Like {@link #createLedger()}, without blocking. If you cancel the future, an empty ledger may remain. */
+    public CompletableFuture<LedgerWriter> createLedgerAsync() {
+        return createLedgerAsync(LedgerOptions.defaults());
+    }
+
+    /** Like {@link #createLedgerAsync()}, with options. */
+    public CompletableFuture<LedgerWriter> createLedgerAsync(LedgerOptions options) {
+        Objects.requireNonNull(options, "options");
+        return handle.callAsync(options::startCreation, result -> new LedgerWriter(handle, result));
+    }
+
+    /**
+     * Opens a ledger for reading, and does not fence its writer. This is BookKeeper's {@code openLedgerNoRecovery}.
+     * After a crash of the writer, use {@link #recoverLedger}, or the last confirmed entries may be missing.
+     *
+     * @throws InkfastException.NotFound if the ledger does not exist
+     */
+    public LedgerReader openLedger(long id) {
+        Arguments.natural(id, "id");
+        return handle.call(
+                client -> Native.inkfast_open_ledger(client, id), result -> new LedgerReader(handle, id, result));
+    }
+
+    /** Like {@link #openLedger}, without blocking. */
+    public CompletableFuture<LedgerReader> openLedgerAsync(long id) {
+        Arguments.natural(id, "id");
+        return handle.callAsync(
+                client -> Native.inkfast_open_ledger(client, id), result -> new LedgerReader(handle, id, result));
+    }
+
+    /**
+     * Fences a ledger's writer, closes the ledger, and opens it for reading. This is BookKeeper's {@code openLedger}.
+     * The ledger then has every entry that was confirmed, and may have later ones. It is safe to repeat.
+     *
+     * @throws InkfastException.NotFound if the ledger does not exist
+     */
+    public LedgerReader recoverLedger(long id) {
+        Arguments.natural(id, "id");
+        return handle.call(
+                client -> Native.inkfast_recover_ledger(client, id), result -> new LedgerReader(handle, id, result));
+    }
+
+    /** Like {@link #recoverLedger}, without blocking. If you cancel the future, the writer may still be fenced. */
+    public CompletableFuture<LedgerReader> recoverLedgerAsync(long id) {
+        Arguments.natural(id, "id");
+        return handle.callAsync(
+                client -> Native.inkfast_recover_ledger(client, id), result -> new LedgerReader(handle, id, result));
+    }
+
+    /**
+     * Deletes a ledger in any state. It is safe to repeat for an hour.
+     *
+     * @throws InkfastException.NotFound if the ledger was never created, or was deleted more than an hour ago
+     */
+    public void deleteLedger(long id) {
+        Arguments.natural(id, "id");
+        handle.run(client -> Native.inkfast_delete_ledger(client, id));
+    }
+
+    /** Like {@link #deleteLedger}, without blocking. If you cancel the future, the ledger may still be deleted. */
+    public CompletableFuture<Void> deleteLedgerAsync(long id) {
+        Arguments.natural(id, "id");
+        return handle.callAsync(client -> Native.inkfast_delete_ledger(client, id), result -> null);
+    }
+
+    /** Returns the ids of the ledgers in all namespaces, in ascending order. */
+    public List<Long> listLedgers() {
+        return ledgerIds(Options.NONE);
+    }
+
+    /** Returns the ids of the ledgers in a {@linkplain LedgerOptions#namespace namespace}, in ascending order. */
+    public List<Long> listLedgers(String namespace) {
+        return ledgerIds(Options.NONE.with("namespace", namespace));
+    }
+
+    private List<Long> ledgerIds(Options options) {
+        return handle.call(
+                client -> options.pass(it -> Native.inkfast_list_ledgers(client, it)), result -> result.numbers("ids"));
+    }
+
     /** Returns the log with a name, which need not exist. Sends no request. */
     public Log log(String name) {
         return new Log(handle, Objects.requireNonNull(name, "name"));
@@ -51,9 +146,9 @@ public final class Client implements AutoCloseable {
     }
 
     /**
-     * Closes all connections. Close the writers first, or they are {@linkplain LogWriter#abort aborted}. Readers and
-     * other calls fail with {@link InkfastException.Closed}. An interrupt ends the wait, but not the closing. The
-     * threads of the binding end with the last client.
+     * Closes all connections. Close the writers first, or they are aborted as by {@link LogWriter#abort} and
+     * {@link LedgerWriter#abort}. Readers and other calls fail with {@link InkfastException.Closed}. An interrupt ends
+     * the wait, but not the closing. The threads of the binding end with the last client.
      */
     @Override
     public void close() {

@@ -72,7 +72,7 @@ public final class Config {
         return new Config(options.with(deadline.name().toLowerCase(Locale.ROOT) + "_deadline", timeout), callbacks);
     }
 
-    /** Limits the memory for unconfirmed appends. Default: 32 MiB, of which one log can use half. */
+    /** Limits the memory for unconfirmed appends. Default: 32 MiB, of which one writer can use half. */
     public Config withUnconfirmedBytes(long bytes) {
         return new Config(options.with("unconfirmed_bytes", bytes), callbacks);
     }

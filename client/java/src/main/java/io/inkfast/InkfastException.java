@@ -55,8 +55,10 @@ public abstract class InkfastException extends RuntimeException implements Clone
         return switch (code) {
             case Native.TIMED_OUT -> new TimedOut(details);
             case Native.BUDGET_FULL -> new BudgetFull(details);
+            case Native.NOT_CONFIRMED -> new NotConfirmed(details);
             case Native.TRIMMED -> new Trimmed(details, fields);
             case Native.LOST -> new Lost(details, fields);
+            case Native.ENTRIES_LOST -> new EntriesLost(details, fields);
             case Native.DIVERGED -> new Diverged(details, fields);
             case Native.CLOSED -> new Closed(details);
             case Native.WRITER_ENDED -> new WriterEnded(details);
@@ -64,6 +66,8 @@ public abstract class InkfastException extends RuntimeException implements Clone
             case Native.PROPERTIES_CHANGED -> new PropertiesChanged(details);
             case Native.SEALED -> new Sealed(details);
             case Native.LOG_DELETED -> new LogDeleted(details);
+            case Native.LEDGER_DELETED -> new LedgerDeleted(details);
+            case Native.BEYOND_END -> new BeyondEnd(details);
             case Native.DENIED -> new Denied(details);
             case Native.TOO_LARGE -> new TooLarge(details);
             case Native.INTERNAL -> new Internal(details);
@@ -90,6 +94,13 @@ public abstract class InkfastException extends RuntimeException implements Clone
                     new Internal("internal error in the Inkfast library; the call may have taken effect");
             default -> new Invalid(new Details(code, "the native library failed with code " + code, false, false));
         };
+    }
+
+    /** Returns the error of an append to a ledger whose writer was freed before the entry had its outcome. */
+    static InkfastException ofAbortedEntry(long ledger, long entry) {
+        String message = "the writer of ledger " + ledger + " was aborted, or its client was closed; entry " + entry
+                + " may or may not be in the ledger: recover the ledger to find out";
+        return new Closed(new Details(Native.CLOSED, message, false, true));
     }
 
     /** A server or resource is temporarily unreachable or busy. Retry the call. */
@@ -130,6 +141,20 @@ public abstract class InkfastException extends RuntimeException implements Clone
         }
 
         private BudgetFull(Details details) {
+            super(details);
+        }
+    }
+
+    /** The range extends past the last add confirmed of a ledger that is not closed. Retry, or tail the ledger. */
+    public static final class NotConfirmed extends Unavailable {
+        private static final long serialVersionUID = 1;
+
+        /** Creates an exception with a message. */
+        public NotConfirmed(String message) {
+            this(new Details(Native.NOT_CONFIRMED, message, true, false));
+        }
+
+        private NotConfirmed(Details details) {
             super(details);
         }
     }
@@ -197,6 +222,34 @@ public abstract class InkfastException extends RuntimeException implements Clone
         }
     }
 
+    /** An admin has accepted the loss of entries of a ledger. */
+    public static final class EntriesLost extends Ended {
+        private static final long serialVersionUID = 1;
+        private final long from;
+        private final long to;
+
+        /** Creates an exception for the entries up to an exclusive end. */
+        public EntriesLost(String message, long from, long to) {
+            this(new Details(Native.ENTRIES_LOST, message, false, false), Map.of("from", from, "to", to)::get);
+        }
+
+        private EntriesLost(Details details, ToLongFunction<String> fields) {
+            super(details);
+            from = fields.applyAsLong("from");
+            to = fields.applyAsLong("to");
+        }
+
+        /** Returns the first lost entry. */
+        public long from() {
+            return from;
+        }
+
+        /** Returns the entry at which to resume: the next one that is not lost, or the end of the ledger. */
+        public long to() {
+            return to;
+        }
+    }
+
     /** The archive has two histories of the log, after a restore of the metastore. */
     public static final class Diverged extends Ended {
         private static final long serialVersionUID = 1;
@@ -225,7 +278,7 @@ public abstract class InkfastException extends RuntimeException implements Clone
         }
     }
 
-    /** The client, writer or reader is closed. */
+    /** The client, writer or reader is closed. An entry that was pending may still be in its ledger. */
     public static final class Closed extends Ended {
         private static final long serialVersionUID = 1;
 
@@ -239,7 +292,10 @@ public abstract class InkfastException extends RuntimeException implements Clone
         }
     }
 
-    /** The writer has failed, because servers were unavailable for too long. Take the log over again. */
+    /**
+     * The writer has failed, because servers were unavailable for too long. Take the log over again, or recover the
+     * ledger and create a new one.
+     */
     public static final class WriterEnded extends Ended {
         private static final long serialVersionUID = 1;
 
@@ -253,7 +309,10 @@ public abstract class InkfastException extends RuntimeException implements Clone
         }
     }
 
-    /** Another client has taken over. From an append: the record is not in the log, and never will be. */
+    /**
+     * Another client has taken over the log, or has recovered the ledger. After an append to a log, the record is not
+     * in the log, and never will be. After an append to a ledger, the entry may still be in the ledger.
+     */
     public static class Fenced extends InkfastException {
         private static final long serialVersionUID = 1;
 
@@ -295,7 +354,10 @@ public abstract class InkfastException extends RuntimeException implements Clone
         }
     }
 
-    /** The record may or may not be in the log. After the next takeover, ask {@link Log#outcome}. */
+    /**
+     * The record may or may not be in the log. After the next takeover, ask {@link Log#outcome}. Only the writer of a
+     * log fails with this error.
+     */
     public static final class UnknownOutcome extends InkfastException {
         private static final long serialVersionUID = 1;
         private final long epoch;
@@ -325,7 +387,7 @@ public abstract class InkfastException extends RuntimeException implements Clone
         }
     }
 
-    /** The log does not exist. */
+    /** The log, ledger or entry does not exist. */
     public static class NotFound extends InkfastException {
         private static final long serialVersionUID = 1;
 
@@ -349,6 +411,34 @@ public abstract class InkfastException extends RuntimeException implements Clone
         }
 
         private LogDeleted(Details details) {
+            super(details);
+        }
+    }
+
+    /** The ledger was deleted. After an hour, the error is a plain {@link NotFound}. */
+    public static final class LedgerDeleted extends NotFound {
+        private static final long serialVersionUID = 1;
+
+        /** Creates an exception with a message. */
+        public LedgerDeleted(String message) {
+            this(new Details(Native.LEDGER_DELETED, message, false, false));
+        }
+
+        private LedgerDeleted(Details details) {
+            super(details);
+        }
+    }
+
+    /** The range extends past the last entry of a closed ledger. */
+    public static final class BeyondEnd extends NotFound {
+        private static final long serialVersionUID = 1;
+
+        /** Creates an exception with a message. */
+        public BeyondEnd(String message) {
+            this(new Details(Native.BEYOND_END, message, false, false));
+        }
+
+        private BeyondEnd(Details details) {
             super(details);
         }
     }
@@ -395,7 +485,7 @@ public abstract class InkfastException extends RuntimeException implements Clone
         }
     }
 
-    /** The record exceeds 16 MiB and was not appended. The writer remains usable. */
+    /** The record or entry exceeds 16 MiB and was not appended. The writer remains usable. */
     public static final class TooLarge extends Invalid {
         private static final long serialVersionUID = 1;
 

@@ -9,12 +9,13 @@ import java.util.concurrent.CompletableFuture;
 import java.util.function.Function;
 
 /**
- * A blocking iterator over the records or the leaders of a log. It can be iterated only once.
+ * A blocking iterator over the records or the leaders of a log, or over the entries of a ledger. It can be iterated
+ * only once.
  *
  * <p>An error is thrown after all earlier items were returned. After a retryable error, a timeout or an interrupt, the
  * iterator continues with the same item. Any other error is permanent, unless a consumer seeks.
  *
- * @param <T> {@link LogRecord} or {@link Leader}
+ * @param <T> {@link LogRecord}, {@link Leader} or {@link LedgerEntry}
  */
 public sealed class LogIterator<T> implements Iterator<T>, Iterable<T>, AutoCloseable permits LogConsumer {
     final Handle handle;

@@ -13,7 +13,10 @@ final class Native {
     static final int LOG_DELETED = 6;
     static final int CURSOR_MOVED = 8;
     static final int NOT_ENOUGH_BOOKIES = 9;
+    static final int LEDGER_DELETED = 11;
     static final int TOO_LARGE = 13;
+    static final int BEYOND_END = 14;
+    static final int NOT_CONFIRMED = 15;
     static final int WRITER_ENDED = 18;
     static final int CLOSED = 19;
     static final int TIMED_OUT = 21;
@@ -22,6 +25,7 @@ final class Native {
     static final int DENIED = 27;
     static final int SEALED = 28;
     static final int PROPERTIES_CHANGED = 29;
+    static final int ENTRIES_LOST = 30;
     static final int DIVERGED = 32;
     static final int PENDING = 100;
     static final int BAD_HANDLE = 101;
@@ -36,6 +40,10 @@ final class Native {
     static final int OUTCOME_IN_LOG = 1;
     static final int OUTCOME_NOT_IN_LOG = 2;
     static final int OUTCOME_TRIMMED = 4;
+
+    static final int LEDGER_OPEN = 1;
+    static final int LEDGER_IN_RECOVERY = 2;
+    static final int LEDGER_CLOSED = 3;
 
     static final int LEVEL_ERROR = 1;
     static final int LEVEL_WARN = 2;
@@ -58,6 +66,15 @@ final class Native {
     static native long inkfast_disconnect(long client);
     static native long inkfast_list_logs(long client);
     static native long inkfast_metrics(long client);
+
+    static native long inkfast_create_ledger(long client, long options, long customMetadata);
+    static native long inkfast_open_ledger(long client, long id);
+    static native long inkfast_recover_ledger(long client, long id);
+    static native long inkfast_delete_ledger(long client, long id);
+    static native long inkfast_list_ledgers(long client, long options);
+    static native long inkfast_ledger_metadata(long ledger);
+    static native long inkfast_last_add_confirmed(long ledger);
+    static native long inkfast_ledger_read(long ledger, long options);
 
     static native long inkfast_take_over(long client, byte[] log, long logLength, long options);
     static native long inkfast_campaign(long client, byte[] log, long logLength, long options);

@@ -4,7 +4,10 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 
-/** The state of a writer at one moment. Returned by {@link LogWriter#status}. */
+/**
+ * The state of a writer at one moment. Returned by {@link LogWriter#status} and {@link LedgerWriter#status}. For a
+ * ledger, a record is an entry, and a position is the id of an entry.
+ */
 public sealed interface WriterStatus permits Results.Status {
     /** Returns the position of the next record. */
     long end();

@@ -1,5 +1,5 @@
 /**
- * The Java client of Inkfast, a replicated log store. Start with {@link io.inkfast.Client}.
+ * The Java client of Inkfast, a replicated store of ledgers and logs. Start with {@link io.inkfast.Client}.
  *
  * <p>All objects are thread-safe. A blocking method parks in Java, so it suits virtual threads, and an interrupt makes
  * it throw {@link io.inkfast.UncheckedInterruptedException}. A null argument throws {@link NullPointerException}, and a

@@ -41,6 +41,24 @@ final class ConversionTest {
         assertEquals(List.of(5L, 9L), List.of(lost.from(), lost.to()));
     }
 
+    @Test
+    void theErrorsOfLedgersHaveClassesOfTheirOwn() {
+        assertInstanceOf(InkfastException.LedgerDeleted.class, error(11, Map.of()));
+        assertInstanceOf(InkfastException.BeyondEnd.class, error(14, Map.of()));
+        assertInstanceOf(InkfastException.NotConfirmed.class, error(15, Map.of()));
+        var lost = assertInstanceOf(InkfastException.EntriesLost.class, error(30, Map.of("from", 5L, "to", 9L)));
+        assertEquals(List.of(5L, 9L), List.of(lost.from(), lost.to()));
+    }
+
+    @Test
+    void ledgerOptionsShareNoArrayWithTheUser() {
+        byte[] value = {1};
+        LedgerOptions options = LedgerOptions.defaults().withCustomMetadata(Map.of("key", value));
+        value[0] = 2;
+        options.customMetadata().get("key")[0] = 3;
+        assertArrayEquals(new byte[] {1}, options.customMetadata().get("key"));
+    }
+
     private static InkfastException error(int code, Map<String, Long> fields) {
         return InkfastException.of(code, "message", name -> fields.getOrDefault(name, -1L));
     }

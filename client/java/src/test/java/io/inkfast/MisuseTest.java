@@ -10,7 +10,9 @@ import java.time.Duration;
 import java.time.Instant;
 import java.time.temporal.ChronoUnit;
 import java.util.Arrays;
+import java.util.Collections;
 import java.util.List;
+import java.util.Map;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
@@ -70,6 +72,30 @@ final class MisuseTest extends ClusterFixture {
 
         assertEquals(0, writer.append(RECORD).await());
         assertEquals(0, consumer.poll(ChronoUnit.FOREVER.getDuration()).orElseThrow().position());
+    }
+
+    @Test
+    void badInputForLedgersThrows() {
+        LedgerOptions options = LedgerOptions.defaults();
+        try (LedgerWriter writer = client.createLedger(); LedgerReader reader = client.openLedger(writer.id())) {
+            assertEachThrows(NullPointerException.class,
+                    () -> client.createLedger(null),
+                    () -> client.listLedgers(null),
+                    () -> options.withNamespace(null),
+                    () -> options.withCustomMetadata(Collections.singletonMap("key", null)),
+                    () -> writer.append(null));
+            assertEachThrows(IllegalArgumentException.class,
+                    () -> client.openLedger(-1),
+                    () -> client.recoverLedger(-1),
+                    () -> client.deleteLedger(-1),
+                    () -> options.withReplication(3, -1, 2),
+                    () -> options.withCustomMetadata(Map.of("a\0b", RECORD)),
+                    () -> reader.read(0, -1),
+                    () -> reader.tail(-1));
+        }
+        LedgerOptions reserved = options.withCustomMetadata(Map.of("inkfast.mine", RECORD));
+        String message = assertThrows(InkfastException.Invalid.class, () -> client.createLedger(reserved)).getMessage();
+        assertTrue(message.contains("inkfast."), message);
     }
 
     @Test

@@ -1,0 +1,140 @@
+package io.inkfast;
+
+import java.nio.ByteBuffer;
+import java.util.Objects;
+import java.util.concurrent.CompletableFuture;
+
+/**
+ * The only writer that a ledger ever has. Returned by {@link Client#createLedger}. A writer that becomes unreachable
+ * without being closed is {@linkplain #abort aborted} once its appends have their outcomes, unless a future of it is
+ * pending.
+ *
+ * <p>If an {@link Append} fails with any error, even {@link InkfastException.Fenced}, its entry may still be in the
+ * ledger. The writer has then terminated, and {@link Client#recoverLedger} decides where the ledger ends.
+ */
+public final class LedgerWriter implements AutoCloseable {
+    private final long id;
+    private final Appender appender;
+
+    /** Takes the writer out of the result of a creation. */
+    LedgerWriter(Handle client, Call result) {
+        id = result.number("id");
+        appender = new Appender(client, result, 0, undecidedEntry(id));
+    }
+
+    private static Confirmations.Undecided undecidedEntry(long ledger) {
+        return (entry, code) -> code == Native.BAD_HANDLE
+                ? InkfastException.ofAbortedEntry(ledger, entry)
+                : InkfastException.ofCode(code);
+    }
+
+    /** Returns the ledger's id. Store it: a reader or a recovery needs it. */
+    public long id() {
+        return id;
+    }
+
+    /**
+     * Returns the total size of the appended payloads in bytes. Once the writer has terminated, only the confirmed ones
+     * count. Sends no request, and fails like {@link #status}.
+     */
+    public long length() {
+        return appender.status(result -> result.number("length"));
+    }
+
+    /**
+     * Copies an entry and sends it. Its id is the {@link Append#position}. Blocks only while the budget is full, or
+     * until a closing writer has terminated. If this method itself throws, the entry has no id and was not sent.
+     *
+     * @throws InkfastException.BudgetFull if callbacks fill the budget, and none finishes within the deadline
+     *     {@link Config.Deadline#CLOSE}
+     */
+    public Append append(byte[] payload) {
+        return appender.append(Objects.requireNonNull(payload, "payload"));
+    }
+
+    /** Appends the remaining bytes of a buffer, like {@link #append}. Its position does not change. */
+    public Append appendBuffer(ByteBuffer payload) {
+        return appender.append(Appender.remaining(payload, "payload"));
+    }
+
+    /** Like {@link #append}, but throws {@link InkfastException.BudgetFull} instead of waiting. */
+    public Append tryAppend(byte[] payload) {
+        return appender.tryAppend(Objects.requireNonNull(payload, "payload"));
+    }
+
+    /** Like {@link #tryAppend}, for the remaining bytes of a buffer. Its position does not change. */
+    public Append tryAppendBuffer(ByteBuffer payload) {
+        return appender.tryAppend(Appender.remaining(payload, "payload"));
+    }
+
+    /** Reads from an entry on, up to the last entry that is confirmed to this writer now. */
+    public LogIterator<LedgerEntry> read(long from) {
+        return appender.read(Options.NONE.with("from", from), LedgerEntry::new);
+    }
+
+    /** Like {@link #read(long)}, but stops at an exclusive end if that comes first. */
+    public LogIterator<LedgerEntry> read(long from, long to) {
+        return appender.read(Options.NONE.with("from", from).with("to", to), LedgerEntry::new);
+    }
+
+    /**
+     * Waits for all appends so far, and fails like the first one that fails. Returns the number of confirmed entries,
+     * which is one more than the last add confirmed.
+     *
+     * <p>It also waits until their futures are complete and their callbacks have run, unless a callback calls it, or
+     * is seen to wait for a lock that the caller owns. If no callback finishes within the deadline
+     * {@link Config.Deadline#CLOSE}, it logs a warning and returns.
+     */
+    public long flush() {
+        return appender.flush();
+    }
+
+    /** Like {@link #flush}, without blocking. A callback of an append must not wait for the future. */
+    public CompletableFuture<Long> flushAsync() {
+        return appender.flushAsync();
+    }
+
+    /** Describes the writer. Sends no request. Fails if the writer was aborted, or its client is closed. */
+    public WriterStatus status() {
+        return appender.status(Results::status);
+    }
+
+    /** Returns whether the writer has terminated, for any reason. The ledger may still be open. Sends no request. */
+    public boolean isClosed() {
+        return appender.isClosed();
+    }
+
+    /** Returns a future that completes normally, with the reason, when the writer has terminated. */
+    public CompletableFuture<InkfastException> closed() {
+        return appender.closed();
+    }
+
+    /**
+     * {@linkplain #flush Flushes} the writer and closes the ledger, which then needs no recovery. If the flush fails,
+     * it still tries to close the ledger after its last confirmed entry, and then throws the error of the flush. An
+     * interrupt or a timeout aborts the writer. After {@link #abort}, it does nothing.
+     */
+    @Override
+    public void close() {
+        appender.close();
+    }
+
+    /** Like {@link #close}, without blocking. A callback of an append must not wait for the future. */
+    public CompletableFuture<Void> closeAsync() {
+        return appender.closeAsync();
+    }
+
+    /**
+     * Ends the writer at once, like a crash: the ledger stays open until a client recovers it. Unconfirmed appends fail
+     * with {@link InkfastException.Closed}, and may still be in the ledger. A warning reports their number. Never
+     * blocks.
+     */
+    public void abort() {
+        appender.abort();
+    }
+
+    @Override
+    public String toString() {
+        return "LedgerWriter[id=" + id + "]";
+    }
+}

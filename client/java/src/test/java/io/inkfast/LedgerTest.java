@@ -1,0 +1,100 @@
+package io.inkfast;
+
+import static org.junit.jupiter.api.Assertions.assertArrayEquals;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.time.Duration;
+import java.time.Instant;
+import java.util.List;
+import java.util.Optional;
+import java.util.OptionalLong;
+import java.util.Set;
+import java.util.stream.Stream;
+import org.junit.jupiter.api.Test;
+
+/** What the golden script of ledgers does not reach. The tests of logs cover the code that both kinds share. */
+final class LedgerTest extends ClusterFixture {
+    @Test
+    void tryWithResourcesClosesTheLedgerUnlessTheWriterWasAborted() {
+        long closed;
+        long aborted;
+        try (LedgerWriter first = client.createLedger(); LedgerWriter second = client.createLedger()) {
+            closed = first.id();
+            aborted = second.id();
+            first.append(RECORD);
+            second.abort();
+        }
+        assertEquals(OptionalLong.of(0), client.openLedger(closed).metadata().lastEntry());
+        assertEquals(LedgerState.OPEN, client.openLedger(aborted).metadata().state());
+    }
+
+    @Test
+    void thePendingAppendsOfAnAbortedWriterMayHaveHappened() throws Exception {
+        LedgerWriter writer = client.createLedger();
+        stall();
+        // The native library fails the first append, and the binding fails the others.
+        List<Append> appends = Stream.generate(() -> writer.append(RECORD)).limit(3).toList();
+        writer.abort();
+        for (Append append : appends) {
+            var error = assertFails(InkfastException.Closed.class, append.confirmed());
+            assertTrue(error.mayHaveHappened(), error.getMessage());
+            assertTrue(error.getMessage().contains("ledger " + writer.id()), error.getMessage());
+        }
+    }
+
+    @Test
+    void aPendingAppendThatIsFencedMayHaveHappened() throws Exception {
+        LedgerWriter writer = client.createLedger();
+        // Nobody has asked whether the writer is closed, so it learns of the recovery only from its next append.
+        client.recoverLedger(writer.id()).close();
+        Append append = writer.append(RECORD);
+        assertTrue(assertFails(InkfastException.Fenced.class, append.confirmed()).mayHaveHappened());
+        assertThrows(InkfastException.Fenced.class, writer::close);
+    }
+
+    @Test
+    void theAsynchronousCallsCoverTheLifeOfALedger() throws Exception {
+        LedgerWriter writer = get(client.createLedgerAsync());
+        writer.tryAppend(RECORD);
+        assertEquals(1, get(writer.flushAsync()));
+        LedgerReader reader = get(client.openLedgerAsync(writer.id()));
+        assertEquals(LedgerState.OPEN, reader.metadata().state());
+        assertEquals(LedgerState.CLOSED, get(client.recoverLedgerAsync(writer.id())).metadata().state());
+        assertEquals(OptionalLong.of(0), get(reader.lastAddConfirmedAsync()));
+        get(client.deleteLedgerAsync(writer.id()));
+        assertFails(InkfastException.LedgerDeleted.class, client.openLedgerAsync(writer.id()));
+    }
+
+    @Test
+    void aTailOutlivesItsReader() {
+        LogIterator<LedgerEntry> tail;
+        try (LedgerWriter writer = client.createLedger()) {
+            LedgerReader reader = client.openLedger(writer.id());
+            tail = reader.tail(0);
+            reader.close();
+            assertThrows(InkfastException.Closed.class, reader::read);
+            writer.append(RECORD);
+        }
+        LedgerEntry entry = tail.next();
+        assertArrayEquals(RECORD, entry.payload());
+        assertEquals(0, Duration.between(entry.time(), Instant.now()).toHours());
+        assertFalse(tail.hasNext());
+    }
+
+    @Test
+    void theMetadataKeepsItsFields() {
+        // The cluster has no racks, so strict racks allow only a write quorum of 1.
+        LedgerOptions options = LedgerOptions.defaults().withReplication(3, 1, 1).withStrictRacks(true);
+        try (LedgerWriter writer = client.createLedger(options); LedgerReader reader = client.openLedger(writer.id())) {
+            LedgerMetadata metadata = reader.metadata();
+            assertTrue(metadata.strictRacks());
+            assertEquals(Optional.empty(), metadata.log());
+            assertEquals(log.takeOver().run().log().info().writer(), metadata.owner());
+            assertEquals(0, Duration.between(metadata.createdAt(), Instant.now()).toHours());
+            assertEquals(Set.copyOf(writer.status().bookies()), Set.copyOf(metadata.fragments().get(0).bookies()));
+        }
+    }
+}
