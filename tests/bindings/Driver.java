@@ -5,6 +5,11 @@ import io.inkfast.Client;
 import io.inkfast.Cursor;
 import io.inkfast.InkfastException;
 import io.inkfast.Leader;
+import io.inkfast.LedgerEntry;
+import io.inkfast.LedgerMetadata;
+import io.inkfast.LedgerOptions;
+import io.inkfast.LedgerReader;
+import io.inkfast.LedgerWriter;
 import io.inkfast.Log;
 import io.inkfast.LogConsumer;
 import io.inkfast.LogInfo;
@@ -31,11 +36,38 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.Optional;
 import java.util.OptionalLong;
+import java.util.concurrent.CompletableFuture;
+import java.util.function.BiFunction;
+import java.util.function.BooleanSupplier;
+import java.util.function.Function;
+import java.util.function.LongSupplier;
+import java.util.function.Supplier;
 
 /** The Java driver. README.md describes its commands. */
 public final class Driver {
+    /** The writer of a log or a ledger, and the methods that both have. */
+    private record Writer(
+            Object target,
+            Function<byte[], Append> append,
+            LongSupplier flush,
+            BiFunction<Long, Long, LogIterator<?>> read,
+            Supplier<WriterStatus> status,
+            BooleanSupplier isClosed,
+            Supplier<CompletableFuture<InkfastException>> closed,
+            Runnable close,
+            Runnable abort) {
+        Writer(LogWriter it) {
+            this(it, it::append, it::flush, it::read, it::status, it::isClosed, it::closed, it::close, it::abort);
+        }
+
+        Writer(LedgerWriter it) {
+            this(it, it::append, it::flush, it::read, it::status, it::isClosed, it::closed, it::close, it::abort);
+        }
+    }
+
     private final Client client = Client.fromEnv();
-    private final Map<String, LogWriter> writers = new HashMap<>();
+    private final Map<String, Writer> writers = new HashMap<>();
+    private final Map<String, LedgerReader> readers = new HashMap<>();
     private final Map<String, LogConsumer> consumers = new HashMap<>();
     /** The version that the last cursor_get has read, by log and cursor. */
     private final Map<List<String>, Long> versions = new HashMap<>();
@@ -70,24 +102,41 @@ public final class Driver {
 
     private List<?> run() {
         return switch (words.get(0)) {
+            case "create_ledger" -> {
+                LedgerWriter created = client.createLedger(ledgerOptions(from(2)));
+                keep(new Writer(created));
+                yield List.of(created.id());
+            }
+            case "open_ledger" -> opened(client.openLedger(number(2)));
+            case "recover_ledger" -> opened(client.recoverLedger(number(2)));
+            case "metadata" -> describe(reader().metadata());
+            case "last_confirmed" -> List.of(reader().lastAddConfirmed());
+            case "entries" -> collect(entries(), Long.MAX_VALUE);
+            case "follow" -> collect(reader().tail(number(2)), number(3));
+            case "ledgers" -> isOmitted(1) ? client.listLedgers() : client.listLedgers(words.get(1));
+            case "delete_ledger" -> none(() -> client.deleteLedger(number(1)));
+            case "length" -> List.of(((LedgerWriter) writer().target()).length());
             case "take" -> lead(configure(client.log(words.get(2)).takeOver(), from(3)));
             case "campaign" -> lead(configure(client.log(words.get(2)).campaign(bytes(words.get(3))), from(4)));
-            case "epoch" -> List.of(writer().epoch());
-            case "append" -> List.of(writer().append(bytes(words.get(2))).await());
-            case "large" -> List.of(writer().append(new byte[(int) number(2)]).await());
+            case "epoch" -> List.of(logWriter().epoch());
+            case "append" -> List.of(append(bytes(words.get(2))).await());
+            case "large" -> List.of(append(new byte[(int) number(2)]).await());
+            case "attempt" -> attempt();
+            case "abort" -> none(writer().abort());
             case "burst" -> burst();
-            case "commands" -> List.of(writer().appendCommands(from(2).stream().map(Driver::bytes).toList()).await());
-            case "flush" -> List.of(writer().flush());
-            case "linearize" -> List.of(writer().ensureLinearizable());
+            case "commands" ->
+                    List.of(logWriter().appendCommands(from(2).stream().map(Driver::bytes).toList()).await());
+            case "flush" -> List.of(writer().flush().getAsLong());
+            case "linearize" -> List.of(logWriter().ensureLinearizable());
             case "close" -> {
-                writer().close();
-                yield List.of(writer().status().end());
+                writer().close().run();
+                yield List.of(writer().status().get().end());
             }
-            case "finish" -> List.of(writer().seal());
-            case "closed" -> throw writer().closed().join();
+            case "finish" -> List.of(logWriter().seal());
+            case "closed" -> throw writer().closed().get().join();
             case "status" -> {
-                WriterStatus status = writer().status();
-                yield List.of(writer().isClosed(), status.end(), status.unconfirmedRecords());
+                WriterStatus status = writer().status().get();
+                yield List.of(writer().isClosed().getAsBoolean(), status.end(), status.unconfirmedRecords());
             }
             case "read" -> collect(read(), Long.MAX_VALUE);
             case "tail" -> collect(log().tail(number(2)), number(3));
@@ -96,7 +145,7 @@ public final class Driver {
                 Leader leader = collect(log().leaders(), 1).get(0);
                 yield List.of(leader.epoch().isPresent(), leader.announcement());
             }
-            case "outcome" -> List.of(log().outcome(writers.get(words.get(2)).epoch(), number(3)));
+            case "outcome" -> List.of(log().outcome(logWriter(words.get(2)).epoch(), number(3)));
             case "info" -> {
                 LogInfo it = log().info();
                 yield List.of(
@@ -114,7 +163,7 @@ public final class Driver {
             }
             case "trim_older" -> List.of(log().trimOlder(Instant.ofEpochMilli(number(2))));
             case "roll" -> List.of(log().roll());
-            case "replay" -> collect(writer().read(number(2), number(3)), Long.MAX_VALUE);
+            case "replay" -> collect(writer().read().apply(number(2), number(3)), Long.MAX_VALUE);
             case "properties" -> {
                 properties = log().properties();
                 yield properties.names().stream().map(name -> name + ":" + format(properties.get(name))).toList();
@@ -165,7 +214,7 @@ public final class Driver {
             switch (parts[0]) {
                 case "after" -> takeOver = parts[1].equals("none")
                         ? takeOver.after(OptionalLong.empty())
-                        : takeOver.after(writers.get(parts[1]).epoch());
+                        : takeOver.after(logWriter(parts[1]).epoch());
                 case "only_existing" -> takeOver = takeOver.onlyExisting();
                 case "announce" -> takeOver = takeOver.announce(bytes(parts[1]));
                 default -> stored.add(option);
@@ -175,11 +224,64 @@ public final class Driver {
     }
 
     private List<Long> lead(TakeOver takeOver) {
-        LogWriter previous = writers.put(words.get(1), takeOver.run());
+        keep(new Writer(takeOver.run()));
+        return List.of(logWriter().status().end());
+    }
+
+    /** Stores a writer under the command's name for it, and aborts the previous one with that name. */
+    private void keep(Writer writer) {
+        Writer previous = writers.put(words.get(1), writer);
         if (previous != null) {
-            previous.abort();
+            previous.abort().run();
         }
-        return List.of(writer().status().end());
+    }
+
+    private static LedgerOptions ledgerOptions(List<String> words) {
+        LedgerOptions it = LedgerOptions.defaults();
+        Map<String, byte[]> custom = new HashMap<>();
+        for (String option : words) {
+            String[] parts = option.split("=", 2);
+            if (parts[0].startsWith("custom.")) {
+                custom.put(parts[0].substring("custom.".length()), bytes(parts[1]));
+                continue;
+            }
+            it = switch (parts[0]) {
+                case "ensemble" -> it.withReplication(Integer.parseInt(parts[1]), it.writeQuorum(), it.ackQuorum());
+                case "write_quorum" -> it.withReplication(it.ensemble(), Integer.parseInt(parts[1]), it.ackQuorum());
+                case "ack_quorum" -> it.withReplication(it.ensemble(), it.writeQuorum(), Integer.parseInt(parts[1]));
+                case "namespace" -> it.withNamespace(parts[1]);
+                default -> throw new IllegalArgumentException("unknown option: " + option);
+            };
+        }
+        return it.withCustomMetadata(custom);
+    }
+
+    private List<?> opened(LedgerReader reader) {
+        LedgerReader previous = readers.put(words.get(1), reader);
+        if (previous != null) {
+            previous.close();
+        }
+        LedgerMetadata metadata = reader.metadata();
+        return List.of(metadata.state(), metadata.lastEntry(), metadata.length());
+    }
+
+    private static List<?> describe(LedgerMetadata it) {
+        List<Object> results =
+                new ArrayList<>(List.of(it.id(), it.namespace(), it.ensemble(), it.writeQuorum(), it.ackQuorum()));
+        for (LedgerMetadata.Fragment fragment : it.fragments()) {
+            results.add(fragment.firstEntry() + "/" + fragment.bookies().size());
+        }
+        for (Map.Entry<String, byte[]> custom : it.customMetadata().entrySet()) {
+            results.add(custom.getKey() + ":" + format(custom.getValue()));
+        }
+        return results;
+    }
+
+    private LogIterator<LedgerEntry> entries() {
+        if (isOmitted(2)) {
+            return isOmitted(3) ? reader().read() : reader().read(0, number(3));
+        }
+        return isOmitted(3) ? reader().read(number(2)) : reader().read(number(2), number(3));
     }
 
     private static LogOptions options(List<String> words) {
@@ -203,11 +305,24 @@ public final class Driver {
         return isOmitted(3) ? retention : retention.withBytes(number(3));
     }
 
+    private Append append(byte[] bytes) {
+        return writer().append().apply(bytes);
+    }
+
+    private List<?> attempt() {
+        try {
+            append(bytes(words.get(2))).await();
+            return List.of(0, true);
+        } catch (InkfastException error) {
+            return List.of(error.code(), error.mayHaveHappened());
+        }
+    }
+
     private List<String> burst() {
         List<Append> appends = new ArrayList<>();
         try {
             while (appends.size() < number(3)) {
-                appends.add(writer().append(bytes(words.get(2) + appends.size())));
+                appends.add(append(bytes(words.get(2) + appends.size())));
             }
         } catch (InkfastException refused) {
             // Only the accepted appends have outcomes.
@@ -248,14 +363,16 @@ public final class Driver {
             return new String(bytes, UTF_8);
         } else if (value instanceof LogRecord record) {
             return record.position() + ":" + format(record.bytes());
+        } else if (value instanceof LedgerEntry entry) {
+            return entry.id() + ":" + format(entry.payload());
         } else if (value instanceof Duration duration) {
             return format(duration.toMillis());
         } else if (value instanceof Optional<?> optional) {
             return optional.map(Driver::format).orElse("-");
         } else if (value instanceof OptionalLong optional) {
             return optional.isPresent() ? format(optional.getAsLong()) : "-";
-        } else if (value instanceof Log.Outcome outcome) {
-            return outcome.name().toLowerCase(Locale.ROOT);
+        } else if (value instanceof Enum<?> constant) {
+            return constant.name().toLowerCase(Locale.ROOT);
         }
         return value.toString();
     }
@@ -277,8 +394,20 @@ public final class Driver {
         return log().cursor(words.get(2));
     }
 
-    private LogWriter writer() {
+    private Writer writer() {
         return writers.get(words.get(1));
+    }
+
+    private LogWriter logWriter() {
+        return logWriter(words.get(1));
+    }
+
+    private LogWriter logWriter(String name) {
+        return (LogWriter) writers.get(name).target();
+    }
+
+    private LedgerReader reader() {
+        return readers.get(words.get(1));
     }
 
     private LogConsumer consumer() {
