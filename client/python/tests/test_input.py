@@ -27,6 +27,10 @@ class InputTest(TestCase):
             log.tail,
             log.trim,
             consumer.seek,
+            self.client.open_ledger,
+            self.client.recover_ledger,
+            self.client.delete_ledger,
+            lambda it: self.client.create_ledger(ensemble=it),
             lambda it: log.read(0, it),
             lambda it: log.take_over(after=it),
             lambda it: log.outcome(it, 0),
@@ -75,6 +79,16 @@ class InputTest(TestCase):
         self.check([self.log.set_retention], [None, Retention(ignores_cursors="no")], [])
         self.check([inkfast.connect], [5], ["/nonexistent/client.toml"])
         self.check([lambda it: inkfast.connect(metastore=it)], ["127.0.0.1:1", [1], 5], [[]])
+
+    def test_options_of_a_ledger(self):
+        create = self.client.create_ledger
+        wrong_types = [[("name", b"value")], {"name": "text"}, {b"name": b"value"}]
+        wrong_values = [{"inkfast.log": b"orders"}, {"a\0b": b""}]
+        self.check([lambda it: create(custom_metadata=it)], wrong_types, wrong_values)
+        self.check([lambda it: create(namespace=it), self.client.list_ledgers], [b"name", 1], [])
+        self.assertRaisesRegex(inkfast.Invalid, "no slash", create, namespace="a/b")
+        self.assertRaisesRegex(inkfast.Invalid, "too large", create, custom_metadata={"large": bytes(65 << 10)})
+        self.check([lambda it: create(strict_racks=it)], ["no", 1], [])
 
     def test_closed_objects(self):
         writer, consumer = self.log.take_over(), self.log.consumer("c")

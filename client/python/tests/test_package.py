@@ -31,6 +31,7 @@ class PackageTest(TestCase):
         declared = {name: int(value) for name, value in re.findall(r"INKFAST_(\w+) = (\d+)", HEADER)}
         bound = {code.name: code.value for code in _errors.Code}
         bound |= {f"OUTCOME_{outcome.name}": outcome.value for outcome in inkfast.Outcome}
+        bound |= {f"LEDGER_{state.name}": state.value for state in inkfast.LedgerState}
         self.assertLessEqual(bound.items(), declared.items())
         self.assertIn(f'"inkfast-server=={inkfast.__version__}"', (ROOT / "pyproject.toml").read_text())
         self.assertIn(f'#define INKFAST_VERSION "{inkfast.__version__}"', HEADER)
@@ -51,4 +52,6 @@ class PackageTest(TestCase):
 
     def test_examples_in_the_manual(self):
         examples = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
-        self.assertIn("b'first'", self.python("-c", "\n".join(examples)))
+        output = self.python("-c", "\n".join(examples))
+        self.assertIn("b'first entry'", output)
+        self.assertIn("b'first'", output)

@@ -39,15 +39,23 @@ class ProcessTest(TestCase):
             self.assertEqual(self.python("tests/programs/ends.py", log.name, how, 0), "4999\n")
             self.assertEqual((log.end(), log.info().is_open), (5000, False))
 
-    def test_unconfirmed_records_are_reported(self):
+    def end_with_unconfirmed_records(self, name, how):
         process = cluster()._process
+        try:
+            return self.python("tests/programs/ends.py", name, how, process.pid)
+        finally:
+            process.send_signal(signal.SIGCONT)
+
+    def test_unconfirmed_records_are_reported(self):
         for how in "abort", "drop", "exit":
             name = self.new_log().name
-            try:
-                output = self.python("tests/programs/ends.py", name, how, process.pid)
-            finally:
-                process.send_signal(signal.SIGCONT)
+            output = self.end_with_unconfirmed_records(name, how)
             self.assertRegex(output, f'^WARNING:inkfast:.* log="{name}" .*records=5000\n$')
+
+    def test_unconfirmed_entries_are_reported(self):
+        for how in "drop", "exit":
+            output = self.end_with_unconfirmed_records("-", how)
+            self.assertRegex(output, r"^WARNING:inkfast:.* ledger=\d+ .*=5000\n$")
 
     def test_a_cluster_ends_with_a_killed_process(self):
         program = "import inkfast.testing as t; c = t.Cluster(); print(c._process.pid, c.config, flush=True); input()"

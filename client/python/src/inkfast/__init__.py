@@ -1,21 +1,28 @@
-"""The client of Inkfast, a replicated log store. This is the blocking API; `inkfast.aio` is the same for asyncio."""
+"""The client of Inkfast, a replicated store of ledgers and logs.
 
-from ._blocking import Append, Client, Consumer, Cursor, Log, LogWriter, Reader, connect
+This is the blocking API; `inkfast.aio` is the same for asyncio.
+"""
+
+from ._blocking import Append, Client, Consumer, Cursor, LedgerReader, LedgerWriter, Log, LogWriter, Reader, connect
 from ._errors import (
+    BeyondEnd,
     BudgetFull,
     Closed,
     CursorMoved,
     Denied,
     Diverged,
     Ended,
+    EntriesLost,
     Error,
     Fenced,
     Forked,
     Internal,
     Invalid,
     InvalidArgument,
+    LedgerDeleted,
     LogDeleted,
     Lost,
+    NotConfirmed,
     NotFound,
     PropertiesChanged,
     Sealed,
@@ -27,12 +34,26 @@ from ._errors import (
     WriterEnded,
 )
 from ._native import VERSION as _VERSION
-from ._values import Leader, LogInfo, LogOptions, Outcome, Properties, Record, Retention, WriterStatus
+from ._values import (
+    Entry,
+    Fragment,
+    Leader,
+    LedgerMetadata,
+    LedgerState,
+    LogInfo,
+    LogOptions,
+    Outcome,
+    Properties,
+    Record,
+    Retention,
+    WriterStatus,
+)
 
 __version__ = _VERSION
 
 __all__ = [
     "Append",
+    "BeyondEnd",
     "BudgetFull",
     "Client",
     "Closed",
@@ -42,19 +63,28 @@ __all__ = [
     "Denied",
     "Diverged",
     "Ended",
+    "EntriesLost",
+    "Entry",
     "Error",
     "Fenced",
     "Forked",
+    "Fragment",
     "Internal",
     "Invalid",
     "InvalidArgument",
     "Leader",
+    "LedgerDeleted",
+    "LedgerMetadata",
+    "LedgerReader",
+    "LedgerState",
+    "LedgerWriter",
     "Log",
     "LogDeleted",
     "LogInfo",
     "LogOptions",
     "LogWriter",
     "Lost",
+    "NotConfirmed",
     "NotFound",
     "Outcome",
     "Properties",

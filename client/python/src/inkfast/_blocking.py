@@ -12,28 +12,32 @@ from ._calls import Operation, Result, Timeout, blocking, deadline_after, run
 from ._client import BaseClient
 from ._convert import Buffer
 from ._errors import Error
+from ._ledger import BaseLedgerReader
 from ._log import BaseCursor, BaseLog
 from ._native import lib
-from ._reader import BaseConsumer, BaseReader, parse_leaders, parse_records
-from ._values import Leader, Record
+from ._reader import BaseConsumer, BaseReader, Source, parse_entries, parse_leaders, parse_records
+from ._values import Entry, Leader, Record
 from ._waiting_threads import WaitingThreads
-from ._writer import BaseAppend, BaseWriter
+from ._writer import BaseAppend, BaseLedgerWriter, BaseLogWriter, BaseWriter
 
 T = TypeVar("T")
 R = TypeVar("R")
+W = TypeVar("W")
 
 
 class Append(BaseAppend):
-    """A record that was sent. Its `position` does not confirm it yet."""
+    """A record or entry that was sent. Its `position` does not confirm it yet."""
 
     __slots__ = ()
-    _writer: LogWriter
+    _writer: _Writer
 
     def result(self, timeout: Timeout = None) -> int:
         """Waits until the record is confirmed, and returns its position.
 
-        After `timeout` seconds it raises `TimeoutError`, and the append continues. `UnknownOutcome` means that the
-        record may be in the log, and any other error of the writer that it is not.
+        After `timeout` seconds it raises `TimeoutError`, and the append continues.
+
+        For a log, `UnknownOutcome` means that the record may be in it, and any other error of the writer that it is
+        not. For a ledger, the entry may be in it after any error of the writer, even `Fenced`.
         """
         if timeout is not None or self.position >= self._writer._confirmed_end:
             self._wait(deadline_after(timeout))
@@ -63,20 +67,19 @@ class Append(BaseAppend):
             run(self._writer._confirm(self.position, deadline))
 
 
-class LogWriter(BaseWriter):
-    """The only writer of a log. Threads can share it.
+class _Writer(BaseWriter):
+    """What `LogWriter` and `LedgerWriter` share."""
 
-    A `with` block closes the writer, and raises if that fails. After an exception other than `sys.exit(0)`, it aborts
-    the writer.
-    """
-
-    def __init__(self, result: Result, log: str) -> None:
-        super().__init__(result, log)
+    def __init__(self, result: Result, source: Source, start: int) -> None:
+        super().__init__(result, source, start)
         self._callbacks = Callbacks(self._close_deadline)
         self._waiting = WaitingThreads()
 
     def append(self, record: Buffer, *, timeout: Timeout = None) -> int:
-        """Appends a record, and returns its position once it is confirmed. After a timeout, it may be in the log."""
+        """Appends a record, and returns its position once it is confirmed.
+
+        After a timeout, the record may still be stored. `Append.result` says what the other errors mean.
+        """
         deadline = deadline_after(timeout)
         data = record if type(record) is bytes else _convert.data("a record", record)
         position = self._waiting.append_in_group(self, data, deadline)
@@ -100,34 +103,20 @@ class LogWriter(BaseWriter):
             position = run(self._resend(data, -position, wait, deadline))
         return Append(self, position)
 
-    def append_commands(self, commands: Iterable[Buffer], *, timeout: Timeout = None) -> int:
-        """Like `append`, for one record with several commands. `Record.commands` unpacks it."""
-        return self.append(_batch.encode(commands), timeout=timeout)
-
-    def submit_commands(self, commands: Iterable[Buffer], *, wait: bool = True, timeout: Timeout = None) -> Append:
-        """Like `submit`, for one record with several commands."""
-        return self.submit(_batch.encode(commands), wait=wait, timeout=timeout)
-
-    def read(self, start: int | None = None, end: int | None = None) -> Reader[Record]:
-        """Like `Log.read`, up to the last record that is confirmed to this writer now."""
-        return Reader(self._open_range(start, end), parse_records, self._log)
-
     def flush(self, *, timeout: Timeout = None) -> int:
         """Waits for all appends so far, and fails like the first one that fails. Returns the next position."""
         deadline = deadline_after(timeout)
         return self._with_callbacks(self._flush(deadline), deadline)
 
     def close(self, *, timeout: Timeout = None) -> int:
-        """Flushes and closes the writer, and withdraws its announcement. Returns the end of the log."""
+        """Flushes and closes the writer.
+
+        For a log, it withdraws the announcement, and returns the end of the log. For a ledger, it closes the ledger,
+        and returns the number of entries.
+        """
         deadline = deadline_after(timeout)
         return self._with_callbacks(self._finish(False, deadline), deadline)
 
-    def seal(self, *, timeout: Timeout = None) -> int:
-        """Closes the writer and ends the log permanently. Returns the end of the log."""
-        deadline = deadline_after(timeout)
-        return self._with_callbacks(self._finish(True, deadline), deadline)
-
-    ensure_linearizable = blocking(BaseWriter._ensure_linearizable)
     closed = blocking(BaseWriter._closed)
 
     def _with_callbacks(self, operation: Operation[T], deadline: float) -> T:
@@ -141,15 +130,57 @@ class LogWriter(BaseWriter):
         self._callbacks.wait(count, deadline)
         return value
 
-    def __enter__(self) -> LogWriter:
+    def __enter__(self: W) -> W:
         return self
 
     def __exit__(self, error_type: object, error: object = None, *_: object) -> None:
         self._with_callbacks(self._exit(error or error_type), math.inf)
 
 
+class LogWriter(BaseLogWriter, _Writer):
+    """The only writer of a log. Threads can share it.
+
+    A `with` block closes the writer, and raises if that fails. After an exception other than `sys.exit(0)`, it aborts
+    the writer.
+    """
+
+    def append_commands(self, commands: Iterable[Buffer], *, timeout: Timeout = None) -> int:
+        """Like `append`, for one record with several commands. `Record.commands` unpacks it."""
+        return self.append(_batch.encode(commands), timeout=timeout)
+
+    def submit_commands(self, commands: Iterable[Buffer], *, wait: bool = True, timeout: Timeout = None) -> Append:
+        """Like `submit`, for one record with several commands."""
+        return self.submit(_batch.encode(commands), wait=wait, timeout=timeout)
+
+    def read(self, start: int | None = None, end: int | None = None) -> Reader[Record]:
+        """Like `Log.read`, up to the last record that is confirmed to this writer now."""
+        return Reader(self._open_range(start, end), parse_records, self._log)
+
+    def seal(self, *, timeout: Timeout = None) -> int:
+        """Closes the writer and ends the log permanently. Returns the end of the log."""
+        deadline = deadline_after(timeout)
+        return self._with_callbacks(self._finish(True, deadline), deadline)
+
+    ensure_linearizable = blocking(BaseLogWriter._ensure_linearizable)
+
+
+class LedgerWriter(BaseLedgerWriter, _Writer):
+    """The only writer of a ledger, from `Client.create_ledger`. Threads can share it.
+
+    Where its methods say record and position, they mean an entry and its id. An entry whose append has failed may still
+    be in the ledger, even after `Fenced`: `Client.recover_ledger` decides that.
+
+    A `with` block closes the writer, and raises if that fails. After an exception other than `sys.exit(0)`, it aborts
+    the writer.
+    """
+
+    def read(self, start: int | None = None, end: int | None = None) -> Reader[Entry]:
+        """Like `LedgerReader.read`, up to the last entry that is confirmed to this writer now."""
+        return Reader(self._open_range(start, end), parse_entries, self._id)
+
+
 class Reader(BaseReader[T]):
-    """An iterator over records or leaders. After a retryable error, it continues at the same item."""
+    """An iterator over entries, records or leaders. After a retryable error, it continues at the same item."""
 
     def next(self, timeout: Timeout = None) -> T | None:
         """Returns the next item, or None at the end. After `timeout` seconds it raises `TimeoutError`."""
@@ -242,16 +273,44 @@ class Log(_Log):
     cursors = blocking(_Log._cursors)
 
 
-class Client(BaseClient):
+class LedgerReader(BaseLedgerReader):
+    """A ledger that is open for reading, from `Client.open_ledger` or `Client.recover_ledger`. Threads can share it."""
+
+    def read(self, start: int | None = None, end: int | None = None) -> Reader[Entry]:
+        """Reads the entries from `start` up to but excluding `end`; by default, from 0 through the last add confirmed.
+
+        If `end` is beyond that, the iterator raises `BeyondEnd`, or `NotConfirmed` while the ledger is not closed.
+        """
+        return Reader(self._open_range(start, end), parse_entries, self._id)
+
+    def tail(self, start: int) -> Reader[Entry]:
+        """Reads from an entry on, and waits for new entries until the ledger is closed."""
+        return Reader(self._open_tail(start), parse_entries, self._id)
+
+    last_add_confirmed = blocking(BaseLedgerReader._last_add_confirmed)
+
+
+_Client = BaseClient[LedgerWriter, LedgerReader]
+
+
+class Client(_Client):
     """A connection to a cluster, from `connect`. Threads can share it. A `with` block closes it."""
+
+    _ledger_writer_type = LedgerWriter
+    _ledger_reader_type = LedgerReader
 
     def log(self, name: str) -> Log:
         """Names a log. It sends no request."""
         return Log(self._handle, name)
 
-    list_logs = blocking(BaseClient._list_logs)
-    metrics = blocking(BaseClient._metrics)
-    close = blocking(BaseClient._close)
+    create_ledger = blocking(_Client._create_ledger)
+    open_ledger = blocking(_Client._open_ledger)
+    recover_ledger = blocking(_Client._recover_ledger)
+    delete_ledger = blocking(_Client._delete_ledger)
+    list_ledgers = blocking(_Client._list_ledgers)
+    list_logs = blocking(_Client._list_logs)
+    metrics = blocking(_Client._metrics)
+    close = blocking(_Client._close)
 
     def __enter__(self) -> Client:
         return self

@@ -44,6 +44,12 @@ class Result:
         value = self.number(name)
         return None if value < 0 else value
 
+    def numbers(self, name: str) -> list[int]:
+        numbers: list[int] = []
+        while (item := self.number(name, len(numbers))) >= 0:
+            numbers.append(item)
+        return numbers
+
     def flag(self, name: str) -> bool:
         return self.number(name) == 1
 
@@ -93,7 +99,7 @@ def call(
     deadline: float = math.inf,
 ) -> Operation[T]:
     """Makes a native call, and returns its decoded result or raises its error. The options are the last argument."""
-    handle = function(*arguments) if options is None else _start(function, arguments, options)
+    handle = function(*arguments) if options is None else start(function, arguments, options)
     try:
         yield handle, deadline
         if code := lib.inkfast_wait(handle, 0):
@@ -103,7 +109,8 @@ def call(
         lib.inkfast_free(handle)
 
 
-def _start(function: Callable[..., int], arguments: tuple[int | bytes, ...], options: _convert.Options) -> int:
+def start(function: Callable[..., int], arguments: tuple[int | bytes, ...], options: _convert.Options) -> int:
+    """Starts a native call whose last argument is a set of options, and returns its handle."""
     handle = lib.inkfast_options_new()
     try:
         for name, value in options.items():

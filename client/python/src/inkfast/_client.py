@@ -2,19 +2,26 @@
 
 import contextlib
 import os
-from collections.abc import Sequence
-from typing import TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Generic, TypeVar
 
 from . import _convert, _events
-from ._calls import Operation, Result, Timeout, call, deadline_after, nothing
+from ._calls import Operation, Result, Timeout, call, deadline_after, nothing, start
 from ._convert import Buffer, Duration, FilePath
 from ._errors import Closed, Forked
+from ._ledger import BaseLedgerReader
 from ._native import Handle, lib
+from ._writer import BaseLedgerWriter
 
-C = TypeVar("C", bound="BaseClient")
+C = TypeVar("C", bound="BaseClient[Any, Any]")
+W = TypeVar("W", bound=BaseLedgerWriter)
+R = TypeVar("R", bound=BaseLedgerReader)
 
 
-class BaseClient:
+class BaseClient(Generic[W, R]):
+    _ledger_writer_type: type[W]
+    _ledger_reader_type: type[R]
+
     def __init__(self, result: Result, where: str) -> None:
         self._handle = Handle(result.number("client"))
         self._where = where
@@ -79,6 +86,79 @@ class BaseClient:
     def __repr__(self) -> str:
         return f"<inkfast.Client {self._where!r}{' closed' if self._handle.is_freed else ''}>"
 
+    def _create_ledger(
+        self,
+        *,
+        ensemble: int = 3,
+        write_quorum: int = 3,
+        ack_quorum: int = 2,
+        strict_racks: bool = False,
+        survive_rack_loss: bool = False,
+        group: str | None = None,
+        namespace: str | None = None,
+        custom_metadata: Mapping[str, Buffer] | None = None,
+        timeout: Timeout = None,
+    ) -> Operation[W]:
+        """Creates a ledger, and returns its only writer.
+
+        The ledger is stored on `ensemble` bookies. Each entry is sent to `write_quorum` of them, and is confirmed once
+        `ack_quorum` have made it durable. `strict_racks`, `survive_rack_loss` and `group` constrain the choice of
+        bookies, as they do for a log. Without a `namespace`, the ledger is in "default". `custom_metadata` has at most
+        64 KiB, and no name that starts with "inkfast.".
+        """
+        options = {
+            "ensemble": _convert.number("ensemble", ensemble),
+            "write_quorum": _convert.number("write_quorum", write_quorum),
+            "ack_quorum": _convert.number("ack_quorum", ack_quorum),
+            "strict_racks": _convert.flag("strict_racks", strict_racks),
+            "survive_rack_loss": _convert.flag("survive_rack_loss", survive_rack_loss),
+            **_convert.options(_convert.text, group=group, namespace=namespace),
+        }
+        custom_options = _custom_options(custom_metadata)
+
+        # The native function takes two sets of options. `call` creates the first, and `start` the second.
+        def create(options_handle: int) -> int:
+            return start(lib.inkfast_create_ledger, (self._handle.value, options_handle), custom_options)
+
+        return call(self._ledger_writer_type, create, options=options, deadline=deadline_after(timeout))
+
+    def _open_ledger(self, id: int, *, timeout: Timeout = None) -> Operation[R]:
+        """Opens a ledger for reading, and does not fence its writer.
+
+        While the ledger is open, reads end at the last add confirmed that the bookies know. After a crash of the
+        writer, only `recover_ledger` returns all confirmed entries.
+        """
+        return self._ledger_reader(lib.inkfast_open_ledger, id, timeout)
+
+    def _recover_ledger(self, id: int, *, timeout: Timeout = None) -> Operation[R]:
+        """Fences the writer, closes the ledger with all confirmed entries, and opens it. It is safe to repeat."""
+        return self._ledger_reader(lib.inkfast_recover_ledger, id, timeout)
+
+    def _ledger_reader(self, function: Callable[..., int], id: int, timeout: Timeout) -> Operation[R]:
+        id = _convert.number("the id of a ledger", id)
+        return call(
+            lambda result: self._ledger_reader_type(result, id),
+            function,
+            self._handle.value,
+            id,
+            deadline=deadline_after(timeout),
+        )
+
+    def _delete_ledger(self, id: int, *, timeout: Timeout = None) -> Operation[None]:
+        """Deletes a ledger in any state."""
+        id = _convert.number("the id of a ledger", id)
+        return call(nothing, lib.inkfast_delete_ledger, self._handle.value, id, deadline=deadline_after(timeout))
+
+    def _list_ledgers(self, namespace: str | None = None, *, timeout: Timeout = None) -> Operation[list[int]]:
+        """Returns the ids of the ledgers in a namespace, or in all namespaces, in ascending order."""
+        return call(
+            lambda result: result.numbers("ids"),
+            lib.inkfast_list_ledgers,
+            self._handle.value,
+            options=_convert.options(_convert.text, namespace=namespace),
+            deadline=deadline_after(timeout),
+        )
+
     def _list_logs(self, *, timeout: Timeout = None) -> Operation[list[str]]:
         """Returns the names of all logs."""
         deadline = deadline_after(timeout)
@@ -95,6 +175,14 @@ class BaseClient:
         with contextlib.suppress(Closed, Forked):
             yield from call(nothing, lib.inkfast_disconnect, self._handle.value, deadline=deadline_after(timeout))
         self._handle.free()
+
+
+def _custom_options(custom_metadata: Mapping[str, Buffer] | None) -> _convert.Options:
+    if custom_metadata is None:
+        return {}
+    if not isinstance(custom_metadata, Mapping):
+        raise _convert.wrong_type("custom_metadata", "a mapping from strings to bytes", custom_metadata)
+    return _convert.named_values("custom metadata value", custom_metadata)
 
 
 def _addresses(name: str, addresses: Sequence[str]) -> bytes:

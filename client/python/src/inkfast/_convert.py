@@ -3,7 +3,7 @@
 import inspect
 import operator
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from typing import TypeAlias, TypeVar
 
@@ -79,6 +79,17 @@ def data(name: str, value: Buffer) -> bytes:
         return memoryview(value).tobytes()
     except TypeError:
         raise wrong_type(name, "a bytes-like object", value) from None
+
+
+def named_values(noun: str, values: Mapping[str, Buffer]) -> Options:
+    """Converts values whose names the application has chosen. `noun` says what they are, such as "property"."""
+    converted: Options = {}
+    for name, value in values.items():
+        # The library takes a name as a C string.
+        if b"\0" in text(f"the name of a {noun}", name):
+            raise ValueError(f"the name of a {noun} must not contain a NUL")
+        converted[name] = data(f"the {noun} {name}", value)
+    return converted
 
 
 def options(convert: Callable[[str, T], int | bytes], **values: T | None) -> Options:

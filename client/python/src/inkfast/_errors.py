@@ -15,7 +15,10 @@ class Code(IntEnum):
     LOG_DELETED = 6
     CURSOR_MOVED = 8
     NOT_ENOUGH_BOOKIES = 9
+    LEDGER_DELETED = 11
     TOO_LARGE = 13
+    BEYOND_END = 14
+    NOT_CONFIRMED = 15
     WRITER_ENDED = 18
     CLOSED = 19
     TIMED_OUT = 21
@@ -24,6 +27,7 @@ class Code(IntEnum):
     DENIED = 27
     SEALED = 28
     PROPERTIES_CHANGED = 29
+    ENTRIES_LOST = 30
     DIVERGED = 32
     PENDING = 100
     BAD_HANDLE = 101
@@ -54,6 +58,10 @@ class BudgetFull(Unavailable):
     """The client has too many unconfirmed bytes. Nothing was appended."""
 
 
+class NotConfirmed(Unavailable):
+    """The range ends beyond the last add confirmed of a ledger that is not closed. Retry, or use `tail`."""
+
+
 class Ended(Error):
     """The writer or reader cannot continue. Create a new one."""
 
@@ -72,6 +80,10 @@ class Lost(Ended):
     end: int
 
 
+class EntriesLost(Lost):
+    """An admin has accepted the loss of a ledger's entries from `start` up to `end`. Resume at `end`."""
+
+
 class Diverged(Ended):
     """The archive has two histories from `start` up to `end`, after a restore of the metastore. Resume at `end`."""
 
@@ -88,7 +100,11 @@ class WriterEnded(Ended):
 
 
 class Fenced(Error):
-    """Another client has taken over. From an append: the record is not in the log, and never will be."""
+    """Another client has taken over the log, or has recovered the ledger.
+
+    From an append to a log: the record is not in the log, and never will be. From an append to a ledger: the entry may
+    be in the ledger, and `Client.recover_ledger` shows whether it is.
+    """
 
 
 class CursorMoved(Fenced):
@@ -100,18 +116,26 @@ class PropertiesChanged(Fenced):
 
 
 class UnknownOutcome(Error):
-    """The record may be in the log. Take over, and ask `Log.outcome(epoch, position)`."""
+    """The record may be in the log. Take over, and ask `Log.outcome(epoch, position)`. Only logs raise it."""
 
     epoch: int
     position: int
 
 
 class NotFound(Error):
-    """The log does not exist."""
+    """The log, ledger or entry does not exist."""
 
 
 class LogDeleted(NotFound):
     """The log was deleted while it was in use."""
+
+
+class LedgerDeleted(NotFound):
+    """The ledger was deleted."""
+
+
+class BeyondEnd(NotFound):
+    """The range ends beyond the last entry of a closed ledger."""
 
 
 class Invalid(Error):
@@ -123,7 +147,7 @@ class InvalidArgument(Invalid, ValueError):
 
 
 class TooLarge(Invalid, ValueError):
-    """The record exceeds 16 MiB."""
+    """The record or entry exceeds 16 MiB."""
 
 
 class Denied(Invalid):
@@ -147,8 +171,12 @@ _CLASSES: dict[int, type[Error]] = {
     Code.UNKNOWN: UnknownOutcome,
     Code.TRIMMED: Trimmed,
     Code.LOST: Lost,
+    Code.ENTRIES_LOST: EntriesLost,
     Code.DIVERGED: Diverged,
     Code.LOG_DELETED: LogDeleted,
+    Code.LEDGER_DELETED: LedgerDeleted,
+    Code.BEYOND_END: BeyondEnd,
+    Code.NOT_CONFIRMED: NotConfirmed,
     Code.CURSOR_MOVED: CursorMoved,
     Code.TOO_LARGE: TooLarge,
     Code.WRITER_ENDED: WriterEnded,

@@ -83,4 +83,4 @@ def _report() -> None:
         with contextlib.suppress(Error):
             if (writer := reference()) and (status := writer.status()).unconfirmed_records and not status.is_closed:
                 message = "exiting with unconfirmed records, which may be lost: close the writer first"
-                _logger.warning('%s log="%s" records=%d', message, writer._log, status.unconfirmed_records)
+                _logger.warning("%s %s records=%d", message, writer._logging_field(), status.unconfirmed_records)

@@ -8,12 +8,12 @@ from . import _convert
 from ._calls import Operation, Result, Timeout, call, deadline_after, field, nothing, run
 from ._convert import Buffer, Duration, Options, Time
 from ._native import Handle, lib
-from ._reader import BaseConsumer, range_options
+from ._reader import BaseConsumer, range_options, tail_options
 from ._values import LogInfo, LogOptions, Outcome, Properties, Retention
-from ._writer import BaseWriter
+from ._writer import BaseLogWriter
 
 T = TypeVar("T")
-W = TypeVar("W", bound=BaseWriter)
+W = TypeVar("W", bound=BaseLogWriter)
 C = TypeVar("C", bound=BaseConsumer)
 
 _YEAR_10000_US = 253_402_300_800_000_000
@@ -94,7 +94,7 @@ class BaseLog(Generic[W, C]):
         return self._open(range_options(start, end))
 
     def _open_tail(self, start: int) -> Handle:
-        return self._open({"follow": 1, "from": _convert.number("start", start)})
+        return self._open(tail_options(start))
 
     def _open_tail_new(self) -> Handle:
         return self._open({"only_new": 1})
@@ -295,9 +295,7 @@ def _decode_retention(result: Result) -> Retention:
 def _encode_properties(properties: Properties) -> Options:
     if not isinstance(properties, Properties):
         raise _convert.wrong_type("properties", "the result of `properties`", properties)
-    if any(b"\0" in _convert.text("the name of a property", name) for name in properties.values):
-        raise ValueError("the name of a property must not contain a NUL")
-    return {name: _convert.data(f"the property {name}", value) for name, value in properties.values.items()}
+    return _convert.named_values("property", properties.values)
 
 
 def _decode_properties(result: Result) -> Properties:

@@ -31,6 +31,14 @@ SIGNATURES: dict[str, tuple[Any, ...]] = {
     "inkfast_disconnect": (_HANDLE, _HANDLE),
     "inkfast_list_logs": (_HANDLE, _HANDLE),
     "inkfast_metrics": (_HANDLE, _HANDLE),
+    "inkfast_create_ledger": (_HANDLE, _HANDLE, _HANDLE, _HANDLE),
+    "inkfast_open_ledger": (_HANDLE, _HANDLE, _NUMBER),
+    "inkfast_recover_ledger": (_HANDLE, _HANDLE, _NUMBER),
+    "inkfast_delete_ledger": (_HANDLE, _HANDLE, _NUMBER),
+    "inkfast_list_ledgers": (_HANDLE, _HANDLE, _HANDLE),
+    "inkfast_ledger_metadata": (_HANDLE, _HANDLE),
+    "inkfast_last_add_confirmed": (_HANDLE, _HANDLE),
+    "inkfast_ledger_read": (_HANDLE, _HANDLE, _HANDLE),
     "inkfast_take_over": (_HANDLE, *_LOG, _HANDLE),
     "inkfast_campaign": (_HANDLE, *_LOG, _HANDLE),
     "inkfast_append": (c_int64, _HANDLE, _HANDLE, *_BYTES),
@@ -106,7 +114,7 @@ lib = load(PATH, VERSION)
 
 
 class Handle:
-    """Owns a client, writer, reader or queue. The library never reuses a handle, so freeing one twice is harmless."""
+    """Owns an object of the library. The library never reuses a handle, so freeing one twice is harmless."""
 
     # Keep the function in the class, because the module's globals may be gone when a finalizer runs at exit.
     _free = lib.inkfast_free

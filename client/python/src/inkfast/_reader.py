@@ -11,11 +11,13 @@ from typing import Generic, TypeAlias, TypeVar
 from . import _convert
 from ._calls import Operation, Timeout, call, deadline_after, field, nothing
 from ._native import Handle, lib
-from ._values import Leader, Record
+from ._values import Entry, Leader, Record
 
 T = TypeVar("T")
 
 Parser: TypeAlias = Callable[[bytes, int], list[T]]
+Source: TypeAlias = str | int
+"""The name of a log, or the id of a ledger."""
 
 # A record's header: position, epoch, time and length. An absent field has all bits set, and so reads as -1.
 _HEADER = struct.Struct("<qqqi")
@@ -24,6 +26,28 @@ _HEADER = struct.Struct("<qqqi")
 def range_options(start: int | None, end: int | None) -> _convert.Options:
     bounds = {"from": ("start", start), "to": ("end", end)}
     return {key: _convert.number(name, at) for key, (name, at) in bounds.items() if at is not None}
+
+
+def tail_options(start: int) -> _convert.Options:
+    return {"follow": 1, "from": _convert.number("start", start)}
+
+
+def describe(source: Source) -> str:
+    """Returns the field that names a log or a ledger in a `repr`."""
+    if isinstance(source, str):
+        return f"log={source!r}"
+    return f"ledger={source}"
+
+
+def parse_entries(buffer: bytes, size: int) -> list[Entry]:
+    entries = []
+    offset = 0
+    while offset < size:
+        entry_id, _, time, length = _HEADER.unpack_from(buffer, offset)
+        start = offset + _HEADER.size
+        offset = start + length
+        entries.append(Entry(entry_id, time / 1000, buffer[start:offset]))
+    return entries
 
 
 def parse_records(buffer: bytes, size: int) -> list[Record]:
@@ -48,15 +72,15 @@ def parse_leaders(buffer: bytes, size: int) -> list[Leader]:
 
 
 class BaseReader(Generic[T]):
-    def __init__(self, handle: Handle, parse: Parser[T], log: str) -> None:
+    def __init__(self, handle: Handle, parse: Parser[T], source: Source) -> None:
         self._handle = handle
-        self._log = log
+        self._source = source
         self._parse = parse
         self._items: deque[T] = deque()
         self._opening: Handle | None = None
 
     def __repr__(self) -> str:
-        return f"<inkfast.Reader log={self._log!r}{' closed' if self._handle.is_freed else ''}>"
+        return f"<inkfast.Reader {describe(self._source)}{' closed' if self._handle.is_freed else ''}>"
 
     def close(self) -> None:
         """Closes the reader without waiting. A thread or task that waits for an item gets `Closed`."""
@@ -103,7 +127,7 @@ class BaseConsumer(BaseReader[Record]):
 
     def __repr__(self) -> str:
         closed = " closed" if self._handle.is_freed else ""
-        return f"<inkfast.Consumer {self._cursor!r} log={self._log!r} position={self._position}{closed}>"
+        return f"<inkfast.Consumer {self._cursor!r} {describe(self._source)} position={self._position}{closed}>"
 
     @property
     def position(self) -> int:

@@ -1,6 +1,7 @@
 """Plain values. Durations are in seconds, and points in time are Unix time in seconds, like `time.time()`."""
 
 import builtins
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from enum import Enum
@@ -9,10 +10,25 @@ from typing import TYPE_CHECKING
 from . import _batch, _errors
 
 
-# Not frozen, which would triple the cost of creating one.
+# Entries and records are not frozen, which would triple the cost of creating one.
+@dataclass(slots=True)
+class Entry:
+    """A confirmed entry of a ledger."""
+
+    id: int
+    """The entries of a ledger are numbered from 0."""
+    time: float
+    payload: bytes
+
+    @property
+    def datetime(self) -> datetime:
+        """The `time` in UTC."""
+        return datetime.fromtimestamp(self.time, timezone.utc)
+
+
 @dataclass(slots=True)
 class Record:
-    """A confirmed record."""
+    """A confirmed record of a log."""
 
     position: int
     epoch: int
@@ -31,6 +47,50 @@ class Record:
         if commands is None:
             raise _errors.create(_errors.Code.INVALID, f"record {self.position} is not a batch of commands")
         return commands
+
+
+class LedgerState(Enum):
+    """Whether a ledger can still grow."""
+
+    OPEN = 1
+    """The writer may append, unless it has crashed."""
+    IN_RECOVERY = 2
+    """A recovery has started, and has not yet determined the last entry."""
+    CLOSED = 3
+    """The last entry is final."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Fragment:
+    """The entries of a ledger from `first_entry` up to the next fragment, which are stored on one ensemble."""
+
+    first_entry: int
+    bookies: tuple[str, ...]
+
+
+@dataclass(frozen=True, kw_only=True)
+class LedgerMetadata:
+    """The metadata of a ledger. It includes the arguments of `Client.create_ledger`."""
+
+    id: int
+    state: LedgerState
+    last_entry: int | None
+    """None unless the ledger is closed and has entries."""
+    length: int | None
+    """The total size of the payloads in bytes. None unless the ledger is closed."""
+    owner: str
+    log: str | None
+    """The name of the log, if the ledger is one of its segments."""
+    created_at: float
+    ensemble: int
+    write_quorum: int
+    ack_quorum: int
+    strict_racks: bool
+    survive_rack_loss: bool
+    group: str | None
+    namespace: str
+    custom_metadata: Mapping[str, bytes] = field(hash=False)
+    fragments: tuple[Fragment, ...]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -134,7 +194,7 @@ class Properties:
 
 @dataclass(frozen=True, kw_only=True)
 class WriterStatus:
-    """The state of a writer."""
+    """The state of a writer. For a ledger, a record is an entry, and a position is the id of an entry."""
 
     is_closed: bool
     end: int

@@ -61,7 +61,7 @@ class WaitingThreads:
         waiter = _Waiter(-1)
         self._join(writer, waiter, record, deadline)
         if waiter.is_in_doubt:
-            message = "an exception has interrupted the thread that was sending the record; it may be in the log"
+            message = "an exception has interrupted the thread that was sending the record; it may have been appended"
             raise _errors.create(_errors.Code.INTERNAL, message, may_have_happened=True)
         return waiter.position
 

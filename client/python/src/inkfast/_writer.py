@@ -1,4 +1,4 @@
-"""The operations of a writer."""
+"""The operations of the writers of logs and ledgers."""
 
 import contextlib
 import math
@@ -8,7 +8,7 @@ from . import _convert, _errors
 from ._calls import Operation, Result, Timeout, call, deadline_after, field, nothing, run
 from ._errors import Code
 from ._native import Handle, lib
-from ._reader import range_options
+from ._reader import Source, describe, range_options
 from ._values import WriterStatus
 
 _END = field("end")
@@ -25,7 +25,7 @@ class BaseAppend:
         self.position = position
 
     def __repr__(self) -> str:
-        return f"<inkfast.Append log={self._writer._log!r} position={self.position}>"
+        return f"<inkfast.Append {describe(self._writer._source)} position={self.position}>"
 
     def done(self) -> bool:
         """Returns whether the append has its outcome, so that `result` does not wait."""
@@ -36,31 +36,29 @@ class BaseAppend:
 
 
 class BaseWriter:
-    def __init__(self, result: Result, log: str) -> None:
+    """What the writers of logs and ledgers share. For a ledger, a record is an entry, and a position is its id."""
+
+    def __init__(self, result: Result, source: Source, start: int) -> None:
         self._handle = Handle(result.number("writer"))
-        self._log = log
+        self._source = source
         self._close_deadline = result.number("close_deadline") / 1000
-        self._epoch = result.number("epoch")
-        self._start = result.number("next")
         # Records are confirmed in order, so no call is needed for those before this position.
-        self._confirmed_end = self._start
+        self._confirmed_end = start
         WRITERS[self._handle.value] = self
 
-    def __repr__(self) -> str:
-        state = ""
+    def _logging_field(self) -> str:
+        """Returns the field that names the log or ledger in a log message, in the format of the library."""
+        raise NotImplementedError
+
+    def _error_after_abort(self, position: int) -> _errors.Error:
+        """Returns the error of an append whose confirmation was not seen before `abort`."""
+        raise NotImplementedError
+
+    def _state_in_repr(self) -> str:
         with contextlib.suppress(_errors.Forked):
-            state = " closed" if self.is_closed else ""
-        return f"<inkfast.LogWriter log={self._log!r} epoch={self._epoch}{state}>"
-
-    @property
-    def epoch(self) -> int:
-        """Increases with each takeover, so it can serve as a fencing token."""
-        return self._epoch
-
-    @property
-    def start(self) -> int:
-        """The position of this writer's first record."""
-        return self._start
+            if self.is_closed:
+                return " closed"
+        return ""
 
     @property
     def is_closed(self) -> bool:
@@ -75,7 +73,11 @@ class BaseWriter:
         return run(call(_status, lib.inkfast_status, self._handle.value))
 
     def abort(self) -> None:
-        """Ends the writer at once, like a crash. Appends whose confirmation was not seen raise `UnknownOutcome`."""
+        """Ends the writer at once, like a crash. A ledger stays open until it is recovered.
+
+        Appends whose confirmation was not seen raise an error with `may_have_happened`: `UnknownOutcome` for a log, and
+        `Closed` for a ledger.
+        """
         self._handle.free()
 
     def _open_range(self, start: int | None, end: int | None) -> Handle:
@@ -116,16 +118,10 @@ class BaseWriter:
                 return
             if not self._handle.is_freed:
                 raise
-            message = f"the writer was aborted; the record at position {position} may be in the log"
-            fields = {"epoch": self._epoch, "position": position, "may_have_happened": True}
-            raise _errors.create(Code.UNKNOWN, message, **fields) from None
+            raise self._error_after_abort(position) from None
 
     def _flush(self, deadline: float) -> Operation[int]:
         return call(self._note_confirmed, lib.inkfast_flush, self._handle.value, deadline=deadline)
-
-    def _ensure_linearizable(self, *, timeout: Timeout = None) -> Operation[int]:
-        """Like `flush`, and verifies that no other client has taken over. Call it before responding to a read."""
-        return call(_END, lib.inkfast_ensure_linearizable, self._handle.value, deadline=deadline_after(timeout))
 
     def _closed(self, *, timeout: Timeout = None) -> Operation[_errors.Error]:
         """Waits until the writer has terminated, and returns the reason."""
@@ -139,7 +135,7 @@ class BaseWriter:
 
     def _finish(self, seals: bool, deadline: float) -> Operation[int]:
         # The handle stays, so that each append can still report its outcome.
-        options: _convert.Options = {"seal": int(seals)}
+        options: _convert.Options = {"seal": 1} if seals else {}
         return call(self._note_confirmed, lib.inkfast_close, self._handle.value, options=options, deadline=deadline)
 
     def _exit(self, error: object) -> Operation[None]:
@@ -156,6 +152,71 @@ class BaseWriter:
             # A child that exits inside its parent's block has nothing to close.
             if error is None:
                 raise
+
+
+class BaseLogWriter(BaseWriter):
+    def __init__(self, result: Result, log: str) -> None:
+        self._log = log
+        self._epoch = result.number("epoch")
+        self._start = result.number("next")
+        super().__init__(result, log, self._start)
+
+    def __repr__(self) -> str:
+        return f"<inkfast.LogWriter log={self._log!r} epoch={self._epoch}{self._state_in_repr()}>"
+
+    @property
+    def epoch(self) -> int:
+        """Increases with each takeover, so it can serve as a fencing token."""
+        return self._epoch
+
+    @property
+    def start(self) -> int:
+        """The position of this writer's first record."""
+        return self._start
+
+    def _ensure_linearizable(self, *, timeout: Timeout = None) -> Operation[int]:
+        """Like `flush`, and verifies that no other client has taken over. Call it before responding to a read."""
+        return call(_END, lib.inkfast_ensure_linearizable, self._handle.value, deadline=deadline_after(timeout))
+
+    def _logging_field(self) -> str:
+        return f'log="{self._log}"'
+
+    def _error_after_abort(self, position: int) -> _errors.Error:
+        message = f"the writer was aborted; the record at position {position} may be in the log"
+        return _errors.create(Code.UNKNOWN, message, epoch=self._epoch, position=position, may_have_happened=True)
+
+
+class BaseLedgerWriter(BaseWriter):
+    def __init__(self, result: Result) -> None:
+        self._id = result.number("id")
+        super().__init__(result, self._id, 0)
+
+    def __repr__(self) -> str:
+        return f"<inkfast.LedgerWriter ledger={self._id}{self._state_in_repr()}>"
+
+    @property
+    def id(self) -> int:
+        """The id of the ledger."""
+        return self._id
+
+    @property
+    def length(self) -> int:
+        """The bytes of the entries that were appended, or confirmed if the writer has failed. It sends no request."""
+        return run(call(field("length"), lib.inkfast_status, self._handle.value))
+
+    def _resend(self, data: bytes, code: int, wait: bool, deadline: float) -> Operation[int]:
+        # The library sets `may_have_happened` whenever an append fails because the writer of a ledger has terminated.
+        # It cannot do so for an aborted writer, whose handle is freed.
+        if code == Code.BAD_HANDLE:
+            raise _errors.create(Code.CLOSED, f"the writer of ledger {self._id} was aborted", may_have_happened=True)
+        return super()._resend(data, code, wait, deadline)
+
+    def _logging_field(self) -> str:
+        return f"ledger={self._id}"
+
+    def _error_after_abort(self, position: int) -> _errors.Error:
+        message = f"the writer was aborted; entry {position} may be in ledger {self._id}: recover it to find out"
+        return _errors.create(Code.CLOSED, message, may_have_happened=True)
 
 
 def is_success(error: object) -> bool:

@@ -19,30 +19,45 @@ from ._client import BaseClient
 from ._confirmations import Confirmations
 from ._convert import Buffer
 from ._errors import Code, Error
+from ._ledger import BaseLedgerReader
 from ._log import BaseCursor, BaseLog
 from ._loop import awaitable, despite_cancellation, exception_around_loop, run, until
 from ._native import lib
-from ._reader import BaseConsumer, BaseReader, parse_leaders, parse_records
-from ._values import Leader, Record
-from ._writer import BaseAppend, BaseWriter, is_success
+from ._reader import BaseConsumer, BaseReader, Source, parse_entries, parse_leaders, parse_records
+from ._values import Entry, Leader, Record
+from ._writer import BaseAppend, BaseLedgerWriter, BaseLogWriter, BaseWriter, is_success
 
-__all__ = ["Append", "Client", "Consumer", "Cursor", "Log", "LogWriter", "Reader", "connect"]
+__all__ = [
+    "Append",
+    "Client",
+    "Consumer",
+    "Cursor",
+    "LedgerReader",
+    "LedgerWriter",
+    "Log",
+    "LogWriter",
+    "Reader",
+    "connect",
+]
 
 T = TypeVar("T")
 R = TypeVar("R")
+W = TypeVar("W")
 
 
 class Append(BaseAppend):
-    """A record that was sent. Its `position` does not confirm it yet: await the object, or its `result`."""
+    """A record or entry that was sent. Its `position` does not confirm it yet: await the object, or its `result`."""
 
     __slots__ = ()
-    _writer: LogWriter
+    _writer: _Writer
 
     async def result(self, timeout: Timeout = None) -> int:
         """Waits until the record is confirmed, and returns its position.
 
-        After a timeout, or if the task is cancelled, the append continues. `UnknownOutcome` means that the record may
-        be in the log, and any other error of the writer that it is not.
+        After a timeout, or if the task is cancelled, the append continues.
+
+        For a log, `UnknownOutcome` means that the record may be in it, and any other error of the writer that it is
+        not. For a ledger, the entry may be in it after any error of the writer, even `Fenced`.
         """
         return await self._result(deadline_after(timeout))
 
@@ -85,15 +100,11 @@ class Append(BaseAppend):
         return self._result(math.inf).__await__()
 
 
-class LogWriter(BaseWriter):
-    """The only writer of a log. Tasks can share it.
+class _Writer(BaseWriter):
+    """What `LogWriter` and `LedgerWriter` share."""
 
-    An `async with` block closes the writer, and raises if that fails. After an exception other than `sys.exit(0)`, it
-    aborts the writer.
-    """
-
-    def __init__(self, result: Result, log: str) -> None:
-        super().__init__(result, log)
+    def __init__(self, result: Result, source: Source, start: int) -> None:
+        super().__init__(result, source, start)
         self._confirmations = Confirmations(self._handle)
         self._callbacks: dict[asyncio.Task[None], Callable[[], object]] = {}
         # This future is done when all tasks that wait for the budget have had their turn.
@@ -101,7 +112,10 @@ class LogWriter(BaseWriter):
         self._queued = 0
 
     async def append(self, record: Buffer, *, timeout: Timeout = None) -> int:
-        """Appends a record, and returns its position once it is confirmed. After a timeout, it may be in the log."""
+        """Appends a record, and returns its position once it is confirmed.
+
+        After a timeout, the record may still be stored. `Append.result` says what the other errors mean.
+        """
         deadline = deadline_after(timeout)
         return await (await self._submit(record, True, deadline))._result(deadline)
 
@@ -138,36 +152,20 @@ class LogWriter(BaseWriter):
             else:
                 turn.set_result(None)
 
-    async def append_commands(self, commands: Iterable[Buffer], *, timeout: Timeout = None) -> int:
-        """Like `append`, for one record with several commands. `Record.commands` unpacks it."""
-        return await self.append(_batch.encode(commands), timeout=timeout)
-
-    async def submit_commands(
-        self, commands: Iterable[Buffer], *, wait: bool = True, timeout: Timeout = None
-    ) -> Append:
-        """Like `submit`, for one record with several commands."""
-        return await self.submit(_batch.encode(commands), wait=wait, timeout=timeout)
-
-    def read(self, start: int | None = None, end: int | None = None) -> Reader[Record]:
-        """Like `Log.read`, up to the last record that is confirmed to this writer now."""
-        return Reader(self._open_range(start, end), parse_records, self._log)
-
     async def flush(self, *, timeout: Timeout = None) -> int:
         """Waits for all appends so far, and fails like the first one that fails. Returns the next position."""
         deadline = deadline_after(timeout)
         return await self._with_callbacks(self._flush(deadline), deadline)
 
     async def close(self, *, timeout: Timeout = None) -> int:
-        """Flushes and closes the writer, and withdraws its announcement. Returns the end of the log."""
+        """Flushes and closes the writer.
+
+        For a log, it withdraws the announcement, and returns the end of the log. For a ledger, it closes the ledger,
+        and returns the number of entries.
+        """
         deadline = deadline_after(timeout)
         return await self._with_callbacks(self._finish(False, deadline), deadline)
 
-    async def seal(self, *, timeout: Timeout = None) -> int:
-        """Closes the writer and ends the log permanently. Returns the end of the log."""
-        deadline = deadline_after(timeout)
-        return await self._with_callbacks(self._finish(True, deadline), deadline)
-
-    ensure_linearizable = awaitable(BaseWriter._ensure_linearizable)
     closed = awaitable(BaseWriter._closed)
 
     async def _with_callbacks(self, operation: Operation[T], deadline: float) -> T:
@@ -190,7 +188,7 @@ class LogWriter(BaseWriter):
         await wait()
         return value
 
-    async def __aenter__(self) -> LogWriter:
+    async def __aenter__(self: W) -> W:
         return self
 
     async def __aexit__(self, error_type: object, error: object = None, *_: object) -> None:
@@ -203,8 +201,52 @@ class LogWriter(BaseWriter):
         await self._with_callbacks(self._exit(error or error_type), math.inf)
 
 
+class LogWriter(BaseLogWriter, _Writer):
+    """The only writer of a log. Tasks can share it.
+
+    An `async with` block closes the writer, and raises if that fails. After an exception other than `sys.exit(0)`, it
+    aborts the writer.
+    """
+
+    async def append_commands(self, commands: Iterable[Buffer], *, timeout: Timeout = None) -> int:
+        """Like `append`, for one record with several commands. `Record.commands` unpacks it."""
+        return await self.append(_batch.encode(commands), timeout=timeout)
+
+    async def submit_commands(
+        self, commands: Iterable[Buffer], *, wait: bool = True, timeout: Timeout = None
+    ) -> Append:
+        """Like `submit`, for one record with several commands."""
+        return await self.submit(_batch.encode(commands), wait=wait, timeout=timeout)
+
+    def read(self, start: int | None = None, end: int | None = None) -> Reader[Record]:
+        """Like `Log.read`, up to the last record that is confirmed to this writer now."""
+        return Reader(self._open_range(start, end), parse_records, self._log)
+
+    async def seal(self, *, timeout: Timeout = None) -> int:
+        """Closes the writer and ends the log permanently. Returns the end of the log."""
+        deadline = deadline_after(timeout)
+        return await self._with_callbacks(self._finish(True, deadline), deadline)
+
+    ensure_linearizable = awaitable(BaseLogWriter._ensure_linearizable)
+
+
+class LedgerWriter(BaseLedgerWriter, _Writer):
+    """The only writer of a ledger, from `Client.create_ledger`. Tasks can share it.
+
+    Where its methods say record and position, they mean an entry and its id. An entry whose append has failed may still
+    be in the ledger, even after `Fenced`: `Client.recover_ledger` decides that.
+
+    An `async with` block closes the writer, and raises if that fails. After an exception other than `sys.exit(0)`, it
+    aborts the writer.
+    """
+
+    def read(self, start: int | None = None, end: int | None = None) -> Reader[Entry]:
+        """Like `LedgerReader.read`, up to the last entry that is confirmed to this writer now."""
+        return Reader(self._open_range(start, end), parse_entries, self._id)
+
+
 class Reader(BaseReader[T]):
-    """An asynchronous iterator over records or leaders. After a retryable error, it continues at the same item."""
+    """An async iterator over entries, records or leaders. After a retryable error, it continues at the same item."""
 
     async def next(self, timeout: Timeout = None) -> T | None:
         """Returns the next item, or None at the end. After `timeout` seconds it raises `TimeoutError`."""
@@ -298,16 +340,44 @@ class Log(_Log):
     cursors = awaitable(_Log._cursors)
 
 
-class Client(BaseClient):
+class LedgerReader(BaseLedgerReader):
+    """A ledger that is open for reading, from `Client.open_ledger` or `Client.recover_ledger`. Tasks can share it."""
+
+    def read(self, start: int | None = None, end: int | None = None) -> Reader[Entry]:
+        """Reads the entries from `start` up to but excluding `end`; by default, from 0 through the last add confirmed.
+
+        If `end` is beyond that, the iterator raises `BeyondEnd`, or `NotConfirmed` while the ledger is not closed.
+        """
+        return Reader(self._open_range(start, end), parse_entries, self._id)
+
+    def tail(self, start: int) -> Reader[Entry]:
+        """Reads from an entry on, and waits for new entries until the ledger is closed."""
+        return Reader(self._open_tail(start), parse_entries, self._id)
+
+    last_add_confirmed = awaitable(BaseLedgerReader._last_add_confirmed)
+
+
+_Client = BaseClient[LedgerWriter, LedgerReader]
+
+
+class Client(_Client):
     """A connection to a cluster, from `connect`. Tasks can share it. An `async with` block closes it."""
+
+    _ledger_writer_type = LedgerWriter
+    _ledger_reader_type = LedgerReader
 
     def log(self, name: str) -> Log:
         """Names a log. It sends no request."""
         return Log(self._handle, name)
 
-    list_logs = awaitable(BaseClient._list_logs)
-    metrics = awaitable(BaseClient._metrics)
-    close = awaitable(BaseClient._close)
+    create_ledger = awaitable(_Client._create_ledger)
+    open_ledger = awaitable(_Client._open_ledger)
+    recover_ledger = awaitable(_Client._recover_ledger)
+    delete_ledger = awaitable(_Client._delete_ledger)
+    list_ledgers = awaitable(_Client._list_ledgers)
+    list_logs = awaitable(_Client._list_logs)
+    metrics = awaitable(_Client._metrics)
+    close = awaitable(_Client._close)
 
     async def __aenter__(self) -> Client:
         return self

@@ -1,4 +1,7 @@
-"""Submits 5,000 records, and ends in some way. Arguments: a log, the way, and the process id of the cluster."""
+"""Submits 5,000 records, and ends in some way.
+
+Arguments: a log, or `-` for a new ledger; the way; and the process id of the cluster.
+"""
 
 import asyncio
 import logging
@@ -37,7 +40,7 @@ async def exit_from_a_signal_handler():
 
 if how == "exit_around_loop":
     asyncio.run(exit_from_a_signal_handler())
-writer = inkfast.connect().log(name).take_over()
+writer = inkfast.connect().create_ledger() if name == "-" else inkfast.connect().log(name).take_over()
 if how != "exit_in_block":
     os.kill(cluster, signal.SIGSTOP)
     while any(") T " not in stat.read_text() for stat in Path(f"/proc/{cluster}/task").glob("*/stat")):
