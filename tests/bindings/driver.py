@@ -3,7 +3,7 @@
 Both modes run the same commands: `resolve` awaits a result only if it is a coroutine.
 
 With `--concurrent`, each line after the first is `NUMBER SESSION COMMAND`, and runs in a task of its own. Its output
-begins with the number. Each session has its own names for writers and consumers.
+begins with the number. Each session has its own names for writers, readers and consumers.
 """
 
 import asyncio
@@ -37,6 +37,8 @@ def show(value):
             return str(int(value))
         case bytes():
             return value.decode(errors="replace")
+        case inkfast.Entry():
+            return f"{value.id}:{show(value.payload)}"
         case inkfast.Record():
             return f"{value.position}:{show(value.data)}"
         case _:
@@ -59,6 +61,11 @@ def parse_options(words):
     return dict(word.split("=", 1) for word in words)
 
 
+def ledger_state(ledger):
+    metadata = ledger.metadata
+    return [metadata.state.name.lower(), metadata.last_entry, metadata.length]
+
+
 async def collect(reader, count=sys.maxsize):
     items = []
     try:
@@ -76,6 +83,7 @@ class Driver:
         self.client = client
         self.log = client.log
         self.writers = {}
+        self.ledgers = {}
         self.consumers = {}
         self.versions = {}
         self.properties = None
@@ -89,6 +97,52 @@ class Driver:
             first = f" {error.first}" if isinstance(error, inkfast.Trimmed) else ""
             return f"error {kind} {error.code}{first}"
         return " ".join(["ok", *map(show, results or [])])
+
+    async def do_create_ledger(self, writer, *words):
+        arguments = {}
+        custom_metadata = {}
+        for name, value in parse_options(words).items():
+            if name.startswith("custom."):
+                custom_metadata[name.removeprefix("custom.")] = value.encode()
+            elif name == "namespace":
+                arguments[name] = value
+            else:
+                arguments[name] = int(value)
+        self.writers[writer] = await resolve(self.client.create_ledger(custom_metadata=custom_metadata, **arguments))
+        return [self.writers[writer].id]
+
+    async def do_open_ledger(self, reader, ledger_id):
+        self.ledgers[reader] = await resolve(self.client.open_ledger(int(ledger_id)))
+        return ledger_state(self.ledgers[reader])
+
+    async def do_recover_ledger(self, reader, ledger_id):
+        self.ledgers[reader] = await resolve(self.client.recover_ledger(int(ledger_id)))
+        return ledger_state(self.ledgers[reader])
+
+    async def do_metadata(self, reader):
+        metadata = self.ledgers[reader].metadata
+        quorums = [metadata.ensemble, metadata.write_quorum, metadata.ack_quorum]
+        fragments = [f"{fragment.first_entry}/{len(fragment.bookies)}" for fragment in metadata.fragments]
+        custom = [f"{name}:{show(value)}" for name, value in metadata.custom_metadata.items()]
+        return [metadata.id, metadata.namespace, *quorums, *fragments, *custom]
+
+    async def do_last_confirmed(self, reader):
+        return [await resolve(self.ledgers[reader].last_add_confirmed())]
+
+    async def do_entries(self, reader, start, end):
+        return await collect(self.ledgers[reader].read(optional(start), optional(end)))
+
+    async def do_follow(self, reader, start, count):
+        return await collect(self.ledgers[reader].tail(int(start)), int(count))
+
+    async def do_ledgers(self, namespace):
+        return await resolve(self.client.list_ledgers(None if namespace == "-" else namespace))
+
+    async def do_delete_ledger(self, ledger_id):
+        await resolve(self.client.delete_ledger(int(ledger_id)))
+
+    async def do_length(self, writer):
+        return [self.writers[writer].length]
 
     async def do_take(self, writer, log, *words):
         options, arguments = parse_options(words), {}
@@ -113,6 +167,16 @@ class Driver:
 
     async def do_append(self, writer, text):
         return [await resolve(self.writers[writer].append(text.encode()))]
+
+    async def do_attempt(self, writer, text):
+        try:
+            await resolve(self.writers[writer].append(text.encode()))
+        except inkfast.Error as error:
+            return [error.code, error.may_have_happened]
+        return [0, True]
+
+    async def do_abort(self, writer):
+        self.writers[writer].abort()
 
     async def do_large(self, writer, size):
         return [await resolve(self.writers[writer].append(b"x" * int(size)))]
