@@ -123,8 +123,10 @@ fn a_segment() -> Vec<u8> {
     runtime.block_on(async {
         let (appender, mut completions) = tail.start(Executor::Inline);
         for id in 0..6 {
-            let payloads =
-                smallvec![an_entry(2 * id).bytes().clone(), an_entry(2 * id + 1).bytes().clone()];
+            let payloads = smallvec![
+                an_entry(2 * id).encoded().clone(),
+                an_entry(2 * id + 1).encoded().clone()
+            ];
             appender.push(journal::Append { kind: record::ENTRY, payloads, token: () });
             assert!(completions.next().await.unwrap().is_some());
         }
@@ -171,7 +173,7 @@ fn an_identity() -> Vec<u8> {
 }
 
 fn a_payload() -> Vec<u8> {
-    [&[record::ENTRY][..], an_entry(3).bytes()].concat()
+    [&[record::ENTRY][..], an_entry(3).encoded()].concat()
 }
 
 /// Flips bits, copies a range to another offset, and truncates. Flips and copies begin at bytes

@@ -93,7 +93,7 @@ impl World {
         let store = self.directories.find(ledger(id)).await?;
         let located = store.locate(ledger(id), vec![EntryId::new(entry)]).await?;
         let read = store.read(ledger(id), located).await.remove(0)?;
-        assert_eq!(read[FRAME_HEADER_BYTES..], self::entry(id, entry).bytes()[..]);
+        assert_eq!(read[FRAME_HEADER_BYTES..], self::entry(id, entry).encoded()[..]);
         Ok(())
     }
 
@@ -152,7 +152,7 @@ fn entry(ledger: u64, entry: u64) -> Entry {
 
 async fn add(store: &LedgerStore, source: &Arc<AddSource>, entry: Entry) -> Result<(), Refusal> {
     let (outcomes, mut received) = mpsc::unbounded_channel();
-    store.admit(source, entry.bytes().len())?;
+    store.admit(source, entry.encoded().len())?;
     store.add(&mut vec![AddRequest::first(source, entry)], &outcomes).await?;
     received.recv().await.unwrap().result.map(drop)
 }

@@ -273,7 +273,7 @@ pub(super) async fn compare(reader: &Reader, copies: &[(&Entry, EntryLocation)])
         let emit = |bytes| {
             // Entries are emitted in order, so this is the first one without a result.
             let (entry, _) = record_copies[results.len()];
-            let is_same = bytes == *entry.bytes();
+            let is_same = bytes == *entry.encoded();
             results.push(if is_same { Stored::Same } else { Stored::Other });
         };
         match record.and_then(|record| unpack(record, wanted, 0, emit)) {

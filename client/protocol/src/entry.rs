@@ -63,26 +63,9 @@ pub struct EntryHeader {
     pub written_at_ms: u64,
 }
 
-/// An encoded entry with a verified checksum.
+/// An entry of a ledger: its [id](Self::id) and its [payload](Self::payload). Its checksum has been verified.
 ///
-/// Clones share the underlying buffer. Entries are equal if their bytes are equal.
-///
-/// ```
-/// use inkfast_protocol::{Entry, EntryHeader, EntryId, LedgerId};
-///
-/// let header = EntryHeader {
-///     ledger: LedgerId::new(7).unwrap(),
-///     entry: EntryId::new(2),
-///     last_add_confirmed: Some(EntryId::new(0)),
-///     length: 15,
-///     written_at_ms: 0,
-/// };
-/// let entry = Entry::encode(header, b"hello");
-///
-/// let decoded = Entry::decode(entry.bytes().clone()).unwrap();
-/// assert_eq!(decoded.payload(), "hello");
-/// assert_eq!(decoded.header(), &header);
-/// ```
+/// Clones share the underlying buffer. Entries are equal if their headers and payloads are equal.
 #[derive(Clone)]
 pub struct Entry {
     header: EntryHeader,
@@ -188,6 +171,7 @@ impl Entry {
     /// # Panics
     /// If the payload is longer than [`PAYLOAD_BYTES_MAX`], or the last add confirmed is not below
     /// the entry's id.
+    #[doc(hidden)]
     pub fn encode(header: EntryHeader, payload: &[u8]) -> Self {
         let mut bytes = BytesMut::with_capacity(ENTRY_HEADER_BYTES + payload.len());
         Self::encode_in(&mut bytes, header, payload)
@@ -205,12 +189,14 @@ impl Entry {
     }
 
     /// Decodes an entry and verifies its checksum and its fields.
+    #[doc(hidden)]
     pub fn decode(bytes: Bytes) -> Result<Self, EntryError> {
         let (header, header_bytes) = EntryHeader::verify(&bytes, VERSION..=VERSION)?;
         Ok(Self { header, header_bytes, bytes })
     }
 
     /// Decodes and verifies an entry, and checks that it has this ledger id and entry id.
+    #[doc(hidden)]
     pub fn decode_as(ledger: LedgerId, entry: EntryId, bytes: Bytes) -> Result<Self, EntryError> {
         let decoded = Self::decode(bytes)?;
         if decoded.header.ledger != ledger || decoded.header.entry != entry {
@@ -229,12 +215,20 @@ impl Entry {
         self.header.entry
     }
 
-    /// Returns the payload without copying it.
+    /// Returns the bytes that the writer has appended, without copying them.
     pub fn payload(&self) -> Bytes {
         self.bytes.slice(self.header_bytes..)
     }
 
-    /// Returns the encoded entry, which is the same on every bookie.
+    /// Returns the header and the payload in their stored format, which is the same on every bookie.
+    #[doc(hidden)]
+    pub const fn encoded(&self) -> &Bytes {
+        &self.bytes
+    }
+
+    /// Returns the header and the payload in their stored format. For the appended bytes, use
+    /// [`payload`](Self::payload).
+    #[deprecated = "this includes the entry's header: use `payload` for the appended bytes"]
     pub const fn bytes(&self) -> &Bytes {
         &self.bytes
     }
@@ -287,8 +281,8 @@ mod tests {
     #[test]
     fn any_flipped_bit_is_detected() {
         let good = entry();
-        for bit in 0..good.bytes().len() * 8 {
-            let mut bad = good.bytes().to_vec();
+        for bit in 0..good.encoded().len() * 8 {
+            let mut bad = good.encoded().to_vec();
             bad[bit / 8] ^= 1 << (bit % 8);
             assert!(Entry::decode(bad.into()).is_err(), "bit {bit}");
         }
@@ -296,7 +290,7 @@ mod tests {
 
     #[test]
     fn unknown_header_fields_of_a_later_version_are_skipped() {
-        let mut bytes = entry().bytes().to_vec();
+        let mut bytes = entry().encoded().to_vec();
         bytes.splice(ENTRY_HEADER_BYTES..ENTRY_HEADER_BYTES, [9; 4]);
         bytes[6..8].copy_from_slice(&56_u16.to_le_bytes());
         let crc = crc32c::crc32c(&bytes[CRC_BYTES..]);
@@ -306,7 +300,7 @@ mod tests {
 
     #[test]
     fn an_unknown_flag_is_reported_as_a_newer_version() {
-        let mut bytes = entry().bytes().to_vec();
+        let mut bytes = entry().encoded().to_vec();
         bytes[5] = 1;
         let crc = crc32c::crc32c(&bytes[CRC_BYTES..]);
         bytes[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
@@ -316,7 +310,7 @@ mod tests {
 
     #[test]
     fn decode_as_rejects_other_ledger_and_entry_ids() {
-        let bytes = entry().bytes().clone();
+        let bytes = entry().encoded().clone();
         let ledger = LedgerId::new(7).unwrap();
         assert!(Entry::decode_as(ledger, EntryId::new(3), bytes.clone()).is_ok());
         assert!(Entry::decode_as(ledger, EntryId::new(4), bytes.clone()).is_err());
@@ -337,7 +331,7 @@ mod tests {
                 written_at_ms,
             };
             let made = Entry::encode(header, &payload);
-            let read = Entry::decode(made.bytes().clone()).unwrap();
+            let read = Entry::decode(made.encoded().clone()).unwrap();
             prop_assert_eq!(&read, &made);
             prop_assert_eq!(read.header(), &header);
             prop_assert_eq!(read.payload(), payload);

@@ -208,7 +208,7 @@ mod tests {
             length: 0,
             written_at_ms: 0,
         };
-        Entry::encode(header, b"payload").bytes().to_vec()
+        Entry::encode(header, b"payload").encoded().to_vec()
     }
 
     #[test]

@@ -36,7 +36,7 @@ impl Transfer {
 
     /// Sends an entry, and returns its size.
     pub(super) fn send(&mut self, entry: Entry) -> usize {
-        let bytes = entry.bytes().len();
+        let bytes = entry.encoded().len();
         self.progress.entries.insert(entry.id(), (bytes, Instant::now()));
         self.progress.bytes += bytes;
         self.queue.push_copy(entry);

@@ -95,7 +95,7 @@ impl ForwardRead {
     }
 
     pub(super) fn on_copy(&mut self, entry: Entry) {
-        self.largest_bytes = self.largest_bytes.max(entry.bytes().len());
+        self.largest_bytes = self.largest_bytes.max(entry.encoded().len());
         if let Some(responses) = self.pending.get_mut(&entry.id()) {
             responses.copy = Some(entry);
         }

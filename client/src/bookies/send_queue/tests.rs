@@ -80,7 +80,7 @@ fn each_replica_gets_the_frames_of_its_entries_in_order() {
             let entry = entry(id as u64, payload_bytes);
             let write_set: Vec<_> = (id..id + write_quorum).map(|i| i % ensemble).collect();
             queue.push(&entry.clone().into(), write_set.iter().copied().collect());
-            let frame = Frame { kind: kind::ENTRY, body: entry.bytes().clone() };
+            let frame = Frame { kind: kind::ENTRY, body: entry.encoded().clone() };
             for place in write_set {
                 expected[place].extend_from_slice(&frame.encode());
             }
@@ -111,7 +111,7 @@ fn confirmed_entries_that_wait_for_a_bookie_are_its_backlog() {
         let ready = Arc::<ReadyList>::default().flag(0);
         queue.replica(place, ready, Arc::clone(&backlogs[place]))
     });
-    let large = entry(0, BATCH_BYTES / 4).bytes().len();
+    let large = entry(0, BATCH_BYTES / 4).encoded().len();
     for id in 0..4 {
         queue.push(&entry(id, BATCH_BYTES / 4).into(), places([0, 1]));
     }
