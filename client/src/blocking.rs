@@ -1,11 +1,20 @@
-//! A synchronous API for logs. Each call blocks until it completes.
+//! A synchronous API for ledgers and logs. Each call blocks until it completes.
 //!
 //! ```
 //! # let runtime = tokio::runtime::Runtime::new()?;
 //! # let cluster = runtime.block_on(inkfast_testing::Cluster::start(3))?;
 //! use inkfast::blocking::Client;
+//! use inkfast::ledger::CreateOptions;
 //!
 //! let client = Client::connect(cluster.config())?; // or `Client::from_env()?`
+//!
+//! let writer = client.create_ledger(CreateOptions::default())?;
+//! writer.append("first")?;
+//! writer.close()?;
+//! for entry in client.open_ledger(writer.id())?.read(..) {
+//!     println!("{:?}", entry?.payload());
+//! }
+//!
 //! let log = client.log("orders");
 //! let writer = log.take_over()?;
 //! writer.append("first")?;
@@ -25,7 +34,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::{Config, Error, LogInfo, LogOptions, Outcome, Record, Records};
+use crate::{Config, Error, Items, LogInfo, LogOptions, Outcome, Record};
+
+pub use ledger::{LedgerReader, LedgerWriter};
+
+mod ledger;
 
 /// A blocking client of one cluster, with its own runtime. Its blocking calls panic in an async context, but it
 /// is safe to drop there.
@@ -68,8 +81,12 @@ pub struct LogWriter {
 }
 
 /// An iterator over the records of a log. It resumes after a retryable error, and ends after any other.
-pub struct RecordIter {
-    records: Records,
+pub struct RecordIter(ItemIter<Record>);
+
+/// An iterator over the entries of a ledger, or over ledgers. It resumes after a retryable error, and ends after any
+/// other.
+pub struct ItemIter<T> {
+    items: Items<T>,
     runtime: Arc<Threads>,
 }
 
@@ -143,12 +160,12 @@ impl Log {
 
     /// [Reads](crate::Log::read) the confirmed records in a range.
     pub fn read(&self, positions: impl RangeBounds<u64>) -> RecordIter {
-        RecordIter { records: self.log.read(positions), runtime: Arc::clone(&self.runtime) }
+        RecordIter(ItemIter::new(self.log.read(positions), &self.runtime))
     }
 
     /// [Tails](crate::Log::tail) the log. The iterator blocks until the next record is confirmed.
     pub fn tail(&self, from: u64) -> RecordIter {
-        RecordIter { records: self.log.tail(from), runtime: Arc::clone(&self.runtime) }
+        RecordIter(ItemIter::new(self.log.tail(from), &self.runtime))
     }
 
     /// Returns the [first position](crate::Log::first) that has not been trimmed.
@@ -231,7 +248,21 @@ impl Iterator for RecordIter {
     type Item = Result<Record, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.runtime.block_on(self.records.next())
+        self.0.next()
+    }
+}
+
+impl<T> ItemIter<T> {
+    fn new(items: Items<T>, runtime: &Arc<Threads>) -> Self {
+        Self { items, runtime: Arc::clone(runtime) }
+    }
+}
+
+impl<T> Iterator for ItemIter<T> {
+    type Item = Result<T, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.runtime.block_on(self.items.next())
     }
 }
 
@@ -255,6 +286,12 @@ impl fmt::Debug for LogWriter {
 
 impl fmt::Debug for RecordIter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.records.fmt(f)
+        self.0.fmt(f)
+    }
+}
+
+impl<T> fmt::Debug for ItemIter<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.items.fmt(f)
     }
 }

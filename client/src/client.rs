@@ -11,7 +11,7 @@ use inkfast_metastore::validation::usable_addresses;
 use inkfast_metastore::{Metastore, RemoteMetastore};
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::{GetLoad, Load, kind};
-use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Placement, Refusal, WriterId};
+use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Refusal, WriterId};
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Endpoint, Frame, PeerName, Role, Window};
 use tokio::time::{Duration, timeout};
@@ -203,7 +203,8 @@ impl Client {
     /// get its writer.
     ///
     /// ```
-    /// use inkfast::{CreateOptions, Replication};
+    /// use inkfast::Replication;
+    /// use inkfast::ledger::CreateOptions;
     ///
     /// # use inkfast_testing::Cluster;
     /// # #[tokio::main]
@@ -225,23 +226,19 @@ impl Client {
     /// Creates a ledger, or finds the one that an earlier try with the same request id has created, and starts its
     /// writer.
     async fn create(&self, options: CreateOptions) -> Result<LedgerWriter, Error> {
+        options.check().map_err(Error::Invalid)?;
         let request = options.request;
         // Tries with the same request id share a writer id, by which a retry recognizes its ledger.
         let writer_id = match request {
             Some(request) => self.writer_id_for(request),
             None => new_writer_id(),
         };
-        let placement = Placement { strict_racks: options.strict_racks, ..options.placement() };
-        let rule = Rule { replication: options.replication, placement };
+        let rule = Rule { replication: options.replication, placement: options.placement() };
         let PreparedLedger { metadata, unwritable } = self.prepare_ledger(writer_id, rule).await?;
-
-        // The caller may have copied the custom metadata of another ledger, whose lost ranges must not be inherited.
-        let mut custom = options.custom_metadata;
-        custom.remove(inkfast_protocol::lost::KEY);
         let metadata = LedgerMetadata {
+            custom: options.stored_custom_metadata(),
             namespace: options.namespace,
             request,
-            custom: placement.added_to(custom),
             ..metadata
         };
 
@@ -268,7 +265,7 @@ impl Client {
     /// Opens a ledger for reading, even while it is being written. Does not fence its writer.
     ///
     /// ```
-    /// use inkfast::CreateOptions;
+    /// use inkfast::ledger::CreateOptions;
     ///
     /// # use inkfast_testing::Cluster;
     /// # #[tokio::main]
@@ -300,7 +297,8 @@ impl Client {
     /// [`Error::NotRecovered`], which names the missing bookies. It is safe to retry.
     ///
     /// ```
-    /// use inkfast::{CreateOptions, Error, LedgerState};
+    /// use inkfast::Error;
+    /// use inkfast::ledger::{CreateOptions, LedgerState};
     ///
     /// # use inkfast_testing::Cluster;
     /// # #[tokio::main]

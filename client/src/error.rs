@@ -15,13 +15,14 @@ use crate::bookies::denial;
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Another client has taken over or deleted the log or ledger, or a recovery of the metastore has fenced all writers.
-    /// Stop writing to it.
+    /// Another client has taken over the log, recovered the ledger, or deleted either, or a recovery of the metastore has
+    /// fenced all writers. Stop writing to it.
     ///
     /// If an append to a log fails with this error, the record is not in the log and never will be. Unconfirmed
-    /// appends to a ledger may or may not be in the ledger: read it to find out.
+    /// appends to a ledger may or may not be in the ledger: [recover](crate::Client::recover_ledger) it to find out.
     #[error(
-        "fenced: {0} was taken over or deleted, or the metastore was recovered; stop writing to it"
+        "fenced: {0} was {how} or deleted, or the metastore was recovered; stop writing to it",
+        how = if is_ledger_target(.0.as_bytes()) { "recovered" } else { "taken over" }
     )]
     Fenced(String),
     /// The outcome of an append is unknown. Take the log over, or wait until another client has, and ask
@@ -283,6 +284,13 @@ impl From<inkfast_wire::Error> for Error {
     }
 }
 
+/// Lets `?` pass on the error of a validation, such as that of [`Replication::new`](crate::Replication::new).
+impl From<String> for Error {
+    fn from(why: String) -> Self {
+        Self::Invalid(why)
+    }
+}
+
 impl From<MetadataError> for Error {
     fn from(error: MetadataError) -> Self {
         Self::Metadata(error.to_string())
@@ -412,13 +420,19 @@ impl Error {
     /// Returns whether the call may have taken effect, or may still do so: for example, the record may be in
     /// the log, or the log may be deleted.
     ///
-    /// This applies to calls on logs. An unconfirmed append to a standalone ledger may be in the ledger after
-    /// any error except [`EntryTooLarge`](Self::EntryTooLarge).
+    /// It is true if a ledger's writer was fenced, has failed or is closed, because the unconfirmed entries may be in
+    /// the ledger. That also holds for an append that has got its entry id and then fails with any other error.
     pub const fn may_have_happened(&self) -> bool {
-        let is_unknown = matches!(
-            self,
-            Self::Unknown { .. } | Self::TimedOut { .. } | Self::RuntimeEnded { begun: true }
-        );
+        let is_unknown = match self {
+            Self::Unknown { .. } | Self::TimedOut { .. } | Self::RuntimeEnded { begun: true } => {
+                true
+            }
+            // The writer of a log finds out what became of its records, and the writer of a ledger does not.
+            Self::Fenced(target)
+            | Self::Closed(target)
+            | Self::WriterEnded { writer: target, .. } => is_ledger_target(target.as_bytes()),
+            _ => false,
+        };
         is_unknown || self.is_metastore_unavailable()
     }
 
@@ -472,6 +486,16 @@ impl Error {
             WriteError::TooLarge(bytes) => Self::EntryTooLarge(bytes),
         }
     }
+}
+
+/// Returns how the errors of a standalone ledger's writer name that ledger.
+pub(crate) fn ledger_target(ledger: LedgerId) -> String {
+    format!("ledger {ledger}")
+}
+
+/// Returns whether a name comes from [`ledger_target`]. The released variants have no other field that could tell.
+const fn is_ledger_target(target: &[u8]) -> bool {
+    matches!(target, [b'l', b'e', b'd', b'g', b'e', b'r', b' ', ..])
 }
 
 fn recovery_advice(ledger: LedgerId, why: &RecoveryError) -> String {

@@ -1,12 +1,13 @@
 //! The stream type of this crate.
 
 use std::fmt;
-use std::ops::Bound;
+use std::ops::{Bound, Range, RangeBounds};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream, Stream, StreamExt};
+use inkfast_protocol::EntryId;
 
 use crate::Error;
 
@@ -116,4 +117,11 @@ pub(crate) fn bounds(start: Bound<u64>, end: Bound<u64>) -> Result<(Option<u64>,
         return Err(Error::Invalid(format!("the range {start}..{end} starts after its end")));
     }
     Ok((start, end))
+}
+
+/// Returns the [`bounds`] of a range of entries, which starts at the first entry unless it has a start.
+pub(crate) fn entry_range(entries: &impl RangeBounds<EntryId>) -> Result<Range<EntryId>, Error> {
+    let to_number = |bound: Bound<&EntryId>| bound.map(|entry| entry.get());
+    let (start, end) = bounds(to_number(entries.start_bound()), to_number(entries.end_bound()))?;
+    Ok(start.map_or(EntryId::FIRST, EntryId::new)..EntryId::new(end))
 }

@@ -1,8 +1,38 @@
-//! The client library of Inkfast, a replicated log store.
+//! The client library of Inkfast, a replicated store of ledgers and logs.
 //!
-//! A *log* is a named sequence of records with one writer at a time. Each record is replicated on several
-//! storage servers, the *bookies*. Use a log for data that must survive the loss of a machine, such as a
-//! write-ahead log or the commands of a replicated state machine.
+//! Use it for data that must survive the loss of a machine, such as a write-ahead log or the commands of a
+//! replicated state machine.
+//!
+//! # Ledgers
+//! A *ledger* is an append-only sequence of entries with a single writer. Its entries are striped over an ensemble of
+//! storage servers, the *bookies*, and it is immutable once closed. The [`ledger`] module has its types.
+//!
+//! ```
+//! use inkfast::ledger::CreateOptions;
+//!
+//! # use inkfast_testing::Cluster;
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let cluster = Cluster::start(3).await?;
+//! # let client = cluster.client().await?;
+//! // let client = inkfast::Client::from_env().await?; // reads the file named by INKFAST_CONFIG
+//! let writer = client.create_ledger(CreateOptions::default()).await?;
+//! writer.append("first").await?.await?; // durable on an ack quorum
+//! writer.flush_and_close().await?;
+//!
+//! let mut entries = client.open_ledger(writer.id()).await?.read(..);
+//! while let Some(entry) = entries.next().await {
+//!     println!("{:?}", entry?.payload());
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! [`Client::recover_ledger`] fences a crashed writer and closes its ledger. After a failed append, a ledger's writer
+//! can only be closed, and the entry may or may not be in the ledger: a recovery decides that.
+//!
+//! # Logs
+//! A *log* is a named chain of ledgers. It is one sequence of records, with one writer at a time.
 //!
 //! ```
 //! # use inkfast_testing::Cluster;
@@ -10,7 +40,6 @@
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let cluster = Cluster::start(3).await?;
 //! # let client = cluster.client().await?;
-//! // let client = inkfast::Client::from_env().await?; // reads the file named by INKFAST_CONFIG
 //! let log = client.log("orders");
 //! let writer = log.take_over().await?; // fences the previous writer
 //! let position = writer.append("first").await?.await?; // durable on an ack quorum
@@ -24,23 +53,23 @@
 //! # }
 //! ```
 //!
-//! # Writing
+//! ## Writing
 //! [`Log::take_over`] returns the log's only [`LogWriter`]. Its [`append`](LogWriter::append) method assigns a
 //! position to a record, sends it, and returns an [`Append`]: a future that resolves when the record is
 //! confirmed. For throughput, keep many appends in flight, and batch small commands with a [`BatchWriter`]. If
 //! a record must be durable before the next is written, await each append.
 //!
-//! # Reading
+//! ## Reading
 //! [`Log::read`] returns the confirmed records. [`Log::tail`] also waits for new ones, across takeovers. A
 //! [`Consumer`] is a tail that stores its position. For many short reads, keep a [`LogReader`].
 //!
-//! # Failover
+//! ## Failover
 //! When a writer has crashed, or appears to have, another client calls [`Log::take_over`], or waits
 //! for that moment with [`Log::campaign`]. Safety does not depend on locks or clocks: the previous writer is
 //! fenced on the bookies, so it cannot add records even if it was only slow.
 //! The [`replicated_service`] module has a service that is built on this.
 //!
-//! # Guarantees
+//! ## Guarantees
 //! - A confirmed record is durable on an ack quorum of bookies, and so is every earlier record.
 //! - All readers see the same records at the same positions, and only confirmed records.
 //! - A confirmed record survives any takeover, until it is trimmed.
@@ -82,7 +111,7 @@
 //! | [`TimedOut`](Error::TimedOut) | Retry. The first call may have taken effect, so a conditional call can then fail. |
 //! | [`NotEnoughBookies`](Error::NotEnoughBookies), [`NotRecovered`](Error::NotRecovered), [`Unreadable`](Error::Unreadable) | Retry when the bookies named in the error are reachable. |
 //! | [`Metastore`](Error::Metastore), [`Network`](Error::Network) | Retry if the error [is retryable](Error::is_retryable); otherwise check addresses and certificates. |
-//! | [`WriterEnded`](Error::WriterEnded) | Take the log over again. |
+//! | [`WriterEnded`](Error::WriterEnded) | Take the log over again, or recover the ledger and create another. |
 //! | [`RuntimeEnded`](Error::RuntimeEnded) | Connect a new client. |
 //! | [`ArchiveUnavailable`](Error::ArchiveUnavailable), [`Restoring`](Error::Restoring) | Retry: a stream continues at the same record. |
 //! | [`Trimmed`](Error::Trimmed), [`Lost`](Error::Lost), [`EntriesLost`](Error::EntriesLost), [`Diverged`](Error::Diverged) | Resume at the position given in the error, if you can skip the missing records. |
@@ -90,13 +119,6 @@
 //! | [`PermissionDenied`](Error::PermissionDenied) | Stop: an admin must grant the permission or unblock the client. |
 //! | [`EntryTooLarge`](Error::EntryTooLarge), [`Closed`](Error::Closed) | Fix the calling code. |
 //! | [`Metadata`](Error::Metadata) | Upgrade the program. |
-//!
-//! # Ledgers
-//! A log is a chain of *ledgers*. A ledger has a single writer, is stored on an ensemble of bookies, and is
-//! immutable once closed. To manage ledgers yourself, use the [`ledger`] module: [`Client::create_ledger`]
-//! returns a [`LedgerWriter`], [`Client::open_ledger`] returns a [`LedgerReader`], and
-//! [`Client::recover_ledger`] closes the ledger of a crashed writer. After a failed append, a ledger's writer
-//! can only be closed; recovery determines whether the entry is in the ledger.
 //!
 //! # Code layout
 //! The protocol is implemented by the state machines of [`inkfast_protocol`], which do no I/O. This crate
@@ -149,7 +171,7 @@ pub use log::{
 };
 pub use write::WriterStatus;
 
-/// The low-level API: ledgers, for programs that manage their own chain of them.
+/// The types of ledgers: their options, writers, readers, entries and metadata.
 ///
 /// [`Client::create_ledger`](crate::Client::create_ledger) returns a [`LedgerWriter`], and
 /// [`Client::open_ledger`](crate::Client::open_ledger) a [`LedgerReader`].
@@ -157,7 +179,8 @@ pub mod ledger {
     pub use inkfast_protocol::reader::UnreadableEntry;
     pub use inkfast_protocol::recovery::RecoveryError;
     pub use inkfast_protocol::{
-        BookieId, Entry, EntryId, Fragment, LedgerId, LedgerMetadata, LedgerState, Refusal,
+        BookieId, Entry, EntryHeader, EntryId, Fragment, LedgerId, LedgerMetadata, LedgerState,
+        Refusal,
     };
     pub use uuid::Uuid;
 
@@ -179,9 +202,11 @@ pub mod admin {
     pub use crate::recover::forced_end::Remains;
 }
 
-/// What the crates `inkfast-control` and `inkfast-archive` need besides the hidden methods of [`Client`] and [`Log`]. It is not a stable API.
+/// What the crates `inkfast-control`, `inkfast-archive` and `inkfast-c` need besides the hidden methods of [`Client`] and [`Log`]. It is not a stable API.
 #[doc(hidden)]
 pub mod internal {
+    pub use inkfast_protocol::metadata::check_custom_key;
+
     pub use crate::bookies::{
         AddEvent, Bookies, Connections, Registry, SendQueue, refusal, unreachable,
     };

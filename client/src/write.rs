@@ -22,6 +22,7 @@ pub use writer::{EntryAppend, LedgerWriter};
 
 mod confirmations;
 mod driver;
+mod fence_watch;
 mod spans;
 mod tasks;
 mod timers;

@@ -109,8 +109,9 @@ fn calls_fail_once_the_runtime_of_the_client_has_ended() {
 
     let calls = async {
         assert!(matches!(in_flight.await, Err(Error::Unknown { position: 1, .. })));
+        let in_ledger = in_ledger.await.unwrap_err();
+        assert!(in_ledger.has_ended() && in_ledger.may_have_happened(), "{in_ledger}");
         let mut errors = call_all(&client, &writer, &ledger).await;
-        errors.push(in_ledger.await.unwrap_err());
         errors.push(tail.await.unwrap());
         errors
     };

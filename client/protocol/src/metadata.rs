@@ -14,6 +14,8 @@ mod stored;
 
 /// The maximum total size of the keys and values of a ledger's custom metadata, in bytes.
 pub const CUSTOM_METADATA_BYTES_MAX: usize = 64 << 10;
+/// The prefix of the keys of custom metadata that belong to Inkfast.
+const RESERVED_PREFIX: &str = "inkfast.";
 /// The maximum number of fragments per ledger.
 pub const FRAGMENTS_MAX: usize = 10_000;
 /// The maximum size of encoded metadata, in bytes. This is the metastore's limit for values.
@@ -34,6 +36,7 @@ pub struct LedgerMetadata {
     /// The certificate name of the client that created the ledger.
     pub owner: String,
     /// The only writer that may append, change ensembles, or close the ledger without a recovery.
+    #[doc(hidden)]
     pub writer: WriterId,
     /// The ensemble size and quorums.
     pub replication: Replication,
@@ -55,6 +58,7 @@ pub struct LedgerMetadata {
     /// The name of the [log](crate::log) that the ledger is a segment of, if any.
     pub log: Option<String>,
     /// The minimum format version that a program must support to modify this metadata.
+    #[doc(hidden)]
     pub modifiable_from: u32,
 }
 
@@ -119,6 +123,7 @@ pub const FORMAT_VERSION: u32 = 1;
 
 impl LedgerMetadata {
     /// Returns the metadata of a new ledger with default options.
+    #[doc(hidden)]
     pub fn new(
         ledger: LedgerId,
         writer: WriterId,
@@ -150,6 +155,13 @@ impl LedgerMetadata {
         }
     }
 
+    /// Returns the [custom metadata](Self::custom) that the application has set, without the reserved keys.
+    pub fn application_metadata(&self) -> BTreeMap<String, Bytes> {
+        let mut custom = self.custom.clone();
+        custom.retain(|key, _| !key.starts_with(RESERVED_PREFIX));
+        custom
+    }
+
     /// Returns the fragment that new entries belong to.
     ///
     /// # Panics
@@ -166,6 +178,7 @@ impl LedgerMetadata {
     }
 
     /// Returns the first entry of the fragment that follows the one of an entry, if there is one.
+    #[doc(hidden)]
     pub fn next_fragment_after(&self, entry: EntryId) -> Option<EntryId> {
         let after = self.fragments.partition_point(|fragment| fragment.first <= entry);
         self.fragments.get(after).map(|next| next.first)
@@ -173,6 +186,7 @@ impl LedgerMetadata {
 
     /// Returns the payload size of a fragment in bytes. For the last fragment, it is 0 until the ledger is
     /// closed.
+    #[doc(hidden)]
     pub fn payload_bytes(&self, fragment: &Fragment) -> u64 {
         let next = self.fragments.iter().find(|next| next.first > fragment.first);
         let end = match (next, self.state) {
@@ -187,6 +201,7 @@ impl LedgerMetadata {
     /// earlier entries.
     ///
     /// If the last fragment also starts at `first`, it has no confirmed entries and is replaced.
+    #[doc(hidden)]
     pub fn change_ensemble(&mut self, first: EntryId, length_before: u64, ensemble: Vec<BookieId>) {
         if self.last_fragment().first == first {
             self.fragments.pop();
@@ -203,6 +218,7 @@ impl LedgerMetadata {
     ///
     /// Fails if the metadata is invalid or exceeds a limit, or if it has a newer format that this version can
     /// read but not modify.
+    #[doc(hidden)]
     pub fn encode(&self) -> Result<Bytes, MetadataError> {
         if self.modifiable_from > FORMAT_VERSION {
             return Err(MetadataError::TooNew { found: self.modifiable_from });
@@ -217,6 +233,7 @@ impl LedgerMetadata {
     }
 
     /// Decodes and validates metadata.
+    #[doc(hidden)]
     pub fn decode(bytes: &[u8]) -> Result<Self, MetadataError> {
         let metadata = stored::decode(bytes)?;
         metadata.check().map_err(MetadataError::Invalid)?;
@@ -224,21 +241,14 @@ impl LedgerMetadata {
     }
 
     /// Validates the name of a namespace.
+    #[doc(hidden)]
     pub fn check_namespace(name: &str) -> Result<(), String> {
         check_name("namespace", name)
     }
 
     /// Returns the first violated rule as an error.
     fn check(&self) -> Result<(), String> {
-        // Inkfast adds the keys of the placement rule itself, so they do not count towards the application's limit.
-        let custom = self.custom.iter().filter(|(key, _)| !placement::KEYS.contains(&key.as_str()));
-        let custom_bytes: usize = custom.map(|(key, value)| key.len() + value.len()).sum();
-        if custom_bytes > CUSTOM_METADATA_BYTES_MAX {
-            return Err(format!(
-                "custom metadata is too large: {custom_bytes} bytes, limit {CUSTOM_METADATA_BYTES_MAX}"
-            ));
-        }
-
+        check_custom_size(&self.custom)?;
         Self::check_namespace(&self.namespace)?;
         check_name("owner", &self.owner)?;
         if let Some(log) = &self.log {
@@ -274,6 +284,29 @@ impl LedgerMetadata {
         }
         Ok(())
     }
+}
+
+/// Checks the size of custom metadata.
+pub fn check_custom_size(custom: &BTreeMap<String, Bytes>) -> Result<(), String> {
+    // Inkfast adds the keys of the placement rule itself, so they do not count towards the application's limit.
+    let counted = custom.iter().filter(|(key, _)| !placement::KEYS.contains(&key.as_str()));
+    let bytes: usize = counted.map(|(key, value)| key.len() + value.len()).sum();
+    if bytes > CUSTOM_METADATA_BYTES_MAX {
+        return Err(format!(
+            "custom metadata is too large: {bytes} bytes, limit {CUSTOM_METADATA_BYTES_MAX}"
+        ));
+    }
+    Ok(())
+}
+
+/// Checks that an application may use a key of custom metadata.
+pub fn check_custom_key(key: &str) -> Result<(), String> {
+    if key.starts_with(RESERVED_PREFIX) {
+        return Err(format!(
+            "the key {key:?} of the custom metadata is reserved: choose one that does not start with {RESERVED_PREFIX:?}"
+        ));
+    }
+    Ok(())
 }
 
 /// Checks that a name can be part of a metastore key.

@@ -73,40 +73,47 @@ impl Replication {
     }
 
     /// Returns whether an entry is written: Qa bookies of its write set have acknowledged it.
+    #[doc(hidden)]
     pub fn is_written(&self, entry: u64, acknowledged: Places) -> bool {
         self.acknowledgements_needed(entry, acknowledged) == 0
     }
 
     /// Returns how many more acknowledgements an entry needs to be written.
+    #[doc(hidden)]
     pub fn acknowledgements_needed(&self, entry: u64, acknowledged: Places) -> usize {
         self.ack_quorum.saturating_sub(self.count(entry, acknowledged))
     }
 
     /// Returns whether an entry was certainly never written, given that the bookies in `without` never stored
     /// it: fewer than Qa other bookies remain in its write set.
+    #[doc(hidden)]
     pub fn is_unwritten(&self, entry: u64, without: Places) -> bool {
         self.absences_needed(entry, without) == 0
     }
 
     /// Returns how many more bookies must report an entry as absent to prove that it was never written.
+    #[doc(hidden)]
     pub fn absences_needed(&self, entry: u64, without: Places) -> usize {
         (self.count(entry, without.complement()) + 1).saturating_sub(self.ack_quorum)
     }
 
     /// Returns whether fencing the bookies in `fenced` stops all writes: every write set has fewer than Qa
     /// unfenced bookies.
+    #[doc(hidden)]
     pub fn is_fenced_by(&self, fenced: Places) -> bool {
         self.fences_needed(fenced) == 0
     }
 
     /// Returns a lower bound on how many more bookies must be fenced to stop all writes. It is the maximum over
     /// the individual write sets; covering all of them may require more.
+    #[doc(hidden)]
     pub fn fences_needed(&self, fenced: Places) -> usize {
         self.write_sets().map(|entry| self.absences_needed(entry, fenced)).max().unwrap_or(0)
     }
 
     /// Returns whether every entry can be written if only the bookies at the places in `live`
     /// accept adds.
+    #[doc(hidden)]
     pub fn is_writable_on(&self, live: Places) -> bool {
         self.write_sets().all(|entry| self.count(entry, live) >= self.ack_quorum)
     }
@@ -116,16 +123,19 @@ impl Replication {
     ///
     /// The ledger must be both writable and recoverable, in case its writer crashes immediately. With E=2 Qw=2
     /// Qa=1, one bookie is enough to write but not to recover.
+    #[doc(hidden)]
     pub fn may_begin_on(&self, live: Places, running: Places) -> bool {
         self.is_writable_on(live) && self.is_fenced_by(running)
     }
 
     /// Returns whether every write set includes at least one of the bookies in `live`.
+    #[doc(hidden)]
     pub fn is_readable_on(&self, live: Places) -> bool {
         self.write_sets().all(|entry| self.count(entry, live) > 0)
     }
 
     /// Returns the fewest bookies in `live` that any write set has.
+    #[doc(hidden)]
     pub fn replicas_on(&self, live: Places) -> usize {
         self.write_sets().map(|entry| self.count(entry, live)).min().unwrap_or(0)
     }

@@ -72,6 +72,7 @@ impl Refusal {
     }
 
     /// Converts the refusal to its wire format.
+    #[doc(hidden)]
     pub fn to_message(&self) -> Refused {
         // The codes are part of the wire protocol, and must match those in `from_message`.
         let (code, why) = match self {
@@ -90,6 +91,7 @@ impl Refusal {
 
     /// Converts a refusal from its wire format. Unrecognized codes map to [`Unknown`](Self::Unknown), which is
     /// inconclusive.
+    #[doc(hidden)]
     pub fn from_message(message: Refused) -> Self {
         match message.code {
             1 => Self::Absent,

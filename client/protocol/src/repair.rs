@@ -60,6 +60,7 @@ impl LedgerMetadata {
     ///
     /// For example, fragments start at 0 and 10. While the ledger is open, only the first is returned, with entry 9. If
     /// the ledger is closed at entry 9, the second is returned too, with `None`.
+    #[doc(hidden)]
     pub fn fixed_fragments(&self) -> impl Iterator<Item = (&Fragment, Option<EntryId>)> {
         self.fragments.iter().enumerate().map_while(|(index, fragment)| {
             // A fragment ends before the next one or with the ledger, whichever comes first.
@@ -75,6 +76,7 @@ impl LedgerMetadata {
     }
 
     /// Returns whether the ledger must be recovered before its last fragment can be repaired.
+    #[doc(hidden)]
     pub fn must_be_recovered(&self, lost: &BTreeSet<BookieId>) -> bool {
         let is_closed = matches!(self.state, LedgerState::Closed { .. });
         !is_closed && places_of(self.last_fragment(), lost) != Places::default()
@@ -82,6 +84,7 @@ impl LedgerMetadata {
 
     /// Returns the lost replicas of all fragments that can be repaired.
     #[deprecated = "use `fixed_fragments`"]
+    #[doc(hidden)]
     pub fn lost_copies(&self, lost: &BTreeSet<BookieId>) -> Vec<LostCopies> {
         let copies = self.fixed_fragments().map(|(fragment, last)| LostCopies {
             fragment: fragment.clone(),
@@ -94,6 +97,7 @@ impl LedgerMetadata {
     /// Assigns places of a fragment to new bookies, in this copy of the metadata. Returns false and changes nothing
     /// if the fragment has changed in the meantime.
     #[deprecated = "the bookies move replicas, and update the stored metadata"]
+    #[doc(hidden)]
     pub fn replace_bookies(
         &mut self,
         fragment: &Fragment,

@@ -64,6 +64,7 @@ impl Span {
 
 impl LedgerMetadata {
     /// Returns the entries that a bookie should have.
+    #[doc(hidden)]
     pub fn replica(&self, bookie: BookieId) -> Replica {
         let ledger_end = self.entry_count().map_or(EntryId::MAX, EntryId::new);
         let ends = self.fragments.iter().skip(1).map(|next| next.first).chain([ledger_end]);
@@ -80,6 +81,7 @@ impl LedgerMetadata {
     /// A crashed writer may have left unconfirmed entries on individual bookies. These are indistinguishable
     /// from confirmed entries, so they count too, up to the first entry that no bookie reports and no ack
     /// quorum can have.
+    #[doc(hidden)]
     pub fn confirmed_end_max(&self, progress: &BTreeMap<BookieId, Progress>) -> EntryId {
         // Only a closed ledger has an entry count, and all of its entries are confirmed.
         if let Some(count) = self.entry_count() {
@@ -138,6 +140,7 @@ impl LedgerMetadata {
     /// `resumes_at` comes from an add session between the writer and the bookie's current process; see
     /// [`Applicant`](crate::admission::Applicant). Without it, the writer or a recovery may still count an
     /// acknowledgement from the lost disk for any entry of the last fragment.
+    #[doc(hidden)]
     pub fn refill_end(&self, bookie: BookieId, resumes_at: Option<EntryId>) -> Option<EntryId> {
         // Only the last fragment can still grow. The earlier ones must always be refilled, and are all that a bookie
         // outside the last ensemble has to refill.

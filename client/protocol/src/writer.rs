@@ -362,6 +362,12 @@ impl Writer {
         self.written_at_ms
     }
 
+    /// Returns the total payload size of all appended entries, confirmed or not, in bytes.
+    pub const fn appended_length(&self) -> u64 {
+        let (_, length) = self.end;
+        length
+    }
+
     /// Returns the total payload size of all confirmed entries, in bytes.
     pub const fn confirmed_length(&self) -> u64 {
         self.confirmed_length

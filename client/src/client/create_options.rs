@@ -3,15 +3,19 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use inkfast_protocol::{Group, Placement, Replication};
+use inkfast_protocol::metadata::check_custom_size;
+use inkfast_protocol::{Group, LedgerMetadata, Placement, Replication};
 use uuid::Uuid;
 
-/// Options for a new ledger. Later versions may add fields, so set only those that you need:
+/// Options for a new ledger. Begin with the defaults, and call the `with_` methods in any order:
 ///
 /// ```
-/// use inkfast::CreateOptions;
+/// use inkfast::Replication;
+/// use inkfast::ledger::CreateOptions;
 ///
-/// let options = CreateOptions { namespace: "billing".to_owned(), ..CreateOptions::default() };
+/// let options =
+///     CreateOptions::default().with_replication(Replication::new(5, 3, 2)?).with_namespace("billing");
+/// # Ok::<_, inkfast::Error>(())
 /// ```
 #[derive(Clone, Debug)]
 pub struct CreateOptions {
@@ -22,8 +26,9 @@ pub struct CreateOptions {
     pub strict_racks: bool,
     /// The namespace under which the ledger is listed. Default: `default`.
     pub namespace: String,
-    /// Application data stored with the ledger's metadata: at most 64 KiB, including the keys. Keys that
-    /// start with `inkfast.` are reserved: the placement options are stored under them.
+    /// The [custom metadata](Self::with_custom_metadata), together with the placement rule of
+    /// [`with_group`](Self::with_group) and [`with_survive_rack_loss`](Self::with_survive_rack_loss).
+    #[deprecated = "setting this field drops the placement rule: use `with_custom_metadata`"]
     pub custom_metadata: BTreeMap<String, Bytes>,
     /// An idempotency key: if a call fails, the same client can retry it with the same id without creating a
     /// second ledger.
@@ -31,6 +36,7 @@ pub struct CreateOptions {
 }
 
 impl Default for CreateOptions {
+    #[expect(deprecated, reason = "the field is deprecated only outside this file")]
     fn default() -> Self {
         Self {
             replication: Replication::DEFAULT,
@@ -42,6 +48,7 @@ impl Default for CreateOptions {
     }
 }
 
+#[expect(deprecated, reason = "the field is deprecated only outside this file")]
 impl CreateOptions {
     /// Sets the ensemble size, write quorum and ack quorum.
     #[must_use]
@@ -67,27 +74,47 @@ impl CreateOptions {
         Self { request: Some(request), ..self }
     }
 
-    /// Sets application data to store with the ledger's metadata.
+    /// Sets application data to store with the ledger's metadata: at most 64 KiB, including the keys. It cannot be
+    /// changed later. Keys that start with `inkfast.` are reserved.
     #[must_use]
     pub fn with_custom_metadata(self, custom_metadata: BTreeMap<String, Bytes>) -> Self {
-        Self { custom_metadata: self.placement().added_to(custom_metadata), ..self }
+        Self { custom_metadata: self.custom_placement().added_to(custom_metadata), ..self }
     }
 
     /// Sets whether no rack may have an ack quorum of any entry. See [`LogOptions`](crate::LogOptions).
     #[must_use]
     pub fn with_survive_rack_loss(self, survive_rack_loss: bool) -> Self {
-        let placement = Placement { survive_rack_loss, ..self.placement() };
+        let placement = Placement { survive_rack_loss, ..self.custom_placement() };
         Self { custom_metadata: placement.added_to(self.custom_metadata), ..self }
     }
 
     /// Sets the group of the bookies that store the ledger.
     #[must_use]
     pub fn with_group(self, group: impl Into<Option<Group>>) -> Self {
-        let placement = Placement { group: group.into(), ..self.placement() };
+        let placement = Placement { group: group.into(), ..self.custom_placement() };
         Self { custom_metadata: placement.added_to(self.custom_metadata), ..self }
     }
 
-    pub(super) fn placement(&self) -> Placement {
+    /// Fails if the namespace or the custom metadata cannot be stored.
+    pub(super) fn check(&self) -> Result<(), String> {
+        LedgerMetadata::check_namespace(&self.namespace)?;
+        check_custom_size(&self.stored_custom_metadata())
+    }
+
+    /// Returns the part of the placement rule that has no field of its own.
+    fn custom_placement(&self) -> Placement {
         Placement::of_custom(&self.custom_metadata)
+    }
+
+    pub(super) fn placement(&self) -> Placement {
+        Placement { strict_racks: self.strict_racks, ..self.custom_placement() }
+    }
+
+    /// Returns the custom metadata to store, which includes the whole placement rule.
+    pub(super) fn stored_custom_metadata(&self) -> BTreeMap<String, Bytes> {
+        let mut custom = self.placement().added_to(self.custom_metadata.clone());
+        // The caller may have copied the custom metadata of another ledger, whose lost ranges must not be inherited.
+        custom.remove(inkfast_protocol::lost::KEY);
+        custom
     }
 }

@@ -5,19 +5,27 @@ use std::marker::PhantomData;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use inkfast_protocol::LedgerId;
 
 use super::{Append, LogWriter};
 use crate::bookies::InFlightPermit;
+use crate::error::ledger_target;
 use crate::{Error, LedgerWriter};
 
 /// A reservation for one record in a writer's budget. Dropping it releases the reservation.
 #[must_use = "a reservation is released when it is dropped"]
 pub struct Reserved<'a> {
     writer: Weak<LedgerWriter>,
-    log: Arc<str>,
+    target: Target,
     bytes: usize,
     permit: InFlightPermit,
     borrowed: PhantomData<&'a LogWriter>,
+}
+
+/// What the writer of a reservation appends to.
+enum Target {
+    Log(Arc<str>),
+    Ledger(LedgerId),
 }
 
 impl LogWriter {
@@ -48,8 +56,18 @@ impl LogWriter {
     pub async fn reserve(&self, bytes: usize) -> Result<Reserved<'_>, Error> {
         let permit = self.writer.reserve(bytes).await?;
         let writer = Arc::downgrade(&self.writer);
-        let log = Arc::clone(&self.log().name);
-        Ok(Reserved { writer, log, bytes, permit, borrowed: PhantomData })
+        let target = Target::Log(Arc::clone(&self.log().name));
+        Ok(Reserved { writer, target, bytes, permit, borrowed: PhantomData })
+    }
+}
+
+impl Reserved<'static> {
+    /// Reserves capacity in the writer of a standalone ledger, for the bindings. A position is then an entry's id.
+    #[doc(hidden)]
+    pub async fn in_ledger(writer: &Arc<LedgerWriter>, bytes: usize) -> Result<Self, Error> {
+        let permit = writer.reserve(bytes).await?;
+        let target = Target::Ledger(writer.id());
+        Ok(Self { writer: Arc::downgrade(writer), target, bytes, permit, borrowed: PhantomData })
     }
 }
 
@@ -67,16 +85,20 @@ impl Reserved<'_> {
         }
 
         // A detached reservation can outlive its writer.
-        let writer =
-            self.writer.upgrade().ok_or_else(|| Error::Closed(format!("log {}", self.log)))?;
+        let Some(writer) = self.writer.upgrade() else {
+            return Err(Error::Closed(match self.target {
+                Target::Log(log) => format!("log {log}"),
+                Target::Ledger(ledger) => ledger_target(ledger),
+            }));
+        };
         writer.send_reserved(&record, self.permit).map(Append)
     }
 
     /// Returns the reservation without the borrow of its writer. If the writer is dropped first, the append fails
     /// with [`Error::Closed`].
     pub fn detach(self) -> Reserved<'static> {
-        let Self { writer, log, bytes, permit, .. } = self;
-        Reserved { writer, log, bytes, permit, borrowed: PhantomData }
+        let Self { writer, target, bytes, permit, .. } = self;
+        Reserved { writer, target, bytes, permit, borrowed: PhantomData }
     }
 }
 

@@ -7,12 +7,10 @@
 use std::sync::{Arc, Weak};
 
 use futures::future::{FutureExt, join_all};
-use inkfast_catalog::Catalog;
 use inkfast_catalog::logs::{ChangeDetails, ROLLED_SEGMENTS_MAX, WARNING_SEGMENTS};
 use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_protocol::log::{Fate, Fates, Roll, Settlement, VersionedLog};
-use inkfast_protocol::writer::Writer;
-use inkfast_protocol::{BookieId, LedgerMetadata, LedgerState, MetadataVersion};
+use inkfast_protocol::{BookieId, LedgerMetadata};
 use inkfast_wire::Backoff;
 use inkfast_wire::sync::Mutex;
 use tokio::sync::{Notify, RwLock};
@@ -359,39 +357,6 @@ impl LogTask {
             Fate::NotInLog => Err(failure.clone()),
             Fate::Unknown => Err(Error::Unknown { epoch: epoch.get(), position }),
         }));
-    }
-}
-
-/// Watches the metadata of the writer's ledger, so that even an idle writer learns that it was fenced. `created` is the
-/// version of a ledger that was just created.
-pub(super) async fn watch_fence(
-    catalog: Catalog,
-    driver: Weak<Mutex<WriterDriver>>,
-    rolling: Arc<RwLock<()>>,
-    mut created: Option<MetadataVersion>,
-) {
-    // This returns `None` once the writer is dropped.
-    let current_ledger = || driver.upgrade().map(|driver| driver.lock().ledger());
-    while let Some(watched) = current_ledger() {
-        let mut versions = catalog.subscribe_to_ledger_after(watched, created.take());
-        loop {
-            if versions.next().await.is_ok_and(|update| update.value.state == LedgerState::Open) {
-                continue;
-            }
-            // A roll closes the ledger too, which is not a fence. Wait until a roll in progress has finished.
-            let _rolling_guard = rolling.read().await;
-            let Some(driver) = driver.upgrade() else { return };
-            let mut driver = driver.lock();
-            if driver.failure().is_some() {
-                return;
-            }
-            // After a roll, watch the new ledger instead.
-            if driver.ledger() != watched {
-                break;
-            }
-            // The ledger is no longer open, or the watch has failed. The writer reads the metadata to decide.
-            driver.on_event(Writer::check_owner);
-        }
     }
 }
 

@@ -10,18 +10,17 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_protocol::log::{Link, OpenSegment, Seal};
-use inkfast_protocol::writer::{WriteError, Writer};
+use inkfast_protocol::writer::Writer;
 use inkfast_protocol::{LedgerId, LedgerState, MetadataVersion};
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
 use tokio::task::AbortHandle;
-use tokio::time::Instant;
 
 use super::Log;
 use super::announcer::Announcer;
 use super::chain::Chain;
 use super::operations::run;
 use super::records::{self, Records};
-use super::task::{LogTask, failed, watch_fence};
+use super::task::{LogTask, failed};
 use crate::write::{Confirmations, NewLedger, PendingAppend, Sending, WriterStatus};
 use crate::{Error, LedgerWriter};
 
@@ -46,8 +45,6 @@ pub struct LogWriter {
     /// Held for writing while the log continues in another ledger.
     rolling: Arc<RwLock<()>>,
     task: AbortHandle,
-    /// Watches the ledger's metadata, from the first call of [`closed`](Self::closed) on.
-    fence_watch: OnceLock<AbortHandle>,
     /// Dropping this sender withdraws the announcement. The channel closes once the announcement is withdrawn.
     announced: Option<watch::Sender<()>>,
     pub(super) before_close: OnceLock<Drain>,
@@ -118,7 +115,6 @@ impl LogWriter {
             writer: Arc::new(writer),
             rolling,
             task,
-            fence_watch: OnceLock::new(),
             announced: None,
             before_close: OnceLock::new(),
         };
@@ -262,13 +258,7 @@ impl LogWriter {
     /// Waits for the outcome of the record that this writer has appended at a position, like its [`Append`]. Returns
     /// the position after the last confirmed record. Any number of tasks can wait.
     pub async fn confirmed(&self, position: u64) -> Result<u64, Error> {
-        if position >= self.writer.driver().lock().next() {
-            return Err(Error::Invalid(format!(
-                "no record has been appended at position {position} yet"
-            )));
-        }
-        self.writer.outcome(position..position + 1).await?;
-        Ok(self.writer.driver().lock().known_end().max(position + 1))
+        self.writer.confirmed_end(position).await
     }
 
     /// Reads a range of records, up to the last one that is confirmed to this writer now.
@@ -311,7 +301,7 @@ impl LogWriter {
         tokio::select! {
             // If both are ready, the writer's failure takes precedence.
             biased;
-            failure = self.writer.closed() => Err(failure),
+            failure = self.writer.failure() => Err(failure),
             flushed = flush => flushed,
         }
     }
@@ -340,7 +330,7 @@ impl LogWriter {
     /// Returns the error with which further appends fail.
     pub async fn closed(&self) -> Error {
         self.watch_fence(None);
-        self.writer.closed().await
+        self.writer.failure().await
     }
 
     /// Returns whether the writer has terminated, for any reason: a leader must then step down. It is true
@@ -350,13 +340,13 @@ impl LogWriter {
     /// [`ensure_linearizable`](Self::ensure_linearizable).
     pub fn is_closed(&self) -> bool {
         self.watch_fence(None);
-        self.writer.is_closed()
+        self.writer.has_failed()
     }
 
     /// Logs the warning of a writer that is dropped now, for a caller whose drop comes later.
     #[doc(hidden)]
     pub fn warn_of_unconfirmed(&self) {
-        self.writer.driver().lock().warn_of_unconfirmed();
+        self.writer.warn_of_unconfirmed();
     }
 
     /// The former name of [`closed`](Self::closed).
@@ -409,27 +399,7 @@ impl LogWriter {
             self.writer.close().await?;
             Ok(announcement_guard)
         };
-
-        tokio::select! {
-            biased;
-            closed = close => closed,
-            () = self.close_timeout() => {
-                Err(Error::of_writer(format!("log {}", self.log().name), WriteError::CloseUnknown))
-            }
-        }
-    }
-
-    /// Waits for the `close` deadline. It restarts as long as the last records wait for a link that makes progress.
-    async fn close_timeout(&self) {
-        let connections = self.log().client.connections();
-        let mut since = Instant::now();
-        loop {
-            connections.clock().passed(since, connections.deadlines().close).await;
-            match self.writer.driver().lock().link_progressed_at() {
-                Some(progressed_at) if progressed_at > since => since = progressed_at,
-                _ => return,
-            }
-        }
+        self.writer.within_close_deadline(close).await
     }
 
     /// Waits for the withdrawal of the announcement, so that the process can exit without delaying the standbys.
@@ -443,28 +413,19 @@ impl LogWriter {
 
     /// Starts the task that lets an idle writer notice that it was fenced, unless that task is running.
     fn watch_fence(&self, created: Option<MetadataVersion>) {
-        self.fence_watch.get_or_init(|| {
-            let client = &self.log().client;
-            let driver = Arc::downgrade(self.writer.driver());
-            let watch =
-                watch_fence(client.catalog().clone(), driver, Arc::clone(&self.rolling), created);
-            client.runtime().spawn(watch).abort_handle()
-        });
+        self.writer.watch_fence(|| Arc::clone(&self.rolling), created);
     }
 
     /// Makes the writer check whether it still owns its ledger, and waits for the error with which it terminates.
     async fn check_owner(&self) -> Error {
         self.writer.driver().lock().on_event(Writer::check_owner);
-        self.writer.closed().await
+        self.writer.failure().await
     }
 }
 
 impl Drop for LogWriter {
     fn drop(&mut self) {
         self.task.abort();
-        if let Some(fence_watch) = self.fence_watch.get() {
-            fence_watch.abort();
-        }
     }
 }
 

@@ -17,7 +17,7 @@ use super::reader::{End, LedgerReader};
 use super::retries::Retries;
 use crate::bookies::denial;
 use crate::bookies::range_stream::{RangeEvent, RangeStream};
-use crate::items::bounds;
+use crate::items::entry_range;
 use crate::warnings::{Cause, warn_once};
 use crate::{Error, Items};
 
@@ -49,10 +49,9 @@ impl LedgerReader {
 
     /// Like [`read`](Self::read), without a copy of each entry.
     pub(crate) fn read_runs(&self, entries: impl RangeBounds<EntryId>) -> Items<Vec<RunSlice>> {
-        let to_number = |bound: Bound<&EntryId>| bound.map(|entry| entry.get());
-        // `bounds` rejects a reversed range. The end is resolved in the task, because that may need requests.
-        let first = match bounds(to_number(entries.start_bound()), to_number(entries.end_bound())) {
-            Ok((first, _)) => first.map_or(EntryId::FIRST, EntryId::new),
+        // A reversed range is rejected here. The end is resolved in the task, because that may need requests.
+        let first = match entry_range(&entries) {
+            Ok(range) => range.start,
             Err(error) => return Items::failed(error),
         };
 
@@ -435,7 +434,7 @@ mod tests {
                 length: 0,
                 written_at_ms: 0,
             };
-            Frame { kind: kind::ENTRY, body: Entry::encode(header, b"").bytes().clone() }
+            Frame { kind: kind::ENTRY, body: Entry::encode(header, b"").encoded().clone() }
         }
     }
 

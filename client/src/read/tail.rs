@@ -67,7 +67,7 @@ impl LedgerReader {
     ///
     /// ```
     /// use futures::TryStreamExt;
-    /// use inkfast::{CreateOptions, EntryId};
+    /// use inkfast::ledger::{CreateOptions, EntryId};
     ///
     /// # use inkfast_testing::Cluster;
     /// # #[tokio::main]

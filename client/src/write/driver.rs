@@ -25,6 +25,7 @@ use super::confirmations::Confirmations;
 use super::timers::{Overdue, Timers, Waiting};
 use crate::Error;
 use crate::bookies::{Bookies, InFlight, InFlightBudget, SendQueue};
+use crate::error::ledger_target;
 use crate::metrics::WriterMetrics;
 use crate::placement::{self, Purpose, Rule, Vacancies};
 use crate::warnings::{Cause, warn_once};
@@ -173,9 +174,31 @@ impl WriterDriver {
             self.closed = None;
             self.writer.resume_close();
         } else {
+            self.warn_of_appends_failed_by_close();
             self.writer.close();
         }
         self.run_actions();
+    }
+
+    /// Warns if a close is about to fail appends, because its caller gets no error for them.
+    fn warn_of_appends_failed_by_close(&self) {
+        let entries = self.next - self.confirmed();
+        // If the writer has failed already, so have its appends.
+        if entries > 0 && self.failure.is_none() {
+            let LedgerMetadata { log, ledger, .. } = self.writer.metadata();
+            tracing::warn!(
+                log, %ledger, entries,
+                "ledger closed without its unconfirmed entries, whose appends fail: use `flush_and_close`"
+            );
+        }
+    }
+
+    /// Returns the bytes of the appended entries. Once the writer has failed, only the confirmed ones count.
+    pub(super) const fn length(&self) -> u64 {
+        match self.failure {
+            Some(_) => self.writer.confirmed_length(),
+            None => self.writer.appended_length(),
+        }
     }
 
     /// Returns the protocol's writer.
@@ -377,7 +400,11 @@ impl WriterDriver {
             // The log's task determines the outcome of each unconfirmed append.
             self.log.wake.notify_one();
         } else {
-            let error = error.clone();
+            let error = match &error {
+                // Unlike later appends, the unconfirmed ones were sent.
+                Error::RuntimeEnded { .. } => Error::RuntimeEnded { begun: true },
+                error => error.clone(),
+            };
             self.confirmations.end(Box::new(move |_| Err(error.clone())));
         }
 
@@ -474,11 +501,11 @@ impl WriterDriver {
     }
 
     /// Returns the name of what is written.
-    fn target(&self) -> String {
+    pub(super) fn target(&self) -> String {
         let metadata = self.writer.metadata();
         match &metadata.log {
             Some(log) => format!("log {log}"),
-            None => format!("ledger {}", metadata.ledger),
+            None => ledger_target(metadata.ledger),
         }
     }
 }

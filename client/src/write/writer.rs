@@ -1,10 +1,10 @@
 //! The public API of a ledger's writer.
 
 use std::fmt;
-use std::ops::Range;
+use std::ops::{Range, RangeBounds};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -12,26 +12,31 @@ use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::WriteError;
-use inkfast_protocol::{EntryId, LedgerId, PAYLOAD_BYTES_MAX};
+use inkfast_protocol::{Entry, EntryId, LedgerId, MetadataVersion, PAYLOAD_BYTES_MAX};
 use inkfast_wire::sync::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, RwLock};
+use tokio::task::AbortHandle;
 use tokio::task::coop::{consume_budget, has_budget_remaining};
+use tokio::time::Instant;
 
 use super::WriterStatus;
 use super::confirmations::{Confirmations, PendingAppend};
 use super::driver::group::Sending;
 use super::driver::{NewLedger, WriterDriver};
+use super::fence_watch::watch_fence;
 use super::{spans, tasks};
-use crate::Error;
 use crate::bookies::{Bookies, Charge, Connections, InFlightBudget, InFlightPermit};
+use crate::error::ledger_target;
+use crate::items::entry_range;
+use crate::{Error, Items, LedgerReader};
 
 /// How many bytes of appends take one unit of a task's cooperative budget.
 const BUDGET_UNIT_BYTES: usize = 1 << 10;
 
 /// The only writer of an open ledger.
 ///
-/// Dropping it without calling [`close`](Self::close) leaves the ledger open, as a crash does; another client
-/// can then recover it. Appends that are still unconfirmed fail with [`Error::Closed`], and may or may not be
+/// End it with [`flush_and_close`](Self::flush_and_close). Dropping it leaves the ledger open, as a crash does; another
+/// client can then recover it. Appends that are still unconfirmed fail with [`Error::Closed`], and may or may not be
 /// in the ledger.
 pub struct LedgerWriter {
     driver: Arc<Mutex<WriterDriver>>,
@@ -46,6 +51,8 @@ pub struct LedgerWriter {
     waiting: AtomicUsize,
     /// The bytes that were appended since a task's cooperative budget was last consumed.
     spent: AtomicUsize,
+    /// Watches the ledger's metadata, from the first call of [`closed`](Self::closed) on.
+    fence_watch: OnceLock<AbortHandle>,
 }
 
 /// Counts an append that waits for the budget, until it is dropped.
@@ -60,7 +67,8 @@ impl Drop for Waiting<'_> {
 /// An in-flight append whose entry has an id.
 ///
 /// This future resolves when the entry is confirmed: it and every earlier entry are durable on an ack quorum of
-/// bookies.
+/// bookies. If it fails, for whatever reason, the entry may or may not be in the ledger:
+/// [recovery](crate::Client::recover_ledger) decides that.
 #[derive(Debug)]
 #[must_use = "an append is confirmed only when this future resolves to Ok"]
 pub struct EntryAppend(PendingAppend);
@@ -88,7 +96,7 @@ impl LedgerWriter {
         unwritable: Vec<UnwritableBookie>,
     ) -> Self {
         let ledger = created.value.ledger;
-        let outcome_if_dropped = move |_| Err(Error::Closed(format!("ledger {ledger}")));
+        let outcome_if_dropped = move |_| Err(Error::Closed(ledger_target(ledger)));
         let first_position = 0;
         let confirmations = Confirmations::new(first_position, outcome_if_dropped);
         Self::start_with(bookies, NewLedger { created, unwritable, confirmations, link: None })
@@ -111,6 +119,7 @@ impl LedgerWriter {
             append_turn,
             waiting: AtomicUsize::new(0),
             spent: AtomicUsize::new(0),
+            fence_watch: OnceLock::new(),
         }
     }
 
@@ -131,7 +140,7 @@ impl LedgerWriter {
     /// the appends fail. After any error other than [`Error::EntryTooLarge`], the writer can only be closed.
     ///
     /// ```
-    /// use inkfast::CreateOptions;
+    /// use inkfast::ledger::CreateOptions;
     ///
     /// # use inkfast_testing::Cluster;
     /// # #[tokio::main]
@@ -156,6 +165,35 @@ impl LedgerWriter {
     /// ```
     pub async fn append(&self, payload: impl Into<Bytes>) -> Result<EntryAppend, Error> {
         self.send(payload.into()).await.map(EntryAppend)
+    }
+
+    /// Appends several entries in order, like [`append`](Self::append). Entries from concurrent calls may be
+    /// interleaved with them.
+    ///
+    /// Entries are confirmed in order, so it is enough to await the last one. If the call fails or is dropped,
+    /// a prefix of the entries may have been appended.
+    pub async fn append_all<P: Into<Bytes>>(
+        &self,
+        payloads: impl IntoIterator<Item = P>,
+    ) -> Result<Vec<EntryAppend>, Error> {
+        let mut appends = Vec::new();
+        for payload in payloads {
+            appends.push(self.append(payload).await?);
+        }
+        Ok(appends)
+    }
+
+    /// Appends an entry without waiting. Fails with [`Error::BudgetFull`] if the budget is full, or another append is
+    /// waiting for it. The writer then remains usable.
+    pub fn try_append(&self, payload: impl Into<Bytes>) -> Result<EntryAppend, Error> {
+        self.try_send(&payload.into(), Sending::Prompt).map(EntryAppend)
+    }
+
+    /// Like [`try_append`](Self::try_append), for a binding in which many threads are blocked on this writer. The
+    /// entry may be sent only when earlier ones are confirmed, together with those that follow it.
+    #[doc(hidden)]
+    pub fn try_append_grouped(&self, payload: impl Into<Bytes>) -> Result<EntryAppend, Error> {
+        self.try_send(&payload.into(), Sending::Grouped).map(EntryAppend)
     }
 
     /// Appends an entry as soon as the budget has room for it.
@@ -274,19 +312,45 @@ impl LedgerWriter {
         tokio::select! {
             biased;
             Some(permit) = self.budget.acquire(bytes) => use_permit(permit),
-            failure = self.closed() => Err(failure),
+            failure = self.failure() => Err(failure),
         }
     }
 
     /// Returns whether the writer has stopped accepting entries, for any reason. [`closed`](Self::closed) returns
-    /// the reason.
+    /// the reason. Sends no request: an idle writer learns of a recovery asynchronously, from the first call on.
     pub fn is_closed(&self) -> bool {
+        self.watch_fence(Arc::default, None);
+        self.has_failed()
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
         self.driver.lock().failure().is_some()
     }
 
     /// Returns the writer's current status.
     pub fn status(&self) -> WriterStatus {
         self.driver.lock().status()
+    }
+
+    /// Returns the total size of the payloads that were appended so far, confirmed or not, in bytes. Once the writer
+    /// [is closed](Self::is_closed), only the confirmed ones count.
+    pub fn length(&self) -> u64 {
+        self.driver.lock().length()
+    }
+
+    /// Reads a range of entries, up to the last one that is confirmed to this writer now. Unlike a
+    /// [`LedgerReader`], it need not ask the metastore or the bookies where the ledger ends.
+    pub fn read(&self, entries: impl RangeBounds<EntryId>) -> Items<Entry> {
+        let Range { start: first, end } = match entry_range(&entries) {
+            Ok(range) => range,
+            Err(error) => return Items::failed(error),
+        };
+
+        let (metadata, last_confirmed) = self.driver.lock().readable();
+        let reader = LedgerReader::new(self.connections.clone(), metadata);
+        reader.note_confirmed(last_confirmed);
+        let end = end.min(EntryId::after(last_confirmed));
+        reader.read(first.min(end)..end)
     }
 
     /// Returns the highest confirmed entry, or `None` if no entry is confirmed yet.
@@ -311,6 +375,25 @@ impl LedgerWriter {
         Ok(self.last_add_confirmed())
     }
 
+    /// Waits for the outcome of the append at a position, and returns the position after the last confirmed one. In a
+    /// standalone ledger, a position is an entry's id.
+    #[doc(hidden)]
+    pub async fn confirmed_end(&self, position: u64) -> Result<u64, Error> {
+        if position >= self.driver.lock().next() {
+            return Err(Error::Invalid(format!(
+                "no record has been appended at position {position} yet"
+            )));
+        }
+        self.outcome(position..position + 1).await?;
+        Ok(self.driver.lock().known_end().max(position + 1))
+    }
+
+    /// Logs the warning of a writer that is dropped now, for a caller whose drop comes later.
+    #[doc(hidden)]
+    pub fn warn_of_unconfirmed(&self) {
+        self.driver.lock().warn_of_unconfirmed();
+    }
+
     /// Waits for the outcome of the appends at some positions. Fails like the first one that fails.
     pub(crate) async fn outcome(&self, positions: Range<u64>) -> Result<(), Error> {
         self.wait_for(|driver| driver.outcome(positions.clone())).await
@@ -320,9 +403,29 @@ impl LedgerWriter {
         &self.driver
     }
 
-    /// Waits until the writer stops accepting entries, and returns the reason. It can then only be closed.
+    /// Waits until another client recovers or deletes the ledger, or until the writer fails or is closed. Returns the
+    /// error with which further appends fail.
     pub async fn closed(&self) -> Error {
+        self.watch_fence(Arc::default, None);
+        self.failure().await
+    }
+
+    /// Like [`closed`](Self::closed), but does not watch the metadata.
+    pub(crate) async fn failure(&self) -> Error {
         self.wait_on(&self.failed, WriterDriver::failure).await
+    }
+
+    /// Starts the task that lets an idle writer notice that it was fenced, unless that task is running.
+    pub(crate) fn watch_fence(
+        &self,
+        rolling: impl FnOnce() -> Arc<RwLock<()>>,
+        created: Option<MetadataVersion>,
+    ) {
+        self.fence_watch.get_or_init(|| {
+            let catalog = self.connections.catalog().clone();
+            let watch = watch_fence(catalog, Arc::downgrade(&self.driver), rolling(), created);
+            self.connections.runtime().spawn(watch).abort_handle()
+        });
     }
 
     /// The former name of [`closed`](Self::closed).
@@ -331,8 +434,48 @@ impl LedgerWriter {
         self.closed().await
     }
 
-    /// Closes the ledger at the last add confirmed, and returns that entry. Unconfirmed appends fail: call
-    /// [`flush`](Self::flush) first to include them.
+    /// Waits until all entries are confirmed, and closes the ledger. Returns its last entry, or `None` if it is empty.
+    ///
+    /// If an append has failed, the call fails with the same error. It still tries to close the ledger after its last
+    /// confirmed entry, and [`Client::recover_ledger`](crate::Client::recover_ledger) tells where the ledger ends.
+    /// After a timeout, calling it again continues the close.
+    pub async fn flush_and_close(&self) -> Result<Option<EntryId>, Error> {
+        let close = async {
+            let flushed = self.flush().await;
+            let closed = self.close().await;
+            flushed.and(closed)
+        };
+        self.connections.runtime().run(self.within_close_deadline(close)).await
+    }
+
+    /// Runs a flush and a close until the `close` deadline. That restarts as long as the last entries wait for a link
+    /// that makes progress.
+    pub(crate) async fn within_close_deadline<T>(
+        &self,
+        close: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let timeout = async {
+            let mut since = Instant::now();
+            loop {
+                self.connections.clock().passed(since, self.connections.deadlines().close).await;
+                match self.driver.lock().link_progressed_at() {
+                    Some(progressed_at) if progressed_at > since => since = progressed_at,
+                    _ => return,
+                }
+            }
+        };
+
+        tokio::select! {
+            biased;
+            closed = close => closed,
+            () = timeout => Err(Error::of_writer(self.driver.lock().target(), WriteError::CloseUnknown)),
+        }
+    }
+
+    /// Closes the ledger at the last add confirmed, without waiting for later entries, and returns that entry.
+    ///
+    /// **Unconfirmed appends fail, although this call succeeds,** and a warning with their number is logged. Use
+    /// [`flush_and_close`](Self::flush_and_close) to include them.
     ///
     /// [`Error::Fenced`] means that another client has recovered or deleted the ledger. After a timeout,
     /// calling it again continues the close. Otherwise it returns the same result.
@@ -344,7 +487,7 @@ impl LedgerWriter {
             let outcome = self.connections.clock().timeout(deadline, closed).await;
 
             // After a timeout, the close may still take effect, so its outcome is unknown.
-            let target = || format!("ledger {}", self.id());
+            let target = || ledger_target(self.id());
             outcome.unwrap_or_else(|| Err(Error::of_writer(target(), WriteError::CloseUnknown)))
         };
         self.connections.runtime().run(close).await
@@ -365,6 +508,14 @@ impl LedgerWriter {
                 return value;
             }
             changed.await;
+        }
+    }
+}
+
+impl Drop for LedgerWriter {
+    fn drop(&mut self) {
+        if let Some(fence_watch) = self.fence_watch.get() {
+            fence_watch.abort();
         }
     }
 }

@@ -38,7 +38,7 @@ async fn write_all() -> Result<LogWriter, Error> {
     }
 
     let mut properties = client.log("orders").properties().await?;
-    properties.values = options().custom_metadata;
+    properties.values = custom_metadata();
     client.log("orders").set_properties(&mut properties).await?;
 
     let batches = BatchWriter::new(client.log("batches").take_over().await?);
@@ -64,7 +64,7 @@ async fn write_all() -> Result<LogWriter, Error> {
 /// Panics unless the cluster has what [`write`] wrote.
 pub(super) async fn assert_readable(client: &Client) {
     let found = client.list_ledgers(Some("custom")).next().await.unwrap().unwrap();
-    assert_eq!((found.custom, found.request), (options().custom_metadata, Some(REQUEST)));
+    assert_eq!((found.custom, found.request), (custom_metadata(), Some(REQUEST)));
     let again = client.create_ledger(options()).await.err();
     let is_known =
         matches!(again, Some(Error::AlreadyCreated { ledger, .. }) if ledger == found.ledger);
@@ -90,16 +90,19 @@ pub(super) async fn assert_readable(client: &Client) {
 
 /// Panics unless the cluster has the properties that [`write`] has written since 0.1.3.
 pub(super) async fn assert_properties(client: &Client) {
-    assert_eq!(client.log("orders").properties().await.unwrap().values, options().custom_metadata);
+    assert_eq!(client.log("orders").properties().await.unwrap().values, custom_metadata());
+}
+
+fn custom_metadata() -> BTreeMap<String, Bytes> {
+    BTreeMap::from([
+        ("purpose".to_owned(), Bytes::from("compat")),
+        ("bytes".to_owned(), Bytes::from(vec![0, 1, 2, 255])),
+    ])
 }
 
 fn options() -> CreateOptions {
-    let custom = BTreeMap::from([
-        ("purpose".to_owned(), Bytes::from("compat")),
-        ("bytes".to_owned(), Bytes::from(vec![0, 1, 2, 255])),
-    ]);
     let options = CreateOptions::default().with_namespace("custom");
-    options.with_custom_metadata(custom).with_request(REQUEST)
+    options.with_custom_metadata(custom_metadata()).with_request(REQUEST)
 }
 
 fn commands() -> impl Iterator<Item = String> {
