@@ -10,7 +10,7 @@
 
 enum { WORDS_MAX = 16, OBJECTS_MAX = 1024, HEADER_BYTES = 28 };
 
-/* A writer or a consumer. */
+/* A writer, a ledger or a consumer. */
 typedef struct {
     char name[32];
     inkfast_handle handle;
@@ -34,6 +34,8 @@ static uint64_t properties_log, properties_version;
 /* The words of the command, the last call, and the results so far. */
 static char *words[WORDS_MAX];
 static inkfast_call last;
+/* The custom metadata among the options of the command. */
+static inkfast_handle custom_metadata;
 static FILE *results;
 
 #define TEXT(text) (text), strlen(text)
@@ -88,7 +90,9 @@ static inkfast_handle options_from(int word) {
     for (; words[word] != NULL; word++) {
         char *name = words[word], *value = strchr(name, '=');
         *value++ = 0;
-        if (strcmp(name, "announce") == 0) inkfast_options_bytes(options, name, TEXT(value));
+        if (strcmp(name, "announce") == 0 || strcmp(name, "namespace") == 0)
+            inkfast_options_bytes(options, name, TEXT(value));
+        else if (strncmp(name, "custom.", 7) == 0) inkfast_options_bytes(custom_metadata, name + 7, TEXT(value));
         else if (strcmp(name, "after") != 0) inkfast_options_number(options, name, strtoll(value, NULL, 10));
         else if (strcmp(value, "none") == 0) inkfast_options_number(options, "only_new", 1);
         else inkfast_options_number(options, name, named(value)->number);
@@ -201,12 +205,22 @@ static int open_object(inkfast_call call, const char *handle, const char *printe
     return 1;
 }
 
-/* These three return 1 for success, 0 after a call that has failed, and -1 for another command. */
+/* These four return 1 for success, 0 after a call that has failed, and -1 for another command. */
 static int on_object(inkfast_handle options) {
     Object *object = named(words[1]);
     inkfast_handle it = object->handle;
     if (is("epoch")) return fprintf(results, " %" PRId64, object->number) > 0;
     if (is("append")) return append(it, TEXT(words[2])) > 0;
+    if (is("attempt")) {
+        int64_t position = submit(it, TEXT(words[2]));
+        if (position >= 0 && run(inkfast_confirmed(it, (uint64_t)position))) return fprintf(results, " 0 1") > 0;
+        return fprintf(results, " %d %" PRId64, inkfast_wait(last, 0), field("may_have_happened")) > 0;
+    }
+    if (is("abort")) {
+        release(object);
+        return 1;
+    }
+    if (is("length")) return show(inkfast_status(it), "length");
     if (is("large")) {
         void *zeros = calloc((size_t)argument(2), 1);
         int is_ok = append(it, zeros, (size_t)argument(2)) > 0;
@@ -242,6 +256,55 @@ static int on_object(inkfast_handle options) {
     return print_item(item) > 0;
 }
 
+static int open_ledger(inkfast_call call) {
+    static const char *const states[] = {"", "open", "in_recovery", "closed"};
+    if (!open_object(call, "ledger", "", "ledger")) return 0;
+    inkfast_handle ledger = named(words[1])->handle;
+    if (!run(inkfast_ledger_metadata(ledger))) return 0;
+    fprintf(results, " %s", states[field("state")]);
+    return show(inkfast_ledger_metadata(ledger), "last_entry length");
+}
+
+static int print_metadata(inkfast_handle ledger) {
+    if (!show(inkfast_ledger_metadata(ledger), "id")) return 0;
+    print_bytes("namespace", 0);
+    show(inkfast_ledger_metadata(ledger), "ensemble write_quorum ack_quorum");
+    uint64_t ensemble = (uint64_t)field("ensemble");
+    for (uint64_t index = 0; inkfast_result_number(last, "fragments", index) >= 0; index++) {
+        int bookies = 0;
+        for (uint64_t place = 0; place < ensemble; place++)
+            bookies += inkfast_result_bytes(last, "bookies", index * ensemble + place, NULL, 0) > 0;
+        fprintf(results, " %" PRId64 "/%d", inkfast_result_number(last, "fragments", index), bookies);
+    }
+    char value[256];
+    for (uint64_t index = 0; print_bytes("custom_names", index); index++)
+        fprintf(results, ":%.*s", (int)inkfast_result_bytes(last, "custom_values", index, value, sizeof value), value);
+    return 1;
+}
+
+static int on_ledger(inkfast_handle options) {
+    if (is("create_ledger"))
+        return open_object(inkfast_create_ledger(client, options, custom_metadata), "writer", "id", "id");
+    if (is("open_ledger")) return open_ledger(inkfast_open_ledger(client, (uint64_t)argument(2)));
+    if (is("recover_ledger")) return open_ledger(inkfast_recover_ledger(client, (uint64_t)argument(2)));
+    if (is("delete_ledger")) return run(inkfast_delete_ledger(client, (uint64_t)argument(1)));
+    if (is("ledgers")) {
+        if (strcmp(words[1], "-") != 0) inkfast_options_bytes(options, "namespace", TEXT(words[1]));
+        if (!run(inkfast_list_ledgers(client, options))) return 0;
+        for (uint64_t index = 0; inkfast_result_number(last, "ids", index) >= 0; index++)
+            fprintf(results, " %" PRId64, inkfast_result_number(last, "ids", index));
+        return 1;
+    }
+    inkfast_handle ledger = named(words[1])->handle;
+    if (is("metadata")) return print_metadata(ledger);
+    if (is("last_confirmed")) return show(inkfast_last_add_confirmed(ledger), "last_entry");
+    if (!is("entries") && !is("follow")) return on_object(options);
+    set_unless_absent(options, "from", 2);
+    if (is("entries")) set_unless_absent(options, "to", 3);
+    else inkfast_options_number(options, "follow", 1);
+    return print_items(inkfast_ledger_read(ledger, options), is("entries") ? INT64_MAX : argument(3));
+}
+
 static int on_cursor(inkfast_handle options) {
     if (is("cursors")) {
         if (!run(inkfast_cursors(LOG(1)))) return 0;
@@ -257,7 +320,7 @@ static int on_cursor(inkfast_handle options) {
     if (is("cursor_set"))
         return run(inkfast_cursor_set(LOG(1), TEXT(words[2]), (uint64_t)argument(3), (uint64_t)cursor_version));
     if (is("cursor_delete")) return run(inkfast_cursor_delete(LOG(1), TEXT(words[2])));
-    if (!is("consumer")) return on_object(options);
+    if (!is("consumer")) return on_ledger(options);
     inkfast_options_number(options, "at_end", strcmp(words[4], "end") == 0);
     return open_object(inkfast_consumer(LOG(2), TEXT(words[3]), options), "reader", "position", "position");
 }
@@ -335,10 +398,15 @@ int main(void) {
         char *text;
         size_t length;
         results = open_memstream(&text, &length);
-        int first_option = is("campaign") ? 4 : is("take") ? 3 : is("set_options") ? 2 : WORDS_MAX - 1;
+        int first_option = WORDS_MAX - 1;
+        if (is("set_options") || is("create_ledger")) first_option = 2;
+        if (is("take")) first_option = 3;
+        if (is("campaign")) first_option = 4;
+        custom_metadata = inkfast_options_new();
         inkfast_handle options = options_from(first_option);
         int outcome = execute(options);
         inkfast_free(options);
+        inkfast_free(custom_metadata);
         fclose(results);
         if (outcome < 0) return 2;
         if (outcome > 0) printf("ok%s", text);

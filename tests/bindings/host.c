@@ -55,6 +55,23 @@ static void bad_input(inkfast_handle client, inkfast_handle writer) {
     assert(inkfast_free(reservation) == INKFAST_OK && inkfast_wait(reservation, 0) == INKFAST_BAD_HANDLE);
 }
 
+static void bad_input_for_ledgers(inkfast_handle client) {
+    inkfast_handle reserved = inkfast_options_new();
+    assert(inkfast_options_bytes(reserved, "inkfast.group", "x", 1) == INKFAST_OK);
+    assert(code_of(inkfast_create_ledger(client, 0, reserved)) == INKFAST_INVALID);
+    assert(code_of(inkfast_create_ledger(client, option("segment_bytes", 1), 0)) == INKFAST_INVALID);
+    assert(code_of(inkfast_open_ledger(client, UINT64_MAX)) == INKFAST_INVALID);
+
+    inkfast_handle writer = finish(inkfast_create_ledger(client, 0, 0), "writer");
+    assert(code_of(inkfast_ledger_read(writer, 0)) == INKFAST_BAD_HANDLE);
+    assert(code_of(inkfast_ensure_linearizable(writer)) == INKFAST_INVALID);
+    assert(code_of(inkfast_close(writer, option("seal", 1))) == INKFAST_INVALID);
+    /* The writer is still usable, and its close flushes. */
+    inkfast_call reservation = inkfast_reserve(writer, 1);
+    assert(inkfast_wait(reservation, TIMEOUT) == INKFAST_OK && inkfast_append(writer, reservation, "a", 1) == 0);
+    assert(finish(inkfast_close(writer, 0), "end") == 1);
+}
+
 static void cancelled_calls_lose_nothing(inkfast_handle client, inkfast_handle writer) {
     inkfast_handle reader = finish(inkfast_consumer(client, "x", 1, "c", 1, 0), "reader");
     inkfast_handle queue = inkfast_queue_new();
@@ -123,6 +140,7 @@ int main(void) {
     inkfast_handle client = finish(inkfast_connect(0), "client");
     inkfast_handle writer = finish(inkfast_take_over(client, "x", 1, 0), "writer");
     bad_input(client, writer);
+    bad_input_for_ledgers(client);
     /* The writer keeps its client alive. */
     cancelled_calls_lose_nothing(client, writer);
     assert(inkfast_free(client) == INKFAST_OK);

@@ -13,6 +13,7 @@ use tokio::runtime::Runtime;
 use driver::{Driver, Language, compile, root, sources};
 
 mod archive;
+mod crash;
 mod driver;
 mod failover;
 mod rust_driver;
@@ -97,6 +98,7 @@ fn programs_in_c_run() {
         String::from_utf8(output.stdout).unwrap()
     };
     assert_eq!(run("client/c/examples/append_and_read.c", &[]), "position 0: first\n");
+    assert_eq!(run("client/c/examples/ledger.c", &[]), "entry 0: first\n");
     assert!(run("client/c/examples/bench.c", &["100", "10", "0.1"]).starts_with("entries/s "));
     run("tests/bindings/host.c", &[]);
     runtime.block_on(cluster.stop());

@@ -7,9 +7,10 @@ use std::ops::Bound;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures::{StreamExt, TryStreamExt};
+use inkfast::ledger::{CreateOptions, Entry, EntryId, LedgerReader, LedgerState, LedgerWriter};
 use inkfast::{
     Client, Consumer, CursorVersion, Error, Log, LogOptions, LogWriter, Properties, Record,
-    Replication, Retention, Start,
+    Replication, Retention, Start, WriterStatus,
 };
 
 type Results = Result<Vec<String>, Error>;
@@ -17,6 +18,8 @@ type Results = Result<Vec<String>, Error>;
 struct State {
     client: Client,
     writers: BTreeMap<String, LogWriter>,
+    ledger_writers: BTreeMap<String, LedgerWriter>,
+    ledger_readers: BTreeMap<String, LedgerReader>,
     consumers: BTreeMap<String, Consumer>,
     version: CursorVersion,
     properties: Option<Properties>,
@@ -33,6 +36,8 @@ async fn run() {
     let mut state = State {
         client,
         writers: BTreeMap::new(),
+        ledger_writers: BTreeMap::new(),
+        ledger_readers: BTreeMap::new(),
         consumers: BTreeMap::new(),
         version: CursorVersion::UNSET,
         properties: None,
@@ -51,6 +56,52 @@ async fn run() {
 
 impl State {
     async fn execute(&mut self, words: &[&str]) -> Results {
+        match *words {
+            ["create_ledger", name, ref options @ ..] => {
+                let writer = self.client.create_ledger(create_options(options)?).await?;
+                let id = writer.id();
+                self.ledger_writers.insert(name.to_owned(), writer);
+                one(id)
+            }
+            ["open_ledger", name, id] => {
+                let reader = self.client.open_ledger(id.parse()?).await?;
+                self.add_ledger_reader(name, reader)
+            }
+            ["recover_ledger", name, id] => {
+                let reader = self.client.recover_ledger(id.parse()?).await?;
+                self.add_ledger_reader(name, reader)
+            }
+            ["delete_ledger", id] => self.client.delete_ledger(id.parse()?).await.map(none),
+            ["ledgers", namespace] => {
+                let ledgers = self.client.list_ledgers(Some(namespace).filter(|name| *name != "-"));
+                ledgers.map_ok(|metadata| metadata.ledger.to_string()).try_collect().await
+            }
+            ["abort", name] => {
+                self.ledger_writers.remove(name);
+                self.writers.remove(name);
+                Ok(Vec::new())
+            }
+            [command, name, ref rest @ ..] if self.ledger_writers.contains_key(name) => {
+                on_ledger_writer(&self.ledger_writers[name], command, rest).await
+            }
+            [command, name, ref rest @ ..] if self.ledger_readers.contains_key(name) => {
+                on_ledger_reader(&self.ledger_readers[name], command, rest).await
+            }
+            _ => self.execute_for_logs(words).await,
+        }
+    }
+
+    fn add_ledger_reader(&mut self, name: &str, reader: LedgerReader) -> Results {
+        let state = match reader.metadata().state {
+            LedgerState::Open => "open - -".to_owned(),
+            LedgerState::InRecovery => "in_recovery - -".to_owned(),
+            LedgerState::Closed { last, length } => format!("closed {} {length}", or_dash(last)),
+        };
+        self.ledger_readers.insert(name.to_owned(), reader);
+        one(state)
+    }
+
+    async fn execute_for_logs(&mut self, words: &[&str]) -> Results {
         let log = |name| self.client.log(name);
         match *words {
             ["take", writer, name, ref options @ ..] => {
@@ -141,10 +192,77 @@ impl State {
     }
 }
 
+async fn on_ledger_writer(writer: &LedgerWriter, command: &str, rest: &[&str]) -> Results {
+    let append = async |payload: Vec<u8>| writer.append(payload).await?.await;
+    match (command, rest) {
+        ("append", [text]) => one(append(text.as_bytes().to_vec()).await?),
+        ("attempt", [text]) => attempted(append(text.as_bytes().to_vec()).await),
+        ("large", [bytes]) => one(append(vec![0; bytes.parse().unwrap()]).await?),
+        ("burst", [prefix, count]) => {
+            let mut appends = Vec::new();
+            for index in 0..number(count) {
+                let Ok(append) = writer.append(format!("{prefix}{index}")).await else { break };
+                appends.push(append);
+            }
+            let mut results = Vec::new();
+            for append in appends {
+                let entry = append.entry();
+                let code = append.await.map_or_else(|error| error.code(), |_| 0);
+                results.push(format!("{entry}:{code}"));
+            }
+            Ok(results)
+        }
+        ("replay", [from, to]) => {
+            writer.read(entry_range(from, to)).map_ok(show_entry).try_collect().await
+        }
+        ("length", []) => one(writer.length()),
+        ("flush", []) => one(EntryId::after(writer.flush().await?)),
+        ("close", []) => one(EntryId::after(writer.flush_and_close().await?)),
+        ("closed", []) => Err(writer.closed().await),
+        ("status", []) => show_status(writer.is_closed(), &writer.status()),
+        _ => panic!("{command} {rest:?}"),
+    }
+}
+
+async fn on_ledger_reader(reader: &LedgerReader, command: &str, rest: &[&str]) -> Results {
+    match (command, rest) {
+        ("metadata", []) => {
+            let metadata = reader.metadata();
+            let replication = metadata.replication;
+            let mut results = vec![
+                metadata.ledger.to_string(),
+                metadata.namespace,
+                replication.ensemble().to_string(),
+                replication.write_quorum().to_string(),
+                replication.ack_quorum().to_string(),
+            ];
+            for fragment in metadata.fragments {
+                results.push(format!("{}/{}", fragment.first, fragment.ensemble.len()));
+            }
+            for (key, value) in metadata.custom {
+                results.push(format!("{key}:{}", text(&value)));
+            }
+            Ok(results)
+        }
+        ("last_confirmed", []) => one(or_dash(reader.last_add_confirmed().await?)),
+        ("entries", [from, to]) => {
+            reader.read(entry_range(from, to)).map_ok(show_entry).try_collect().await
+        }
+        ("follow", [from, count]) => {
+            let entries = reader.tail(EntryId::new(number(from))).take(count.parse().unwrap());
+            entries.map_ok(show_entry).try_collect().await
+        }
+        _ => panic!("{command} {rest:?}"),
+    }
+}
+
 async fn on_writer(writer: &LogWriter, command: &str, rest: &[&str]) -> Results {
     match (command, rest) {
         ("epoch", []) => one(writer.epoch()),
         ("append", [text]) => one(writer.append((*text).to_owned()).await?.await?),
+        ("attempt", [text]) => {
+            attempted(async { writer.append((*text).to_owned()).await?.await }.await)
+        }
         ("large", [bytes]) => one(writer.append(vec![0; bytes.parse().unwrap()]).await?.await?),
         ("commands", texts) => {
             let encode = |text: &&str| {
@@ -175,15 +293,7 @@ async fn on_writer(writer: &LogWriter, command: &str, rest: &[&str]) -> Results 
         ("close", []) => one(writer.close().await?),
         ("finish", []) => one(writer.seal().await?),
         ("closed", []) => Err(writer.closed().await),
-        ("status", []) => {
-            let status = writer.status();
-            one(format!(
-                "{} {} {}",
-                u8::from(writer.is_closed()),
-                status.end,
-                status.unconfirmed_records
-            ))
-        }
+        ("status", []) => show_status(writer.is_closed(), &writer.status()),
         _ => panic!("{command} {rest:?}"),
     }
 }
@@ -284,6 +394,27 @@ async fn on_settings(log: &Log, command: &str, rest: &[&str]) -> Results {
     }
 }
 
+fn create_options(options: &[&str]) -> Result<CreateOptions, Error> {
+    let size = |name, default| option(options, name).map_or(default, |size| size.parse().unwrap());
+    let replication =
+        Replication::new(size("ensemble", 3), size("write_quorum", 3), size("ack_quorum", 2))?;
+    let custom =
+        options.iter().filter_map(|option| option.strip_prefix("custom.")?.split_once('='));
+    let custom = custom.map(|(key, value)| (key.to_owned(), value.to_owned().into()));
+    Ok(CreateOptions::default()
+        .with_replication(replication)
+        .with_namespace(option(options, "namespace").unwrap_or("default"))
+        .with_custom_metadata(custom.collect()))
+}
+
+fn entry_range(from: &str, to: &str) -> (Bound<EntryId>, Bound<EntryId>) {
+    let entry = |word: &str| word.parse().map(EntryId::new);
+    (
+        entry(from).map_or(Bound::Unbounded, Bound::Included),
+        entry(to).map_or(Bound::Unbounded, Bound::Excluded),
+    )
+}
+
 fn log_options(options: &[&str]) -> Result<Option<LogOptions>, Error> {
     let given = ["ensemble", "ack_quorum", "segment_bytes"]
         .map(|name| option(options, name).map(|it| it.parse().unwrap()));
@@ -321,6 +452,21 @@ fn text(bytes: &[u8]) -> String {
 
 fn show(record: &Record) -> String {
     format!("{}:{}", record.position, text(&record.bytes))
+}
+
+fn show_entry(entry: Entry) -> String {
+    format!("{}:{}", entry.id(), text(&entry.payload()))
+}
+
+fn show_status(is_closed: bool, status: &WriterStatus) -> Results {
+    one(format!("{} {} {}", u8::from(is_closed), status.end, status.unconfirmed_records))
+}
+
+fn attempted<T>(append: Result<T, Error>) -> Results {
+    match append {
+        Ok(_) => one("0 1"),
+        Err(error) => one(format!("{} {}", error.code(), u8::from(error.may_have_happened()))),
+    }
 }
 
 fn snake_case(value: impl std::fmt::Debug) -> String {

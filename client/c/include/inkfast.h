@@ -1,4 +1,4 @@
-/* The C interface of Inkfast, a replicated log store. This header is its reference.
+/* The C interface of Inkfast, a replicated store of ledgers and logs. This header is its reference.
  *
  * Objects are named by handles. A handle is never reused, and 0 is never valid. A wrong or freed handle is an error,
  * never a crash. Free each handle with inkfast_free.
@@ -38,7 +38,11 @@ enum {
     INKFAST_LOG_FULL = 7,
     INKFAST_CURSOR_MOVED = 8,
     INKFAST_NOT_ENOUGH_BOOKIES = 9,
+    INKFAST_LEDGER_NOT_FOUND = 10,
+    INKFAST_LEDGER_DELETED = 11,
     INKFAST_TOO_LARGE = 13,
+    INKFAST_BEYOND_END = 14,
+    INKFAST_NOT_CONFIRMED = 15,
     INKFAST_UNREADABLE = 16,
     INKFAST_NOT_RECOVERED = 17,
     INKFAST_WRITER_ENDED = 18,
@@ -52,6 +56,7 @@ enum {
     INKFAST_DENIED = 27,
     INKFAST_SEALED = 28,
     INKFAST_PROPERTIES_CHANGED = 29,
+    INKFAST_ENTRIES_LOST = 30,
     INKFAST_ARCHIVE_UNAVAILABLE = 31,
     INKFAST_DIVERGED = 32,
     INKFAST_RESTORING = 33,
@@ -79,6 +84,9 @@ enum {
     INKFAST_OUTCOME_TRIMMED = 4
 };
 
+/* The states of a ledger. */
+enum { INKFAST_LEDGER_OPEN = 1, INKFAST_LEDGER_IN_RECOVERY = 2, INKFAST_LEDGER_CLOSED = 3 };
+
 /* The levels of events. */
 enum { INKFAST_LEVEL_ERROR = 1, INKFAST_LEVEL_WARN = 2, INKFAST_LEVEL_INFO = 3 };
 
@@ -93,9 +101,9 @@ int64_t inkfast_version(void *buffer, uint64_t size);
  * Freeing a call cancels it. A cancelled reserve, confirmed, flush, closed or ready has no effect and loses no record.
  * Any other call may have taken effect.
  * Freeing a writer that is not closed is like a crash: its announcement ends, and calls that wait for its records fail
- * with INKFAST_UNKNOWN. If it has unconfirmed records, a warning reports their number. Other calls on a freed writer or
- * reader fail with INKFAST_CLOSED.
- * A freed client lives as long as its writers, readers and calls. */
+ * with INKFAST_UNKNOWN, or with INKFAST_CLOSED if it writes a ledger. If it has unconfirmed records, a warning reports
+ * their number. Other calls on a freed writer or reader fail with INKFAST_CLOSED.
+ * A freed client lives as long as its writers, ledgers, readers and calls. */
 int32_t inkfast_free(inkfast_handle handle);
 
 /* Creates an empty set of options. A function copies its options, and fails if it does not know one. Pass 0 for none. */
@@ -113,8 +121,8 @@ int32_t inkfast_wait(inkfast_call call, int64_t timeout);
  * A handle in a result is freed with the call, unless it was read. Each read returns the same handle.
  *
  * A failed call has the fields `message` (bytes), `kind`, `retryable` and `may_have_happened`. INKFAST_UNKNOWN adds
- * `epoch` and `position`, INKFAST_TRIMMED adds `first`, and INKFAST_LOST and INKFAST_DIVERGED add `from`
- * and `to`. */
+ * `epoch` and `position`, INKFAST_TRIMMED adds `first`, and INKFAST_LOST, INKFAST_ENTRIES_LOST and INKFAST_DIVERGED add
+ * `from` and `to`. */
 int64_t inkfast_result_number(inkfast_call call, const char *name, uint64_t index);
 int64_t inkfast_result_bytes(inkfast_call call, const char *name, uint64_t index, void *buffer, uint64_t size);
 
@@ -152,6 +160,43 @@ inkfast_call inkfast_list_logs(inkfast_handle client);
  * A latency is a summary, and also has the `_bucket` series of a histogram. */
 inkfast_call inkfast_metrics(inkfast_handle client);
 
+/* ---- Ledgers ---- */
+
+/* Creates a ledger. Result: `writer`, the ledger's `id`, and the client's `close_deadline` and `unconfirmed_bytes`.
+ * The functions for writers below append to it: a record is then an entry, and a position is the id of an entry.
+ *
+ * Options, with their defaults: `ensemble` (3), `write_quorum` (3), `ack_quorum` (2), the flags `strict_racks` and
+ * `survive_rack_loss`, `group` (bytes; absent) and `namespace` (bytes; "default"). `custom_metadata` is a second set of
+ * options, all with bytes, or 0. It has at most 64 KiB, and no name that starts with "inkfast.". */
+inkfast_call inkfast_create_ledger(inkfast_handle client, inkfast_handle options, inkfast_handle custom_metadata);
+/* Opens a ledger for reading, and does not fence its writer. Result: the handle `ledger`. */
+inkfast_call inkfast_open_ledger(inkfast_handle client, uint64_t id);
+/* Like inkfast_open_ledger, but first fences the writer and closes the ledger, with all entries that were confirmed.
+ * It is safe to repeat. */
+inkfast_call inkfast_recover_ledger(inkfast_handle client, uint64_t id);
+/* Deletes a ledger in any state. */
+inkfast_call inkfast_delete_ledger(inkfast_handle client, uint64_t id);
+/* Result: `ids`, a list in ascending order. Option: `namespace` (bytes); by default, all namespaces are listed.
+ * The segments of logs are ledgers too, in the namespace "default". */
+inkfast_call inkfast_list_ledgers(inkfast_handle client, inkfast_handle options);
+
+/* Returns the metadata that was last read. Sends no request, and has finished when it returns.
+ *
+ * Result: `id`, `state`, `last_entry` (absent unless the ledger is closed and has entries), `length` (in bytes; absent
+ * unless it is closed), `owner` (bytes), `log` (bytes; absent unless the ledger is a segment of a log), `created_at`,
+ * and the options of inkfast_create_ledger. `custom_names` and `custom_values` are two lists of bytes. The list
+ * `fragments` has the first entry of each fragment, and the list `bookies` has `ensemble` items (bytes) for each. */
+inkfast_call inkfast_ledger_metadata(inkfast_handle ledger);
+/* Result: `last_entry`, the highest entry that can be read; absent if there is none. If the writer has crashed, later
+ * entries may have been confirmed to it: inkfast_recover_ledger finds them. */
+inkfast_call inkfast_last_add_confirmed(inkfast_handle ledger);
+/* Reads entries. Sends no request, and has finished when it returns. Result: `reader`, whose items have no epoch.
+ *
+ * Options: `from` (0); and either `to`, the exclusive end, or the flag `follow`, which waits for new entries until the
+ * ledger is closed. Without either, the read ends with the last add confirmed. If `to` is beyond that, the reader
+ * fails with INKFAST_BEYOND_END, or with INKFAST_NOT_CONFIRMED while the ledger is not closed. */
+inkfast_call inkfast_ledger_read(inkfast_handle ledger, inkfast_handle options);
+
 /* ---- Writers ---- */
 
 /* Takes over a log, creates it if necessary, and fences its previous writer. Result: `writer`, `epoch`, and `next`,
@@ -181,21 +226,26 @@ inkfast_call inkfast_reserve(inkfast_handle writer, uint64_t length);
  *
  * Records are confirmed in order, so one call for the oldest pending record serves all. After an error, ask for each
  * remaining position: their outcomes can differ. INKFAST_UNKNOWN means that the record may be in the log, and any other
- * error of the writer that it is not. If the outcome is known, the call has finished when it is returned. */
+ * error of the writer that it is not. If the outcome is known, the call has finished when it is returned.
+ *
+ * A ledger differs: after any error of its writer, even INKFAST_FENCED, the entry may be in the ledger, and the error has
+ * the flag `may_have_happened`. inkfast_recover_ledger decides it. */
 inkfast_call inkfast_confirmed(inkfast_handle writer, uint64_t position);
 /* Waits for all records appended so far, and fails like the first one that fails. Result: `end`. */
 inkfast_call inkfast_flush(inkfast_handle writer);
 /* Like inkfast_flush, and verifies that no other client has taken over. Concurrent calls share a request. Result:
- * `end`. */
+ * `end`. It is only for logs. */
 inkfast_call inkfast_ensure_linearizable(inkfast_handle writer);
 /* Waits until the writer has terminated, and fails with the reason. */
 inkfast_call inkfast_closed(inkfast_handle writer);
 /* Flushes and closes the writer, and withdraws its announcement. Result: `end`. Option: the flag `seal`, which also
- * seals the log. */
+ * seals the log. If the flush of a ledger fails, the call still tries to close the ledger after its last confirmed
+ * entry, and then fails like the flush. */
 inkfast_call inkfast_close(inkfast_handle writer, inkfast_handle options);
 /* Sends no request, and has finished when it returns. Result: the flag `is_closed`, `end` (the position of the next
  * record), `unconfirmed_records`, `unconfirmed_bytes`, `oldest_unconfirmed` (an age; may be absent), `latency_us` (in
- * microseconds), `missing_bookies`, `bookie_failures`, and `bookies`, a list of bytes. */
+ * microseconds), `missing_bookies`, `bookie_failures`, and `bookies`, a list of bytes. The writer of a ledger adds
+ * `length`, the bytes of its entries. */
 inkfast_call inkfast_status(inkfast_handle writer);
 
 /* ---- Readers ---- */

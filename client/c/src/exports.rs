@@ -18,7 +18,7 @@ use crate::fields::{OptionSet, Options, Value};
 use crate::log::on_log;
 use crate::process::{after_fork, before_fork};
 use crate::queue::Queue;
-use crate::{events, handles, log, reader, session, writer};
+use crate::{events, handles, ledger, log, reader, session, writer};
 
 type ForkHandler = Option<extern "C" fn()>;
 
@@ -239,6 +239,17 @@ calls! {
     fn inkfast_disconnect(client: u64) { session::disconnect(client) }
     fn inkfast_list_logs(client: u64) { session::list_logs(client) }
     fn inkfast_metrics(client: u64) { session::metrics(client) }
+
+    fn inkfast_create_ledger(client: u64, options: u64, custom_metadata: u64) {
+        ledger::create(client, options, custom_metadata)
+    }
+    fn inkfast_open_ledger(client: u64, id: u64) { ledger::open(client, id) }
+    fn inkfast_recover_ledger(client: u64, id: u64) { ledger::recover(client, id) }
+    fn inkfast_delete_ledger(client: u64, id: u64) { ledger::delete(client, id) }
+    fn inkfast_list_ledgers(client: u64, options: u64) { ledger::list(client, options) }
+    fn inkfast_ledger_metadata(ledger: u64) { ledger::metadata(ledger) }
+    fn inkfast_last_add_confirmed(ledger: u64) { ledger::last_add_confirmed(ledger) }
+    fn inkfast_ledger_read(ledger: u64, options: u64) { ledger::read(ledger, options) }
 
     fn inkfast_take_over(client: u64, log: Input, length: u64, options: u64) {
         writer::take_over(client, log.text(length)?, options, false)

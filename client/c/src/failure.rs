@@ -14,6 +14,8 @@ pub(crate) enum Failure {
         error: Error,
         cause: String,
     },
+    /// The error of appends to a ledger, whose entries may be in the ledger all the same.
+    EntriesInDoubt(Error),
     ReaderFreed,
     BadHandle,
     Forked,
@@ -36,10 +38,12 @@ impl Failure {
         let code_of = |error: &Error| i32::try_from(error.code()).unwrap_or(i32::MAX);
         match self {
             // The runtime ends only with its client, so both cases mean that something was closed.
-            Self::Library(Error::RuntimeEnded { .. }) | Self::ReaderFreed => {
-                code_of(&Error::Closed(String::new()))
-            }
-            Self::Library(error) | Self::UnknownOutcome { error, .. } => code_of(error),
+            Self::Library(Error::RuntimeEnded { .. })
+            | Self::EntriesInDoubt(Error::RuntimeEnded { .. })
+            | Self::ReaderFreed => code_of(&Error::Closed(String::new())),
+            Self::Library(error)
+            | Self::UnknownOutcome { error, .. }
+            | Self::EntriesInDoubt(error) => code_of(error),
             Self::BadHandle => 101,
             Self::Forked => 102,
             Self::Internal => 103,
@@ -53,6 +57,10 @@ impl Failure {
             }
             Self::Library(error) => error.to_string(),
             Self::UnknownOutcome { error, cause } => format!("{error}; cause: {cause}"),
+            Self::EntriesInDoubt(error) => format!(
+                "{}; unconfirmed entries may or may not be in the ledger: recover it to find out",
+                Self::Library(error.clone()).message()
+            ),
             Self::ReaderFreed => "the reader is closed".to_owned(),
             Self::BadHandle => "the handle was freed, or is of another type".to_owned(),
             Self::Forked => {
@@ -67,7 +75,10 @@ impl Failure {
 
     /// Returns a numeric field of the error, or `None` if the error lacks it. A flag is 0 or 1.
     pub(crate) fn number(&self, name: &str) -> Option<u64> {
-        let (Self::Library(error) | Self::UnknownOutcome { error, .. }) = self else {
+        let (Self::Library(error)
+        | Self::UnknownOutcome { error, .. }
+        | Self::EntriesInDoubt(error)) = self
+        else {
             return match name {
                 "kind" if matches!(self, Self::ReaderFreed) => Some(kind(ErrorKind::Ended)),
                 "kind" => Some(kind(ErrorKind::Invalid)),
@@ -81,6 +92,7 @@ impl Failure {
         match (name, error) {
             ("kind", _) => Some(kind(error.kind())),
             ("retryable", _) => Some(error.is_retryable().into()),
+            ("may_have_happened", _) if matches!(self, Self::EntriesInDoubt(_)) => Some(1),
             ("may_have_happened", _) => Some(error.may_have_happened().into()),
             ("epoch", Error::Unknown { epoch: number, .. })
             | ("position", Error::Unknown { position: number, .. })
@@ -89,6 +101,8 @@ impl Failure {
             | ("to", Error::Lost { to: number, .. } | Error::Diverged { to: number, .. }) => {
                 Some(*number)
             }
+            ("from", Error::EntriesLost { from: entry, .. })
+            | ("to", Error::EntriesLost { to: entry, .. }) => Some(entry.get()),
             _ => None,
         }
     }

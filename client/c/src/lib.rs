@@ -11,7 +11,8 @@
 //! | `process` | the state of the whole process, and its replacement after `fork` |
 //! | `call`, `queue`, `fields`, `failure` | operations in progress, and their options and results |
 //! | `session` | a client with its runtime |
-//! | `writer`, `reader`, `log`, `events`, `metrics`, `recorder` | the operations |
+//! | `target` | what a writer appends to: a log or a ledger |
+//! | `writer`, `reader`, `ledger`, `log`, `events`, `metrics`, `recorder` | the operations |
 //!
 //! `tests/bindings/statics.txt` lists every process-wide value of the library, with the reason why `fork` leaves it usable.
 
@@ -23,6 +24,7 @@ mod exports;
 mod failure;
 mod fields;
 mod handles;
+mod ledger;
 mod log;
 mod metrics;
 mod object;
@@ -31,6 +33,7 @@ mod queue;
 mod reader;
 mod recorder;
 mod session;
+mod target;
 mod writer;
 
 /// Locks a mutex, even after a panic: that has already failed its own call.

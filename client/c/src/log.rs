@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use inkfast::{Bytes, Log, LogOptions, Outcome, Properties, Replication, Retention};
+use inkfast::{Bytes, Group, Log, LogOptions, Outcome, Properties, Replication, Retention};
 
 use crate::call::{CallResult, Started, Work};
 use crate::failure::Failure;
@@ -137,24 +137,32 @@ pub(crate) async fn get_options(log: Log) -> CallResult {
 pub(crate) fn read_options(options: &mut Options) -> Result<Option<LogOptions>, Failure> {
     let unread_before = options.len();
     let default = LogOptions::default();
-    let replication = Replication::new(
-        options.size("ensemble")?.unwrap_or_else(|| default.replication.ensemble()),
-        options.size("write_quorum")?.unwrap_or_else(|| default.replication.write_quorum()),
-        options.size("ack_quorum")?.unwrap_or_else(|| default.replication.ack_quorum()),
-    );
-    let group: Result<Option<inkfast::Group>, _> =
-        options.text("group")?.as_deref().map(str::parse).transpose();
     let log_options = default
-        .with_replication(replication.map_err(Failure::invalid)?)
+        .with_replication(read_replication(options)?)
         .with_strict_racks(options.flag("strict_racks")?)
         .with_survive_rack_loss(options.flag("survive_rack_loss")?)
-        .with_group(group.map_err(Failure::invalid)?)
+        .with_group(read_group(options)?)
         .with_segment_bytes(options.number("segment_bytes")?.unwrap_or(default.segment_bytes))
         .with_segment_age(options.duration("segment_age")?.unwrap_or(default.segment_age));
 
     // Reading an option removes it.
     let is_any_set = options.len() < unread_before;
     Ok(is_any_set.then_some(log_options))
+}
+
+/// Removes the ensemble size and the quorums from `options`, and fills in defaults for the unset ones.
+pub(crate) fn read_replication(options: &mut Options) -> Result<Replication, Failure> {
+    let default = Replication::DEFAULT;
+    let replication = Replication::new(
+        options.size("ensemble")?.unwrap_or_else(|| default.ensemble()),
+        options.size("write_quorum")?.unwrap_or_else(|| default.write_quorum()),
+        options.size("ack_quorum")?.unwrap_or_else(|| default.ack_quorum()),
+    );
+    replication.map_err(Failure::invalid)
+}
+
+pub(crate) fn read_group(options: &mut Options) -> Result<Option<Group>, Failure> {
+    options.text("group")?.as_deref().map(str::parse).transpose().map_err(Failure::invalid)
 }
 
 pub(crate) async fn set_options(log: Log, options: Option<LogOptions>) -> CallResult {

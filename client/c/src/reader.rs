@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use futures::stream::{BoxStream, Stream, StreamExt};
 use futures::{FutureExt, TryStreamExt};
+use inkfast::ledger::Entry;
 use inkfast::{Bytes, Consumer, Error, Leader, Record, Start};
 use tokio::sync::{MutexGuard, watch};
 
@@ -78,6 +79,17 @@ impl From<Record> for Item {
             epoch: Some(epoch),
             time_ms: Some(unix_time_ms(time)),
             bytes: Some(bytes),
+        }
+    }
+}
+
+impl From<Entry> for Item {
+    fn from(entry: Entry) -> Self {
+        Self {
+            position: Some(entry.id().get()),
+            epoch: None,
+            time_ms: Some(entry.header().written_at_ms),
+            bytes: Some(entry.payload()),
         }
     }
 }

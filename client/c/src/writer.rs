@@ -1,25 +1,27 @@
-//! Takeovers, and the calls on a writer.
+//! Takeovers, and the calls on the writer of a log or a ledger.
 
 use std::any::Any;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt};
-use inkfast::{Append, Bytes, Error, Log, LogWriter, PAYLOAD_BYTES_MAX, Reserved};
+use inkfast::ledger::EntryId;
+use inkfast::{Bytes, Error, Log, LogWriter, PAYLOAD_BYTES_MAX, Reserved};
 
 use crate::call::{Call, CallResult, Started, Work};
 use crate::failure::Failure;
-use crate::fields::{Options, Value};
+use crate::fields::{Fields, Options, Value};
 use crate::handles;
 use crate::object::{Freed, Object};
-use crate::session::{Threads, on_client};
+use crate::session::{Session, Threads, on_client};
+use crate::target::Target;
 use crate::{lock, log, reader};
 
 /// The longest lease that the metastore grants.
 const LEASE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 pub(crate) struct Writer {
-    writer: LogWriter,
+    target: Target,
     freed: Freed,
     /// Last, so that the runtime outlives the writer.
     threads: Arc<Threads>,
@@ -35,7 +37,7 @@ struct Reservation {
 impl Object for Writer {
     fn on_free(&self) {
         // The last call drops the writer later, and the process may have ended by then.
-        self.writer.warn_of_unconfirmed();
+        self.target.warn_of_unconfirmed();
         self.freed.set();
     }
 }
@@ -51,17 +53,22 @@ pub(crate) fn take_over(client: u64, log: &str, options: u64, is_campaign: bool)
             let writer = takeover.await?;
             let epoch = writer.epoch();
             let next_position = writer.status().end;
-            let writer =
-                Arc::new(Writer { writer, freed: Freed::default(), threads: session.threads });
-            Ok(vec![
-                ("writer", Value::Object(writer)),
-                ("epoch", epoch.into()),
-                ("next", next_position.into()),
-                ("close_deadline", session.deadlines.close.into()),
-                ("unconfirmed_bytes", session.budgets.unconfirmed_bytes.into()),
-            ])
+            let mut fields = fields(Target::Log(writer), session);
+            fields.push(("epoch", epoch.into()));
+            fields.push(("next", next_position.into()));
+            Ok(fields)
         }
     })
+}
+
+/// Returns the fields that the result of a call has for every new writer.
+pub(crate) fn fields(target: Target, session: Session) -> Fields {
+    let writer = Writer { target, freed: Freed::default(), threads: session.threads };
+    vec![
+        ("writer", Value::Object(Arc::new(writer))),
+        ("close_deadline", session.deadlines.close.into()),
+        ("unconfirmed_bytes", session.budgets.unconfirmed_bytes.into()),
+    ]
 }
 
 /// Returns a function that begins the takeover or the campaign that some options describe.
@@ -123,10 +130,11 @@ pub(crate) fn append(writer: u64, reservation: u64, record: &[u8]) -> Result<u64
     }
 
     let appended = match reservation {
-        0 => writer.writer.try_append(Bytes::copy_from_slice(record)),
-        call => writer
-            .take_reservation(&*handles::get(call)?, record.len())?
-            .append(Bytes::copy_from_slice(record)),
+        0 => writer.target.try_append(Bytes::copy_from_slice(record)),
+        call => {
+            let reserved = writer.take_reservation(&*handles::get(call)?, record.len())?;
+            reserved.append(Bytes::copy_from_slice(record)).map(|append| append.position())
+        }
     };
     position_of(appended)
 }
@@ -137,12 +145,12 @@ pub(crate) fn append_grouped(writer: u64, record: &[u8]) -> Result<u64, Failure>
     if record.len() > PAYLOAD_BYTES_MAX {
         return Err(Error::EntryTooLarge(record.len()).into());
     }
-    position_of(writer.writer.try_append_grouped(Bytes::copy_from_slice(record)))
+    position_of(writer.target.try_append_grouped(Bytes::copy_from_slice(record)))
 }
 
-fn position_of(appended: Result<Append, Error>) -> Result<u64, Failure> {
+fn position_of(appended: Result<u64, Error>) -> Result<u64, Failure> {
     match appended {
-        Ok(append) => Ok(append.position()),
+        Ok(position) => Ok(position),
         Err(Error::BudgetFull) => Err(Error::BudgetFull.into()),
         // Any other error is reported as the writer's end. The texts are empty, because the caller gets only the code.
         Err(_) => Err(Error::WriterEnded { writer: String::new(), why: String::new() }.into()),
@@ -157,9 +165,8 @@ pub(crate) fn reserve(writer: u64, length: u64) -> Started {
     }
 
     on_writer(writer, None, move |writer| async move {
-        // The reservation outlives this task, so it must not borrow the writer. `append` takes it out of the mutex.
-        let detached = writer.writer.reserve(length).await?.detach();
-        let reserved = Mutex::new(Some(detached));
+        // The reservation outlives this task. `append` takes it out of the mutex.
+        let reserved = Mutex::new(Some(writer.target.reserve(length).await?));
         let reservation = Reservation { writer: Arc::downgrade(&writer), length, reserved };
         Ok(vec![("reservation", Value::Object(Arc::new(reservation)))])
     })
@@ -167,45 +174,47 @@ pub(crate) fn reserve(writer: u64, length: u64) -> Started {
 
 pub(crate) fn confirmed(writer: u64, position: u64) -> Started {
     let object = handles::get::<Writer>(writer)?;
-    if let Some(known) = object.writer.confirmed(position).now_or_never() {
+    if let Some(known) = object.target.confirmed(position).now_or_never() {
         return Ok(Call::finished(object.end(known)));
     }
-    let work = |it: Arc<Writer>| async move { it.end(it.writer.confirmed(position).await) };
+    let work = |it: Arc<Writer>| async move { it.end(it.target.confirmed(position).await) };
     on_writer(writer, Some(position), work)
 }
 
 pub(crate) fn read(writer: u64, options: u64) -> Started {
     let writer = handles::get::<Writer>(writer)?;
     let range = Options::read(options, reader::read_range)?;
-    Ok(reader::open(writer.writer.read(range), &writer.threads))
+    Ok(reader::open(writer.target.read(range), &writer.threads))
 }
 
 pub(crate) fn flush(writer: u64) -> Started {
     on_writer(
         writer,
         first_unconfirmed(writer)?,
-        |it| async move { it.end(it.writer.flush().await) },
+        |it| async move { it.end(it.target.flush().await) },
     )
 }
 
 pub(crate) fn ensure_linearizable(writer: u64) -> Started {
-    on_writer(writer, None, |it| async move { it.end(it.writer.ensure_linearizable().await) })
+    on_writer(writer, None, |it| async move {
+        it.end(it.target.log("ensure_linearizable")?.ensure_linearizable().await)
+    })
 }
 
 pub(crate) fn closed(writer: u64) -> Started {
-    on_writer(writer, None, |it| async move { Err(it.writer.closed().await.into()) })
+    on_writer(writer, None, |it| async move { Err(it.target.closed().await.into()) })
 }
 
 pub(crate) fn close(writer: u64, options: u64) -> Started {
     let seals = Options::read(options, |options| options.flag("seal"))?;
     on_writer(writer, first_unconfirmed(writer)?, move |it| async move {
-        it.end(if seals { it.writer.seal().await } else { it.writer.close().await })
+        it.end(if seals { it.target.log("seal")?.seal().await } else { it.target.close().await })
     })
 }
 
 /// Returns a finished call whose fields are the writer's current status.
 pub(crate) fn status(writer: u64) -> Started {
-    let writer = &handles::get::<Writer>(writer)?.writer;
+    let writer = &handles::get::<Writer>(writer)?.target;
     let status = writer.status();
     Ok(Call::finished(Ok(vec![
         ("is_closed", writer.is_closed().into()),
@@ -216,12 +225,13 @@ pub(crate) fn status(writer: u64) -> Started {
         ("latency_us", u64::try_from(status.latency.as_micros()).ok().into()),
         ("missing_bookies", status.missing_bookies.into()),
         ("bookie_failures", status.bookie_failures.into()),
+        ("length", writer.length().into()),
         ("bookies", status.bookies.iter().map(ToString::to_string).collect()),
     ])))
 }
 
 fn first_unconfirmed(writer: u64) -> Result<Option<u64>, Failure> {
-    let writer = &handles::get::<Writer>(writer)?.writer;
+    let writer = &handles::get::<Writer>(writer)?.target;
     let Some(last) = writer.status().end.checked_sub(1) else { return Ok(None) };
     // Unless position 0 is unconfirmed, this returns the end of the confirmed records at once.
     let first = writer.confirmed(0).now_or_never().and_then(Result::ok).unwrap_or_default();
@@ -240,7 +250,11 @@ fn on_writer<F: Work>(
     let writer = handles::get::<Writer>(writer)?;
     let work = work(Arc::clone(&writer));
     Ok(Arc::clone(&writer.threads).call(async move {
-        writer.freed.unless(work).await.unwrap_or_else(|| Err(writer.freed_error(awaited_position)))
+        writer
+            .freed
+            .unless(work)
+            .await
+            .unwrap_or_else(|| Err(writer.target.freed_error(awaited_position)))
     }))
 }
 
@@ -251,24 +265,20 @@ impl Writer {
             Ok(end) => return Ok(vec![("end", end.into())]),
             Err(error) => error,
         };
+        // Unlike the writer of a log, that of a ledger does not find out what became of its unconfirmed entries.
+        if let Target::Ledger(writer) = &self.target
+            && writer.is_closed()
+            && writer.status().end > EntryId::after(writer.last_add_confirmed()).get()
+        {
+            return Err(Failure::EntriesInDoubt(error));
+        }
         // An outcome is unknown only once the writer has terminated, so the cause is ready.
         if matches!(error, Error::Unknown { .. })
-            && let Some(cause) = self.writer.closed().now_or_never()
+            && let Some(cause) = self.target.closed().now_or_never()
         {
             return Err(Failure::UnknownOutcome { error, cause: Failure::from(cause).message() });
         }
         Err(error.into())
-    }
-
-    /// Returns the error of a call that was still waiting when the writer was freed.
-    fn freed_error(&self, awaits: Option<u64>) -> Failure {
-        match awaits {
-            Some(position) => Failure::UnknownOutcome {
-                error: Error::Unknown { epoch: self.writer.epoch(), position },
-                cause: "the writer was aborted".to_owned(),
-            },
-            None => Error::Closed(format!("log {}", self.writer.log().name())).into(),
-        }
     }
 
     /// Takes the reservation out of a finished call of `reserve`, for a record of `length` bytes.
