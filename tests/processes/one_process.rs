@@ -55,9 +55,12 @@ fn client_file(home: &Path) -> PathBuf {
 }
 
 #[test]
-fn the_demo_succeeds() {
+fn the_demo_draws_both_fragments() {
     let home = TempDir::new().unwrap();
-    Process::start(home.path(), None, &["demo"]).wait().expect_success();
+    let output = Process::start(home.path(), None, &["demo"]).wait().expect_success();
+    let output = String::from_utf8(output).unwrap();
+    let heading = output.lines().find(|line| line.trim_start().starts_with("fragment"));
+    assert!(heading.unwrap().matches("entries").count() >= 2, "{output}");
 }
 
 #[test]
@@ -67,6 +70,8 @@ fn the_demo_takes_a_file() {
     file.extend_from_slice(b"\n\xff\0 and no newline");
     fs::write(home.path().join("file"), &file).unwrap();
     Process::start(home.path(), None, &["demo", "file"]).wait().expect_success();
+    fs::write(home.path().join("empty"), "").unwrap();
+    Process::start(home.path(), None, &["demo", "empty"]).wait().expect_success();
     let missing = Process::start(home.path(), None, &["demo", "no-such-file"]).wait();
     let error = missing.expect_failure(1);
     assert!(error.contains("no-such-file"), "{error}");

@@ -3,7 +3,7 @@
 //! [`commands`] has one module for each command. A module reads from top to bottom: the arguments,
 //! the work, the output.
 //!
-//! * `demo` writes a file to a log, simulates a writer crash, fails over and verifies the records.
+//! * `demo` shows an ensemble change and the recovery of a ledger, and the takeover of a log.
 //! * `start` runs a metastore, a bookie, or a whole cluster in one process.
 //! * `certs` creates, shows and renews the TLS certificates of servers and clients.
 //! * `access` manages the ACLs.
