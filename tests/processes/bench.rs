@@ -27,6 +27,20 @@ fn appends_reads_and_tails_are_measured() {
 }
 
 #[test]
+fn a_tenant_measures_in_its_own_namespace() {
+    let cluster = Cluster::start(3);
+    let shop = crate::access::client(&cluster, "shop");
+    let grant = ["access", "grant", "shop", "billing", "--namespace", "--write", "--delete"];
+    cluster.cli.run(&grant).expect_success();
+    cluster.cli.run(&["access", "close", "--force"]).expect_success();
+
+    let append = [&["bench", "append"], &LIGHT[..]].concat();
+    assert!(shop.run(&append).expect_failure(1).contains("permission denied"));
+    assert_measured(&json(shop.run(&[&append[..], &["--namespace", "billing"]].concat())));
+    shop.run(&["bench", "append", "--logs", "1", "--namespace", "billing"]).expect_failure(2);
+}
+
+#[test]
 fn an_interrupted_benchmark_deletes_its_logs_and_ledgers() {
     let cluster = Cluster::start(3);
     let ledgers =

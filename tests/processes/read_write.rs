@@ -1,5 +1,7 @@
 //! A ledger returns the bytes that were written to it.
 
+use serde_json::{Value, json};
+
 use crate::harness::{Cluster, assert_keeps_confirmed, lines};
 
 #[test]
@@ -81,4 +83,40 @@ fn a_deleted_ledger_is_not_found() {
     let lists = |id: &str| listed.lines().any(|line| line.split_whitespace().next() == Some(id));
     assert!(lists(&kept) && !lists(&deleted), "{listed}");
     assert_eq!(cluster.cli.read(&kept), b"b\n");
+}
+
+#[test]
+fn custom_metadata_is_stored_and_shown_without_the_placement_rule() {
+    let cluster = Cluster::start_in_racks(&[Some("a"), Some("b"), Some("c")]);
+    let options = ["--metadata", "shard=7", "--metadata", "query=a=b", "--survive-rack-loss"];
+    let ledger = cluster.cli.write(&options, "");
+    let shown = cluster.cli.run(&["ledger", "show", &ledger, "-o", "json"]).expect_success();
+    let shown: Value = serde_json::from_slice(&shown).unwrap();
+    assert_eq!(shown["custom_metadata"], json!({"shard": {"text": "7"}, "query": {"text": "a=b"}}));
+    assert_eq!(shown["survive_rack_loss"], true);
+
+    for (second, why) in
+        [("shard", "NAME=VALUE"), ("shard=8", "twice"), ("inkfast.group=x", "reserved")]
+    {
+        let write = ["ledger", "write", "--metadata", "shard=7", "--metadata", second];
+        let error = cluster.cli.run(&write).expect_failure(2);
+        assert!(error.contains(why), "{error}");
+    }
+}
+
+#[test]
+fn the_ledgers_of_one_bookie_are_listed() {
+    let mut cluster = Cluster::start(3);
+    let earlier = cluster.cli.write(&[], "a\n");
+    let added = cluster.add_bookie();
+    let later = cluster.cli.write(&["--ensemble", "4"], "b\n");
+    let listed = |bookie: &str| {
+        let list = cluster.cli.run(&["ledger", "list", "--bookie", bookie, "-o", "json"]);
+        let ledgers: Vec<Value> = serde_json::from_slice(&list.expect_success()).unwrap();
+        Vec::from_iter(ledgers.iter().map(|ledger| ledger["ledger"].to_string()))
+    };
+    assert_eq!(listed(&cluster.bookies[added].address.to_string()), [&*later]);
+    assert_eq!(listed(cluster.bookies[0].id.as_ref().unwrap()), [earlier, later]);
+    let error = cluster.cli.run(&["ledger", "list", "--bookie", "127.0.0.1:1"]).expect_failure(1);
+    assert!(error.contains("not found"), "{error}");
 }

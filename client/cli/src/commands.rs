@@ -23,6 +23,7 @@ mod checkup;
 mod demo;
 mod doctor;
 mod hosts;
+mod key_values;
 pub(crate) mod ledger;
 pub(crate) mod log;
 mod manual;
@@ -31,10 +32,11 @@ pub(crate) mod records;
 mod start;
 pub(crate) mod status;
 
-/// Inkfast: a replicated log store
+/// Inkfast: a replicated store of ledgers and logs
 ///
-/// A log is a sequence of records with one writer at a time, replicated across storage servers
-/// called bookies. Run `inkfast demo` to see a failover.
+/// A ledger is an append-only sequence of entries with a single writer, replicated across storage
+/// servers called bookies. A log is a named chain of ledgers, which a new writer can take over. Run
+/// `inkfast demo` to see both.
 #[derive(Parser)]
 #[command(name = "inkfast", version)]
 pub(crate) struct Arguments {
@@ -58,8 +60,8 @@ pub(crate) enum LogFormat {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Demonstrates a failover: writes a file to a log, drops the writer, takes over the log and
-    /// verifies it. With --console, shows failovers and repairs in the web console
+    /// Writes a file to a striped ledger, stops a bookie, drops the writer, and recovers and verifies
+    /// the ledger. Then takes over a log. With --console, shows failovers and repairs in the web console
     Demo(demo::DemoArgs),
     /// Starts servers, which run until SIGTERM or Ctrl-C
     #[command(subcommand)]
@@ -92,15 +94,15 @@ enum Command {
     /// Lists, drains and decommissions bookies, and configures re-replication
     #[command(subcommand)]
     Bookie(bookie::BookieCommand),
+    /// Writes, reads, tails, recovers, shows, lists and deletes ledgers
+    #[command(subcommand)]
+    Ledger(ledger::LedgerCommand),
     /// Writes, reads, tails, trims, shows, lists and deletes logs
     #[command(subcommand)]
     Log(log::LogCommand),
     /// Backs up logs to a directory or to S3, and reads, checks and restores them from there
     #[command(subcommand)]
     Archive(archive::ArchiveCommand),
-    /// Writes, reads, recovers, shows, lists and deletes ledgers, the segments of logs
-    #[command(subcommand)]
-    Ledger(ledger::LedgerCommand),
     /// Manages the metastore's Raft membership, backups and restores
     #[command(subcommand)]
     Metastore(metastore::MetastoreCommand),

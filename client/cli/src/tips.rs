@@ -1,7 +1,9 @@
 //! Tips for a refused command line, where the parser's own tip would miss the cause.
 
+use clap::CommandFactory;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
+use crate::commands::Arguments;
 use crate::times::{advice_on_split_time, parse_time};
 
 /// Each subcommand of `log` and `ledger`, with the words that are often tried for it.
@@ -26,9 +28,11 @@ pub(crate) fn suggest(mut error: clap::Error, arguments: &[String]) -> clap::Err
     let value = context(ContextKind::InvalidValue);
     let tip = match error.kind() {
         ErrorKind::InvalidSubcommand => {
-            for_subcommand(&context(ContextKind::InvalidSubcommand), &usage)
+            let typed = context(ContextKind::InvalidSubcommand);
+            for_subcommand(&typed, &usage).or_else(|| for_misplaced_command(&typed, &usage))
         }
         ErrorKind::UnknownArgument => for_argument(&argument, &usage)
+            .or_else(|| for_option_of_daemon(&argument, &usage))
             .or_else(|| for_negative_age(&argument, arguments))
             .or_else(|| advice_on_split_time(arguments)),
         ErrorKind::ValueValidation => for_time_as_position(&argument, &value, arguments)
@@ -54,6 +58,47 @@ fn for_subcommand(typed: &str, usage: &str) -> Option<String> {
         tip += &format!(", which creates the {parent} and appends standard input");
     }
     Some(tip)
+}
+
+/// Returns a tip for a command that exists under another parent, such as `inkfast recover` or `inkfast bookie start`.
+fn for_misplaced_command(typed: &str, usage: &str) -> Option<String> {
+    match (parent_command(usage), typed) {
+        (None, "recover") => Some(
+            "use `inkfast ledger recover ID` for the ledger of a crashed writer, or `inkfast metastore recover` for a \
+             lost metastore"
+                .to_owned(),
+        ),
+        (None, "write" | "read" | "tail" | "show" | "list" | "delete") => {
+            Some(format!("use `inkfast ledger {typed}` or `inkfast log {typed}`"))
+        }
+        (None, "cluster") => Some("use `inkfast start cluster`".to_owned()),
+        (Some(daemon @ ("bookie" | "metastore")), "start" | "run") => Some(advise_start(daemon)),
+        _ => None,
+    }
+}
+
+/// Returns a tip for an option of a daemon without the word `start`, as in `inkfast bookie --dir b1`.
+fn for_option_of_daemon(typed: &str, usage: &str) -> Option<String> {
+    // Under a subcommand, as in `inkfast bookie list --dir b1`, the user does not want to start a daemon.
+    if !usage.contains("<COMMAND>") {
+        return None;
+    }
+    let daemon = parent_command(usage)?;
+    let root = Arguments::command();
+    let mut options = root.find_subcommand("start")?.find_subcommand(daemon)?.get_arguments();
+    let name = typed.strip_prefix("--")?;
+    options.find(|option| option.get_long() == Some(name))?;
+    Some(advise_start(daemon))
+}
+
+fn advise_start(daemon: &str) -> String {
+    format!("to run the daemon, use `inkfast start {daemon}`")
+}
+
+/// Returns the first command of a usage line: `bookie` for `Usage: inkfast bookie [OPTIONS] <COMMAND>`.
+fn parent_command(usage: &str) -> Option<&str> {
+    let word = usage.split_whitespace().nth(2)?;
+    word.starts_with(char::is_alphabetic).then_some(word)
 }
 
 /// Returns a tip for an argument that `tail`, `ls` or `inkfast archive` would accept.
@@ -102,7 +147,7 @@ fn for_time_as_position(option: &str, value: &str, arguments: &[String]) -> Opti
 mod tests {
     use clap::Parser;
 
-    use crate::commands::Arguments;
+    use super::Arguments;
 
     fn refusal(line: &str) -> String {
         let arguments: Vec<_> = line.split(' ').map(str::to_owned).collect();
@@ -145,6 +190,27 @@ mod tests {
         }
         for line in ["inkfast ledger read 7 --from 2h", "inkfast log read orders --from x"] {
             assert!(!refusal(line).contains("--since"), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_command_without_its_parent_gets_the_whole_command() {
+        for (line, tip) in [
+            ("recover 1", "`inkfast ledger recover ID`"),
+            ("--config client.toml recover 1", "`inkfast ledger recover ID`"),
+            ("tail 1", "`inkfast ledger tail` or `inkfast log tail`"),
+            ("bookie --dir b1", "`inkfast start bookie`"),
+            ("bookie --listen=127.0.0.1:0", "`inkfast start bookie`"),
+            ("bookie start", "`inkfast start bookie`"),
+            ("metastore --dir m1", "`inkfast start metastore`"),
+        ] {
+            let text = refusal(&format!("inkfast {line}"));
+            assert!(text.contains(tip) && !text.contains("'archive'"), "{line}: {text}");
+        }
+        for line in
+            ["inkfast bookie list --dir b1", "inkfast bookie --force", "inkfast log --dir b1"]
+        {
+            assert!(!refusal(line).contains("inkfast start"), "{line}");
         }
     }
 

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 
 use futures::stream::{StreamExt, TryStreamExt, iter};
 use hdrhistogram::Histogram;
-use inkfast::{Client, LedgerWriter, PAYLOAD_BYTES_MAX};
+use inkfast::{Client, LedgerMetadata, LedgerWriter, PAYLOAD_BYTES_MAX};
 use inkfast_testing::{BOOKIES_DEFAULT, Cluster};
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
-use super::ReplicationArgs;
+use super::{ReplicationArgs, check_text};
 use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::input::check_range;
@@ -65,7 +65,7 @@ pub(crate) enum EntriesCommand {
         #[command(flatten)]
         load: LoadArgs,
         /// Appends to this many new logs instead of bare ledgers, and deletes them at the end
-        #[arg(long, value_name = "N", conflicts_with = "ledgers")]
+        #[arg(long, value_name = "N", conflicts_with_all = ["ledgers", "namespace"])]
         logs: Option<usize>,
         /// Appends from this many tasks, each of which awaits its own entry, like the request handlers of a database.
         /// It replaces --window, and must be at least the number of logs or ledgers
@@ -98,6 +98,9 @@ pub(crate) struct LoadArgs {
     /// The number of new ledgers, which are deleted at the end
     #[arg(long, value_name = "N", default_value_t = 1)]
     ledgers: usize,
+    /// The namespace of the new ledgers. The client needs the permissions to write and to delete there
+    #[arg(long, value_name = "NAME", default_value = "default")]
+    namespace: String,
     /// The duration of the measurement, in seconds
     #[arg(long, value_name = "N", default_value_t = 10,
         value_parser = clap::value_parser!(u32).range(1..))]
@@ -234,7 +237,7 @@ impl EntriesCommand {
             return append::measure_logs(load, *tasks, client, *logs).await;
         }
 
-        let options = load.replication.options()?;
+        let options = load.replication.options()?.with_namespace(&load.namespace);
         let create = |_| client.create_ledger(options.clone());
         let created = iter(0..load.ledgers).map(create).buffer_unordered(CONCURRENT_LEDGERS_MAX);
         let writers: Vec<_> = created.try_collect().await?;
@@ -261,6 +264,8 @@ impl EntriesCommand {
 impl LoadArgs {
     fn check(&self) -> Result<(), CommandError> {
         self.replication.replication()?;
+        check_text("--namespace", Some(&self.namespace))?;
+        LedgerMetadata::check_namespace(&self.namespace).map_err(CommandError::Usage)?;
         check_range("entry-bytes", self.entry_bytes, 0..=PAYLOAD_BYTES_MAX)?;
         check_range("window", self.window, 1..=WINDOW_MAX)?;
         check_range("ledgers", self.ledgers, 1..=LEDGERS_MAX)

@@ -11,6 +11,8 @@ use inkfast_catalog::CatalogError;
 use inkfast_control::audit::audited_bookies;
 use inkfast_control::topology::Topology;
 
+use super::bookie;
+use super::key_values::KeyValuesView;
 use super::records::{check_range, next_or_flush};
 use crate::config::User;
 use crate::error::{CommandError, ignore_closed_output};
@@ -50,7 +52,7 @@ pub(crate) enum LedgerCommand {
     /// The ledger keeps all confirmed entries. If the writer is still alive, it is fenced: its next
     /// append fails.
     Recover(RecoverArgs),
-    /// Prints the metadata of a ledger
+    /// Prints a ledger's state, quorums and custom metadata, and the bookies of each fragment
     Show(LedgerArgs),
     /// Lists ledgers
     ///
@@ -133,6 +135,9 @@ pub(crate) struct ListArgs {
     /// Lists only the ledgers of this namespace
     #[arg(long, value_name = "NAME")]
     namespace: Option<String>,
+    /// Lists only the ledgers that have this bookie in some fragment: its id, address, name or host
+    #[arg(long, value_name = "ID-OR-ADDR")]
+    bookie: Option<String>,
     /// Lists only ledgers in this state
     #[arg(long, value_enum)]
     state: Option<StateFilter>,
@@ -274,6 +279,7 @@ impl LedgerArgs {
         let mut view = LedgerView::new(&metadata);
         let topology = Topology::expected(&*client.catalog().roster().await?);
         view.misplaced = Some(topology.misplacement(&metadata).is_some());
+        view.custom_metadata = Some(KeyValuesView::new(metadata.application_metadata()));
         view.set_addresses(&client.catalog().registrations().await?);
         if metadata.state == LedgerState::Open {
             // If the bookies do not respond, the rest is still worth printing.
@@ -320,6 +326,10 @@ async fn tail(client: &Client, id: LedgerId, from: EntryId) -> Result<(), Comman
 
 impl ListArgs {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let bookie = match &self.bookie {
+            Some(name) => Some(bookie::resolve(client.catalog(), name).await?),
+            None => None,
+        };
         // The audit queries the bookies, so it runs only for the filter that needs it.
         let under_replicated = match self.state {
             Some(StateFilter::UnderReplicated) => audited_bookies(client).await?.under_replicated(),
@@ -336,6 +346,9 @@ impl ListArgs {
 
         let mut is_first_row = true;
         while let Some(metadata) = ledgers.try_next().await? {
+            if bookie.is_some_and(|bookie| !metadata.bookies().contains(&bookie)) {
+                continue;
+            }
             let is_misplaced = topology.misplacement(&metadata).is_some();
             let is_listed = match self.state {
                 None => true,
@@ -351,6 +364,7 @@ impl ListArgs {
             }
             let mut view = LedgerView::new(&metadata);
             view.misplaced = Some(is_misplaced);
+            view.custom_metadata = Some(KeyValuesView::new(metadata.application_metadata()));
             if is_json {
                 let comma = if is_first_row { "" } else { "," };
                 let object = serde_json::to_string(&view).map_err(io::Error::from)?;

@@ -36,7 +36,7 @@ pub(crate) struct ReadArgs {
     #[arg(long)]
     random: bool,
     /// Reads this existing ledger and keeps it; can be repeated [default: new ledgers]
-    #[arg(long, value_name = "ID", conflicts_with_all = ["ledgers", "fill"])]
+    #[arg(long, value_name = "ID", conflicts_with_all = ["ledgers", "fill", "namespace"])]
     pub(super) ledger: Vec<LedgerId>,
     /// The total amount of data to write to the new ledgers or logs first [default: 64, but at most 65536
     /// entries]
@@ -52,7 +52,7 @@ pub(crate) struct ReadArgs {
 
 #[derive(clap::Args)]
 #[group(multiple = true, requires = "logs")]
-#[group(conflicts_with_all = ["ledgers", "ledger", "run", "random", "rate", "seconds"])]
+#[group(conflicts_with_all = ["ledgers", "ledger", "namespace", "run", "random", "rate", "seconds"])]
 pub(crate) struct ReplayArgs {
     /// Writes this many new logs together, and then replays each once, as many at a time as `--window` allows.
     /// Latency is per log

@@ -8,6 +8,7 @@ use inkfast::{BookieId, EntryId, ForcedEnd, LedgerMetadata, LedgerState};
 use inkfast_catalog::Registration;
 use serde::Serialize;
 
+use crate::commands::key_values::KeyValuesView;
 use crate::output::{date, escaped, or_dash};
 
 /// The printed metadata. The field names are part of the JSON output.
@@ -32,6 +33,9 @@ pub(crate) struct LedgerView<'a> {
     /// Whether replicas are in the wrong racks or group. Only in `list` and `show`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) misplaced: Option<bool>,
+    /// The keys and values that the application has set. Only in `list` and `show`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) custom_metadata: Option<KeyValuesView>,
     created_at_ms: u64,
     fragments: Vec<FragmentView>,
     /// The last entry of an open ledger that is known to be confirmed. Only in `show`.
@@ -74,7 +78,7 @@ pub(super) const ROW_HEAD: &str =
     "  LEDGER  STATE        LAST ENTRY         BYTES  NAMESPACE         OWNER             LOG";
 
 impl<'a> LedgerView<'a> {
-    /// Converts the metadata. `misplaced`, `last_confirmed` and `addresses` need other sources, and are left empty.
+    /// Converts the metadata. The fields that only some commands print are left empty.
     pub(crate) fn new(metadata: &'a LedgerMetadata) -> Self {
         let (state, last, length_bytes) = match metadata.state {
             LedgerState::Open => ("open", None, None),
@@ -106,6 +110,7 @@ impl<'a> LedgerView<'a> {
             survive_rack_loss: placement.survive_rack_loss,
             group: placement.group.map(|group| group.to_string()),
             misplaced: None,
+            custom_metadata: None,
             created_at_ms: metadata.created_at_ms,
             fragments: fragments.collect(),
             last_confirmed: None,
@@ -186,12 +191,15 @@ impl fmt::Display for LedgerView<'_> {
         if !placement_notes.is_empty() {
             write!(f, "\nplacement     {}", placement_notes.join(", "))?;
         }
+        if let Some(custom_metadata) = &self.custom_metadata {
+            write!(f, "{}", custom_metadata.lines("metadata      "))?;
+        }
 
         for FragmentView { first_entry, bookies } in &self.fragments {
             write!(f, "\nfrom entry {first_entry} on bookies")?;
             for bookie in bookies {
                 let address = self.addresses.get(bookie).and_then(Option::as_deref);
-                write!(f, "\n  {bookie}  {}", address.unwrap_or("away"))?;
+                write!(f, "\n  {bookie}  {}", address.unwrap_or("down"))?;
             }
         }
 

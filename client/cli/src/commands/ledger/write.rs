@@ -1,18 +1,21 @@
 //! `inkfast ledger write`: writes standard input to a new ledger.
 
-use std::io::{IsTerminal, Write as _};
+use std::collections::BTreeMap;
+use std::io::{IsTerminal, stdin};
 use std::pin::pin;
 use std::time::Duration;
 
 use inkfast::{Bytes, Client, EntryId, LedgerWriter};
+use inkfast_protocol::metadata::{check_custom_key, check_custom_size};
 use inkfast_wire::shell::CommandLine;
 
+use crate::commands::key_values::parse_key_value;
 use crate::commands::{ReplicationArgs, check_text};
 use crate::error::CommandError;
 use crate::input::{append_stdin, check_chunk_bytes, parse_size};
-use crate::output::print_line;
+use crate::output::{Progress, print_line};
 
-/// The interval at which the progress line is drawn.
+/// The interval at which the progress line is updated.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(clap::Args)]
@@ -31,18 +34,37 @@ pub(crate) struct WriteArgs {
     /// The ledger's namespace, for filtering in `ledger list` and for ACLs
     #[arg(long, value_name = "NAME", default_value = "default")]
     namespace: String,
+    /// Stores custom metadata with the ledger, which `ledger show` prints. Repeat it for several keys
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_key_value)]
+    metadata: Vec<(String, String)>,
 }
 
 impl WriteArgs {
     pub(super) fn check(&self) -> Result<(), CommandError> {
         self.replication.replication()?;
         check_text("--namespace", Some(&self.namespace))?;
+        self.custom_metadata()?;
         check_chunk_bytes(self.chunk_bytes)
+    }
+
+    fn custom_metadata(&self) -> Result<BTreeMap<String, Bytes>, CommandError> {
+        let mut custom = BTreeMap::new();
+        for (key, value) in &self.metadata {
+            check_custom_key(key).map_err(CommandError::Usage)?;
+            if custom.insert(key.clone(), Bytes::from(value.clone())).is_some() {
+                return Err(CommandError::Usage(format!(
+                    "--metadata has the key {key:?} twice: remove one"
+                )));
+            }
+        }
+        check_custom_size(&custom).map_err(CommandError::Usage)?;
+        Ok(custom)
     }
 
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
         let options = self.replication.options()?.with_namespace(&self.namespace);
-        let writer = client.create_ledger(options).await?;
+        let writer =
+            client.create_ledger(options.with_custom_metadata(self.custom_metadata()?)).await?;
         print_line(format_args!("ledger {}", writer.id()))?;
         self.append_all(&writer).await?;
         if !self.leave_open {
@@ -56,7 +78,9 @@ impl WriteArgs {
     async fn append_all(&self, writer: &LedgerWriter) -> Result<(), CommandError> {
         let mut appending = pin!(append_input(writer, self.chunk_bytes));
         let mut redraw = tokio::time::interval(PROGRESS_INTERVAL);
-        let show_progress = std::io::stderr().is_terminal();
+        // The progress line would overwrite what is typed, and would only repeat the confirmations.
+        let shows_progress = !self.confirmations && !stdin().is_terminal();
+        let progress = shows_progress.then(|| Progress::spinner(describe_progress(writer)));
         // This is the last entry whose confirmation was printed, if any.
         let mut printed = None;
 
@@ -69,13 +93,12 @@ impl WriteArgs {
                     print_line(format_args!("confirmed {confirmed}"))?;
                     printed = Some(confirmed);
                 }
-                _ = redraw.tick(), if show_progress => draw_progress(writer, ""),
+                _ = redraw.tick() => if let Some(progress) = &progress {
+                    progress.describe(describe_progress(writer));
+                },
             }
         };
 
-        if show_progress {
-            draw_progress(writer, "\n");
-        }
         // The loop may have ended before it printed the last confirmation.
         if self.confirmations
             && let Some(confirmed) = writer.last_add_confirmed()
@@ -108,8 +131,7 @@ async fn append_input(
     })
 }
 
-fn draw_progress(writer: &LedgerWriter, end: &str) {
+fn describe_progress(writer: &LedgerWriter) -> String {
     let entries = EntryId::after(writer.last_add_confirmed());
-    // An error is ignored: the ledger does not depend on its progress line.
-    let _ = write!(std::io::stderr(), "\rledger {}: {entries} entries confirmed{end}", writer.id());
+    format!("ledger {}: {entries} entries confirmed", writer.id())
 }

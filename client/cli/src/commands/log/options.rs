@@ -11,9 +11,10 @@ use inkfast_control::failover::{Failover, Takeover};
 use inkfast_disk::parse_bytes;
 use serde::Serialize;
 
-use super::properties::{PropertiesView, PropertyChanges};
+use super::properties::{PROPERTY_LABEL, PropertyChanges};
 use super::selection::{Batch, Selection};
 use crate::commands::advice::for_advice;
+use crate::commands::key_values::KeyValuesView;
 use crate::error::CommandError;
 use crate::output::{Output, note};
 
@@ -74,7 +75,7 @@ struct SettingsView {
     log: String,
     #[serde(flatten)]
     options: OptionsView,
-    properties: PropertiesView,
+    properties: KeyValuesView,
     /// Whether the text begins with the log's name.
     #[serde(skip)]
     is_one_of_many: bool,
@@ -244,7 +245,7 @@ impl fmt::Display for SettingsView {
         if self.is_one_of_many {
             writeln!(f, "log            {}", self.log)?;
         }
-        write!(f, "{}{}", self.options, self.properties)
+        write!(f, "{}{}", self.options, self.properties.lines(PROPERTY_LABEL))
     }
 }
 

@@ -12,9 +12,10 @@ use serde::Serialize;
 
 use super::sources::{Backup, Sources, best_of};
 use super::unreadable::check_superseded;
+use crate::commands::key_values::KeyValuesView;
 use crate::commands::log::options::OptionsView;
 use crate::commands::log::policy::PolicyView;
-use crate::commands::log::properties::PropertiesView;
+use crate::commands::log::properties::PROPERTY_LABEL;
 use crate::error::CommandError;
 use crate::output::{Output, date, escaped};
 
@@ -46,7 +47,7 @@ struct LogView {
     retention: Option<PolicyView>,
     /// The positions of the consumers.
     cursors: BTreeMap<String, u64>,
-    properties: PropertiesView,
+    properties: KeyValuesView,
 }
 
 /// Verifies and prints a backup, the newest one in a directory, or the directory of a stopped member.
@@ -90,7 +91,7 @@ impl LogView {
             sealed: log.metadata.sealed,
             options: options.map(|options| OptionsView::new(&options, log.last.as_ref())),
             retention: PolicyView::of(Retention::of_message(&log.policy())?),
-            properties: PropertiesView::new(log.properties()),
+            properties: KeyValuesView::new(log.properties()),
             cursors: log.cursors,
         })
     }
@@ -134,6 +135,6 @@ impl fmt::Display for LogView {
             write!(f, "\ncursor         {} at {position}", escaped(cursor))?;
         }
         // Each property begins its own line.
-        write!(f, "{}", self.properties)
+        write!(f, "{}", self.properties.lines(PROPERTY_LABEL))
     }
 }
