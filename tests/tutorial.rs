@@ -1,4 +1,5 @@
-//! Types the commands of the tutorial into a shell at a terminal, and compares their output with the page.
+//! Types the commands of the README, the tutorial and the page about ledgers into a shell at a terminal, and compares
+//! their output with the page.
 //!
 //! A line `...` of the page stands for any number of lines. Ports, ids and free disk space are not compared.
 #![expect(clippy::unwrap_used, reason = "a test")]
@@ -18,7 +19,6 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use tempfile::TempDir;
 use uuid::Uuid;
 
-const PAGE: &str = include_str!("../client/docs/tutorial.md");
 /// The directory in which the reader works.
 const DIRECTORY: &str = "/tmp/tutorial";
 /// How long a command may take to print what the page shows, on a busy machine.
@@ -28,8 +28,27 @@ const PROMPT: &str = "<prompt>";
 
 #[test]
 fn the_tutorial_prints_what_its_page_shows() {
-    let steps = steps();
+    let steps = steps(include_str!("../client/docs/tutorial.md"));
     assert_eq!(steps.iter().filter(|(command, _)| command.starts_with("kill -9")).count(), 2);
+    follow(steps);
+}
+
+#[test]
+fn the_session_with_a_ledger_prints_what_its_page_shows() {
+    let steps = steps(include_str!("../client/docs/ledgers.md"));
+    assert_eq!(steps.iter().filter(|(command, _)| command.starts_with("kill -9")).count(), 2);
+    follow(steps);
+}
+
+#[test]
+fn the_recovery_in_the_readme_prints_what_it_shows() {
+    let mut steps = steps(include_str!("../README.md"));
+    steps.retain(|(command, _)| !command.starts_with("cargo "));
+    assert!(steps.iter().any(|(command, _)| command.starts_with("inkfast ledger recover")));
+    follow(steps);
+}
+
+fn follow(steps: Vec<(&str, Vec<String>)>) {
     let mut shell = Shell::start();
     for (command, shown) in steps {
         let deadline = Instant::now() + TIMEOUT;
@@ -40,7 +59,7 @@ fn the_tutorial_prints_what_its_page_shows() {
                 format!("$ {command}\n--- the page shows\n{shown}\n--- the output is\n{printed}")
             };
             assert!(Instant::now() < deadline, "{}", context());
-            if command == "inkfast status" {
+            if matches!(command, "inkfast status" | "inkfast ledger show 0") {
                 // The cluster takes some seconds to notice a change, and the reader looks again.
                 printed = shell.run(command, deadline);
             } else {
@@ -65,9 +84,9 @@ fn only_ports_ids_and_free_space_may_differ() {
 }
 
 /// Returns each command of the page, with the lines that follow it.
-fn steps() -> Vec<(&'static str, Vec<String>)> {
+fn steps(page: &str) -> Vec<(&str, Vec<String>)> {
     let mut steps: Vec<(_, Vec<_>)> = Vec::new();
-    let blocks = PAGE.split("```console\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
+    let blocks = page.split("```console\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
     for line in blocks.flat_map(str::lines) {
         match line.strip_prefix("$ ") {
             Some(command) => steps.push((command, Vec::new())),
@@ -90,6 +109,10 @@ fn mask(line: &str) -> String {
         && state == "running"
     {
         free.clear();
+    }
+    // A fragment has its bookies in a random order, so the one that is down cannot be told from the others.
+    if words == ["ID", "down"] {
+        words[1].clear();
     }
     words.join(" ")
 }

@@ -51,6 +51,11 @@ mod hosted;
 #[doc = include_str!("../../../README.md")]
 struct FrontPage;
 
+/// Runs the programs of the page about ledgers.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/ledgers.md")]
+struct LedgersPage;
+
 /// Compiles the examples of the pages that the packages have.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
