@@ -431,9 +431,20 @@ impl Error {
             Self::Fenced(target)
             | Self::Closed(target)
             | Self::WriterEnded { writer: target, .. } => is_ledger_target(target.as_bytes()),
+            Self::PermissionDenied(why) | Self::Invalid(why) => ends_with_doubt(why.as_bytes()),
             _ => false,
         };
         is_unknown || self.is_metastore_unavailable()
+    }
+
+    /// Turns the failure of a ledger's writer into the error of the entries that it had sent.
+    pub(crate) fn with_entries_in_doubt(self) -> Self {
+        match self {
+            Self::RuntimeEnded { .. } => Self::RuntimeEnded { begun: true },
+            Self::PermissionDenied(why) => Self::PermissionDenied(why + ENTRIES_IN_DOUBT),
+            Self::Invalid(why) => Self::Invalid(why + ENTRIES_IN_DOUBT),
+            error => error,
+        }
     }
 
     /// Returns whether the metastore was unreachable or timed out.
@@ -498,10 +509,28 @@ const fn is_ledger_target(target: &[u8]) -> bool {
     matches!(target, [b'l', b'e', b'd', b'g', b'e', b'r', b' ', ..])
 }
 
+/// The end of the reason of a variant that otherwise means that nothing has happened.
+const ENTRIES_IN_DOUBT: &str = "; the unconfirmed entries may be in the ledger";
+
+const fn ends_with_doubt(why: &[u8]) -> bool {
+    let mut why = why;
+    let mut suffix = ENTRIES_IN_DOUBT.as_bytes();
+    // `ends_with` is not available in a constant function.
+    while let ([why_rest @ .., why_last], [suffix_rest @ .., suffix_last]) = (why, suffix) {
+        if *why_last != *suffix_last {
+            return false;
+        }
+        (why, suffix) = (why_rest, suffix_rest);
+    }
+    suffix.is_empty()
+}
+
 fn recovery_advice(ledger: LedgerId, why: &RecoveryError) -> String {
     if why.is_permanent() {
         let command = CommandLine::new("ledger recover").arg(ledger).flag("--accept-loss");
         format!("until an admin runs `{command}`")
+    } else if let RecoveryError::NotWritten { .. } = why {
+        "start the missing bookies or add a spare one, and try again".to_owned()
     } else {
         "try again".to_owned()
     }

@@ -123,6 +123,24 @@ async fn running_readers_end_also_while_they_are_idle() {
     }
 }
 
+#[tokio::test]
+async fn entries_that_were_sent_before_a_denial_may_be_in_the_ledger() {
+    let mut fixture = Fixture::start(1).await;
+    let writer = fixture.client.create_ledger(CreateOptions::default()).await.unwrap();
+    for bookie in 0..4 {
+        fixture.cluster.pause_bookie(bookie).await;
+    }
+    let sent = writer.append("in doubt").await.unwrap();
+    fixture.set_blocked(true).await;
+
+    let appended = timeout(TIMEOUT, sent).await.unwrap().unwrap_err();
+    for error in [appended, writer.flush().await.unwrap_err()] {
+        assert!(error.is_permission_denied() && error.may_have_happened(), "{error:?}");
+    }
+    (0..4).for_each(|bookie| fixture.cluster.resume_bookie(bookie));
+    fixture.cluster.stop().await;
+}
+
 /// The metastore lets a client with the permission to delete change an ensemble, so only bookies deny its writer.
 #[tokio::test]
 async fn idle_writers_end_and_replace_no_bookie() {

@@ -105,6 +105,8 @@ fn a_blocking_program_writes_recovers_reads_and_deletes_a_ledger() {
     let tail = client.open_ledger(writer.id()).unwrap().tail(EntryId::new(1));
     assert_eq!(writer.append("a").unwrap(), EntryId::FIRST);
     assert_eq!(writer.append_all(["b", "c"]).unwrap(), Some(EntryId::new(2)));
+    let too_large = writer.append_all([vec![0], vec![0; 17 << 20]]).unwrap_err();
+    assert!(matches!(too_large, Error::EntryTooLarge { .. }), "{too_large:?}");
     assert_eq!((writer.length(), writer.last_add_confirmed()), (3, Some(EntryId::new(2))));
     assert_eq!(payloads(writer.read(..)), ["a", "b", "c"]);
 

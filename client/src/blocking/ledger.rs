@@ -71,7 +71,8 @@ impl LedgerWriter {
     }
 
     /// Appends several entries, which is faster than one by one. Returns the id of the last one once all are
-    /// confirmed, or `None` if there were none. If the call fails, a prefix of the entries may be in the ledger.
+    /// confirmed, or `None` if there were none. If one is too large, none is appended. After any other error, a prefix
+    /// of the entries may be in the ledger.
     pub fn append_all<P: Into<Bytes>>(
         &self,
         payloads: impl IntoIterator<Item = P>,

@@ -174,20 +174,19 @@ impl WriterDriver {
             self.closed = None;
             self.writer.resume_close();
         } else {
-            self.warn_of_appends_failed_by_close();
             self.writer.close();
         }
         self.run_actions();
     }
 
     /// Warns if a close is about to fail appends, because its caller gets no error for them.
-    fn warn_of_appends_failed_by_close(&self) {
+    pub(super) fn warn_of_appends_failed_by_close(&self) {
         let entries = self.next - self.confirmed();
-        // If the writer has failed already, so have its appends.
-        if entries > 0 && self.failure.is_none() {
-            let LedgerMetadata { log, ledger, .. } = self.writer.metadata();
+        let LedgerMetadata { log, ledger, .. } = self.writer.metadata();
+        // If the writer has failed already, so have its appends. The writer of a log always flushes first.
+        if entries > 0 && self.failure.is_none() && log.is_none() {
             tracing::warn!(
-                log, %ledger, entries,
+                %ledger, entries,
                 "ledger closed without its unconfirmed entries, whose appends fail: use `flush_and_close`"
             );
         }
@@ -393,18 +392,17 @@ impl WriterDriver {
             error => error,
         };
 
-        self.in_flight.clear();
         // Only the writer of a log has a size at which it rolls.
         let is_log = self.log.ledger_bytes.is_some();
+        let has_entries_in_doubt = !is_log && !self.in_flight.is_empty();
+        let error = if has_entries_in_doubt { error.with_entries_in_doubt() } else { error };
+
+        self.in_flight.clear();
         if is_log {
             // The log's task determines the outcome of each unconfirmed append.
             self.log.wake.notify_one();
         } else {
-            let error = match &error {
-                // Unlike later appends, the unconfirmed ones were sent.
-                Error::RuntimeEnded { .. } => Error::RuntimeEnded { begun: true },
-                error => error.clone(),
-            };
+            let error = error.clone();
             self.confirmations.end(Box::new(move |_| Err(error.clone())));
         }
 

@@ -170,15 +170,22 @@ impl LedgerWriter {
     /// Appends several entries in order, like [`append`](Self::append). Entries from concurrent calls may be
     /// interleaved with them.
     ///
-    /// Entries are confirmed in order, so it is enough to await the last one. If the call fails or is dropped,
-    /// a prefix of the entries may have been appended.
+    /// Entries are confirmed in order, so it is enough to await the last one. If one is too large, none is appended.
+    /// If the call fails otherwise or is dropped, a prefix of the entries may have been appended.
     pub async fn append_all<P: Into<Bytes>>(
         &self,
         payloads: impl IntoIterator<Item = P>,
     ) -> Result<Vec<EntryAppend>, Error> {
+        let payloads: Vec<Bytes> = payloads.into_iter().map(Into::into).collect();
+        payloads.iter().try_for_each(|payload| check_size(payload))?;
+
         let mut appends = Vec::new();
         for payload in payloads {
-            appends.push(self.append(payload).await?);
+            match self.append(payload).await {
+                Ok(append) => appends.push(append),
+                Err(error) if appends.is_empty() || error.may_have_happened() => return Err(error),
+                Err(error) => return Err(error.with_entries_in_doubt()),
+            }
         }
         Ok(appends)
     }
@@ -434,7 +441,8 @@ impl LedgerWriter {
         self.closed().await
     }
 
-    /// Waits until all entries are confirmed, and closes the ledger. Returns its last entry, or `None` if it is empty.
+    /// Waits until all entries that were appended before the call are confirmed, and closes the ledger. Returns its last
+    /// entry, or `None` if it is empty.
     ///
     /// If an append has failed, the call fails with the same error. It still tries to close the ledger after its last
     /// confirmed entry, and [`Client::recover_ledger`](crate::Client::recover_ledger) tells where the ledger ends.
@@ -442,7 +450,7 @@ impl LedgerWriter {
     pub async fn flush_and_close(&self) -> Result<Option<EntryId>, Error> {
         let close = async {
             let flushed = self.flush().await;
-            let closed = self.close().await;
+            let closed = self.close_at_confirmed().await;
             flushed.and(closed)
         };
         self.connections.runtime().run(self.within_close_deadline(close)).await
@@ -480,6 +488,11 @@ impl LedgerWriter {
     /// [`Error::Fenced`] means that another client has recovered or deleted the ledger. After a timeout,
     /// calling it again continues the close. Otherwise it returns the same result.
     pub async fn close(&self) -> Result<Option<EntryId>, Error> {
+        self.driver.lock().warn_of_appends_failed_by_close();
+        self.close_at_confirmed().await
+    }
+
+    async fn close_at_confirmed(&self) -> Result<Option<EntryId>, Error> {
         self.driver.lock().close();
         let close = async {
             let deadline = self.connections.deadlines().close;

@@ -78,7 +78,7 @@ proptest! {
             prop_assert_eq!(&Run::decode(run.bytes().clone()).unwrap(), &run);
             let mut written = BytesMut::new();
             run.parts().for_each(|part| part.write_to(&mut written));
-            let found = run.ids().flat_map(|id| run.get(id).unwrap().bytes().to_vec());
+            let found = run.ids().flat_map(|id| run.get(id).unwrap().encoded().to_vec());
             prop_assert_eq!(&written, &found.collect::<Vec<_>>());
             prop_assert_eq!(written.len(), run.unpacked_bytes());
             prop_assert_eq!(run.get(run.last().next()), None);
