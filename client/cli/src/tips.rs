@@ -11,7 +11,7 @@ const SYNONYMS: [(&str, &[&str]); 6] = [
     ("write", &["create", "append", "add", "put", "produce"]),
     ("read", &["cat", "get", "consume"]),
     ("tail", &["follow", "watch"]),
-    ("show", &["describe", "info"]),
+    ("show", &["describe", "info", "metadata"]),
     ("list", &["ls"]),
     ("delete", &["rm", "remove", "drop"]),
 ];
@@ -71,6 +71,12 @@ fn for_misplaced_command(typed: &str, usage: &str) -> Option<String> {
         (None, "write" | "read" | "tail" | "show" | "list" | "delete") => {
             Some(format!("use `inkfast ledger {typed}` or `inkfast log {typed}`"))
         }
+        (Some("ledger"), "close" | "fence") => Some("use `inkfast ledger recover ID`, which fences and closes".to_owned()),
+        (Some("bookie"), "recover") => Some(
+            "the cluster repairs the replicas of a lost bookie by itself: see `inkfast status`, and `inkfast bookie \
+             decommission` if it will not return"
+                .to_owned(),
+        ),
         (None, "cluster") => Some("use `inkfast start cluster`".to_owned()),
         (Some(daemon @ ("bookie" | "metastore")), "start" | "run") => Some(advise_start(daemon)),
         _ => None,
@@ -174,6 +180,18 @@ mod tests {
             assert!(text.contains(tip) && !text.contains("'-- "), "{line}: {text}");
         }
         assert!(!refusal("inkfast log read orders --since 2h refunds").contains("quotes"));
+    }
+
+    #[test]
+    fn the_commands_of_other_tools_get_their_counterparts() {
+        for (line, tip) in [
+            ("ledger fence 7", "`inkfast ledger recover ID`"),
+            ("ledger metadata 7", "`inkfast ledger show`"),
+            ("bookie recover n1", "by itself"),
+        ] {
+            let text = refusal(&format!("inkfast {line}"));
+            assert!(text.contains(tip), "{line}: {text}");
+        }
     }
 
     #[test]
