@@ -17,6 +17,8 @@ use inkfast_wire::{Backoff, Frame};
 use tokio::time::{Duration, Instant};
 
 use crate::bookies::{Bookie, Bookies};
+use crate::health::OpenLedgers;
+use crate::writers::{self, Report};
 
 /// How many ledgers are verified together. This bounds the memory when no replica has a verdict, as after a recovery of
 /// the metastore.
@@ -53,6 +55,8 @@ struct AuditedLedger<'a> {
     pending: BTreeSet<BookieId>,
     /// The bookies that may have lost entries with a disk, and cannot tell which.
     in_limbo: BTreeSet<BookieId>,
+    /// What each bookie has last stated about the writer.
+    writer_reports: BTreeMap<BookieId, Report>,
 }
 
 enum Response {
@@ -65,6 +69,8 @@ enum Response {
 pub(crate) struct Findings {
     /// For each open ledger, an entry above all that were confirmed before the audit.
     pub(crate) open_ends: BTreeMap<LedgerId, EntryId>,
+    /// The open ledgers, with their writers.
+    pub(crate) open: OpenLedgers,
     /// The closed ledgers that may have an entry without a complete replica.
     pub(crate) possibly_lost: Vec<ReportedLedger>,
     /// The open ledgers that a bookie has reported to be in limbo.
@@ -88,6 +94,7 @@ pub(crate) struct LedgerInLimbo {
 impl Findings {
     fn add_batch(&mut self, batch: Self) {
         self.open_ends.extend(batch.open_ends);
+        self.open.extend(batch.open);
         self.possibly_lost.extend(batch.possibly_lost);
         self.in_limbo.extend(batch.in_limbo);
     }
@@ -213,14 +220,17 @@ pub(crate) async fn verify(
     let mut audit = Audit::run(connections, &running, replicas).await;
 
     let mut findings = Findings::default();
-    for AuditedLedger { metadata, pending, in_limbo, end, progress } in audit.ledgers.into_values()
-    {
+    let roster = bookies.roster();
+    for audited in audit.ledgers.into_values() {
+        let AuditedLedger { metadata, pending, in_limbo, end, progress, writer_reports } = audited;
         // A replica that is still pending has not shown that it reaches the end, and one in limbo cannot.
         for bookie in pending.union(&in_limbo) {
             bookies.note_incomplete(*bookie, metadata);
         }
         if metadata.entry_count().is_none() {
             findings.open_ends.insert(metadata.ledger, end);
+            let report_of = |bookie| writer_reports.get(&bookie).copied();
+            findings.open.add(metadata, writers::judge_for_operator(metadata, &roster, report_of));
             if !in_limbo.is_empty() {
                 let reported = ReportedLedger { metadata: metadata.clone(), progress };
                 findings.in_limbo.push(LedgerInLimbo { reported, bookies: in_limbo });
@@ -294,6 +304,7 @@ impl<'a> Audit<'a> {
                 progress: BTreeMap::new(),
                 pending,
                 in_limbo: BTreeSet::new(),
+                writer_reports: BTreeMap::new(),
             };
             (metadata.ledger, audited)
         });
@@ -339,6 +350,7 @@ impl<'a> Audit<'a> {
                 if reported.is_in_limbo {
                     audited.in_limbo.insert(*bookie);
                 }
+                audited.writer_reports.insert(*bookie, Report::from(&reported));
                 let previous = audited.progress.insert(*bookie, progress);
                 if previous.is_none() {
                     with_first_report.insert(ledger);

@@ -13,7 +13,7 @@ use inkfast_catalog::moves::{Intent, Intents, Move, Outcome};
 use inkfast_catalog::retention::LogRetention;
 use inkfast_protocol::messages::FenceStatus;
 use inkfast_protocol::replica::Progress;
-use inkfast_protocol::{EntryId, Refusal};
+use inkfast_protocol::{BookieId, EntryId};
 use test_each_file::test_each_path;
 use tokio::time::Instant;
 
@@ -26,7 +26,7 @@ use crate::repair::due::{FailedTargets, Outages, sort_by_urgency};
 use crate::retention::decision::{self, LogState};
 use crate::topology::Topology;
 use crate::withdrawal::Assessment;
-use crate::writers;
+use crate::writers::{self, Report};
 
 use cluster::{Cluster, first, option, positional};
 
@@ -56,6 +56,7 @@ impl goldenscript::Runner for Runner {
             "blocked" => self.blocked(),
             "losses" => self.losses(command),
             "can-stop" => self.can_stop(command),
+            "shown-writer" => self.shown_writer(command),
             "withdraw" => self.withdraw(command),
             "repairs" => self.repairs(command),
             "corrections" => self.corrections(),
@@ -110,8 +111,9 @@ impl Runner {
     fn can_stop(&self, command: &Command) -> Vec<String> {
         let cluster = &self.cluster;
         let stopped = positional(command).map(|name| cluster.id(name)).collect();
+        let (bookies, logs) = (cluster.bookies(), cluster.logs());
         let found =
-            stop::of_bookies(&cluster.bookies(), &cluster.logs(), &cluster.ledgers, &stopped);
+            stop::of_bookies(&bookies, &logs, &cluster.ledgers, &cluster.abandoned, &stopped);
         let warnings = found.warnings.iter().map(|warning| format!("warning: {warning}"));
         warnings.chain(or("yes", found.reasons)).collect()
     }
@@ -222,19 +224,32 @@ impl Runner {
 
     /// `writer RESPONSE...`: judges the writer of the newest ledger.
     fn writer(&self, command: &Command) -> Vec<String> {
-        let response = |name| match name {
-            "gone" => {
-                Ok(FenceStatus { has_no_writer: true, last_entry: Some(0), ..Default::default() })
-            }
-            "empty" => Ok(FenceStatus { has_no_writer: true, ..Default::default() }),
-            "connected" => Ok(FenceStatus { has_writer: true, ..Default::default() }),
-            "unsure" => Ok(FenceStatus::default()),
-            "timeout" => Err(Refusal::Unknown("timed out".to_owned())),
-            other => panic!("unknown response {other}"),
-        };
-        let responses: Vec<_> = positional(command).map(response).collect();
-        vec![format!("{:?}", writers::judge(self.cluster.ledgers.last().unwrap(), &responses))]
+        let reports: Vec<_> = positional(command).map(report).collect();
+        vec![format!("{:?}", writers::judge(self.cluster.ledgers.last().unwrap(), &reports))]
     }
+
+    /// `shown-writer BOOKIE=RESPONSE...`: the same for an operator. The other bookies do not respond.
+    fn shown_writer(&self, command: &Command) -> Vec<String> {
+        let cluster = &self.cluster;
+        let report_of = |bookie| {
+            let name = cluster.with_names(&BookieId::to_string(&bookie));
+            option::<String>(command, name.trim_matches(['<', '>'])).as_deref().map(report)
+        };
+        let (ledger, roster) = (cluster.ledgers.last().unwrap(), cluster.bookies().roster());
+        vec![format!("{:?}", writers::judge_for_operator(ledger, &roster, report_of))]
+    }
+}
+
+fn report(response: &str) -> Report {
+    let status = match response {
+        "gone" => FenceStatus { has_no_writer: true, last_entry: Some(0), ..Default::default() },
+        "empty" => FenceStatus { has_no_writer: true, ..Default::default() },
+        "connected" => FenceStatus { has_writer: true, ..Default::default() },
+        "unsure" => FenceStatus::default(),
+        "timeout" => return Report::Silent,
+        other => panic!("unknown response {other}"),
+    };
+    Report::from(&status)
 }
 
 /// `fates`: the decision of a restore for each possible combination of evidence.

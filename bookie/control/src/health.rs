@@ -56,7 +56,7 @@ use tokio::time::Instant;
 use crate::bookies::{Bookie, Bookies};
 use crate::failover::Obstacle;
 use crate::logs::Logs;
-use crate::text::{NAMED_MAX, Sample, subject, up_to};
+use crate::text::{NAMED_MAX, RECOVER_ABANDONED, Sample, subject, up_to};
 use crate::topology::{Misplacement, Topology};
 use crate::{audit, clocks, probe};
 
@@ -66,6 +66,7 @@ pub use crate::logs::ArchivedLog;
 pub use archive::ArchiveLag;
 pub use finding::{Finding, Severity};
 pub use members::{Member, Members};
+pub use open_ledgers::OpenLedgers;
 pub use readiness::Readiness;
 pub use stop::{Daemons, Objections, StopCheck};
 
@@ -77,6 +78,7 @@ pub(crate) mod losses;
 mod lost_ends;
 pub(crate) mod members;
 mod misplaced;
+mod open_ledgers;
 mod outage;
 mod readiness;
 mod recovery;
@@ -98,6 +100,10 @@ pub struct Health {
     pub incomplete: Arc<BTreeMap<LedgerId, u64>>,
     /// For each open ledger, an entry above all that were confirmed before the evaluation.
     pub open_ends: BTreeMap<LedgerId, EntryId>,
+    /// The open ledgers, with their writers at the time of the scan.
+    pub open: Arc<OpenLedgers>,
+    /// The open ledgers whose writer would have no ack quorum now.
+    pub unwritable: BTreeSet<LedgerId>,
     /// The ledgers whose replicas are in the wrong racks or group.
     pub misplaced: Arc<BTreeMap<LedgerId, Misplacement>>,
     /// The logs that could not be taken over now, each with the reason.
@@ -173,7 +179,8 @@ impl Health {
             Responses::read(client, store, &roster),
             audit::run(client, &mut bookies, &mut observe_all),
         );
-        let audit::Findings { open_ends, possibly_lost, mut in_limbo, undecodable } = audited?;
+        let audit::Findings { open_ends, open, possibly_lost, mut in_limbo, undecodable } =
+            audited?;
         let (members, responses) = responses?;
 
         let decommissioned =
@@ -184,7 +191,7 @@ impl Health {
         let losses = losses::find(&possibly_lost, &bookies);
         let mut scan_findings = losses::findings(&losses, &logs);
         scan_findings.extend(lost_ends::findings(&in_limbo));
-        scan_findings.extend(of_incomplete(catalog, &bookies, &losses, &lost_ends).await);
+        scan_findings.extend(of_incomplete(catalog, &bookies, &losses, &lost_ends, &open).await);
         scan_findings.extend(misplaced.findings());
         scan_findings.extend(warnings::of_logs(&logs));
         scan_findings.extend(warnings::of_restores(&logs, &open_ends));
@@ -196,6 +203,7 @@ impl Health {
         let mut health = Self {
             incomplete: Arc::new(bookies.incomplete(|_| true)),
             open_ends,
+            open: Arc::new(open),
             misplaced: Arc::new(misplaced.ledgers),
             missing_since_restore: catalog.blocking_since_restore().await?,
             archived_logs,
@@ -224,6 +232,7 @@ impl Health {
         let mut health = Self {
             incomplete: Arc::clone(&self.incomplete),
             open_ends: self.open_ends.clone(),
+            open: Arc::clone(&self.open),
             misplaced: Arc::clone(&self.misplaced),
             missing_since_restore: self.missing_since_restore.clone(),
             archived_logs: self.archived_logs.clone(),
@@ -261,6 +270,8 @@ impl Health {
             scanned_at,
             incomplete: Arc::default(),
             open_ends: BTreeMap::new(),
+            open: Arc::default(),
+            unwritable: BTreeSet::new(),
             misplaced: Arc::default(),
             blocked_logs: BTreeMap::new(),
             missing_since_restore: BTreeSet::new(),
@@ -313,6 +324,7 @@ impl Health {
         findings.sort_by_key(|finding| finding.severity);
         self.findings = findings;
         self.blocked_logs = blocked_logs;
+        self.unwritable = self.open.unwritable(self.bookies.roster());
         self.first_ledger = history.point().first_ledger;
         self.rebalances = catalog.rebalances().await?;
         Ok(())
@@ -391,6 +403,7 @@ async fn of_incomplete(
     bookies: &Bookies,
     losses: &Losses,
     lost_ends: &BTreeSet<LedgerId>,
+    open: &OpenLedgers,
 ) -> Option<Finding> {
     let mut incomplete = bookies.incomplete(|bookie| !bookie.is_down());
 
@@ -418,7 +431,12 @@ async fn of_incomplete(
         sample.describe("ledger")?,
         up_to(incomplete.values().sum()),
     );
-    if has_open {
+    if open.abandoned().any(|ledger| incomplete.contains_key(&ledger)) {
+        text.push_str(
+            "; an open ledger without a writer cannot be completed until it is recovered: ",
+        );
+        text.push_str(RECOVER_ABANDONED);
+    } else if has_open {
         text.push_str(
             "; if an open ledger stays listed, restart its writer, or run `inkfast ledger recover ID` \
              if it has none",

@@ -20,6 +20,7 @@
 //! | Could this log be taken over with this roster? | [`failover`] |
 //! | Is every record replicated, and could every log be taken over? May these daemons stop? | [`health`] |
 //! | What would break if this bookie accepted no more writes? | [`withdrawal`] |
+//! | Does this open ledger still have its writer? | [`writers`] |
 //! | Which ledgers are in the wrong racks or group? | [`topology`] |
 //! | How large are the logs, and how fast do they grow? | [`listing`], [`survey`] |
 //!
@@ -80,4 +81,4 @@ mod test_support;
 pub mod text;
 pub mod topology;
 pub mod withdrawal;
-mod writers;
+pub mod writers;

@@ -7,6 +7,8 @@ use inkfast_protocol::LedgerId;
 /// What an operator does while retention is paused.
 pub const REVIEW: &str = "review `inkfast log retain --matching '*'` and `inkfast log cursors`, then run `inkfast metastore \
                           resume-retention`";
+/// What an operator does about open ledgers without a writer.
+pub const RECOVER_ABANDONED: &str = "run `inkfast ledger recover --abandoned`";
 /// How many logs or ledgers a message names.
 pub(crate) const NAMED_MAX: usize = 3;
 

@@ -38,7 +38,8 @@ impl BookieService {
         for ((ledger, _), progress) in to_compare.iter().zip(compared) {
             if let Some(progress) = progress {
                 let is_in_limbo = in_limbo.contains(&ledger.id);
-                replicas.push(ReplicaProgress::new(ledger.id, progress, is_in_limbo));
+                let has_writer = self.writers.is_connected(ledger.id);
+                replicas.push(ReplicaProgress::new(ledger.id, progress, is_in_limbo, has_writer));
             }
         }
 

@@ -473,6 +473,9 @@ pub struct ReplicaProgress {
     /// Whether the bookie may have lost entries of the ledger with a disk, and has not refilled them.
     #[prost(bool, tag = "5")]
     pub is_in_limbo: bool,
+    /// Whether the ledger's writer is connected to this bookie. Bookies up to 0.1.6 omit this field.
+    #[prost(bool, optional, tag = "6")]
+    pub has_writer: ::core::option::Option<bool>,
 }
 /// Asks the bookie to test its data directories. The bookie responds with ProbeResult.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `bookie NAME... [rack=] [group=] [replaces=] [renew=MS] [expires=MS] [release=]` | adds running bookies at `NAME:1`, of an earlier release if that is given |
 //! | `set STATE NAME...` | see [`Cluster::set`] |
-//! | `ledger NAME... [log=] [state=] [RULE]` | adds a ledger on these bookies; a closed one has ten entries |
+//! | `ledger NAME... [log=] [state=] [RULE]` | adds a ledger on these bookies; a closed one has ten entries, and an abandoned one is open |
 //! | `options LOG [RULE]`, `seal LOG` | stores the options of a log, or seals it |
 //! | `members STATES [last=HOST]` | sets the members, and the host of the last one |
 //! | `reset` | begins a new cluster |
@@ -38,6 +38,7 @@ use crate::test_support::bookie;
 pub(super) struct Cluster {
     pub(super) members: Members,
     pub(super) ledgers: Vec<LedgerMetadata>,
+    pub(super) abandoned: BTreeSet<LedgerId>,
     /// The name, the registration and the states of each bookie. Its index is its id.
     bookies: Vec<(String, Registration, BTreeSet<String>)>,
     options: BTreeMap<String, Rule>,
@@ -49,6 +50,7 @@ impl Default for Cluster {
         Self {
             members: members("Lff"),
             ledgers: Vec::new(),
+            abandoned: BTreeSet::new(),
             bookies: Vec::new(),
             options: BTreeMap::new(),
             sealed: BTreeSet::new(),
@@ -109,6 +111,10 @@ impl Cluster {
         let ensemble = positional(command).map(|name| self.id(name)).collect();
         let state = match option::<String>(command, "state").as_deref() {
             None => LedgerState::Open,
+            Some("abandoned") => {
+                self.abandoned.insert(id);
+                LedgerState::Open
+            }
             Some("recovering") => LedgerState::InRecovery,
             Some("closed") => LedgerState::Closed { last: Some(EntryId::new(9)), length: 10 },
             Some("empty") => LedgerState::Closed { last: None, length: 0 },

@@ -26,7 +26,7 @@ use crate::bookies::{Bookie, Bookies};
 use crate::ends::{OpenLedger, places};
 use crate::failover::{Failover, Takeover, restart};
 use crate::logs::Logs;
-use crate::text::{Sample, counted};
+use crate::text::{RECOVER_ABANDONED, Sample, counted};
 
 /// The health of a cluster, with the metadata that it was evaluated from.
 pub struct StopCheck {
@@ -64,6 +64,8 @@ enum Risk {
     Recovery,
     /// The writer would have no ack quorum, even with spare bookies.
     Writer,
+    /// The ledger has one of the two previous risks only because it is open, although its writer is gone.
+    Abandoned,
 }
 
 /// The ledgers with one risk.
@@ -78,6 +80,7 @@ struct AtRisk {
 struct Remaining<'a> {
     bookies: &'a Bookies,
     stopped: &'a BTreeSet<BookieId>,
+    abandoned: &'a BTreeSet<LedgerId>,
     before: Failover,
     after: Failover,
     /// After the stop, if all other bookies were running.
@@ -95,10 +98,12 @@ impl StopCheck {
 
     /// Judges the stop of some daemons.
     pub fn objections(&self, stopped: &Daemons) -> Objections {
-        let Health { members, bookies, undecodable, .. } = &self.health;
+        let Health { members, bookies, open, undecodable, .. } = &self.health;
         let mut objections = Objections::default();
         if !stopped.bookies.is_empty() {
-            objections = of_bookies(bookies, &self.logs, &self.ledgers, &stopped.bookies);
+            let abandoned = open.abandoned().collect();
+            objections =
+                of_bookies(bookies, &self.logs, &self.ledgers, &abandoned, &stopped.bookies);
 
             // A ledger whose metadata cannot be decoded may depend on the stopped bookies.
             if let Some(error) = undecodable {
@@ -118,6 +123,7 @@ pub(crate) fn of_bookies(
     bookies: &Bookies,
     logs: &Logs,
     ledgers: &[LedgerMetadata],
+    abandoned: &BTreeSet<LedgerId>,
     stopped: &BTreeSet<BookieId>,
 ) -> Objections {
     let roster = bookies.roster();
@@ -131,7 +137,7 @@ pub(crate) fn of_bookies(
     // At best, all other bookies that are down have returned before the stop.
     let at_best = Failover::new(roster.with(restart).with(stop));
     let mut remaining =
-        Remaining { bookies, stopped, before: Failover::new(roster), after, at_best };
+        Remaining { bookies, stopped, abandoned, before: Failover::new(roster), after, at_best };
 
     let mut risks = BTreeMap::new();
     for ledger in ledgers {
@@ -175,7 +181,13 @@ impl Remaining<'_> {
     /// Adds a ledger to those with its risk, if it has one, and notes the remaining bookies that lack a complete
     /// replica.
     fn note_risk(&self, ledger: &LedgerMetadata, risks: &mut BTreeMap<Risk, AtRisk>) {
-        let Some(risk) = self.risk(ledger) else { return };
+        let risk = match self.risk(ledger) {
+            None => return,
+            Some(Risk::Recovery | Risk::Writer) if self.abandoned.contains(&ledger.ledger) => {
+                Risk::Abandoned
+            }
+            Some(risk) => risk,
+        };
         let at_risk = risks.entry(risk).or_default();
         at_risk.ledgers.add_ledger(ledger.ledger, ledger.log.as_deref());
 
@@ -287,9 +299,12 @@ fn describe(risk: Risk, AtRisk { ledgers, waited_for }: &AtRisk) -> Option<Strin
         Risk::Replicas => "would keep too few complete replicas",
         Risk::Recovery => "could lose new records, and could not be recovered",
         Risk::Writer => "would have no ack quorum for new records",
+        Risk::Abandoned => "without a writer must be recovered first",
     };
     let waited_for = Vec::from_iter(waited_for.iter().map(String::as_str)).join(", ");
-    let advice = if !waited_for.is_empty() {
+    let advice = if risk == Risk::Abandoned {
+        RECOVER_ABANDONED.to_owned()
+    } else if !waited_for.is_empty() {
         format!("wait until {waited_for} can serve all entries, see `inkfast status`")
     } else if risk == Risk::Writer {
         "stop fewer bookies at once, or add a bookie".to_owned()

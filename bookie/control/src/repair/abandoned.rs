@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use futures::future::ready;
 use futures::stream::{self, StreamExt};
@@ -12,10 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{INTERVAL, LEDGERS_MAX, Repairs};
 use crate::ends::places;
-use crate::writers::{self, Writer};
-
-/// How long a ledger must be without its writer before it is recovered.
-const GRACE: Duration = Duration::from_secs(10);
+use crate::writers::{self, GRACE};
 
 impl Repairs {
     /// Recovers the ledgers that a repair or a refill waits for, once they have been abandoned for `GRACE`. This runs
@@ -81,7 +77,6 @@ impl Repairs {
             return Ok(false);
         }
 
-        let writer = writers::find(client, &metadata, is_running).await;
-        Ok(matches!(writer, Writer::Gone { .. }))
+        Ok(writers::find(client, &metadata, is_running).await.is_gone())
     }
 }

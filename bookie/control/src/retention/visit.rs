@@ -238,14 +238,7 @@ impl Visit {
             }
             Action::Recover { grace, even_if_empty } => {
                 let last = &last.as_ref().expect("only an open segment is recovered").value;
-                // A withdrawn bookie also closes the sessions of live writers, so it cannot tell whether the writer is
-                // gone.
-                let is_observer = |bookie| {
-                    roster
-                        .bookies
-                        .get(&bookie)
-                        .is_some_and(|entry| entry.is_running && !entry.is_withdrawn())
-                };
+                let is_observer = |bookie| writers::is_observer(roster, bookie);
                 if let Writer::Gone { may_have_entries } =
                     writers::find(&self.client, last, is_observer).await
                     && (may_have_entries || even_if_empty)

@@ -33,6 +33,7 @@ const _: () = assert!(size_of::<Ledger>() <= 40);
 #[derive(PartialEq, Eq, Hash)]
 struct Origin {
     log: Option<String>,
+    namespace: String,
     owner: String,
     replication: Replication,
     group: Option<Group>,
@@ -72,6 +73,7 @@ impl Ledgers {
     pub(super) fn add(&mut self, metadata: &LedgerMetadata) {
         let mut origin = Arc::new(Origin {
             log: metadata.log.clone(),
+            namespace: metadata.namespace.clone(),
             owner: metadata.owner.clone(),
             replication: metadata.replication,
             group: Rule::of(metadata).placement.group,
@@ -98,7 +100,8 @@ impl Ledgers {
         Some(&self.all[self.index_of(id)?])
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Ledger> {
+    /// Returns all ledgers in the order of their ids.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Ledger> {
         self.all.iter()
     }
 
@@ -157,6 +160,21 @@ impl Contents {
 }
 
 impl Ledger {
+    /// Returns the id.
+    pub const fn id(&self) -> LedgerId {
+        self.id
+    }
+
+    /// Returns the namespace.
+    pub fn namespace(&self) -> &str {
+        &self.origin.namespace
+    }
+
+    /// Returns the ensemble size and the quorums.
+    pub fn replication(&self) -> Replication {
+        self.origin.replication
+    }
+
     /// Returns the log that the ledger is a segment of.
     pub fn log(&self) -> Option<&str> {
         self.origin.log.as_deref()
@@ -173,12 +191,12 @@ impl Ledger {
     }
 
     /// Returns the name in its writer's certificate.
-    pub(super) fn owner(&self) -> &str {
+    pub fn owner(&self) -> &str {
         &self.origin.owner
     }
 
     /// Returns whether the writer may append. A ledger in recovery is neither open nor closed.
-    pub(super) fn is_open(&self) -> bool {
+    pub fn is_open(&self) -> bool {
         self.details().is_some_and(|details| details.state == LedgerState::Open)
     }
 

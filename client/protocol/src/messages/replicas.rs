@@ -48,13 +48,14 @@ impl ReplicaSpans {
 
 impl ReplicaProgress {
     /// Creates the message for the progress of a replica.
-    pub fn new(ledger: LedgerId, progress: Progress, is_in_limbo: bool) -> Self {
+    pub fn new(ledger: LedgerId, progress: Progress, is_in_limbo: bool, has_writer: bool) -> Self {
         Self {
             ledger: ledger.get(),
             complete_below: progress.complete_below.get(),
             is_missing: progress.is_missing,
             last: progress.last.map(EntryId::get),
             is_in_limbo,
+            has_writer: Some(has_writer),
         }
     }
 
