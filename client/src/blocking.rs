@@ -168,6 +168,11 @@ impl Log {
         RecordIter(ItemIter::new(self.log.tail(from), &self.runtime))
     }
 
+    /// Returns the [last record](crate::Log::last) that the bookies have, if there is one.
+    pub fn last(&self) -> Result<Option<Record>, Error> {
+        self.runtime.block_on(self.log.last())
+    }
+
     /// Returns the [first position](crate::Log::first) that has not been trimmed.
     pub fn first(&self) -> Result<u64, Error> {
         self.runtime.block_on(self.log.first())
@@ -244,6 +249,13 @@ impl LogWriter {
     }
 }
 
+impl RecordIter {
+    /// Returns whether the read [may have omitted](Items::may_be_incomplete) confirmed records. Ask at its end.
+    pub fn may_be_incomplete(&self) -> bool {
+        self.0.may_be_incomplete()
+    }
+}
+
 impl Iterator for RecordIter {
     type Item = Result<Record, Error>;
 
@@ -255,6 +267,11 @@ impl Iterator for RecordIter {
 impl<T> ItemIter<T> {
     fn new(items: Items<T>, runtime: &Arc<Threads>) -> Self {
         Self { items, runtime: Arc::clone(runtime) }
+    }
+
+    /// Returns whether the read [may have omitted](Items::may_be_incomplete) confirmed entries. Ask at its end.
+    pub fn may_be_incomplete(&self) -> bool {
+        self.items.may_be_incomplete()
     }
 }
 

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
+use futures::future::join_all;
 use inkfast_catalog::Catalog;
 use inkfast_protocol::BookieId;
 use inkfast_protocol::messages::OpenSession;
@@ -29,6 +30,7 @@ use precedence::Precedence;
 
 pub use add_stream::AddEvent;
 pub(crate) use add_stream::AddSession;
+pub(crate) use connections::ReplicaEnd;
 pub use connections::{Connections, refusal, unreachable};
 pub(crate) use denials::{denial, unconfirmed};
 pub(crate) use in_flight::{Charge, InFlight, InFlightBudget, InFlightPermit};
@@ -148,6 +150,19 @@ impl Bookies {
         let queue = SendQueue::new(1);
         self.open_session(bookie, AddSession::single(request, &queue, Arc::new(on_event)));
         queue
+    }
+
+    /// Sends the last add confirmed of every open writer, and waits until the bookies have received it or have failed.
+    pub(crate) async fn deliver_confirmed(&self) {
+        let deliveries: Vec<_> = self
+            .0
+            .add_streams
+            .lock()
+            .values()
+            .flatten()
+            .map(AddStream::deliver_confirmed)
+            .collect();
+        join_all(deliveries).await;
     }
 
     /// Gives up the bookie that is furthest behind if more confirmed entries wait for bookies than

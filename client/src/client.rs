@@ -40,6 +40,8 @@ mod revocation;
 
 /// The maximum number of remembered request ids that have not returned a writer yet.
 const PENDING_REQUESTS_MAX: usize = 1024;
+/// How long a client that is closed waits for the bookies to learn what its open writers have confirmed.
+const CONFIRMED_DELIVERY_TIME: Duration = Duration::from_secs(1);
 /// How long a client that is closed gets to tell the servers.
 const DISCONNECT_TIME: Duration = Duration::from_millis(50);
 /// The environment variable with the rack of the process.
@@ -171,9 +173,15 @@ impl Client {
     /// Closes all connections of the client and its clones, and withdraws its announcements. Their calls, writers
     /// and readers fail with [`Error::RuntimeEnded`].
     ///
-    /// Close the writers first. For one that is still open, this is like a crash. A client that is dropped closes
-    /// its connections too, but only after its last writer and reader.
+    /// Close the writers first. For one that is still open, this is like a crash, except that the bookies are told what
+    /// it has confirmed, so that readers get those records. The call waits at most a second for that. A client that is
+    /// dropped closes its connections too, but only after its last writer and reader.
     pub async fn close(&self) {
+        let deliver =
+            async { Ok(timeout(CONFIRMED_DELIVERY_TIME, self.bookies.deliver_confirmed()).await) };
+        // If the client is closed already, or a bookie is late, readers learn that they may miss records.
+        let _ = self.runtime().run(deliver).await;
+
         let client = self.clone();
         let leases = self.leases.ids();
         let disconnect = async move {

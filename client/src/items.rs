@@ -3,6 +3,8 @@
 use std::fmt;
 use std::ops::{Bound, Range, RangeBounds};
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -18,11 +20,40 @@ pub(crate) const RESUME_DELAY: Duration = Duration::from_millis(100);
 ///
 /// After a [retryable](Error::is_retryable) error, the next call continues at the same item, or fails again. After
 /// any other error, the stream yields nothing. So it never ends early, unless it has returned such an error.
-pub struct Items<T>(BoxStream<'static, Result<T, Error>>);
+pub struct Items<T> {
+    stream: BoxStream<'static, Result<T, Error>>,
+    /// Only a read that can reach the end of an open ledger has this.
+    incomplete: Option<IncompleteFlag>,
+}
+
+/// The flag by which a read tells its stream that it may have omitted confirmed records. Clones are the same flag.
+#[derive(Clone, Default)]
+pub(crate) struct IncompleteFlag(Arc<AtomicBool>);
+
+impl IncompleteFlag {
+    pub(crate) fn store(&self, may_be_incomplete: bool) {
+        self.0.store(may_be_incomplete, Ordering::SeqCst);
+    }
+}
 
 impl<T> Items<T> {
     pub(crate) fn new(items: impl Stream<Item = Result<T, Error>> + Send + 'static) -> Self {
-        Self(items.fuse().boxed())
+        Self { stream: items.fuse().boxed(), incomplete: None }
+    }
+
+    /// Makes the stream report what its read stores in a flag.
+    pub(crate) fn reporting(self, flag: IncompleteFlag) -> Self {
+        Self { incomplete: Some(flag), ..self }
+    }
+
+    /// Returns whether this read of a ledger or a log may have omitted confirmed records. Ask once the stream has ended.
+    ///
+    /// A read ends at the last record that the bookies know to be confirmed. If the writer has crashed or is frozen,
+    /// they may have later ones. This is then true, and a warning is logged. To get them all, call
+    /// [`recover_ledger`](crate::Client::recover_ledger) or [`take_over`](crate::Log::take_over), and read again. If
+    /// it is false, the stream has returned every record of its range that was confirmed before the read began.
+    pub fn may_be_incomplete(&self) -> bool {
+        self.incomplete.as_ref().is_some_and(|flag| flag.0.load(Ordering::SeqCst))
     }
 
     /// Creates a stream that only fails.
@@ -68,7 +99,7 @@ impl<T> Items<T> {
 
                 // The exhausted iterator is dropped now, so that it holds no memory during the wait.
                 remaining_parts = None;
-                match ready!(self.0.poll_next_unpin(context)) {
+                match ready!(self.poll_next_unpin(context)) {
                     Some(Ok(item)) => remaining_parts = Some(split(item).into_iter()),
                     Some(Err(error)) => return Poll::Ready(Some(Err(error))),
                     None => return Poll::Ready(None),
@@ -79,7 +110,7 @@ impl<T> Items<T> {
 
     /// Returns the next item, or `None` at the end. Cancel-safe: dropping the future loses no item.
     pub async fn next(&mut self) -> Option<Result<T, Error>> {
-        self.0.next().await
+        self.stream.next().await
     }
 }
 
@@ -87,7 +118,7 @@ impl<T> Stream for Items<T> {
     type Item = Result<T, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next_unpin(context)
+        self.stream.poll_next_unpin(context)
     }
 }
 

@@ -212,6 +212,7 @@ pub mod internal {
     };
     pub use crate::clock::unix_time_ms;
     pub use crate::log::{Batches, Branch, Holders, LedgerSummary, LogIdentity, Origin, Segments};
+    pub use crate::read::ReadEnd;
 }
 
 // Earlier releases exported these names at the crate root.

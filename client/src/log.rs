@@ -18,6 +18,7 @@ use inkfast_protocol::log::{
 };
 use inkfast_wire::Role;
 
+use crate::warnings::{Cause, warn_once};
 use crate::{Client, Error, Items};
 
 use operations::run;
@@ -49,6 +50,7 @@ mod consumer;
 mod cursor;
 mod first_new;
 mod info;
+mod last;
 mod leader;
 mod new_writer;
 mod next_ledger;
@@ -145,8 +147,7 @@ impl Log {
             Ok(Found::Outcome(outcome)) => Ok(outcome),
             // The metadata alone does not decide it: the record is in the log if this entry is confirmed.
             Ok(Found::IfConfirmed(ledger, entry)) => {
-                let last_confirmed =
-                    self.client.open_ledger(ledger).await?.last_add_confirmed().await?;
+                let last_confirmed = self.client.open_ledger(ledger).await?.read_end().await?.last;
                 let is_confirmed = last_confirmed.is_some_and(|last| entry <= last);
                 Ok(if is_confirmed { Outcome::InLog } else { Outcome::Undecided })
             }
@@ -196,8 +197,9 @@ impl Log {
     /// A client [with an archive](Client::with_archive) also reads trimmed records, if the range has a start. It
     /// takes records whose replicas were given up from the archive too.
     ///
-    /// The last records of a crashed writer may not be visible until the next takeover. Each call asks the
-    /// metastore: for many short reads, keep a [`reader`](Self::reader).
+    /// The last records of a crashed writer may not be visible until the next takeover. The read then logs a warning,
+    /// and its stream [says so](Items::may_be_incomplete). Each call asks the metastore: for many short reads, keep a
+    /// [`reader`](Self::reader).
     pub fn read(&self, positions: impl RangeBounds<u64>) -> Records {
         self.reader().read(positions)
     }
@@ -237,16 +239,22 @@ impl Log {
 
     /// Returns the position of the next record: every confirmed record is before it.
     ///
-    /// The last records of a crashed writer may not be counted until the next takeover. Fails with
-    /// [`Error::Restoring`] while the log is being restored from an archive.
+    /// The last records of a crashed writer may not be counted until the next takeover. Then a warning is logged, and
+    /// [`info`](Self::info) says so. Fails with [`Error::Restoring`] while the log is being restored from an archive.
     pub async fn end(&self) -> Result<u64, Error> {
         let read_end = async || {
             let metadata = self.metadata().await?;
             if metadata.value.is_locked() {
                 return Err(self.error(LogError::Restoring));
             }
-            let (position, _has_unconfirmed) = records::end(self, &metadata).await?;
-            Ok(position)
+            let end = records::end(self, &metadata).await?;
+            if end.may_be_incomplete {
+                warn_once!(
+                    self.client.connections(), Cause::Incomplete(metadata.value.last().ledger),
+                    log = %self.name, "later records may be confirmed: {}", records::recovery_advice(self)
+                );
+            }
+            Ok(end.position)
         };
         self.client.runtime().run(repeat_if_trimmed(read_end)).await
     }
@@ -255,7 +263,8 @@ impl Log {
     #[doc(hidden)]
     pub async fn end_and_unconfirmed(&self) -> Result<(u64, bool), Error> {
         let end = async || records::end(self, &self.metadata().await?).await;
-        self.client.runtime().run(repeat_if_trimmed(end)).await
+        let end = self.client.runtime().run(repeat_if_trimmed(end)).await?;
+        Ok((end.position, end.has_unconfirmed))
     }
 
     /// Returns the position of the first record whose [time](Record::time) is at or after `time`, or the

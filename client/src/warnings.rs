@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};
 
-use inkfast_protocol::{BookieId, Refusal};
+use inkfast_protocol::{BookieId, LedgerId, Refusal};
 use inkfast_wire::sync::Mutex;
 use tokio::time::{Duration, Instant};
 
@@ -30,6 +30,10 @@ pub(crate) enum Cause {
     Error(u32),
     /// One kind of refusal by one bookie.
     Refusal(BookieId, Discriminant<Refusal>),
+    /// A ledger that may have confirmed entries beyond the end that readers see.
+    Incomplete(LedgerId),
+    /// A setting of the application that is not used as it is.
+    Setting,
 }
 
 impl Cause {

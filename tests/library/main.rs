@@ -16,6 +16,8 @@ mod batches;
 mod connect;
 mod consumers;
 mod contracts;
+#[path = "../crashed_writer.rs"]
+mod crashed_writer;
 mod deadlines;
 mod denials;
 mod ensemble_changes;
@@ -36,6 +38,7 @@ mod roles;
 mod runtimes;
 mod settings;
 mod spans;
+mod successors;
 mod tail;
 mod watches;
 mod writers;

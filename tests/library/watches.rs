@@ -176,6 +176,9 @@ async fn log_tails_continue(outage: Outage) {
 
     outage.happen(&mut cluster).await;
     for (mut tail, log) in tails {
+        // After a restore, this takeover leaves a gap.
+        crate::retry(|| log.take_over().into_future()).await;
+        assert_eq!(crate::retry(|| log.last()).await.unwrap().bytes, "first");
         let (_writer, position) = write(&log, "second").await;
         match (outage, tail.next().await.unwrap()) {
             (Outage::Restart, Ok(record)) => assert_eq!(record.bytes, "second"),

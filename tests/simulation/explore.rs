@@ -35,7 +35,7 @@ const ALL_EVENTS_SEEDS: usize = 64;
 const RANDOM_SEEDS_END: u64 = 1_000_000_000;
 
 /// What must happen in a long run besides each kind of fault, because it would show little without it.
-const EXPECTED_EVENTS: [&str; 27] = [
+const EXPECTED_EVENTS: [&str; 28] = [
     "bookies decommissioned",
     "clients blocked",
     "disks replaced",
@@ -48,6 +48,7 @@ const EXPECTED_EVENTS: [&str; 27] = [
     "healthy reports checked",
     "idle writers continued",
     "idle writers stayed fenced",
+    "incomplete reads reported",
     "leaders followed",
     "leaders transferred",
     "leases expired",

@@ -23,17 +23,19 @@ mod one_end;
 pub(crate) mod only_holders_vouch;
 pub(crate) mod permitted_stop_is_safe;
 mod readers_agree;
+mod reads_are_complete_or_say_so;
 pub(crate) mod work_proceeds;
 
 type Invariant = fn(&LedgerHistory, LedgerId, &Event<'_>) -> Result<(), String>;
 
-const ALL: [Invariant; 6] = [
+const ALL: [Invariant; 7] = [
     confirmations_are_in_order::check,
     confirmed_entries_are_kept::check,
     deleted_stays_deleted::check,
     errors_are_true::check,
     one_end::check,
     readers_agree::check,
+    reads_are_complete_or_say_so::check,
 ];
 
 /// Returns the promises that an event breaks.

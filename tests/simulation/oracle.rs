@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
+use inkfast::internal::ReadEnd;
 use inkfast::{Entry, EntryId, Error, LedgerId};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -64,6 +65,11 @@ pub(crate) enum Event<'a> {
     Read {
         previous: Option<EntryId>,
         entry: &'a Entry,
+    },
+    /// A reader has found where a read of the open ledger ends.
+    OpenEnd {
+        confirmed_before: Option<EntryId>,
+        end: ReadEnd,
     },
     DeletionRequested,
     Deleted,
@@ -174,6 +180,11 @@ impl Oracle {
         self.state().ledgers.get(&ledger).map_or(0, |history| history.appended)
     }
 
+    /// Returns the highest entry that the writer of a ledger was told to be confirmed.
+    pub(crate) fn confirmed(&self, ledger: LedgerId) -> Option<EntryId> {
+        self.state().ledgers.get(&ledger)?.confirmed
+    }
+
     /// Returns what is known of all ledgers.
     pub(crate) fn ledgers(&self) -> BTreeMap<LedgerId, LedgerHistory> {
         self.state().ledgers.clone()
@@ -240,7 +251,7 @@ impl LedgerHistory {
             Event::DeletionRequested => self.deletion_requested = true,
             Event::Deleted => self.is_deleted = true,
             Event::Read { entry, .. } => self.read = self.read.max(Some(entry.id())),
-            Event::Created | Event::Failed(_) => {}
+            Event::Created | Event::OpenEnd { .. } | Event::Failed(_) => {}
         }
     }
 }
@@ -254,6 +265,8 @@ impl Event<'_> {
             Event::RecoveryRequested => "recoveries",
             Event::Ended(_) => "ends",
             Event::Read { .. } => "entries read",
+            Event::OpenEnd { end, .. } if end.may_be_incomplete => "incomplete reads reported",
+            Event::OpenEnd { .. } => "ends of open ledgers found",
             Event::DeletionRequested => "deletions requested",
             Event::Deleted => "ledgers deleted",
             Event::Failed(_) => "failed calls",

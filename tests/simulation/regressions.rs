@@ -21,6 +21,7 @@ mod metric_count;
 mod mirrors;
 mod monitor;
 mod moves;
+mod open_ends;
 mod overload;
 mod placement;
 mod readiness;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use inkfast::internal::ReadEnd;
 use inkfast::{Client, CreateOptions, EntryId, Error, LedgerId, LedgerWriter, Replication};
 use inkfast_catalog::Catalog;
 use inkfast_disk::{Disk, Space};
@@ -219,6 +220,15 @@ impl Scenario {
             client.open_ledger(ledger).await?.last_add_confirmed().await
         });
         self.finish(last)
+    }
+
+    /// Begins to find where a read of a ledger ends.
+    pub(crate) fn begin_finding_end(&self, reader: usize, ledger: LedgerId) -> JoinHandle<ReadEnd> {
+        let session = self.sessions[&reader].clone();
+        self.begin(reader, async move {
+            let reader = session.client.open_ledger(ledger).await.unwrap();
+            workloads::read::find_end(&session, &reader).await.unwrap()
+        })
     }
 
     /// Recovers a ledger and reads all of it. Returns how many entries it has.

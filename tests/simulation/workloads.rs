@@ -27,7 +27,7 @@ pub(crate) mod network;
 pub(crate) mod old_writers;
 mod race;
 pub(crate) mod racks;
-mod read;
+pub(crate) mod read;
 pub(crate) mod recover;
 pub(crate) mod repair_delay;
 pub(crate) mod replay;

@@ -1,7 +1,7 @@
 //! Ledgers, and the keys that are created and deleted with them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use futures::stream::{StreamExt, TryStreamExt};
 use inkfast_metastore::limits::PAGE_ENTRIES_MAX;
@@ -197,7 +197,7 @@ impl Catalog {
     }
 
     /// Lists the ledgers of one namespace, or all, in the order of their ids. The list of a namespace omits those
-    /// that the caller may not read.
+    /// that the caller may not read, with a warning.
     ///
     /// A ledger that cannot be decoded is an item with [`CatalogError::Corrupt`], after which the list continues.
     pub fn ledgers(&self, namespace: Option<&str>) -> Listing<LedgerMetadata> {
@@ -212,8 +212,9 @@ impl Catalog {
         // The keys of a namespace hold only ids, so each ledger takes a read of its own.
         let listed = self.entries(Kind::Namespace.within(&namespace.to_owned()));
         let catalog = self.clone();
+        let warning = Arc::new(Once::new());
         let read_ledger = move |entry: KeyValue| {
-            let catalog = catalog.clone();
+            let (catalog, warning) = (catalog.clone(), Arc::clone(&warning));
             async move {
                 let key = Key::Ledger(ledger_in(&entry.key)?).to_string();
                 match catalog.store.get(&key).await {
@@ -221,6 +222,7 @@ impl Catalog {
                         // Skip a ledger that the caller may not read. But a blocked caller should get an error instead
                         // of an empty list, so read the namespace key, which every other client may read.
                         catalog.store.get(&entry.key).await?;
+                        warning.call_once(|| tracing::warn!(%error, "the list omits ledgers that this client may not read"));
                         Ok(None)
                     }
                     Err(error) => Err(error.into()),

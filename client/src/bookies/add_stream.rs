@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use futures::FutureExt;
 use inkfast_protocol::messages::{
     Added, LOOKUP_NOTICE, OpenSession, RECEIPTS_VERSION, Receipt, SessionRefused, encode_number,
     kind,
@@ -23,7 +24,7 @@ use inkfast_protocol::prefetch::{Footprint, LOOKAHEAD};
 use inkfast_protocol::{BookieId, EntryId, Refusal};
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Connection, Frame, FrameBatch, FrameReceiver, FrameSender, Stream};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::task::yield_now;
 use tokio::time::{Duration, Instant, sleep_until, timeout_at};
 
@@ -117,6 +118,15 @@ struct State {
     ended: Option<Refusal>,
     /// The stream was dropped or idle, so there will be no other session.
     is_closed: bool,
+    delivery: Option<Delivery>,
+}
+
+/// A caller that waits until the bookie has received all that the sessions have queued.
+struct Delivery {
+    /// The receipt that shows it, once everything is sent.
+    receipt: Option<u64>,
+    /// Dropping this ends the wait.
+    _waiter: oneshot::Sender<()>,
 }
 
 /// What the sender does next.
@@ -150,6 +160,7 @@ impl AddStream {
                 used_at: Instant::now(),
                 ended: None,
                 is_closed: false,
+                delivery: None,
             }),
             precedence,
             ready: Arc::default(),
@@ -184,6 +195,17 @@ impl AddStream {
             return;
         }
         state.sessions.open(session, &self.0.ready, &self.0.backlog);
+    }
+
+    /// Sends the last add confirmed of each session. The result resolves once the bookie has received these, or the
+    /// stream has ended.
+    pub(super) fn deliver_confirmed(&self) -> impl Future<Output = ()> + use<> {
+        let (_waiter, delivered) = oneshot::channel();
+        let mut state = self.0.state.lock();
+        if state.sessions.queue_confirmed() {
+            state.delivery = Some(Delivery { receipt: None, _waiter });
+        }
+        delivered.map(drop)
     }
 
     /// Returns how many bytes of confirmed entries wait for the bookie.
@@ -230,6 +252,7 @@ async fn run(shared: Arc<Shared>) {
     let sessions = {
         let mut state = shared.state.lock();
         state.ended = Some(refusal.clone());
+        state.delivery = None;
         state.sessions.take_all()
     };
     // Nothing is queued for a stream that has ended.
@@ -338,15 +361,22 @@ impl Shared {
             if state.sessions.has_bulk() {
                 return SendStep::WaitUntil(held_until.unwrap_or(now));
             }
+            if let Some(delivery @ Delivery { receipt: None, .. }) = &mut state.delivery {
+                if has_receipts {
+                    let number = state.window.request_receipt(now);
+                    delivery.receipt = Some(number);
+                    return SendStep::Send(receipt_request(number));
+                }
+                // A bookie of an earlier release cannot tell what it has received.
+                state.delivery = None;
+            }
             return if state.is_closed { SendStep::Finish } else { SendStep::Wait };
         }
 
         state.used_at = now;
         let bytes = frames.iter().map(Bytes::len).sum();
         if has_receipts && let Some(number) = state.window.on_send(bytes, now) {
-            let mut request = FrameBatch::default();
-            request.push_copy(kind::RECEIPT, &encode_number(number));
-            frames.append(&mut request.take());
+            frames.append(&mut receipt_request(number));
         }
         SendStep::Send(frames)
     }
@@ -410,7 +440,10 @@ impl Shared {
             return Err(Refusal::Unknown("the receipt is too short".to_owned()));
         };
         {
-            let window = &mut self.state.lock().window;
+            let State { window, delivery, .. } = &mut *self.state.lock();
+            delivery.take_if(|delivery| {
+                delivery.receipt.is_some_and(|awaited| awaited <= receipt.number)
+            });
             window.on_receipt(receipt.number, round_trip, now);
             if let Some(share_bytes) = receipt.share_bytes {
                 window.limit_to_share(share_bytes, round_trip, now);
@@ -518,4 +551,10 @@ impl Shared {
     fn deadline(&self) -> Duration {
         self.connections.deadlines().add
     }
+}
+
+fn receipt_request(number: u64) -> Vec<Bytes> {
+    let mut request = FrameBatch::default();
+    request.push_copy(kind::RECEIPT, &encode_number(number));
+    request.take()
 }

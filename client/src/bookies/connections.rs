@@ -83,6 +83,8 @@ pub(crate) struct ReplicaEnd {
     pub(crate) written: Option<EntryId>,
     /// Whether it may have lost later entries.
     pub(crate) is_in_limbo: bool,
+    /// Whether the writer is connected to it.
+    pub(crate) has_writer: bool,
 }
 
 impl Connections {
@@ -199,6 +201,7 @@ impl Connections {
             confirmed: last_add_confirmed(status)?,
             written: status.last_entry.map(EntryId::new),
             is_in_limbo: status.is_in_limbo,
+            has_writer: status.has_writer,
         })
     }
 

@@ -299,6 +299,20 @@ impl ReplicaQueue {
         self.replica(&mut self.shared.lock())?.take_part(bytes, now)
     }
 
+    /// Queues the writer's last add confirmed, behind the entries. Returns false if there is none, or the writer has
+    /// ended.
+    pub(super) fn queue_confirmed(&self) -> bool {
+        let mut shared = self.shared.lock();
+        let Some(confirmed) = shared.last_add_confirmed else { return false };
+        let Some(replica) = self.replica(&mut shared) else { return false };
+        if replica.is_closed {
+            return false;
+        }
+        replica.confirmed = Some(confirmed);
+        replica.ready.set();
+        true
+    }
+
     /// Returns the first entry that has not been taken whole.
     pub(super) fn first_queued(&self) -> Option<EntryId> {
         self.replica(&mut self.shared.lock())?.first_queued()

@@ -69,8 +69,8 @@ impl Client {
     }
 
     /// Lists the ledgers of one namespace, or of all namespaces, in ascending id order. The stream fetches them
-    /// from the metastore page by page. Ledgers whose metadata cannot be decoded are skipped with a warning, and
-    /// the list of a namespace omits those that the client may not read.
+    /// from the metastore page by page. It logs a warning if it skips ledgers: those whose metadata cannot be
+    /// decoded, and in the list of a namespace those that the client may not read.
     pub fn list_ledgers(&self, namespace: Option<&str>) -> Items<LedgerMetadata> {
         let ledgers = self.catalog.ledgers(namespace);
         let list = LedgerList {

@@ -11,6 +11,7 @@ use inkfast_protocol::log::{
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
 
 use super::operations::read_ledgers;
+use super::records::LogEnd;
 use super::{Log, records, repeat_if_trimmed};
 use crate::Error;
 use crate::clock::system_time;
@@ -44,6 +45,8 @@ pub struct LogInfo {
     pub bytes: u64,
     /// Whether the log is [sealed](Log::seal).
     pub is_sealed: bool,
+    /// Whether records from `end` on may be confirmed, as after a crash of the writer. A takeover recovers them.
+    pub may_be_incomplete: bool,
     /// The state of an unfinished restore from an archive, and the number of records that it has copied.
     #[doc(hidden)]
     pub restoring: Option<(Restoring, u64)>,
@@ -135,6 +138,7 @@ impl LogInfo {
             deleted_segments: ledgers.iter().filter(|ledger| ledger.is_none()).count(),
             bytes: ledgers.iter().flatten().map(|ledger| ledger.bytes).sum(),
             is_sealed: log.sealed,
+            may_be_incomplete: false,
             restoring: log.restoring.map(|state| (state, log.copied(end))),
             is_restored: log.restored.is_some() && !log.sealed,
             positions: log.positions(end, |index| ledgers[index].map(|ledger| ledger.count)),
@@ -145,7 +149,7 @@ impl LogInfo {
 /// Reads the summary of a log. If its last ledger is not closed, the bookies are asked for that ledger's size.
 pub(super) async fn read(log: &Log) -> Result<LogInfo, Error> {
     let (metadata, ledgers) = with_ledgers(log).await?;
-    let (end, _has_unconfirmed) = records::end(log, &metadata).await?;
+    let LogEnd { position: end, may_be_incomplete, .. } = records::end(log, &metadata).await?;
 
     let last_segment = metadata.value.last();
     let open_size = match ledgers.last() {
@@ -158,7 +162,8 @@ pub(super) async fn read(log: &Log) -> Result<LogInfo, Error> {
         // The last ledger is closed or deleted.
         _ => (0, 0),
     };
-    summarize(log, &metadata, &ledgers, end, open_size).await
+    let info = summarize(log, &metadata, &ledgers, end, open_size).await?;
+    Ok(LogInfo { may_be_incomplete, ..info })
 }
 
 impl Log {

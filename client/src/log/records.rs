@@ -7,6 +7,7 @@ use futures::future::{FutureExt, TryFutureExt, ok};
 use inkfast_catalog::METASTORE_BACKOFF;
 use inkfast_protocol::log::{LogMetadata, Segment, VersionedLog, check_name};
 use inkfast_protocol::{EntryId, LedgerId, MetadataVersion, RunSlice};
+use inkfast_wire::shell::CommandLine;
 use tokio::time::sleep;
 
 use super::Log;
@@ -16,7 +17,8 @@ use super::first_new;
 use super::read_ahead::ReadAhead;
 use super::record::Record;
 use super::segment_end::{Continuation, Reached, decide};
-use crate::items::{RESUME_DELAY, bounds};
+use crate::items::{IncompleteFlag, RESUME_DELAY, bounds};
+use crate::read::ReadEnd;
 use crate::{Error, Items, LedgerReader};
 
 /// A stream of a log's records.
@@ -72,6 +74,7 @@ struct Scan {
     ahead: ReadAhead,
     /// The records that are read from the archive in place of a segment, or of a part of one.
     archived: Option<ArchivedRecords>,
+    incomplete: IncompleteFlag,
 }
 
 /// A segment that is being read.
@@ -86,8 +89,8 @@ enum Readable {
     Entries(Items<Vec<RunSlice>>),
     /// All records were read that the segment will ever have, up to this position.
     Ended(u64),
-    /// There is nothing more to read at the moment.
-    Nothing,
+    /// There is nothing more to read at the moment, although a crashed writer may have left confirmed records.
+    Nothing { may_be_incomplete: bool },
 }
 
 /// The outcome of a try to open a segment.
@@ -103,6 +106,7 @@ impl Scan {
     /// Returns the stream of the records from `next` up to the position `end`, or up to `limit` if that is lower.
     /// Without an `end`, the stream is a tail.
     fn start(chain: Chain, next: Next, end: Option<u64>, limit: u64) -> Records {
+        let incomplete = IncompleteFlag::default();
         let scan = Self {
             log: chain.cached(),
             chain,
@@ -113,6 +117,7 @@ impl Scan {
             segment: None,
             ahead: ReadAhead::default(),
             archived: None,
+            incomplete: incomplete.clone(),
         };
 
         let batches = Items::resuming(scan, |mut scan, has_failed| async move {
@@ -130,7 +135,7 @@ impl Scan {
             (scan, batch)
         });
         // The scan reads batches, but the caller gets single records.
-        batches.split(Vec::into_iter)
+        batches.split(Vec::into_iter).reporting(incomplete)
     }
 
     /// Returns the next batch of records, from the archive or from a segment; none at the end of the read. `has_failed`
@@ -248,6 +253,7 @@ impl Scan {
             return self.open_trimmed(log, position);
         };
         let segment = log.segments[index];
+        let mut is_end_in_doubt = false;
         // If the segment has no record at `position`, this is where the segment ends, or `None` if it is not closed.
         let closed_at = if self.deleted == Some(segment.ledger) {
             // The log still lists the segment, so its ledger was deleted directly, and all its positions are lost.
@@ -263,7 +269,10 @@ impl Scan {
                     return Ok(Opened::Segment);
                 }
                 Ok(Readable::Ended(segment_end)) => Some(segment_end),
-                Ok(Readable::Nothing) => None,
+                Ok(Readable::Nothing { may_be_incomplete }) => {
+                    is_end_in_doubt = may_be_incomplete;
+                    None
+                }
                 // Reread the log to find out whether the segment was trimmed, or its ledger was deleted directly.
                 Err(Error::LedgerDeleted(_) | Error::LedgerNotFound(_)) => {
                     self.deleted = Some(segment.ledger);
@@ -276,7 +285,13 @@ impl Scan {
 
         let is_tail = end.is_none();
         match decide(Reached { log, is_current, index, closed_at, position, is_tail }) {
-            Continuation::End => return Ok(Opened::End),
+            Continuation::End => {
+                if is_end_in_doubt {
+                    self.incomplete.store(true);
+                    warn_of_incomplete_read(&self.chain.log);
+                }
+                return Ok(Opened::End);
+            }
             Continuation::Gap(Range { start: from, end: to }) => {
                 return Err(Error::Lost { log: name.to_string(), from, to });
             }
@@ -443,8 +458,9 @@ async fn entries(
         is_closed || from < count
     };
     let reader = chain.ledger(segment, suffices).await?;
+    let mut may_be_incomplete = false;
     if end.is_some() && !suffices(&reader) {
-        reader.search_end(suffices).await?;
+        may_be_incomplete = reader.search_end(suffices).await?.may_be_incomplete;
     }
     let (count, is_closed) = reader.known_count();
     if end.is_none() && !is_closed {
@@ -461,22 +477,42 @@ async fn entries(
     } else if is_closed {
         Ok(Readable::Ended(segment.first + count))
     } else {
-        Ok(Readable::Nothing)
+        Ok(Readable::Nothing { may_be_incomplete })
     }
 }
 
-/// Returns the position after the last record of the log's last segment, and whether unconfirmed ones follow.
-pub(super) async fn end(log: &Log, metadata: &VersionedLog) -> Result<(u64, bool), Error> {
+/// Logs the warning of a read that has reached an end which may be incomplete.
+pub(super) fn warn_of_incomplete_read(log: &Log) {
+    let advice = recovery_advice(log);
+    tracing::warn!(log = %log.name, "the read may have omitted confirmed records: {advice}");
+}
+
+pub(super) fn recovery_advice(log: &Log) -> String {
+    let command = CommandLine::new("log roll").arg(log.name());
+    format!("if the writer has crashed, `take_over` or `{command}` recovers them")
+}
+
+/// Where a read of a log ends.
+pub(super) struct LogEnd {
+    /// The position after the last record that is known to be confirmed.
+    pub(super) position: u64,
+    /// Whether a bookie has later records that have stayed unconfirmed.
+    pub(super) has_unconfirmed: bool,
+    /// Whether later records may have been confirmed to the writer.
+    pub(super) may_be_incomplete: bool,
+}
+
+/// Returns the end of the log's last segment.
+pub(super) async fn end(log: &Log, metadata: &VersionedLog) -> Result<LogEnd, Error> {
     let last_segment = metadata.value.last();
     let Some(reader) = open_segment(log, metadata, last_segment).await? else {
         // The ledger was deleted directly, so the whole segment counts as a gap.
-        let last_index = metadata.value.segments.len() - 1;
-        let has_unconfirmed = false;
-        return Ok((metadata.value.end_of_deleted(last_index), has_unconfirmed));
+        let position = metadata.value.end_of_deleted(metadata.value.segments.len() - 1);
+        return Ok(LogEnd { position, has_unconfirmed: false, may_be_incomplete: false });
     };
-    let (confirmed, has_unconfirmed) = reader.confirmed_and_stored().await?;
-    let confirmed_count = EntryId::after(confirmed).get();
-    Ok((last_segment.first + confirmed_count, has_unconfirmed))
+    let ReadEnd { last, has_unconfirmed, may_be_incomplete } = reader.read_end().await?;
+    let position = last_segment.first + EntryId::after(last).get();
+    Ok(LogEnd { position, has_unconfirmed, may_be_incomplete })
 }
 
 /// Opens the ledger of a segment. Returns `None` if the ledger was deleted directly. Fails if the ledger is missing and

@@ -17,6 +17,7 @@ use super::operations::carry_out;
 use super::{Log, LogWriter, parse_epoch};
 use crate::Error;
 use crate::turn::Turn;
+use crate::warnings::{Cause, warn_once};
 
 /// The maximum size of an announcement.
 const ANNOUNCEMENT_BYTES_MAX: usize = 4096;
@@ -92,8 +93,9 @@ impl TakeOver {
         self
     }
 
-    /// Sets the lease of the announcement: how long it outlives a crashed writer. The minimum is 500 ms. A
-    /// shorter lease speeds up failover, but is also more likely to expire when the writer is only slow.
+    /// Sets the lease of the announcement: how long it outlives a crashed writer. Default: 5 s. A shorter lease
+    /// speeds up failover, but is also more likely to expire when the writer is only slow. One below 500 ms is raised to
+    /// that, with a warning.
     pub fn with_lease(mut self, lease: Duration) -> Self {
         self.request.lease = Some(lease);
         self
@@ -176,7 +178,14 @@ impl Request {
             ),
         })?;
 
-        let lease = lease.unwrap_or(LEASE).max(LEASE_MIN);
+        let lease = lease.unwrap_or(LEASE);
+        if lease < LEASE_MIN {
+            warn_once!(
+                log.client.connections(), Cause::Setting,
+                log = %log.name, ?lease, "lease below the minimum, using {LEASE_MIN:?}"
+            );
+        }
+        let lease = lease.max(LEASE_MIN);
         let announcer = announcement.map(|bytes| Announcer::new(log.clone(), bytes, lease));
         let deadline_used = turn.waited;
         let mut writer = NewWriter::new(turn, announcer, conditions);

@@ -89,7 +89,7 @@ pub(super) async fn position_at(
 
     // Binary search for the first entry that was not written before the time.
     let mut low = 0;
-    let mut high = EntryId::after(reader.last_to_read().await?).get();
+    let mut high = EntryId::after(reader.last_to_read().await?.last).get();
     while low < high {
         let middle = low + (high - low) / 2;
         let middle_time_ms = match read_time_ms(&reader, EntryId::new(middle)).await {

@@ -17,7 +17,7 @@ use super::reader::{End, LedgerReader};
 use super::retries::Retries;
 use crate::bookies::denial;
 use crate::bookies::range_stream::{RangeEvent, RangeStream};
-use crate::items::entry_range;
+use crate::items::{IncompleteFlag, entry_range};
 use crate::warnings::{Cause, warn_once};
 use crate::{Error, Items};
 
@@ -32,7 +32,8 @@ const SPEEDUP_MIN: usize = 2;
 
 impl LedgerReader {
     /// Reads a range of entries in order. A range without an upper bound stops at the [last add
-    /// confirmed](Self::last_add_confirmed).
+    /// confirmed](Self::last_add_confirmed). After a crash of the writer, such a read
+    /// [may be incomplete](Items::may_be_incomplete), and says so.
     ///
     /// The stream stops after the last entry, and [resumes](Items) after a retryable error. If the range extends past the
     /// readable entries, it fails with [`Error::BeyondEnd`] or [`Error::NotConfirmed`], and if it is reversed, with
@@ -44,11 +45,25 @@ impl LedgerReader {
     /// arrived for [`Deadlines::quorum`](crate::Deadlines::quorum) (30 s by default). The time in which it waits
     /// behind other reads of this client does not count. The stream reads about 8 MiB ahead.
     pub fn read(&self, entries: impl RangeBounds<EntryId>) -> Items<Entry> {
+        if let Bound::Unbounded = entries.end_bound() {
+            let incomplete = IncompleteFlag::default();
+            let runs = self.read_runs_reporting(entries, Some(incomplete.clone()));
+            return delivery::unpack(runs).reporting(incomplete);
+        }
         delivery::unpack(self.read_runs(entries))
     }
 
     /// Like [`read`](Self::read), without a copy of each entry.
     pub(crate) fn read_runs(&self, entries: impl RangeBounds<EntryId>) -> Items<Vec<RunSlice>> {
+        self.read_runs_reporting(entries, None)
+    }
+
+    /// Reads runs. If the range has no end, stores in `incomplete` whether the read may omit confirmed entries.
+    fn read_runs_reporting(
+        &self,
+        entries: impl RangeBounds<EntryId>,
+        incomplete: Option<IncompleteFlag>,
+    ) -> Items<Vec<RunSlice>> {
         // A reversed range is rejected here. The end is resolved in the task, because that may need requests.
         let first = match entry_range(&entries) {
             Ok(range) => range.start,
@@ -61,7 +76,16 @@ impl LedgerReader {
             let last = match end {
                 Bound::Included(last) => Some(last),
                 Bound::Excluded(end) => end.previous(),
-                Bound::Unbounded => reader.last_to_read().await?,
+                Bound::Unbounded => {
+                    let end = reader.last_to_read().await?;
+                    if end.may_be_incomplete {
+                        reader.warn_of_incomplete_read();
+                    }
+                    if let Some(incomplete) = incomplete {
+                        incomplete.store(end.may_be_incomplete);
+                    }
+                    end.last
+                }
             };
             match last {
                 Some(last) => read(&reader, last, &mut delivery).await,

@@ -10,18 +10,11 @@ use inkfast_protocol::{
     BookieId, EntryId, LedgerId, LedgerIdentity, LedgerMetadata, LedgerState, Places, Refusal,
 };
 use inkfast_wire::sync::Mutex;
-use tokio::time::{Duration, sleep};
+use tokio::time::Duration;
 
-use super::retries::Retries;
 use crate::Error;
-use crate::bookies::{Connections, denial};
+use crate::bookies::{Connections, ReplicaEnd, denial};
 use crate::warnings::{Cause, warn_once};
-
-/// The first interval at which bookies are polled until their last entry is confirmed. It doubles each time,
-/// without jitter, so that a live writer always has a full second to send its last add confirmed.
-const LAC_POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
-/// Polling stops when the interval reaches this: the writer is presumed to have crashed.
-const LAC_POLL_INTERVAL_MAX: Duration = Duration::from_millis(600);
 
 /// How long a bookie may be silent before another replica is read too.
 pub(super) const HEDGING_DELAY: Duration = Duration::from_millis(100);
@@ -102,65 +95,6 @@ impl LedgerReader {
     /// Returns the most recently read metadata of the ledger.
     pub fn metadata(&self) -> LedgerMetadata {
         self.versioned_metadata().value
-    }
-
-    /// Returns the highest readable entry, or `None` if no entry is known to be confirmed.
-    ///
-    /// For a closed ledger, this is its last entry. For an open ledger, the bookies are queried, and the result
-    /// covers every entry confirmed before the call. If the writer has crashed, its last entries may not be
-    /// covered until the ledger is recovered.
-    pub async fn last_add_confirmed(&self) -> Result<Option<EntryId>, Error> {
-        let (confirmed, _) = self.confirmed_and_stored().await?;
-        Ok(confirmed)
-    }
-
-    /// Returns the last add confirmed, and whether a bookie has a later entry that stays unconfirmed for a second, as
-    /// after a crash of the writer.
-    pub(crate) async fn confirmed_and_stored(&self) -> Result<(Option<EntryId>, bool), Error> {
-        self.connections.runtime().run(self.find_last_add_confirmed()).await
-    }
-
-    /// Like [`last_add_confirmed`](Self::last_add_confirmed), with the retries of a read.
-    #[doc(hidden)]
-    pub async fn last_to_read(&self) -> Result<Option<EntryId>, Error> {
-        self.search_end(|_| false).await
-    }
-
-    /// Searches for the last add confirmed, with retries. If too few bookies respond but `is_known_enough` accepts
-    /// what is known, returns the highest entry that is known to be confirmed.
-    pub(crate) async fn search_end(
-        &self,
-        is_known_enough: impl Fn(&Self) -> bool,
-    ) -> Result<Option<EntryId>, Error> {
-        let mut retries = Retries::new(self);
-        loop {
-            match self.last_add_confirmed().await {
-                Err(error) if error.is_temporary() && is_known_enough(self) => {
-                    return Ok(self.known_end().last);
-                }
-                Err(error) => retries.after(error).await?,
-                found => return found,
-            }
-        }
-    }
-
-    /// Returns the last add confirmed, and whether a bookie has a later entry that is still unconfirmed after polling.
-    async fn find_last_add_confirmed(&self) -> Result<(Option<EntryId>, bool), Error> {
-        let mut end = self.find_end().await?;
-
-        // A bookie's last entry may be confirmed without the bookie knowing it. The writer tells the bookies with its
-        // next entry, or a moment later if it is idle, so poll for a while.
-        let last_written = self.known(|known| known.written);
-        let mut interval = LAC_POLL_INTERVAL_MIN;
-        // `None` means no entry, and compares lower than every entry.
-        while !end.is_closed && end.last < last_written && interval < LAC_POLL_INTERVAL_MAX {
-            sleep(interval).await;
-            interval *= 2;
-            end = self.find_end().await?;
-        }
-
-        let has_unconfirmed = !end.is_closed && end.last < last_written;
-        Ok((end.last, has_unconfirmed))
     }
 
     /// Returns the bookies in the client's rack, without those that lack the latest entries known to be confirmed.
@@ -252,36 +186,63 @@ impl LedgerReader {
     /// Determines how far the ledger can be read. Asks the metastore and, unless the ledger is
     /// closed, the bookies.
     pub(super) async fn find_end(&self) -> Result<End, Error> {
-        let ledger = self.id();
-        if !self.known_end().is_closed {
-            match self.connections.catalog().ledger(ledger).await {
-                Ok(metadata) => self.note_metadata(metadata)?,
-                // Continue without the metastore: the cached metadata is enough to ask the bookies.
-                Err(error) if error.is_metastore_unavailable() => {
-                    let error = Error::from(error);
-                    let cause = Cause::Error(error.code());
-                    warn_once!(self.connections, cause, log = self.log_name(), %ledger, %error, "failed to read metadata, using the cached version");
-                }
-                Err(error) => return Err(error.into()),
-            }
+        self.refresh_metadata().await?;
+        self.refresh_last_confirmed().await?;
+        Ok(self.known_end())
+    }
+
+    /// Reads the metadata again, unless the ledger is closed. Returns false if the metastore is unavailable.
+    pub(super) async fn refresh_metadata(&self) -> Result<bool, Error> {
+        if self.known_end().is_closed {
+            return Ok(true);
         }
 
-        // Check again, because the new metadata may show that the ledger is closed.
-        if !self.known_end().is_closed {
-            self.read_last_confirmed(&self.metadata()).await?;
+        let ledger = self.id();
+        match self.connections.catalog().ledger(ledger).await {
+            Ok(metadata) => self.note_metadata(metadata)?,
+            // Continue without the metastore: the cached metadata is enough to ask the bookies.
+            Err(error) if error.is_metastore_unavailable() => {
+                let error = Error::from(error);
+                let cause = Cause::Error(error.code());
+                warn_once!(self.connections, cause, log = self.log_name(), %ledger, %error, "failed to read metadata, using the cached version");
+                return Ok(false);
+            }
+            Err(error) => return Err(error.into()),
         }
-        Ok(self.known_end())
+        Ok(true)
+    }
+
+    /// Asks the bookies for their last add confirmed, unless the ledger is closed.
+    pub(super) async fn refresh_last_confirmed(&self) -> Result<(), Error> {
+        if self.known_end().is_closed {
+            return Ok(());
+        }
+        self.read_last_confirmed(&self.metadata()).await
+    }
+
+    /// Returns the highest entry that a bookie is known to have.
+    pub(super) fn known_written(&self) -> Option<EntryId> {
+        self.known(|known| known.written)
+    }
+
+    /// Asks all bookies of the last ensemble how far they have the ledger. Yields each place, bookie and response.
+    pub(super) fn ends_on_ensemble(
+        &self,
+        metadata: &LedgerMetadata,
+    ) -> FuturesUnordered<impl Future<Output = (usize, BookieId, Result<ReplicaEnd, Refusal>)>>
+    {
+        let ensemble = metadata.last_fragment().ensemble.iter().enumerate();
+        let requests = ensemble.map(|(place, &bookie)| async move {
+            (place, bookie, self.connections.end_on(bookie, metadata.into()).await)
+        });
+        requests.collect()
     }
 
     /// Asks the bookies of the last ensemble for their last add confirmed, until every ack quorum
     /// has a bookie that has answered and is not in limbo. Notes each answer, also if there are too few.
     pub(super) async fn read_last_confirmed(&self, metadata: &LedgerMetadata) -> Result<(), Error> {
         let fragment = metadata.last_fragment();
-        let requests = fragment.ensemble.iter().enumerate().map(|(place, &bookie)| async move {
-            let response = self.connections.end_on(bookie, metadata.into()).await;
-            (place, bookie, response)
-        });
-        let mut requests: FuturesUnordered<_> = requests.collect();
+        let mut requests = self.ends_on_ensemble(metadata);
         // The responses suffice once the other bookies cannot form an ack quorum. That is also the condition for
         // fencing, so `is_fenced_by` tests it, although nothing is fenced here.
         let mut responded = Places::default();

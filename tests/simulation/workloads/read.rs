@@ -1,7 +1,8 @@
 //! Reads what is confirmed of ledgers, while they are written, and later.
 
 use futures::StreamExt;
-use inkfast::{EntryId, LedgerId, LedgerReader, LedgerState};
+use inkfast::internal::ReadEnd;
+use inkfast::{EntryId, Error, LedgerId, LedgerReader, LedgerState};
 
 use super::Session;
 use crate::oracle::Event;
@@ -11,7 +12,7 @@ pub(super) async fn run(session: Session) {
         session.pause(1000).await;
         let Some(ledger) = session.oracle.any_ledger() else { continue };
         let Some(reader) = open(&session, ledger).await else { continue };
-        match session.call("last_add_confirmed", 40, reader.last_add_confirmed()).await {
+        match find_end(&session, &reader).await.map(|end| end.last) {
             Ok(Some(last)) => {
                 if last.get() >= session.oracle.appended(ledger) {
                     session
@@ -25,6 +26,16 @@ pub(super) async fn run(session: Session) {
             Err(error) => session.failed(ledger, &error).await,
         }
     }
+}
+
+/// Finds where a read of a ledger ends now.
+pub(crate) async fn find_end(session: &Session, reader: &LedgerReader) -> Result<ReadEnd, Error> {
+    let confirmed_before = session.oracle.confirmed(reader.id());
+    let end = session.call("last_add_confirmed", 40, reader.read_end()).await?;
+    if reader.metadata().entry_count().is_none() {
+        session.oracle.tell(reader.id(), &Event::OpenEnd { confirmed_before, end });
+    }
+    Ok(end)
 }
 
 /// Opens a ledger, unless that fails.

@@ -296,7 +296,7 @@ impl ReadArgs {
         let from = EntryId::new(self.from);
         let to = match self.to {
             Some(to) => EntryId::new(to),
-            None => match reader.last_to_read().await? {
+            None => match reader.last_to_read().await?.last {
                 // Reading an empty ledger from its start is not an error.
                 None if from == EntryId::FIRST => return Ok(()),
                 // If `from` is beyond the end, the read below fails with the right error.

@@ -81,10 +81,15 @@ impl SendWindow {
             let recent_bytes = self.bytes_received_within(QUEUE_TIME, now);
             self.resize(recent_bytes.max(FIRST_BYTES), now);
         }
+        Some(self.request_receipt(now))
+    }
+
+    /// Returns the number of a receipt that is to be requested behind all bytes that were sent so far.
+    pub(super) fn request_receipt(&mut self, now: Instant) -> u64 {
         let request = Request { start: self.requested_bytes, end: self.sent_bytes, sent_at: now };
         self.outstanding.push_back(request);
         self.requested_bytes = request.end;
-        Some(request.end)
+        request.end
     }
 
     /// Handles a receipt, which also stands for all earlier ones. `round_trip` is that of the idle link.

@@ -142,6 +142,15 @@ impl Sessions {
         mem::take(&mut self.active).into_values().collect()
     }
 
+    /// Has every session send its writer's last add confirmed. Returns whether any has one.
+    pub(super) fn queue_confirmed(&self) -> bool {
+        let mut is_queued = false;
+        for session in self.active.values() {
+            is_queued |= session.queue.queue_confirmed();
+        }
+        is_queued
+    }
+
     /// Notes that the bookie has stored a range of entries. Returns the callback to notify, and when the first
     /// of them was sent; none if the session has ended meanwhile.
     pub(super) fn acknowledge(

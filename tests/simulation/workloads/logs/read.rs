@@ -40,6 +40,7 @@ pub(crate) async fn read(session: Session) {
 
 async fn read_from(session: &Session, log: &Log, mut next: u64) {
     let answers = &session.oracle.logs;
+    let confirmed_end = answers.end(log.name());
     let mut records = log.read(next..);
     let mut previous = None;
     let is_slow = fastrand::bool();
@@ -57,6 +58,13 @@ async fn read_from(session: &Session, log: &Log, mut next: u64) {
                 let early =
                     format!("a read of log {} ended at {next}, not {certain_end}", log.name());
                 return session.oracle.violation(early);
+            }
+            None if next < confirmed_end && !records.may_be_incomplete() => {
+                let silent = format!(
+                    "a read of log {} silently ended at {next}, not {confirmed_end}",
+                    log.name()
+                );
+                return session.oracle.violation(silent);
             }
             None => return,
         }

@@ -1,0 +1,59 @@
+//! Finds the last record of a log.
+
+use inkfast_protocol::EntryId;
+use inkfast_protocol::log::{LogError, Segment};
+
+use super::records::{open_segment, warn_of_incomplete_read};
+use super::{Log, Record, repeat_if_trimmed};
+use crate::{Error, LedgerReader};
+
+impl Log {
+    /// Returns the last record that the bookies have, or `None` if they have none, because the log is empty or was
+    /// trimmed to its end. It looks past empty segments, and past gaps, such as the one after a restore.
+    ///
+    /// A new writer uses it to resume exactly once. Call it after the [takeover](Self::take_over): before, the last
+    /// records of a crashed writer may be missing, and then a warning is logged. Fails with [`Error::Restoring`] while
+    /// the log is being restored from an archive.
+    pub async fn last(&self) -> Result<Option<Record>, Error> {
+        self.client.runtime().run(repeat_if_trimmed(|| find(self))).await
+    }
+}
+
+async fn find(log: &Log) -> Result<Option<Record>, Error> {
+    let metadata = log.metadata().await?;
+    if metadata.value.is_locked() {
+        return Err(log.error(LogError::Restoring));
+    }
+
+    for segment in metadata.value.segments.iter().rev() {
+        // A segment whose ledger was deleted is a gap.
+        let Some(reader) = open_segment(log, &metadata, segment).await? else { continue };
+        let end = reader.last_to_read().await?;
+        if end.may_be_incomplete {
+            warn_of_incomplete_read(log);
+        }
+        if let Some(record) = last_readable(&reader, segment, end.last).await? {
+            return Ok(Some(record));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the last record of a segment up to the entry `last`, except for those whose loss an admin has accepted.
+async fn last_readable(
+    reader: &LedgerReader,
+    segment: &Segment,
+    mut last: Option<EntryId>,
+) -> Result<Option<Record>, Error> {
+    let lost_entries = reader.metadata().lost_entries();
+    while let Some(id) = last {
+        if !lost_entries.contains(id) {
+            let Some(entry) = reader.read(id..=id).next().await.transpose()? else { break };
+            let position = segment.first + id.get();
+            let time_ms = entry.header().written_at_ms;
+            return Ok(Some(Record::new(position, segment.epoch.get(), time_ms, entry.payload())));
+        }
+        last = id.previous();
+    }
+    Ok(None)
+}

@@ -1,0 +1,185 @@
+//! Finds where a read of a ledger ends, and whether it may omit confirmed entries there.
+//!
+//! Suppose that the entries 0 to 99 are confirmed to a writer, and that the bookies know this of the entries up to 79. A
+//! live writer tells them the rest with its next entry, or a moment later if it is idle, so the reader polls. If the
+//! writer has crashed, the last add confirmed stays at 79. Only a recovery can decide the other entries, and it fences.
+//! So the read ends with entry 79, and says that it may be incomplete.
+
+use futures::StreamExt;
+use inkfast_protocol::{EntryId, Places};
+use inkfast_wire::shell::CommandLine;
+use tokio::time::{Duration, sleep};
+
+use super::reader::LedgerReader;
+use super::retries::Retries;
+use crate::Error;
+use crate::warnings::{Cause, warn_once};
+
+/// The first interval at which bookies are polled until their last entry is confirmed. It doubles each time.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
+/// How long a live writer has to raise the last add confirmed that the bookies know.
+const WRITER_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Where a read of a ledger ends.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadEnd {
+    /// The highest entry that may be read.
+    pub last: Option<EntryId>,
+    /// Whether a bookie has a later entry that has stayed unconfirmed. A recovery may keep it.
+    pub has_unconfirmed: bool,
+    /// Whether a later entry may have been confirmed to the writer before the search began.
+    pub may_be_incomplete: bool,
+}
+
+impl LedgerReader {
+    /// Returns the highest readable entry, or `None` if no entry is known to be confirmed.
+    ///
+    /// For a closed ledger, this is its last entry. For an open ledger, the bookies are queried, and the result
+    /// covers every entry confirmed before the call. If the writer has crashed, its last entries may not be
+    /// covered until the ledger is recovered: then a warning is logged.
+    pub async fn last_add_confirmed(&self) -> Result<Option<EntryId>, Error> {
+        let end = self.read_end().await?;
+        if end.may_be_incomplete {
+            let ledger = self.id();
+            warn_once!(
+                self.connections, Cause::Incomplete(ledger),
+                %ledger, "later entries may be confirmed: {}", self.recovery_advice()
+            );
+        }
+        Ok(end.last)
+    }
+
+    /// Returns where a read ends now. Logs no warning.
+    #[doc(hidden)]
+    pub async fn read_end(&self) -> Result<ReadEnd, Error> {
+        self.connections.runtime().run(self.find_read_end()).await
+    }
+
+    /// Like [`read_end`](Self::read_end), with the retries of a read.
+    #[doc(hidden)]
+    pub async fn last_to_read(&self) -> Result<ReadEnd, Error> {
+        self.search_end(|_| false).await
+    }
+
+    /// Searches for the end, with retries. If too few bookies respond but `is_known_enough` accepts what is known,
+    /// returns the highest entry that is known to be confirmed.
+    pub(crate) async fn search_end(
+        &self,
+        is_known_enough: impl Fn(&Self) -> bool,
+    ) -> Result<ReadEnd, Error> {
+        let mut retries = Retries::new(self);
+        loop {
+            match self.read_end().await {
+                Err(error) if error.is_temporary() && is_known_enough(self) => {
+                    let last = self.known_end().last;
+                    return Ok(ReadEnd { last, has_unconfirmed: false, may_be_incomplete: true });
+                }
+                Err(error) => retries.after(error).await?,
+                found => return found,
+            }
+        }
+    }
+
+    /// Logs the warning of a read that has reached an end which may be incomplete.
+    pub(super) fn warn_of_incomplete_read(&self) {
+        let advice = self.recovery_advice();
+        tracing::warn!(ledger = %self.id(), "the read may have omitted confirmed entries: {advice}");
+    }
+
+    fn recovery_advice(&self) -> String {
+        let command = CommandLine::new("ledger recover").arg(self.id());
+        format!("if the writer has crashed, `recover_ledger` or `{command}` recovers them")
+    }
+
+    async fn find_read_end(&self) -> Result<ReadEnd, Error> {
+        // Without the metastore, the writer may be on other bookies than those that are asked.
+        let knows_ensemble = self.refresh_metadata().await?;
+        self.refresh_last_confirmed().await?;
+        // Every ack quorum has a bookie that has responded, so no entry above this one was confirmed before.
+        let last_written = self.known_written();
+
+        self.poll_until_confirmed(last_written).await?;
+        let mut is_complete = self.covers(last_written);
+        if !is_complete {
+            is_complete = self.is_writer_only_slow().await? || self.covers(last_written);
+        }
+
+        let end = self.known_end();
+        Ok(ReadEnd {
+            last: end.last,
+            has_unconfirmed: !self.covers(last_written),
+            may_be_incomplete: !(end.is_closed || is_complete && knows_ensemble),
+        })
+    }
+
+    /// Returns whether an entry is known to be confirmed, or the ledger to be closed.
+    fn covers(&self, entry: Option<EntryId>) -> bool {
+        let end = self.known_end();
+        // `None` means no entry, and compares lower than every entry.
+        end.is_closed || end.last >= entry
+    }
+
+    /// Polls the bookies until they know that an entry is confirmed, or until the writer has not raised the last add
+    /// confirmed for a second. A writer that keeps raising it gets the `add` deadline.
+    async fn poll_until_confirmed(&self, entry: Option<EntryId>) -> Result<(), Error> {
+        let wait_max = self.connections.deadlines().add.max(WRITER_PATIENCE);
+        let mut interval = POLL_INTERVAL_MIN;
+        let mut waited = Duration::ZERO;
+        let mut waited_in_vain = Duration::ZERO;
+        while !self.covers(entry) && waited_in_vain < WRITER_PATIENCE && waited < wait_max {
+            let last_before = self.known_end().last;
+            sleep(interval).await;
+            waited += interval;
+            waited_in_vain += interval;
+            interval = (2 * interval).min(WRITER_PATIENCE / 2);
+
+            if self.find_end().await?.last > last_before {
+                waited_in_vain = Duration::ZERO;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether a writer is connected, and so many bookies lack the next entry that it cannot be confirmed yet.
+    ///
+    /// With an ack quorum of 2 of 3, entry 80 may be on one fast disk for seconds. If the other two bookies respond
+    /// without it, the read is complete. If one is silent, the writer is waiting for it too, and replaces it within the
+    /// `add` deadline. So this call waits as long, and then refreshes the last add confirmed.
+    async fn is_writer_only_slow(&self) -> Result<bool, Error> {
+        let metadata = self.metadata();
+        let next = EntryId::after(self.known_end().last);
+        // The entry may belong to an earlier fragment only if the last add confirmed is outdated.
+        if next < metadata.last_fragment().first {
+            return Ok(false);
+        }
+
+        let mut responses = self.ends_on_ensemble(&metadata);
+        let mut responded = Places::default();
+        let mut without_next = Places::default();
+        let mut has_writer = false;
+        while let Some((place, _, response)) = responses.next().await {
+            let Ok(replica) = response else { continue };
+            self.note_confirmed(replica.confirmed);
+            responded.insert(place);
+            has_writer |= replica.has_writer;
+            // A bookie in limbo may have acknowledged the entry on a disk that is lost.
+            if replica.written < Some(next) && !replica.is_in_limbo {
+                without_next.insert(place);
+            }
+
+            if has_writer && metadata.replication.is_unwritten(next.get(), without_next) {
+                return Ok(true);
+            }
+            // A writer without these bookies can confirm nothing more, so the other bookies are not worth the wait.
+            if !has_writer && metadata.replication.is_fenced_by(responded) {
+                return Ok(false);
+            }
+        }
+
+        let has_silent_bookie = responded.iter().count() < metadata.replication.ensemble();
+        if has_silent_bookie {
+            self.find_end().await?;
+        }
+        Ok(false)
+    }
+}

@@ -1,0 +1,147 @@
+//! Reads to the end of an open ledger: they say so if they may be incomplete, and only then.
+
+use std::time::Duration;
+
+use inkfast::internal::ReadEnd;
+use inkfast::{EntryId, LedgerId, Replication};
+
+use crate::process::simulate;
+use crate::scenario::Scenario;
+use crate::world::{VolumeLimits, elapsed};
+
+const ENTRIES: u64 = 20;
+const LAST: Option<EntryId> = Some(EntryId::new(ENTRIES - 1));
+
+fn find_end(scenario: &mut Scenario, reader: usize, ledger: LedgerId) -> ReadEnd {
+    scenario.finish(scenario.begin_finding_end(reader, ledger))
+}
+
+/// Appends entries, and loses what the writer sends afterwards: the bookies do not learn that they are confirmed.
+fn append_unannounced(
+    scenario: &mut Scenario,
+    writer: usize,
+    ledger: LedgerId,
+    ensemble: &[usize],
+) {
+    set_disk_latency(scenario, ensemble, 200);
+    let appends = scenario.begin_append(ledger, ENTRIES);
+    scenario.cluster.run_for(Duration::from_millis(100));
+    for bookie in ensemble {
+        scenario.cluster.change_link(writer, *bookie, |link| link.is_cut = true);
+    }
+    scenario.finish(appends).unwrap();
+    set_disk_latency(scenario, ensemble, 0);
+}
+
+fn set_disk_latency(scenario: &mut Scenario, bookies: &[usize], milliseconds: u64) {
+    let latency = Duration::from_millis(milliseconds);
+    for bookie in bookies {
+        let limits = VolumeLimits { latency, bytes_per_second: 1 << 30, iops: 100_000 };
+        scenario.cluster.machine(*bookie).disks.set_limits(limits);
+    }
+}
+
+#[test]
+fn a_read_after_a_crash_says_so_whichever_bookie_is_down() {
+    simulate(
+        "regressions::open_ends::a_read_after_a_crash_says_so_whichever_bookie_is_down",
+        || {
+            let (mut scenario, [writer, reader]) = Scenario::start(5);
+            let (ledger, ensemble) =
+                scenario.create::<5>(writer, Replication::new(5, 3, 2).unwrap());
+            append_unannounced(&mut scenario, writer, ledger, &ensemble);
+            scenario.cluster.kill(writer, None);
+
+            // The bookies still take the writer for connected, and later they do not.
+            for seconds in [0, 30] {
+                scenario.run_for(seconds);
+                let end = find_end(&mut scenario, reader, ledger);
+                assert!(end.last < LAST && end.may_be_incomplete, "{end:?}");
+            }
+            for bookie in ensemble {
+                scenario.cut(reader, bookie, true);
+                let end = find_end(&mut scenario, reader, ledger);
+                assert!(end.last < LAST && end.may_be_incomplete, "{end:?}");
+                scenario.cut(reader, bookie, false);
+                scenario.run_for(10);
+            }
+
+            assert_eq!(scenario.recover(reader, ledger), ENTRIES);
+            assert!(!find_end(&mut scenario, reader, ledger).may_be_incomplete);
+        },
+    );
+}
+
+#[test]
+fn a_live_writer_causes_no_doubt_while_it_waits_for_bookies() {
+    simulate(
+        "regressions::open_ends::a_live_writer_causes_no_doubt_while_it_waits_for_bookies",
+        || {
+            let (mut scenario, [writer, reader]) = Scenario::start(4);
+            let assert_complete = |scenario: &mut Scenario, ledger, when: &str| {
+                let appends = scenario.begin_append(ledger, ENTRIES);
+                scenario.cluster.run_for(Duration::from_millis(100));
+                assert!(!appends.is_finished(), "{when}");
+                let end = find_end(scenario, reader, ledger);
+                assert!(!end.may_be_incomplete, "{when}: {end:?}");
+                scenario.finish(appends).unwrap();
+            };
+
+            let (ledger, [_, slow @ ..]) = scenario.create::<3>(writer, Replication::DEFAULT);
+            scenario.append(ledger, ENTRIES).unwrap();
+            set_disk_latency(&mut scenario, &slow, 2000);
+            assert_complete(&mut scenario, ledger, "two disks are slow");
+            set_disk_latency(&mut scenario, &slow, 0);
+            scenario.run_for(60);
+
+            let (ledger, [dead, ..]) =
+                scenario.create::<3>(writer, Replication::new(3, 3, 3).unwrap());
+            scenario.append(ledger, ENTRIES).unwrap();
+            scenario.cluster.kill(dead, None);
+            assert_complete(&mut scenario, ledger, "a bookie is being replaced");
+        },
+    );
+}
+
+#[test]
+fn an_idle_writer_causes_no_doubt_after_its_bookies_have_restarted() {
+    let test =
+        "regressions::open_ends::an_idle_writer_causes_no_doubt_after_its_bookies_have_restarted";
+    simulate(test, || {
+        let (mut scenario, [writer, reader]) = Scenario::start(3);
+        let (ledger, ensemble) = scenario.create::<3>(writer, Replication::DEFAULT);
+        scenario.append(ledger, ENTRIES).unwrap();
+        scenario.run_for(5);
+        for bookie in ensemble {
+            scenario.cluster.kill(bookie, Some(1));
+            scenario.cluster.start(bookie);
+            scenario.run_for(15);
+            let end = find_end(&mut scenario, reader, ledger);
+            assert!(end.last == LAST && !end.may_be_incomplete, "{end:?}");
+        }
+    });
+}
+
+#[test]
+fn a_client_that_is_closed_tells_the_bookies_within_a_second() {
+    simulate(
+        "regressions::open_ends::a_client_that_is_closed_tells_the_bookies_within_a_second",
+        || {
+            let (mut scenario, [writer, reader]) = Scenario::start(3);
+            let (ledger, ensemble) = scenario.create::<3>(writer, Replication::DEFAULT);
+            append_unannounced(&mut scenario, writer, ledger, &ensemble);
+            let client = scenario.client(writer);
+            let began = elapsed();
+            let closing = scenario.begin(writer, async move { client.close().await });
+
+            // The first packets are lost, and one bookie stays unreachable.
+            scenario.cluster.run_for(Duration::from_millis(100));
+            ensemble[1..].iter().for_each(|bookie| scenario.cut(writer, *bookie, false));
+            scenario.finish(closing);
+            assert!(elapsed() - began < Duration::from_millis(1100), "{:?}", elapsed() - began);
+            scenario.cluster.kill(writer, None);
+            let end = find_end(&mut scenario, reader, ledger);
+            assert!(end.last == LAST && !end.may_be_incomplete, "{end:?}");
+        },
+    );
+}
