@@ -113,6 +113,7 @@ public final class Driver {
             case "last_confirmed" -> List.of(reader().lastAddConfirmed());
             case "entries" -> collect(entries(), Long.MAX_VALUE);
             case "follow" -> collect(reader().tail(number(2)), number(3));
+            case "count" -> readers.containsKey(words.get(1)) ? count(reader().read()) : countLog();
             case "ledgers" -> isOmitted(1) ? client.listLedgers() : client.listLedgers(words.get(1));
             case "delete_ledger" -> none(() -> client.deleteLedger(number(1)));
             case "length" -> List.of(((LedgerWriter) writer().target()).length());
@@ -140,6 +141,7 @@ public final class Driver {
             }
             case "read" -> collect(read(), Long.MAX_VALUE);
             case "tail" -> collect(log().tail(number(2)), number(3));
+            case "last" -> List.of(log().last());
             case "unpack" -> collect(log().read(number(2), number(2) + 1), 1).get(0).commands();
             case "leader" -> {
                 Leader leader = collect(log().leaders(), 1).get(0);
@@ -349,6 +351,17 @@ public final class Driver {
             }
             return collected;
         }
+    }
+
+    private static List<?> count(LogIterator<?> items) {
+        int count = collect(items, Long.MAX_VALUE).size();
+        return List.of(count, items.mayBeIncomplete());
+    }
+
+    private List<?> countLog() {
+        List<Object> results = new ArrayList<>(count(log().read()));
+        results.add(log().info().mayBeIncomplete());
+        return results;
     }
 
     private static List<?> none(Runnable action) {

@@ -1,9 +1,11 @@
-//! Each language recovers the striped ledger of another, whose writer was killed in the middle of its appends.
+//! Crashes of writers: each language recovers the striped ledger of another, whose writer was killed in the middle of its
+//! appends, and learns that a read before the recovery may be incomplete.
 
+use inkfast::CreateOptions;
 use rustix::process::Signal;
 
 use crate::driver::{Driver, Language};
-use crate::start;
+use crate::{crashed_writer, start};
 
 /// How many bursts a writer is given at once, so that it is busy when it is killed.
 const BURSTS: usize = 20;
@@ -45,6 +47,41 @@ fn crash_and_recover(languages: &[Language]) {
     }
     writer.finish();
     runtime.block_on(cluster.stop());
+}
+
+fn read_before_and_after_recovery(languages: &[Language]) {
+    let (runtime, cluster) = start();
+    for &language in languages {
+        let ledger = crashed_writer::of_ledger(cluster.config(), CreateOptions::default(), 3);
+        let log = format!("{language:?}");
+        crashed_writer::of_log(cluster.config(), &log, 3);
+
+        let mut driver = Driver::start(language, &cluster);
+        for (command, output) in [
+            (format!("open_ledger r {ledger}"), "ok open - -"),
+            ("count r".to_owned(), "ok 2 1"),
+            (format!("recover_ledger r {ledger}"), "ok closed 2 21"),
+            ("count r".to_owned(), "ok 3 0"),
+            (format!("count {log}"), "ok 2 1 1"),
+            (format!("take w {log}"), "ok 3"),
+            (format!("count {log}"), "ok 3 0 0"),
+        ] {
+            assert_eq!(driver.run(&command), output, "{language:?}: {command}");
+        }
+        driver.finish();
+    }
+    runtime.block_on(cluster.stop());
+}
+
+#[test]
+fn rust_and_c_report_incomplete_reads() {
+    read_before_and_after_recovery(&[Language::Rust, Language::C]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn python_and_java_report_incomplete_reads() {
+    read_before_and_after_recovery(&[Language::Python, Language::Asyncio, Language::Java]);
 }
 
 #[test]

@@ -196,6 +196,16 @@ static int print_items(inkfast_call opened, int64_t count) {
     return found >= 0;
 }
 
+static int count_items(inkfast_call opened) {
+    if (!run(opened)) return 0;
+    Object reader = {.handle = (inkfast_handle)field("reader")};
+    Item item;
+    int count = 0, found;
+    while ((found = next_item(&reader, &item)) > 0) count++;
+    release(&reader);
+    return found == 0 && fprintf(results, " %d %" PRId64, count, field("may_be_incomplete"));
+}
+
 static int open_object(inkfast_call call, const char *handle, const char *printed, const char *number) {
     if (!show(call, printed)) return 0;
     Object *object = named(words[1]);
@@ -298,6 +308,8 @@ static int on_ledger(inkfast_handle options) {
     inkfast_handle ledger = named(words[1])->handle;
     if (is("metadata")) return print_metadata(ledger);
     if (is("last_confirmed")) return show(inkfast_last_add_confirmed(ledger), "last_entry");
+    if (is("count") && ledger != 0) return count_items(inkfast_ledger_read(ledger, 0));
+    if (is("count")) return count_items(inkfast_read(LOG(1), 0)) && show(inkfast_info(LOG(1)), "may_be_incomplete");
     if (!is("entries") && !is("follow")) return on_object(options);
     set_unless_absent(options, "from", 2);
     if (is("entries")) set_unless_absent(options, "to", 3);
@@ -346,6 +358,12 @@ static int execute(inkfast_handle options) {
     if (is("info")) {
         if (!show(inkfast_info(LOG(1)), "first end segments bytes is_open is_sealed")) return 0;
         return print_bytes("announcement", 0) || fprintf(results, " -");
+    }
+    if (is("last")) {
+        if (!show(inkfast_last(LOG(1)), "position")) return 0;
+        char record[256];
+        int64_t length = inkfast_result_bytes(last, "record", 0, record, sizeof record);
+        return length < 0 || fprintf(results, ":%.*s", (int)length, record);
     }
     if (is("first")) return show(inkfast_first(LOG(1)), "first");
     if (is("end")) return show(inkfast_end(LOG(1)), "end");

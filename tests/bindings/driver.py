@@ -76,6 +76,11 @@ async def collect(reader, count=sys.maxsize):
     return items
 
 
+async def count_items(reader):
+    items = await collect(reader)
+    return [len(items), reader.may_be_incomplete]
+
+
 class Driver:
     """Each method `do_NAME` runs a command, and returns its results."""
 
@@ -134,6 +139,13 @@ class Driver:
 
     async def do_follow(self, reader, start, count):
         return await collect(self.ledgers[reader].tail(int(start)), int(count))
+
+    async def do_count(self, name):
+        if name in self.ledgers:
+            return await count_items(self.ledgers[name].read())
+        results = await count_items(self.log(name).read())
+        info = await resolve(self.log(name).info())
+        return [*results, info.may_be_incomplete]
 
     async def do_ledgers(self, namespace):
         return await resolve(self.client.list_ledgers(None if namespace == "-" else namespace))
@@ -222,6 +234,9 @@ class Driver:
 
     async def do_tail(self, log, start, count):
         return await collect(self.log(log).tail(int(start)), int(count))
+
+    async def do_last(self, log):
+        return [await resolve(self.log(log).last())]
 
     async def do_unpack(self, log, position):
         [record] = await collect(self.log(log).read(int(position), int(position) + 1))

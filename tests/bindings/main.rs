@@ -14,6 +14,8 @@ use driver::{Driver, Language, compile, root, sources};
 
 mod archive;
 mod crash;
+#[path = "../crashed_writer.rs"]
+mod crashed_writer;
 mod driver;
 mod failover;
 mod rust_driver;

@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use futures::{StreamExt, TryStreamExt};
 use inkfast::ledger::{CreateOptions, Entry, EntryId, LedgerReader, LedgerState, LedgerWriter};
 use inkfast::{
-    Client, Consumer, CursorVersion, Error, Log, LogOptions, LogWriter, Properties, Record,
+    Client, Consumer, CursorVersion, Error, Items, Log, LogOptions, LogWriter, Properties, Record,
     Replication, Retention, Start, WriterStatus,
 };
 
@@ -248,6 +248,7 @@ async fn on_ledger_reader(reader: &LedgerReader, command: &str, rest: &[&str]) -
         ("entries", [from, to]) => {
             reader.read(entry_range(from, to)).map_ok(show_entry).try_collect().await
         }
+        ("count", []) => count(reader.read(..)).await,
         ("follow", [from, count]) => {
             let entries = reader.tail(EntryId::new(number(from))).take(count.parse().unwrap());
             entries.map_ok(show_entry).try_collect().await
@@ -333,6 +334,12 @@ async fn on_log(log: &Log, command: &str, rest: &[&str]) -> Results {
                 info.first, info.end, info.segments, info.bytes
             ))
         }
+        ("last", []) => one(or_dash(log.last().await?.as_ref().map(show))),
+        ("count", []) => {
+            let mut results = count(log.read(..)).await?;
+            results.push(u8::from(log.info().await?.may_be_incomplete).to_string());
+            Ok(results)
+        }
         ("first", []) => one(log.first().await?),
         ("end", []) => one(log.end().await?),
         ("seal", []) => one(log.seal().await?),
@@ -392,6 +399,11 @@ async fn on_settings(log: &Log, command: &str, rest: &[&str]) -> Results {
         }
         _ => panic!("{command} {rest:?}"),
     }
+}
+
+async fn count<T>(mut items: Items<T>) -> Results {
+    let count = items.by_ref().try_collect::<Vec<_>>().await?.len();
+    one(format!("{count} {}", u8::from(items.may_be_incomplete())))
 }
 
 fn create_options(options: &[&str]) -> Result<CreateOptions, Error> {

@@ -152,7 +152,7 @@ int64_t inkfast_queue_next(inkfast_handle queue, int64_t timeout);
  * is INKFAST_ARCHIVE by default. An empty one stands for none. */
 inkfast_call inkfast_connect(inkfast_handle options);
 /* Closes all connections. The client's writers end as if they were freed, and its readers and calls fail with
- * INKFAST_CLOSED. */
+ * INKFAST_CLOSED. First it tells the bookies what the writers have confirmed, for at most a second. */
 inkfast_call inkfast_disconnect(inkfast_handle client);
 /* Result: `names`, a list of bytes. */
 inkfast_call inkfast_list_logs(inkfast_handle client);
@@ -202,9 +202,9 @@ inkfast_call inkfast_ledger_read(inkfast_handle ledger, inkfast_handle options);
 /* Takes over a log, creates it if necessary, and fences its previous writer. Result: `writer`, `epoch`, and `next`,
  * the position of the next record; and the client's `close_deadline` and `unconfirmed_bytes`.
  *
- * Options: `after`, the epoch that the log must have, or the flag `only_new`; `announce` (bytes) and its `lease`,
- * from 0.5 s to 24 h; and the options of a log, as in inkfast_set_options. With the flag `only_existing`, the call
- * fails with INKFAST_LOG_NOT_FOUND instead of creating the log. */
+ * Options: `after`, the epoch that the log must have, or the flag `only_new`; `announce` (bytes) and its `lease`
+ * (5 s), from 0.5 s to 24 h; and the options of a log, as in inkfast_set_options. With the flag `only_existing`, the
+ * call fails with INKFAST_LOG_NOT_FOUND instead of creating the log. A shorter lease is raised, with a warning. */
 inkfast_call inkfast_take_over(inkfast_handle client, const void *log, uint64_t log_length, inkfast_handle options);
 /* Like inkfast_take_over, but first waits until no writer has an announcement, and retries while servers are
  * unavailable. `announce` is required, and `after` and `only_new` are not allowed. */
@@ -274,7 +274,11 @@ inkfast_call inkfast_consumer(inkfast_handle client, const void *log, uint64_t l
 
 /* Waits until the reader has an item, and collects those that have arrived, up to about 256 KiB. Result: `size`, their
  * total size; 0 is the end. It fails only after all earlier items were taken. After a retryable error, call it again.
- * Any other error is permanent, unless a consumer seeks. */
+ * Any other error is permanent, unless a consumer seeks.
+ *
+ * At the end, the result also has the flag `may_be_incomplete`. If it is set, the writer has crashed or is frozen, and
+ * the bookies may have later records that were confirmed to it. To get them, call inkfast_recover_ledger or
+ * inkfast_take_over, and read again. Otherwise the reader has returned all that were confirmed before it was opened. */
 inkfast_call inkfast_ready(inkfast_handle reader);
 /* Moves as many whole items into a buffer as fit. Never blocks. Returns their size, which is 0 if the first
  * item does not fit, or a negated error code.
@@ -297,12 +301,16 @@ inkfast_call inkfast_seek(inkfast_handle consumer, uint64_t position);
 /* ---- Logs ---- */
 
 /* Result: `first`, `end`, `epoch`, `writer` (bytes), `announcement` (bytes; may be absent), `segment_created_at`,
- * `segments`, `deleted_segments`, `bytes`, and the flags `is_open` and `is_sealed`. */
+ * `segments`, `deleted_segments`, `bytes`, and the flags `is_open`, `is_sealed` and `may_be_incomplete`, which says that
+ * records from `end` on may be confirmed, as in inkfast_ready. */
 inkfast_call inkfast_info(inkfast_handle client, const void *log, uint64_t log_length);
 /* Result: `first`, the first position that has not been trimmed. */
 inkfast_call inkfast_first(inkfast_handle client, const void *log, uint64_t log_length);
 /* Result: `end`, the position of the next record. */
 inkfast_call inkfast_end(inkfast_handle client, const void *log, uint64_t log_length);
+/* Finds the last record that the bookies have. Result: `position`, `epoch`, `time` and `record` (bytes), which are all
+ * absent if there is none. Call it after a takeover: before, it may miss a crashed writer's records, with a warning. */
+inkfast_call inkfast_last(inkfast_handle client, const void *log, uint64_t log_length);
 /* Waits until the log exists. */
 inkfast_call inkfast_created(inkfast_handle client, const void *log, uint64_t log_length);
 /* Result: `position`, that of the first record written at or after a time. */

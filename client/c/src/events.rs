@@ -3,7 +3,7 @@
 use std::fmt::{self, Write};
 use std::sync::Arc;
 
-use futures::stream::{self, StreamExt};
+use futures::stream;
 use inkfast::Bytes;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tracing::field::Field;
@@ -112,7 +112,7 @@ pub(crate) fn open(level: i32) -> Started {
     );
 
     Ok(Call::finished(Ok(vec![
-        Reader::field(Source::Stream(items.boxed()), Threads::start(1)?),
+        Reader::field(Source::stream(items), Threads::start(1)?),
         ("subscription", Value::Object(Arc::new(subscription))),
     ])))
 }

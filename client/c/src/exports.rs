@@ -283,6 +283,7 @@ calls! {
     fn inkfast_info(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::info) }
     fn inkfast_first(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::first) }
     fn inkfast_end(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::end) }
+    fn inkfast_last(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::last) }
     fn inkfast_created(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::created) }
     fn inkfast_seal(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::seal) }
     fn inkfast_delete(client: u64, log: Input, length: u64) { on_log(client, log.text(length)?, log::delete) }

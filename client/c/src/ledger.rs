@@ -153,7 +153,7 @@ pub(crate) fn read(ledger: u64, options: u64) -> Started {
         }
         Ok(ledger.reader.read(read_range(options)?))
     })?;
-    Ok(reader::open(entries, &ledger.threads))
+    Ok(reader::open(reader::Source::Entries(entries), &ledger.threads))
 }
 
 fn read_range(options: &mut Options) -> Result<(Bound<EntryId>, Bound<EntryId>), Failure> {

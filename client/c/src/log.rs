@@ -29,6 +29,18 @@ pub(crate) async fn info(log: Log) -> CallResult {
         ("bytes", info.bytes.into()),
         ("is_open", info.is_open.into()),
         ("is_sealed", info.is_sealed.into()),
+        ("may_be_incomplete", info.may_be_incomplete.into()),
+    ])
+}
+
+/// Returns the fields of the last record, or none.
+pub(crate) async fn last(log: Log) -> CallResult {
+    let Some(record) = log.last().await? else { return Ok(Vec::new()) };
+    Ok(vec![
+        ("position", record.position.into()),
+        ("epoch", record.epoch.into()),
+        ("time", unix_time_ms(record.time).into()),
+        ("record", record.bytes.into()),
     ])
 }
 

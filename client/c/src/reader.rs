@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use futures::stream::{BoxStream, Stream, StreamExt};
 use futures::{FutureExt, TryStreamExt};
 use inkfast::ledger::Entry;
-use inkfast::{Bytes, Consumer, Error, Leader, Record, Start};
+use inkfast::{Bytes, Consumer, Error, Items, Leader, Record, Records, Start};
 use tokio::sync::{MutexGuard, watch};
 
 use crate::call::{Call, CallResult, Started, Work};
@@ -37,6 +37,9 @@ pub(crate) struct Reader {
 }
 
 pub(crate) enum Source {
+    Entries(Items<Entry>),
+    Records(Records),
+    /// Any other stream. It must be fused, because `Reader::ready` may poll it again after its end.
     Stream(BoxStream<'static, Result<Item, Error>>),
     Consumer(Box<Consumer>),
 }
@@ -117,17 +120,33 @@ impl Item {
 }
 
 impl Source {
+    pub(crate) fn stream<T: Into<Item> + 'static>(
+        items: impl Stream<Item = Result<T, Error>> + Send + 'static,
+    ) -> Self {
+        Self::Stream(items.map_ok(Into::into).fuse().boxed())
+    }
+
     async fn next(&mut self) -> Option<Result<Item, Error>> {
         match self {
+            Self::Entries(entries) => Some(entries.next().await?.map(Item::from)),
+            Self::Records(records) => Some(records.next().await?.map(Item::from)),
             Self::Stream(items) => items.next().await,
             Self::Consumer(consumer) => Some(consumer.next().await?.map(Item::from)),
+        }
+    }
+
+    fn may_be_incomplete(&self) -> bool {
+        match self {
+            Self::Entries(entries) => entries.may_be_incomplete(),
+            Self::Records(records) => records.may_be_incomplete(),
+            Self::Stream(_) | Self::Consumer(_) => false,
         }
     }
 
     fn consumer(&mut self) -> Result<&mut Consumer, Failure> {
         match self {
             Self::Consumer(consumer) => Ok(consumer),
-            Self::Stream(_) => Err(Failure::BadHandle),
+            Self::Entries(_) | Self::Records(_) | Self::Stream(_) => Err(Failure::BadHandle),
         }
     }
 }
@@ -135,11 +154,6 @@ impl Source {
 impl Reader {
     /// Creates a reader of `source`, and returns it as the field `reader` of a call's result.
     pub(crate) fn field(source: Source, threads: Arc<Threads>) -> (&'static str, Value) {
-        let source = match source {
-            // Fused, because `Reader::ready` may poll the stream again after its end.
-            Source::Stream(items) => Source::Stream(items.fuse().boxed()),
-            consumer => consumer,
-        };
         let reader = Self {
             source: source.into(),
             queued: watch::Sender::default(),
@@ -183,7 +197,12 @@ impl Reader {
             next_item = source.next().now_or_never().flatten();
         }
         // The buffer has neither an item nor an error only if the stream has ended.
-        buffer.result().unwrap_or_else(|| Ok(vec![("size", 0_u64.into())]))
+        buffer.result().unwrap_or_else(|| {
+            Ok(vec![
+                ("size", 0_u64.into()),
+                ("may_be_incomplete", source.may_be_incomplete().into()),
+            ])
+        })
     }
 
     /// Waits for the source, ahead of the calls that wait for an item.
@@ -242,7 +261,7 @@ pub(crate) fn read(client: u64, log: &str, options: u64) -> Started {
         }
         Ok(log.read(read_range(options)?))
     })?;
-    Ok(open(records, &session.threads))
+    Ok(open(Source::Records(records), &session.threads))
 }
 
 pub(crate) fn read_range(options: &mut Options) -> Result<(Bound<u64>, Bound<u64>), Failure> {
@@ -250,18 +269,14 @@ pub(crate) fn read_range(options: &mut Options) -> Result<(Bound<u64>, Bound<u64
     Ok((start, options.number("to")?.map_or(Bound::Unbounded, Bound::Excluded)))
 }
 
-/// Returns a call whose result, a reader of `items`, is available immediately.
-pub(crate) fn open<T: Into<Item> + 'static>(
-    items: impl Stream<Item = Result<T, Error>> + Send + 'static,
-    threads: &Arc<Threads>,
-) -> Arc<Call> {
-    let source = Source::Stream(items.map_ok(Into::into).boxed());
+/// Returns a call whose result, a reader of `source`, is available immediately.
+pub(crate) fn open(source: Source, threads: &Arc<Threads>) -> Arc<Call> {
     Call::finished(Ok(vec![Reader::field(source, Arc::clone(threads))]))
 }
 
 pub(crate) fn leaders(client: u64, log: &str) -> Started {
     let session = handles::get::<Session>(client)?;
-    Ok(open(session.client.log(log).leaders(), &session.threads))
+    Ok(open(Source::stream(session.client.log(log).leaders()), &session.threads))
 }
 
 /// Starts a call that opens a consumer at the named cursor, and returns its position and a reader. The option `at_end`

@@ -3,12 +3,11 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use inkfast::ledger::{EntryId, LedgerWriter};
 use inkfast::{Bytes, Error, LogWriter, Reserved, WriterStatus};
 
 use crate::failure::Failure;
-use crate::reader::Item;
+use crate::reader::Source;
 
 pub(crate) enum Target {
     Log(LogWriter),
@@ -99,15 +98,12 @@ impl Target {
         }
     }
 
-    pub(crate) fn read(
-        &self,
-        (start, end): (Bound<u64>, Bound<u64>),
-    ) -> BoxStream<'static, Result<Item, Error>> {
+    pub(crate) fn read(&self, (start, end): (Bound<u64>, Bound<u64>)) -> Source {
         match self {
-            Self::Log(writer) => writer.read((start, end)).map_ok(Item::from).boxed(),
+            Self::Log(writer) => Source::Records(writer.read((start, end))),
             Self::Ledger(writer) => {
                 let entries = (start.map(EntryId::new), end.map(EntryId::new));
-                writer.read(entries).map_ok(Item::from).boxed()
+                Source::Entries(writer.read(entries))
             }
         }
     }

@@ -63,6 +63,7 @@ class ApiTest(TestCase):
             writer.append(b"x")
         [record] = self.log.read()
         self.assertEqual(record.epoch, writer.epoch)
+        self.assertEqual(self.log.last(), record)
         self.assertAlmostEqual(record.time, self.log.info().segment_created_at, delta=3 * TIMEOUT)
         self.assertEqual((self.log.position_at(record.time), self.log.position_at(record.time + 1)), (0, 1))
 

@@ -37,6 +37,17 @@ class LedgerTest(TestCase):
         self.assertTrue(raised.exception.may_have_happened)
         self.assertEqual(self.client.open_ledger(writer.id).metadata.state, inkfast.LedgerState.OPEN)
 
+    def test_flush_and_close_after_abort_may_have_happened(self):
+        writer = self.client.create_ledger()
+        with paused():
+            writer.submit(b"pending")
+            writer.abort()
+        for operation in writer.flush, writer.close:
+            with self.subTest(operation.__name__):
+                with self.assertRaises(inkfast.Closed) as raised:
+                    operation()
+                self.assertTrue(raised.exception.may_have_happened)
+
     def test_pending_append_that_is_fenced_may_have_happened(self):
         with self.assertRaises(inkfast.Fenced) as raised, self.client.create_ledger() as writer:
             self.client.recover_ledger(writer.id)

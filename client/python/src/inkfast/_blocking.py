@@ -230,7 +230,10 @@ class Log(_Log):
     _consumer_type = Consumer
 
     def read(self, start: int | None = None, end: int | None = None) -> Reader[Record]:
-        """Reads the confirmed records from `start` up to but excluding `end`; by default, all that remain."""
+        """Reads the confirmed records from `start` up to but excluding `end`; by default, all that remain.
+
+        After a writer's crash, it may omit the last records until a takeover: see `Reader.may_be_incomplete`.
+        """
         return Reader(self._open_range(start, end), parse_records, self.name)
 
     def tail(self, start: int) -> Reader[Record]:
@@ -255,6 +258,7 @@ class Log(_Log):
     info = blocking(_Log._info)
     first = blocking(_Log._first)
     end = blocking(_Log._end)
+    last = blocking(_Log._last)
     created = blocking(_Log._created)
     position_at = blocking(_Log._position_at)
     outcome = blocking(_Log._outcome)
@@ -280,6 +284,7 @@ class LedgerReader(BaseLedgerReader):
         """Reads the entries from `start` up to but excluding `end`; by default, from 0 through the last add confirmed.
 
         If `end` is beyond that, the iterator raises `BeyondEnd`, or `NotConfirmed` while the ledger is not closed.
+        After a writer's crash, it may omit the last entries until a recovery: see `Reader.may_be_incomplete`.
         """
         return Reader(self._open_range(start, end), parse_entries, self._id)
 

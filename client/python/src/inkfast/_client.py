@@ -171,7 +171,10 @@ class BaseClient(Generic[W, R]):
         )
 
     def _close(self, *, timeout: Timeout = None) -> Operation[None]:
-        """Closes all connections. Open writers end as if they were aborted, and readers and waits raise `Closed`."""
+        """Closes all connections. Open writers end as if they were aborted, and readers and waits raise `Closed`.
+
+        First it tells the bookies what the open writers have confirmed, for at most a second.
+        """
         with contextlib.suppress(Closed, Forked):
             yield from call(nothing, lib.inkfast_disconnect, self._handle.value, deadline=deadline_after(timeout))
         self._handle.free()

@@ -9,7 +9,7 @@ from ._calls import Operation, Result, Timeout, call, deadline_after, field, not
 from ._convert import Buffer, Duration, Options, Time
 from ._native import Handle, lib
 from ._reader import BaseConsumer, range_options, tail_options
-from ._values import LogInfo, LogOptions, Outcome, Properties, Retention
+from ._values import LogInfo, LogOptions, Outcome, Properties, Record, Retention
 from ._writer import BaseLogWriter
 
 T = TypeVar("T")
@@ -61,6 +61,7 @@ class BaseLog(Generic[W, C]):
         With `after`, it raises `Fenced` unless the log has that epoch; None means that the log must not exist.
         With `only_existing`, it raises `NotFound` instead of creating the log.
         `announce` is published to `leaders` until the writer closes, or until `lease` seconds after a crash.
+        The lease is 5 s by default. One below 0.5 s is raised to that, with a warning.
         `options` replace the log's stored options.
         """
         native = _writer_options(only_existing, lease, options) | _convert.options(_convert.data, announce=announce)
@@ -128,6 +129,13 @@ class BaseLog(Generic[W, C]):
     def _end(self, *, timeout: Timeout = None) -> Operation[int]:
         """Returns the position of the next record."""
         return self._call(field("end"), lib.inkfast_end, timeout=timeout)
+
+    def _last(self, *, timeout: Timeout = None) -> Operation[Record | None]:
+        """Returns the last record that has not been trimmed, or None if there is none.
+
+        Call it after a takeover. Before, it may miss the last records of a crashed writer, and then logs a warning.
+        """
+        return self._call(_decode_last, lib.inkfast_last, timeout=timeout)
 
     def _created(self, *, timeout: Timeout = None) -> Operation[None]:
         """Waits until the log exists."""
@@ -316,7 +324,15 @@ def _decode_info(result: Result) -> LogInfo:
         bytes=result.number("bytes"),
         is_open=result.flag("is_open"),
         is_sealed=result.flag("is_sealed"),
+        may_be_incomplete=result.flag("may_be_incomplete"),
     )
+
+
+def _decode_last(result: Result) -> Record | None:
+    data = result.data("record")
+    if data is None:
+        return None
+    return Record(result.number("position"), result.number("epoch"), result.number("time") / 1000, data)
 
 
 def _decode_cursors(result: Result) -> dict[str, int]:

@@ -64,6 +64,7 @@ SIGNATURES: dict[str, tuple[Any, ...]] = {
     "inkfast_info": (_HANDLE, *_LOG),
     "inkfast_first": (_HANDLE, *_LOG),
     "inkfast_end": (_HANDLE, *_LOG),
+    "inkfast_last": (_HANDLE, *_LOG),
     "inkfast_created": (_HANDLE, *_LOG),
     "inkfast_position_at": (_HANDLE, *_LOG, _NUMBER),
     "inkfast_position_at_us": (_HANDLE, *_LOG, _NUMBER),

@@ -9,7 +9,7 @@ from itertools import starmap
 from typing import Generic, TypeAlias, TypeVar
 
 from . import _convert
-from ._calls import Operation, Timeout, call, deadline_after, field, nothing
+from ._calls import Operation, Result, Timeout, call, deadline_after, field, nothing
 from ._native import Handle, lib
 from ._values import Entry, Leader, Record
 
@@ -78,9 +78,19 @@ class BaseReader(Generic[T]):
         self._parse = parse
         self._items: deque[T] = deque()
         self._opening: Handle | None = None
+        self._may_be_incomplete = False
 
     def __repr__(self) -> str:
         return f"<inkfast.Reader {describe(self._source)}{' closed' if self._handle.is_freed else ''}>"
+
+    @property
+    def may_be_incomplete(self) -> bool:
+        """Whether the read may have omitted the last confirmed records, because the writer has crashed or is frozen.
+
+        It is False until the reader has reached its end, and keeps its value after `close`. To get all records, call
+        `Client.recover_ledger` or `Log.take_over`, and read again.
+        """
+        return self._may_be_incomplete
 
     def close(self) -> None:
         """Closes the reader without waiting. A thread or task that waits for an item gets `Closed`."""
@@ -98,11 +108,18 @@ class BaseReader(Generic[T]):
         # Keep one call pending across timeouts, so that `tail_new` finds its start even if each wait is short.
         self._opening = self._opening or Handle(lib.inkfast_ready(self._handle.value))
         while (item := self._pop()) is None:
-            size = yield from call(field("size"), lib.inkfast_ready, self._handle.value, deadline=deadline)
+            size = yield from call(self._note_ready, lib.inkfast_ready, self._handle.value, deadline=deadline)
             if size == 0:
                 return self._pop()
             self._take(size)
         return item
+
+    def _note_ready(self, result: Result) -> int:
+        """Returns the size of the items that are ready. Only the result at the end has the flag."""
+        size = result.number("size")
+        if size == 0:
+            self._may_be_incomplete = result.flag("may_be_incomplete")
+        return size
 
     def _take(self, size: int) -> None:
         """Moves items out of the library. A KeyboardInterrupt in between must not lose them."""

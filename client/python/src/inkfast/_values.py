@@ -119,6 +119,9 @@ class LogInfo:
     bytes: int
     is_open: bool
     is_sealed: bool
+    # The default and the exclusion from comparisons keep programs working that build a `LogInfo` without this field.
+    may_be_incomplete: bool = field(default=False, compare=False)
+    """Whether records from `end` on may be confirmed, as in `Reader.may_be_incomplete`. `==` ignores it."""
 
 
 @dataclass(frozen=True, kw_only=True)

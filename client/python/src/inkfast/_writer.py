@@ -208,8 +208,26 @@ class BaseLedgerWriter(BaseWriter):
         # The library sets `may_have_happened` whenever an append fails because the writer of a ledger has terminated.
         # It cannot do so for an aborted writer, whose handle is freed.
         if code == Code.BAD_HANDLE:
-            raise _errors.create(Code.CLOSED, f"the writer of ledger {self._id} was aborted", may_have_happened=True)
+            raise self._aborted_error()
         return super()._resend(data, code, wait, deadline)
+
+    def _flush(self, deadline: float) -> Operation[int]:
+        return self._report_abort(super()._flush(deadline))
+
+    def _finish(self, seals: bool, deadline: float) -> Operation[int]:
+        return self._report_abort(super()._finish(seals, deadline))
+
+    def _report_abort(self, operation: Operation[int]) -> Operation[int]:
+        """Runs an operation that waits for all appends. After `abort`, their entries may be in the ledger."""
+        try:
+            return (yield from operation)
+        except _errors.Closed:
+            if not self._handle.is_freed:
+                raise
+            raise self._aborted_error() from None
+
+    def _aborted_error(self) -> _errors.Error:
+        return _errors.create(Code.CLOSED, f"the writer of ledger {self._id} was aborted", may_have_happened=True)
 
     def _logging_field(self) -> str:
         return f"ledger={self._id}"

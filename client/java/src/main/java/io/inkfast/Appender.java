@@ -7,6 +7,7 @@ import java.util.function.Function;
 import java.util.function.IntFunction;
 import java.util.function.LongSupplier;
 import java.util.function.LongUnaryOperator;
+import java.util.function.UnaryOperator;
 
 /**
  * Owns a native writer, and implements what {@link LogWriter} and {@link LedgerWriter} have in common. Their methods
@@ -17,13 +18,17 @@ final class Appender {
     private final Handle handle;
     private final Deliveries deliveries;
     private final Confirmations confirmations;
+    /** Converts the error of a flush or a close that has failed because the native writer was freed. */
+    private final UnaryOperator<InkfastException> convertFreedError;
     private volatile boolean isAborted;
     /** Null until it is first needed. Guarded by the monitor of {@link #confirmations}. */
     private CompletableFuture<InkfastException> closed;
 
     /** Takes the writer out of the result of a call. Its first record gets the position {@code start}. */
-    Appender(Handle client, Call result, long start, Confirmations.Undecided undecided) {
+    Appender(Handle client, Call result, long start, Confirmations.Undecided undecided,
+            UnaryOperator<InkfastException> convertFreedError) {
         this.client = client;
+        this.convertFreedError = convertFreedError;
         handle = new Handle(result.number("writer"), client);
         // Pending callbacks get half of the budget, because a writer's unconfirmed records can take the other half.
         long bytesMax = result.number("unconfirmed_bytes") / 2;
@@ -94,7 +99,23 @@ final class Appender {
 
     CompletableFuture<Long> flushAsync() {
         long end = confirmations.end();
-        return handle.callAsync(Native::inkfast_flush, call -> deliveries.reached(end), call -> call.number("end"));
+        return handle.callAsync(Native::inkfast_flush, call -> deliveries.reached(end), this::flushedEnd);
+    }
+
+    /** Returns the end of the confirmed records from a finished flush or close, or throws its error. */
+    private long flushedEnd(Call call) {
+        InkfastException error = call.error();
+        if (error != null) {
+            throw flushError(error);
+        }
+        return call.number("end");
+    }
+
+    private InkfastException flushError(InkfastException error) {
+        if (error instanceof InkfastException.Closed && handle.isFreed()) {
+            return convertFreedError.apply(error);
+        }
+        return error;
     }
 
     /** Makes a call that returns the end of the confirmed records, and then waits for the callbacks before a limit. */
@@ -104,7 +125,7 @@ final class Appender {
             end = confirmations.confirmBefore(call.getAsLong());
         } catch (InkfastException failure) {
             deliveries.await(limit.getAsLong());
-            throw failure;
+            throw flushError(failure);
         }
         deliveries.await(limit.getAsLong());
         return end;
@@ -163,7 +184,10 @@ final class Appender {
                 abort();
             }
             return deliveries.reached(confirmations.end());
-        }, call -> null);
+        }, call -> {
+            flushedEnd(call);
+            return null;
+        });
         // Return a copy, so that the close continues if the user cancels the future.
         return done.copy();
     }

@@ -149,6 +149,8 @@ public final class Client implements AutoCloseable {
      * Closes all connections. Close the writers first, or they are aborted as by {@link LogWriter#abort} and
      * {@link LedgerWriter#abort}. Readers and other calls fail with {@link InkfastException.Closed}. An interrupt ends
      * the wait, but not the closing. The threads of the binding end with the last client.
+     *
+     * <p>First it tells the bookies what the open writers have confirmed, for at most a second.
      */
     @Override
     public void close() {

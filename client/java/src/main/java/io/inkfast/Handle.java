@@ -80,10 +80,16 @@ final class Handle {
 
     /** Like {@link #call}, but returns a future for the user. Cancelling that cancels the call. */
     <T> CompletableFuture<T> callAsync(LongUnaryOperator start, Function<Call, T> convert) {
-        return callAsync(start, finished -> CompletableFuture.completedFuture(null), convert);
+        return callAsync(start, finished -> CompletableFuture.completedFuture(null), finished -> {
+            finished.check();
+            return convert.apply(finished);
+        });
     }
 
-    /** The same with a barrier, which the dispatcher gets for the finished call, and which delays the future. */
+    /**
+     * The same with a barrier, which the dispatcher gets for the finished call, and which delays the future. Here
+     * {@code convert} also gets a call that has failed, and must throw its error.
+     */
     <T> CompletableFuture<T> callAsync(
             LongUnaryOperator start, Function<Call, CompletableFuture<?>> barrier, Function<Call, T> convert) {
         var call = new Call(start.applyAsLong(id));
@@ -92,7 +98,6 @@ final class Handle {
             if (promise.claim()) {
                 promise.deliver(() -> {
                     try (call) {
-                        call.check();
                         return convert.apply(call);
                     }
                 });

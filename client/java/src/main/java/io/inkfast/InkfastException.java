@@ -103,6 +103,13 @@ public abstract class InkfastException extends RuntimeException implements Clone
         return new Closed(new Details(Native.CLOSED, message, false, true));
     }
 
+    /** Returns the error of a flush or a close of a ledger whose writer was freed. */
+    static InkfastException ofAbortedLedgerWriter(long ledger) {
+        String message = "the writer of ledger " + ledger + " was aborted, or its client was closed; its unconfirmed"
+                + " entries may or may not be in the ledger: recover the ledger to find out";
+        return new Closed(new Details(Native.CLOSED, message, false, true));
+    }
+
     /** A server or resource is temporarily unreachable or busy. Retry the call. */
     public static class Unavailable extends InkfastException {
         private static final long serialVersionUID = 1;

@@ -3,6 +3,7 @@ package io.inkfast;
 import java.nio.ByteBuffer;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.UnaryOperator;
 
 /**
  * The only writer that a ledger ever has. Returned by {@link Client#createLedger}. A writer that becomes unreachable
@@ -19,13 +20,18 @@ public final class LedgerWriter implements AutoCloseable {
     /** Takes the writer out of the result of a creation. */
     LedgerWriter(Handle client, Call result) {
         id = result.number("id");
-        appender = new Appender(client, result, 0, undecidedEntry(id));
+        appender = new Appender(client, result, 0, undecidedEntry(id), abortedWriter(id));
     }
 
     private static Confirmations.Undecided undecidedEntry(long ledger) {
         return (entry, code) -> code == Native.BAD_HANDLE
                 ? InkfastException.ofAbortedEntry(ledger, entry)
                 : InkfastException.ofCode(code);
+    }
+
+    /** The library cannot set {@code mayHaveHappened} for a writer whose handle is freed. */
+    private static UnaryOperator<InkfastException> abortedWriter(long ledger) {
+        return closed -> InkfastException.ofAbortedLedgerWriter(ledger);
     }
 
     /** Returns the ledger's id. Store it: a reader or a recovery needs it. */

@@ -7,6 +7,7 @@ import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.Optional;
 import java.util.TreeMap;
 
 /** A named sequence of records, with positions from 0 and at most one writer. Returned by {@link Client#log}. */
@@ -60,7 +61,10 @@ public final class Log {
         return new TakeOver(this, true, Options.NONE).announce(announcement);
     }
 
-    /** Reads all confirmed records that have not been trimmed. */
+    /**
+     * Reads all confirmed records that have not been trimmed. After a writer's crash, it may omit the last ones until a
+     * takeover: see {@link LogIterator#mayBeIncomplete}.
+     */
     public LogIterator<LogRecord> read() {
         return records(Options.NONE);
     }
@@ -123,6 +127,14 @@ public final class Log {
     /** Returns the position of the next record. */
     public long end() {
         return client.number(id -> Native.inkfast_end(id, log, log.length), "end");
+    }
+
+    /**
+     * Returns the last record that has not been trimmed, or none if there is no such record. Call it after a takeover.
+     * Before, it may miss the last records of a crashed writer, and then logs a warning.
+     */
+    public Optional<LogRecord> last() {
+        return client.call(id -> Native.inkfast_last(id, log, log.length), Results::last);
     }
 
     /** Waits until the log exists. */

@@ -37,4 +37,7 @@ public sealed interface LogInfo permits Results.Info {
 
     /** Returns whether the log has ended permanently. */
     boolean isSealed();
+
+    /** Returns whether records from {@link #end} on may be confirmed, as in {@link LogIterator#mayBeIncomplete}. */
+    boolean mayBeIncomplete();
 }

@@ -70,6 +70,17 @@ public sealed class LogIterator<T> implements Iterator<T>, Iterable<T>, AutoClos
         return prefetch.hasEnded();
     }
 
+    /**
+     * Returns whether the read may have omitted the last confirmed records, because the writer has crashed or is
+     * frozen. To get all records, call {@link Client#recoverLedger} or {@link Log#takeOver}, and read again.
+     *
+     * <p>It is false until the iterator {@linkplain #hasEnded has ended}, and keeps its value after {@link #close}.
+     * Never blocks.
+     */
+    public final boolean mayBeIncomplete() {
+        return prefetch.mayBeIncomplete();
+    }
+
     /** Returns this iterator, for use in a for loop. */
     @Override
     public final Iterator<T> iterator() {

@@ -4,6 +4,7 @@ import java.nio.ByteBuffer;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.UnaryOperator;
 
 /**
  * The only writer of a log, until another client takes over. A writer that becomes unreachable without being closed is
@@ -20,7 +21,7 @@ public final class LogWriter implements AutoCloseable {
         this.log = log;
         epoch = result.number("epoch");
         start = result.number("next");
-        appender = new Appender(log.client, result, start, unknownOutcome(epoch));
+        appender = new Appender(log.client, result, start, unknownOutcome(epoch), UnaryOperator.identity());
     }
 
     private static Confirmations.Undecided unknownOutcome(long epoch) {

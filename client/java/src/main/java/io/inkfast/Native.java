@@ -104,6 +104,7 @@ final class Native {
     static native long inkfast_info(long client, byte[] log, long logLength);
     static native long inkfast_first(long client, byte[] log, long logLength);
     static native long inkfast_end(long client, byte[] log, long logLength);
+    static native long inkfast_last(long client, byte[] log, long logLength);
     static native long inkfast_created(long client, byte[] log, long logLength);
     static native long inkfast_position_at_us(long client, byte[] log, long logLength, long time);
     static native long inkfast_outcome(long client, byte[] log, long logLength, long epoch, long position);

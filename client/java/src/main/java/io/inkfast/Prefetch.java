@@ -15,7 +15,13 @@ import java.util.function.Function;
  */
 final class Prefetch {
     /** The result of a native call: an error, or else the size of the items that are ready. */
-    private record Step(InkfastException error, long size) {}
+    private record Step(InkfastException error, long size, boolean mayBeIncomplete) {
+        static Step of(Call call) {
+            long size = call.number("size");
+            // Only the result at the end has the flag.
+            return new Step(call.error(), size, size == 0 && call.flag("may_be_incomplete"));
+        }
+    }
 
     private static final long NONE = -1;
     private static final ByteBuffer EMPTY = ByteBuffer.allocate(0);
@@ -30,6 +36,7 @@ final class Prefetch {
     /** The position of a seek that the native reader has not been told yet. */
     private long seekTo = NONE;
     private boolean hasEnded;
+    private boolean mayBeIncomplete;
     private CompletableFuture<?> lastBatch;
     /** A consumer's position after the last item that was handed out. */
     private long position;
@@ -150,6 +157,7 @@ final class Prefetch {
             }
             if (!isStepSeek) {
                 hasEnded = done.size() == 0;
+                mayBeIncomplete = done.mayBeIncomplete();
                 items = hasEnded ? EMPTY : Item.take(reader.id, done.size());
             }
         }
@@ -160,9 +168,7 @@ final class Prefetch {
         long target = seekTo;
         seekTo = NONE;
         isStepSeek = target != NONE;
-        step = reader.submit(
-                isStepSeek ? id -> Native.inkfast_seek(id, target) : Native::inkfast_ready,
-                call -> new Step(call.error(), call.number("size")));
+        step = reader.submit(isStepSeek ? id -> Native.inkfast_seek(id, target) : Native::inkfast_ready, Step::of);
         Set<Runnable> waiting = waiters;
         step.whenComplete((done, cancellation) -> {
             for (Runnable waiter : waiting) {
@@ -192,5 +198,9 @@ final class Prefetch {
 
     synchronized boolean hasEnded() {
         return hasEnded;
+    }
+
+    synchronized boolean mayBeIncomplete() {
+        return mayBeIncomplete;
     }
 }

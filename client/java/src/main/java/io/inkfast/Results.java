@@ -10,7 +10,7 @@ import java.util.Optional;
 final class Results {
     record Info(long first, long end, long epoch, String writer, Optional<byte[]> announcement,
             Instant segmentCreatedAt, long segments, long deletedSegments, long bytes, boolean isOpen,
-            boolean isSealed) implements LogInfo {}
+            boolean isSealed, boolean mayBeIncomplete) implements LogInfo {}
 
     record Status(long end, long unconfirmedRecords, long unconfirmedBytes, Optional<Duration> oldestUnconfirmed,
             Duration latency, List<String> bookies, long missingBookies, long bookieFailures) implements WriterStatus {}
@@ -29,7 +29,13 @@ final class Results {
                 result.number("deleted_segments"),
                 result.number("bytes"),
                 result.flag("is_open"),
-                result.flag("is_sealed"));
+                result.flag("is_sealed"),
+                result.flag("may_be_incomplete"));
+    }
+
+    static Optional<LogRecord> last(Call result) {
+        return result.bytes("record").map(bytes -> new LogRecord(
+                new Item(result.number("position"), result.number("epoch"), result.number("time"), bytes)));
     }
 
     static WriterStatus status(Call result) {

@@ -39,7 +39,10 @@ public final class TakeOver {
         return with(options.with("announce", announcement));
     }
 
-    /** Sets for how long the announcement outlives a crash of the process. */
+    /**
+     * Sets for how long the announcement outlives a crash of the process: 5 s by default. A lease below 0.5 s is raised
+     * to that, with a warning.
+     */
     public TakeOver withLease(Duration lease) {
         return with(options.with("lease", lease));
     }

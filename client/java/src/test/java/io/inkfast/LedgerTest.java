@@ -12,6 +12,7 @@ import java.util.List;
 import java.util.Optional;
 import java.util.OptionalLong;
 import java.util.Set;
+import java.util.concurrent.CompletableFuture;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 
@@ -43,6 +44,27 @@ final class LedgerTest extends ClusterFixture {
             assertTrue(error.mayHaveHappened(), error.getMessage());
             assertTrue(error.getMessage().contains("ledger " + writer.id()), error.getMessage());
         }
+    }
+
+    @Test
+    void aFlushOfAnAbortedWriterMayHaveHappened() throws Exception {
+        LedgerWriter writer = client.createLedger();
+        stall();
+        writer.append(RECORD);
+        CompletableFuture<Long> pending = writer.flushAsync();
+        writer.abort();
+        assertTrue(assertFails(InkfastException.Closed.class, pending).mayHaveHappened());
+        assertTrue(assertThrows(InkfastException.Closed.class, writer::flush).mayHaveHappened());
+        assertTrue(assertFails(InkfastException.Closed.class, writer.flushAsync()).mayHaveHappened());
+    }
+
+    @Test
+    void closingAWriterAfterItsClientMayHaveHappened() throws Exception {
+        LedgerWriter writer = client.createLedger();
+        writer.append(RECORD);
+        client.close();
+        assertTrue(assertThrows(InkfastException.Closed.class, writer::close).mayHaveHappened());
+        assertTrue(assertFails(InkfastException.Closed.class, writer.closeAsync()).mayHaveHappened());
     }
 
     @Test

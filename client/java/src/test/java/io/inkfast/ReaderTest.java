@@ -39,6 +39,8 @@ final class ReaderTest extends ClusterFixture {
             assertArrayEquals(large, record.bytes());
             assertEquals(List.of(1L, writer.epoch()), List.of(record.position(), record.epoch()));
             assertEquals(0, Duration.between(record.time(), Instant.now()).toHours());
+            LogRecord last = log.last().orElseThrow();
+            assertEquals(List.of(record.epoch(), record.time()), List.of(last.epoch(), last.time()));
             assertThrows(NoSuchElementException.class, records::next);
             assertEquals(Optional.empty(), records.poll(TIMEOUT));
             assertTrue(records.hasEnded());
