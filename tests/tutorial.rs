@@ -59,7 +59,12 @@ fn follow(steps: Vec<(&str, Vec<String>)>) {
                 format!("$ {command}\n--- the page shows\n{shown}\n--- the output is\n{printed}")
             };
             assert!(Instant::now() < deadline, "{}", context());
-            if matches!(command, "inkfast status" | "inkfast ledger show 0") {
+            let repeated = [
+                "inkfast status",
+                "inkfast ledger show 0",
+                "inkfast ledger list --state abandoned",
+            ];
+            if repeated.contains(&command) {
                 // The cluster takes some seconds to notice a change, and the reader looks again.
                 printed = shell.run(command, deadline);
             } else {

@@ -257,6 +257,30 @@ fn the_command_is_the_admin_only_where_the_client_is_restricted() {
 }
 
 #[test]
+fn the_list_of_a_namespace_warns_once_its_grant_is_revoked() {
+    let cluster = Cluster::start(3);
+    let admin = |args: &[&str]| cluster.cli.run(&[&["access"], args].concat()).expect_success();
+    let shop = client(&cluster, "shop");
+    admin(&["grant", "shop", "billing", "--write"]);
+    admin(&["grant", "shop", "billing", "--write", "--namespace"]);
+    admin(&["close", "--force"]);
+    shop.write(&["--namespace", "billing"], lines(0..1));
+    let list = || shop.run(&["ledger", "list", "--namespace", "billing", "-o", "json"]);
+    assert_eq!(list().stderr, "");
+
+    admin(&["revoke", "shop", "billing", "--namespace"]);
+    let denied = list();
+    assert!(
+        denied.stderr.contains("are omitted: ") && denied.stderr.contains("may not read"),
+        "{denied}"
+    );
+    assert_eq!(denied.expect_success(), b"[\n]\n");
+    let mut writer = write(&shop, "billing");
+    writer.end_input();
+    writer.wait().expect_success();
+}
+
+#[test]
 fn an_undecodable_ledger_is_skipped_with_a_warning() {
     let cluster = Cluster::start(3);
     let [corrupt, intact] = [(); 2].map(|()| cluster.cli.write(&[], lines(0..1)));

@@ -15,6 +15,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod abandoned;
 mod access;
 mod advice;
 mod alerts;
@@ -26,6 +27,8 @@ mod console;
 mod console_data;
 mod copied_directories;
 mod copies;
+#[path = "../crashed_writer.rs"]
+mod crashed_writer;
 mod deployment;
 mod directories;
 mod doctor;

@@ -93,6 +93,13 @@ fn custom_metadata_is_stored_and_shown_without_the_placement_rule() {
     let shown = cluster.cli.run(&["ledger", "show", &ledger, "-o", "json"]).expect_success();
     let shown: Value = serde_json::from_slice(&shown).unwrap();
     assert_eq!(shown["custom_metadata"], json!({"shard": {"text": "7"}, "query": {"text": "a=b"}}));
+    let listed = |args: &[&str]| {
+        let list = cluster.cli.run(&[&["ledger", "list", "-o", "json"], args].concat());
+        serde_json::from_slice::<Value>(&list.expect_success()).unwrap()[0]["custom_metadata"]
+            .take()
+    };
+    assert_eq!(listed(&["--namespace", "default"]), shown["custom_metadata"]);
+    assert_eq!(listed(&[]), Value::Null, "this list has ledgers that the client may not read");
     assert_eq!(shown["survive_rack_loss"], true);
 
     for (second, why) in

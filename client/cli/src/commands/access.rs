@@ -28,9 +28,13 @@ pub(crate) enum AccessCommand {
     Revoke {
         #[command(flatten)]
         client: ClientArg,
-        /// The log name or pattern of the grant, as printed by `list` [default: all grants]
+        /// The log name or pattern of the grant, as printed by `list`. A grant for a namespace with the same name is
+        /// revoked too [default: all grants]
         #[arg(value_name = "LOG")]
         pattern: Option<String>,
+        /// Revokes only grants for ledger namespaces
+        #[arg(long)]
+        namespace: bool,
     },
     /// Lists all grants and blocked clients
     List(Output),
@@ -135,11 +139,12 @@ impl AccessCommand {
         let catalog = connection.catalog();
         match self {
             Self::Grant(args) => args.run(catalog).await,
-            Self::Revoke { client: ClientArg { client }, pattern } => {
+            Self::Revoke { client: ClientArg { client }, pattern, namespace } => {
                 // Without a pattern, all grants are revoked.
-                let is_kept = |grant: &Grant| match &pattern {
-                    Some(revoked) => grant.pattern != *revoked,
-                    None => false,
+                let is_kept = |grant: &Grant| {
+                    let has_other_pattern =
+                        pattern.as_ref().is_some_and(|revoked| grant.pattern != *revoked);
+                    has_other_pattern || namespace && !grant.is_namespace
                 };
                 let rules = catalog.access_rules().await?;
                 let grants = rules.clients().get(&client).map(|access| &access.grants[..]);

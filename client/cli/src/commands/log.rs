@@ -13,7 +13,7 @@ use inkfast_wire::shell::CommandLine;
 use tokio::time::timeout;
 
 use super::archive::ArchiveOption;
-use super::records::{FormatArgs, Printer, check_range};
+use super::records::{FormatArgs, Printer, check_range, log_recovery_advice};
 use crate::commands::advice::for_advice;
 use crate::error::CommandError;
 use crate::input::confirm;
@@ -50,6 +50,9 @@ pub(crate) enum LogCommand {
     /// `log options`.
     Write(write::WriteArgs),
     /// Prints a log's records, byte for byte
+    ///
+    /// Does not affect the writer. If the writer has crashed, its last records may be missing until the next takeover:
+    /// then the command warns.
     Read(ReadArgs),
     /// Prints a log's records as they are confirmed, across writer failovers, until interrupted or the log is sealed
     Tail(TailArgs),
@@ -239,7 +242,12 @@ impl ReadArgs {
         let log = self.source.archive.attach(client)?.log(&self.name);
         let mut printer = Printer::new(&self.source.format);
         if let Some(count) = self.source.last {
-            return printer.print_last(&log, count).await.map(drop);
+            let info = log.info().await?;
+            printer.print_last(&log, &info, count).await?;
+            if info.may_be_incomplete {
+                warn_of_incomplete_read(&log);
+            }
+            return Ok(());
         }
 
         // `from` is `None` for a read from the oldest retained record.
@@ -260,6 +268,10 @@ impl ReadArgs {
             printed += 1;
         }
         printer.flush()?;
+        if records.may_be_incomplete() {
+            warn_of_incomplete_read(&log);
+            return Ok(());
+        }
 
         // Explain an empty result if the read began beyond the end of the log.
         let found_nothing = printed == 0 && self.limit != Some(0);
@@ -274,6 +286,11 @@ impl ReadArgs {
     }
 }
 
+fn warn_of_incomplete_read(log: &Log) {
+    let advice = log_recovery_advice(log.name());
+    note(format_args!("warning: log {} may have further confirmed records: {advice}", log.name()));
+}
+
 impl TailArgs {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
         let log = self.source.archive.attach(client)?.log(&self.name);
@@ -282,8 +299,9 @@ impl TailArgs {
         let records = if let Some(from) = from {
             log.tail(from)
         } else if let Some(count) = self.source.last {
-            let end = printer.print_last(&log, count).await?;
-            log.tail(end)
+            let info = log.info().await?;
+            printer.print_last(&log, &info, count).await?;
+            log.tail(info.end)
         } else {
             // The command fails for a missing log, for which `tail_new` would wait.
             log.first().await?;

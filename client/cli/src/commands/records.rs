@@ -4,7 +4,8 @@ use std::io::{self, BufWriter, StdoutLock, Write};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::{FutureExt, Stream, StreamExt};
-use inkfast::{Log, Record, Records};
+use inkfast::{Log, LogInfo, Record, Records};
+use inkfast_wire::shell::CommandLine;
 use serde::Serialize;
 
 use crate::error::CommandError;
@@ -111,9 +112,14 @@ impl Printer {
         self.output.write_all(bytes)
     }
 
-    /// Prints the last records of a log, and returns the position after them.
-    pub(super) async fn print_last(&mut self, log: &Log, count: u64) -> Result<u64, CommandError> {
-        let positions = log.info().await?.positions;
+    /// Prints the last records of a log, up to the end in `info`.
+    pub(super) async fn print_last(
+        &mut self,
+        log: &Log,
+        info: &LogInfo,
+        count: u64,
+    ) -> Result<(), CommandError> {
+        let positions = &info.positions;
         let mut ranges = positions.last(count).into_iter().peekable();
         while let Some(range) = ranges.next() {
             // Each range has consecutive records. After 5..8, a next range of 20..22 means a gap from 8 to 20.
@@ -129,7 +135,7 @@ impl Printer {
                 note(format_args!("warning: {lost}"));
             }
         }
-        Ok(positions.end)
+        Ok(())
     }
 
     /// Prints records until there are no more.
@@ -155,6 +161,18 @@ pub(super) async fn next_or_flush<T>(
     }
     output.flush()?;
     Ok(items.next().await)
+}
+
+/// Says how to get the last entries of a ledger whose end is in doubt.
+pub(crate) fn ledger_recovery_advice(ledger: u64) -> String {
+    let command = CommandLine::new("ledger recover").arg(ledger);
+    format!("if the writer has crashed, `{command}` recovers them")
+}
+
+/// Says how to get the last records of a log whose end is in doubt.
+pub(crate) fn log_recovery_advice(log: &str) -> String {
+    let command = CommandLine::new("log roll").arg(log);
+    format!("if the writer has crashed, the next takeover or `{command}` recovers them")
 }
 
 /// Rejects a first position after the last one.

@@ -104,6 +104,9 @@ fn publish_bookies(health: &Health) {
 fn publish_ledgers(health: &Health) {
     gauge!("inkfast_cluster_ledgers_lacking_copies").set(health.under_replicated.len() as f64);
     gauge!("inkfast_cluster_misplaced_ledgers").set(health.misplaced.len() as f64);
+    gauge!("inkfast_cluster_open_ledgers").set(health.open.count() as f64);
+    gauge!("inkfast_cluster_abandoned_ledgers").set(health.open.abandoned().count() as f64);
+    gauge!("inkfast_cluster_unwritable_ledgers").set(health.unwritable.len() as f64);
     gauge!("inkfast_cluster_blocked_logs").set(health.blocked_logs.len() as f64);
     gauge!("inkfast_cluster_archive_lag_seconds")
         .set(health.archive_lag.as_ref().map_or(0.0, |lag| lag.age.as_secs_f64()));

@@ -137,6 +137,12 @@ fn describe_cluster() {
         "inkfast_cluster_misplaced_ledgers",
         "Ledgers with replicas in the wrong racks or group"
     );
+    describe_gauge!("inkfast_cluster_open_ledgers", "Open ledgers, including the segments of logs");
+    describe_gauge!("inkfast_cluster_abandoned_ledgers", "Open ledgers whose writer is gone");
+    describe_gauge!(
+        "inkfast_cluster_unwritable_ledgers",
+        "Open ledgers whose writer would have no ack quorum, even with spare bookies"
+    );
     describe_gauge!("inkfast_cluster_blocked_logs", "Logs that could not be taken over now");
     describe_gauge!(
         "inkfast_cluster_archive_lag_seconds",

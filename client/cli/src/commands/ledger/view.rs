@@ -2,13 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::slice;
+use std::time::Duration;
 
 use inkfast::admin::LostRange;
-use inkfast::{BookieId, EntryId, ForcedEnd, LedgerMetadata, LedgerState};
+use inkfast::{
+    BookieId, Client, EntryId, Error, ForcedEnd, LedgerMetadata, LedgerReader, LedgerState,
+};
 use inkfast_catalog::Registration;
+use inkfast_control::topology::Topology;
+use inkfast_control::writers::{Writer, WriterQuery};
 use serde::Serialize;
+use tokio::time::timeout;
 
+use crate::commands::advice::LOOKUP_TIMEOUT;
 use crate::commands::key_values::KeyValuesView;
+use crate::commands::records::ledger_recovery_advice;
 use crate::output::{date, escaped, or_dash};
 
 /// The printed metadata. The field names are part of the JSON output.
@@ -16,6 +25,9 @@ use crate::output::{date, escaped, or_dash};
 pub(crate) struct LedgerView<'a> {
     ledger: u64,
     state: &'static str,
+    /// What the bookies know about the writer of an open ledger. Only in `list` and `show`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) writer: Option<WriterView>,
     /// Null while the ledger is open, and if it is empty.
     last_entry: Option<u64>,
     /// Null while the ledger is open.
@@ -33,14 +45,17 @@ pub(crate) struct LedgerView<'a> {
     /// Whether replicas are in the wrong racks or group. Only in `list` and `show`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) misplaced: Option<bool>,
-    /// The keys and values that the application has set. Only in `list` and `show`.
+    /// The keys and values that the application has set. Only in `show`, and in the list of a namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) custom_metadata: Option<KeyValuesView>,
     created_at_ms: u64,
     fragments: Vec<FragmentView>,
     /// The last entry of an open ledger that is known to be confirmed. Only in `show`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) last_confirmed: Option<u64>,
+    last_confirmed: Option<u64>,
+    /// Whether entries after `last_confirmed` may be confirmed, as after a crash of the writer. Only in `show`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    may_be_incomplete: Option<bool>,
     /// The address of each bookie, null while it is down. Only in `show`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     addresses: BTreeMap<String, Option<String>>,
@@ -50,6 +65,15 @@ pub(crate) struct LedgerView<'a> {
     /// The entries whose loss an admin has accepted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     lost_entries: Vec<LostView>,
+}
+
+/// The writer of an open ledger. The names are part of the JSON output.
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum WriterView {
+    Connected,
+    None,
+    Unknown,
 }
 
 /// A range of entries, of which `count` are lost.
@@ -74,8 +98,7 @@ struct FragmentView {
 }
 
 /// The header of the table of [`LedgerView::row`]s.
-pub(super) const ROW_HEAD: &str =
-    "  LEDGER  STATE        LAST ENTRY         BYTES  NAMESPACE         OWNER             LOG";
+pub(super) const ROW_HEAD: &str = "  LEDGER  STATE        LAST ENTRY         BYTES  NAMESPACE         OWNER             LOG               WRITER";
 
 impl<'a> LedgerView<'a> {
     /// Converts the metadata. The fields that only some commands print are left empty.
@@ -98,6 +121,7 @@ impl<'a> LedgerView<'a> {
         Self {
             ledger: metadata.ledger.get(),
             state,
+            writer: None,
             last_entry: last.map(EntryId::get),
             length_bytes,
             namespace: &metadata.namespace,
@@ -114,6 +138,7 @@ impl<'a> LedgerView<'a> {
             created_at_ms: metadata.created_at_ms,
             fragments: fragments.collect(),
             last_confirmed: None,
+            may_be_incomplete: None,
             addresses: BTreeMap::new(),
             lost_entries: metadata.lost_entries().ranges().iter().map(lost_view).collect(),
             forced_end: metadata
@@ -123,8 +148,37 @@ impl<'a> LedgerView<'a> {
         }
     }
 
+    /// Describes a ledger with its placement, its bookies' addresses and, unless it is closed, its writer and its end.
+    /// The end stays unknown if the bookies fail, or do not respond in time.
+    pub(crate) async fn read(
+        client: &Client,
+        reader: &LedgerReader,
+        metadata: &'a LedgerMetadata,
+        end_timeout: Duration,
+    ) -> Result<Self, Error> {
+        let mut view = Self::new(metadata);
+        let roster = client.catalog().roster().await?;
+        view.misplaced = Some(Topology::expected(&roster).misplacement(metadata).is_some());
+        view.set_addresses(&client.catalog().registrations().await?);
+        view.may_be_incomplete = Some(false);
+        if metadata.entry_count().is_some() {
+            return Ok(view);
+        }
+
+        let mut query = WriterQuery::new(client, LOOKUP_TIMEOUT);
+        let (writers, end) = tokio::join!(
+            query.writers(&roster, slice::from_ref(metadata)),
+            timeout(end_timeout, reader.read_end())
+        );
+        view.writer = writers.get(&metadata.ledger).map(|writer| WriterView::from(*writer));
+        let end = end.ok().and_then(Result::ok);
+        view.last_confirmed = end.and_then(|end| end.last).map(EntryId::get);
+        view.may_be_incomplete = Some(end.is_none_or(|end| end.may_be_incomplete));
+        Ok(view)
+    }
+
     /// Adds where the ledger's bookies run.
-    pub(super) fn set_addresses(&mut self, running: &[(BookieId, Registration)]) {
+    fn set_addresses(&mut self, running: &[(BookieId, Registration)]) {
         let bookies = self.fragments.iter().flat_map(|fragment| &fragment.bookies);
         let address = |id: &String| {
             let (_, registration) = running.iter().find(|(bookie, _)| bookie.to_string() == *id)?;
@@ -152,9 +206,10 @@ impl<'a> LedgerView<'a> {
         let last = or_dash(self.last_entry);
         let length = or_dash(self.length_bytes);
         let log = log.unwrap_or("-");
+        let writer = or_dash(self.writer);
         let note = if self.misplaced == Some(true) { "  (misplaced)" } else { "" };
         format!(
-            "{ledger:>8}  {state:<11}  {last:>10}  {length:>12}  {namespace:<16}  {owner:<16}  {log}{note}"
+            "{ledger:>8}  {state:<11}  {last:>10}  {length:>12}  {namespace:<16}  {owner:<16}  {log:<16}  {writer}{note}"
         )
     }
 }
@@ -164,6 +219,16 @@ impl fmt::Display for LedgerView<'_> {
         writeln!(f, "{}", self.summary())?;
         if let Some(last) = self.last_confirmed {
             writeln!(f, "confirmed     up to entry {last}")?;
+        }
+        if self.may_be_incomplete == Some(true) {
+            writeln!(
+                f,
+                "end           later entries may be confirmed: {}",
+                ledger_recovery_advice(self.ledger)
+            )?;
+        }
+        if let Some(writer) = self.writer {
+            writeln!(f, "writer        {writer}")?;
         }
         writeln!(f, "namespace     {}", escaped(self.namespace))?;
         if let Some(log) = self.log {
@@ -210,5 +275,25 @@ impl fmt::Display for LedgerView<'_> {
             write!(f, "\nforce-closed by {by}; entries may be lost:\n{doubt}")?;
         }
         Ok(())
+    }
+}
+
+impl From<Writer> for WriterView {
+    fn from(writer: Writer) -> Self {
+        match writer {
+            Writer::Connected => Self::Connected,
+            Writer::Gone { .. } => Self::None,
+            Writer::Unknown => Self::Unknown,
+        }
+    }
+}
+
+impl fmt::Display for WriterView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Connected => "connected",
+            Self::None => "none",
+            Self::Unknown => "unknown",
+        })
     }
 }

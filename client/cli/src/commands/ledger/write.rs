@@ -67,7 +67,10 @@ impl WriteArgs {
             client.create_ledger(options.with_custom_metadata(self.custom_metadata()?)).await?;
         print_line(format_args!("ledger {}", writer.id()))?;
         self.append_all(&writer).await?;
-        if !self.leave_open {
+        if self.leave_open {
+            // The bookies learn at once that the writer is gone.
+            client.close().await;
+        } else {
             writer.close().await?;
         }
         Ok(())

@@ -14,6 +14,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use super::policy::PolicyView;
+use crate::commands::records::log_recovery_advice;
 use crate::output::{Format, date, table, to_unix_ms};
 
 /// How many logs of a list are read at once.
@@ -32,6 +33,8 @@ pub(crate) struct LogView {
     first: u64,
     /// The position of the next record. Null if the bookies of the open segment cannot tell.
     next: Option<u64>,
+    /// Whether records from `next` on may be confirmed, as after a crash of the writer.
+    may_be_incomplete: bool,
     /// The number of records, without the positions of gaps. Null if `next` is.
     records: Option<u64>,
     gaps: Vec<GapView>,
@@ -288,6 +291,7 @@ impl LogView {
             log: name.to_owned(),
             first: info.first,
             next: Some(info.end),
+            may_be_incomplete: info.may_be_incomplete,
             records: Some(info.records()),
             gaps: info.gaps().iter().map(|gap| GapView { from: gap.start, to: gap.end }).collect(),
             gap_at_takeover: info.is_restored,
@@ -331,6 +335,10 @@ impl fmt::Display for LogView {
         writeln!(f, "first     {}", self.first)?;
         let sealed = if self.sealed { ", sealed" } else { "" };
         writeln!(f, "next      {}{sealed}", figure(self.next))?;
+        if self.may_be_incomplete {
+            let advice = log_recovery_advice(&self.log);
+            writeln!(f, "          later records may be confirmed: {advice}")?;
+        }
         writeln!(f, "records   {}", figure(self.records))?;
         for GapView { from, to } in &self.gaps {
             writeln!(f, "gap       from position {from}; the log continues at {to}")?;

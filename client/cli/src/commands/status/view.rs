@@ -6,7 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use inkfast_control::health::{ArchivedLog, Health, Severity};
-use inkfast_control::text::{age, counted, mebibytes, up_to};
+use inkfast_control::text::{RECOVER_ABANDONED, age, counted, mebibytes, up_to};
 use serde::Serialize;
 
 use crate::commands::bookie::view::BookiesView;
@@ -26,6 +26,12 @@ pub(crate) struct ClusterView {
     incomplete_ledgers: IncompleteLedgers,
     /// How many ledgers have replicas in the wrong racks or group.
     misplaced_ledgers: usize,
+    /// How many ledgers are open, including the segments of logs.
+    open_ledgers: usize,
+    /// How many of those have no writer.
+    abandoned_ledgers: usize,
+    /// How many open ledgers would have no ack quorum, even with spare bookies.
+    unwritable_ledgers: usize,
     /// The progress of the running rebalances together; null if there is none.
     rebalance: Option<Rebalance>,
     /// How many logs could not be taken over now.
@@ -123,6 +129,9 @@ impl ClusterView {
                 missing_bytes: health.incomplete.values().sum(),
             },
             misplaced_ledgers: health.misplaced.len(),
+            open_ledgers: health.open.count(),
+            abandoned_ledgers: health.open.abandoned().count(),
+            unwritable_ledgers: health.unwritable.len(),
             rebalance,
             blocked_logs: health.blocked_logs.len(),
             missing_since_restore: health
@@ -149,6 +158,21 @@ impl ClusterView {
         if !self.missing_since_restore.is_empty() {
             let bookies = counted(self.missing_since_restore.len(), "bookie");
             writeln!(f, "restore   UNFINISHED: waiting for {bookies} to register")?;
+        }
+        Ok(())
+    }
+
+    /// Writes a line such as `ledgers   5 open`, if any ledger is open.
+    fn write_open_ledgers(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.open_ledgers == 0 {
+            return Ok(());
+        }
+        write!(f, "\nledgers   {} open", self.open_ledgers)?;
+        if self.unwritable_ledgers > 0 {
+            write!(f, ", {} without an ack quorum", self.unwritable_ledgers)?;
+        }
+        if self.abandoned_ledgers > 0 {
+            write!(f, ", {} without a writer: {RECOVER_ABANDONED}", self.abandoned_ledgers)?;
         }
         Ok(())
     }
@@ -245,6 +269,7 @@ impl fmt::Display for ClusterView {
             write!(f, "\nbackup    the newest was written {} ago", age(backup_age))?;
         }
         self.write_archive(f)?;
+        self.write_open_ledgers(f)?;
         write!(f, "\nhealth    {}", self.health)
     }
 }

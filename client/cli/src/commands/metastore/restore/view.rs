@@ -127,6 +127,7 @@ pub(super) fn print_steps(dir: &Path, report: &Report) -> Result<(), CommandErro
         bookies_step.to_owned(),
         "Start the other members with empty directories and --join. Never start an old directory again.".to_owned(),
         "Let the applications take over their logs, and open their consumers again.".to_owned(),
+        "The writers of plain ledgers are fenced too: let them call `recover_ledger`, and continue in new ledgers.".to_owned(),
     ];
     if !report.in_force.policies.is_empty() {
         steps.push(format!("Retention is paused: {REVIEW}."));

@@ -1,0 +1,116 @@
+//! `inkfast ledger list`.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufWriter, Write as _};
+
+use inkfast::{Client, LedgerMetadata, LedgerState};
+use inkfast_control::audit::audited_bookies;
+use inkfast_control::topology::Topology;
+use inkfast_control::writers::Writer;
+
+use super::scan::Scan;
+use super::view::{LedgerView, ROW_HEAD, WriterView};
+use crate::commands::bookie;
+use crate::commands::key_values::KeyValuesView;
+use crate::error::CommandError;
+use crate::output::{Format, Output, escaped};
+
+/// The ledgers that `list` prints.
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum StateFilter {
+    /// Open ledgers
+    Open,
+    /// Open ledgers whose writer is gone
+    Abandoned,
+    /// Ledgers whose recovery has started but not finished
+    Recovering,
+    /// Closed ledgers
+    Closed,
+    /// Ledgers with a bookie that is down, unresponsive or missing entries
+    UnderReplicated,
+    /// Ledgers that violate their placement rule, or could be spread over more racks
+    Misplaced,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct ListArgs {
+    /// Lists only the ledgers of this namespace
+    #[arg(long, value_name = "NAME")]
+    namespace: Option<String>,
+    /// Lists only the ledgers that have this bookie in some fragment: its id, address, name or host
+    #[arg(long, value_name = "ID-OR-ADDR")]
+    bookie: Option<String>,
+    /// Lists only ledgers in this state
+    #[arg(long, value_enum)]
+    state: Option<StateFilter>,
+    #[command(flatten)]
+    output: Output,
+}
+
+impl ListArgs {
+    pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let bookie = match &self.bookie {
+            Some(name) => Some(bookie::resolve(client.catalog(), name).await?),
+            None => None,
+        };
+        // The audit queries the bookies, so it runs only for the filter that needs it.
+        let under_replicated = match self.state {
+            Some(StateFilter::UnderReplicated) => audited_bookies(client).await?.under_replicated(),
+            _ => BTreeMap::new(),
+        };
+        let topology = Topology::expected(&*client.catalog().roster().await?);
+        let is_misplaced = |metadata: &LedgerMetadata| topology.misplacement(metadata).is_some();
+
+        let is_wanted = |metadata: &LedgerMetadata| {
+            let has_state = match self.state {
+                None => true,
+                Some(StateFilter::Open | StateFilter::Abandoned) => {
+                    metadata.state == LedgerState::Open
+                }
+                Some(StateFilter::Recovering) => metadata.state == LedgerState::InRecovery,
+                Some(StateFilter::Closed) => metadata.entry_count().is_some(),
+                Some(StateFilter::UnderReplicated) => {
+                    under_replicated.contains_key(&metadata.ledger)
+                }
+                Some(StateFilter::Misplaced) => is_misplaced(metadata),
+            };
+            has_state && bookie.is_none_or(|bookie| metadata.bookies().contains(&bookie))
+        };
+        let mut scan = Scan::begin(client, self.namespace.as_deref(), is_wanted).await;
+        let mut stdout = BufWriter::new(io::stdout().lock());
+
+        let is_json = matches!(self.output.format, Format::Json);
+        // Each ledger is printed as it arrives, so the brackets and commas of the JSON array are written here.
+        let (header, footer) = if is_json { ("[", "\n]\n") } else { (ROW_HEAD, "\n") };
+        stdout.write_all(header.as_bytes())?;
+
+        let mut is_first_row = true;
+        while let Some(page) = scan.next_page().await? {
+            for (metadata, writer) in page {
+                if self.state == Some(StateFilter::Abandoned)
+                    && !writer.is_some_and(Writer::is_gone)
+                {
+                    continue;
+                }
+                let mut view = LedgerView::new(&metadata);
+                view.writer = writer.map(WriterView::from);
+                view.misplaced = Some(is_misplaced(&metadata));
+                // Only the list of a namespace checks that the client may read each ledger.
+                if self.namespace.is_some() {
+                    view.custom_metadata =
+                        Some(KeyValuesView::new(metadata.application_metadata()));
+                }
+                if is_json {
+                    let comma = if is_first_row { "" } else { "," };
+                    let object = serde_json::to_string(&view).map_err(io::Error::from)?;
+                    write!(stdout, "{comma}\n  {}", escaped(&object))?;
+                } else {
+                    write!(stdout, "\n{}", escaped(&view.row()))?;
+                }
+                is_first_row = false;
+            }
+        }
+        stdout.write_all(footer.as_bytes())?;
+        Ok(stdout.flush()?)
+    }
+}

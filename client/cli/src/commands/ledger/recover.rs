@@ -1,0 +1,116 @@
+//! `inkfast ledger recover`: its arguments, and the recovery of one ledger.
+
+use std::time::Duration;
+
+use inkfast::{Client, Error, LedgerId};
+use inkfast_control::writers::{Writer, WriterQuery};
+
+use super::loss;
+use super::recover_many::{RecoverMany, Selection};
+use super::view::LedgerView;
+use crate::commands::advice::for_advice;
+use crate::error::CommandError;
+use crate::output::{Format, Output, note, print_line, say_if_long};
+
+/// How long a bookie that does not respond delays a recovery, for the sake of a warning.
+const WRITER_TIMEOUT: Duration = Duration::from_millis(500);
+
+#[derive(clap::Args)]
+#[command(group(clap::ArgGroup::new("many").conflicts_with_all(["id", "accept_loss"])))]
+pub(crate) struct RecoverArgs {
+    /// The ledger's id
+    #[arg(required_unless_present = "many")]
+    id: Option<LedgerId>,
+    /// Recovers all open ledgers whose writers are gone, including the segments of logs
+    ///
+    /// A writer is gone if each running bookie of its ledger states, twice and 10 s apart, that it is not connected. A
+    /// bookie that does not respond is no evidence, so its ledgers stay open. A writer that is frozen or cut off looks
+    /// dead too: it is safely fenced, and its next append fails. The command also finishes interrupted recoveries.
+    #[arg(long, group = "many")]
+    abandoned: bool,
+    /// Closes all ledgers that are in recovery, for example after a metastore restore. Leaves open ledgers alone
+    #[arg(long, group = "many")]
+    all: bool,
+    /// With --abandoned or --all, recovers only the ledgers of this namespace
+    #[arg(long, value_name = "NAME", requires = "many", conflicts_with = "id")]
+    namespace: Option<String>,
+    /// With --abandoned or --all, only prints the ledgers that would be recovered
+    #[arg(long, requires = "many", conflicts_with = "id")]
+    dry_run: bool,
+    #[command(flatten)]
+    output: Output,
+    /// If recovery fails because replicas are permanently lost, closes the ledger after its last
+    /// readable entry. This can lose confirmed entries. Shows what is lost, and prompts for confirmation.
+    /// In a closed ledger, shows the entries that no bookie has, and gives them up only with --yes
+    ///
+    /// This reads the whole ledger. In a closed ledger, an entry is given up only if each of its bookies has responded
+    /// or is decommissioned. Other unreadable entries cause a warning, but the exit status is 0, so check `inkfast
+    /// status` afterwards. `inkfast ledger show` lists the lost ranges.
+    ///
+    /// If one of the ledger's bookies returns with lost entries, repeat the command to take them back. Other bookies,
+    /// such as the source of an earlier move, are not asked. They keep their replicas until the ledger is deleted, and
+    /// `inkfast doctor` can dump them.
+    #[arg(long)]
+    pub(super) accept_loss: bool,
+    /// Skips the confirmation prompt of --accept-loss
+    #[arg(long, requires = "accept_loss")]
+    yes: bool,
+}
+
+impl RecoverArgs {
+    pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let Self { id, abandoned, namespace, dry_run, output, accept_loss, yes, .. } = self;
+        let Some(id) = id else {
+            let selection = if abandoned { Selection::Abandoned } else { Selection::InRecovery };
+            let recovery = RecoverMany { selection, namespace, dry_run, output };
+            return recovery.run(client).await;
+        };
+        if accept_loss {
+            loss::announce_recovery(client, id).await?;
+        }
+        if for_advice(has_connected_writer(client, id)).await == Some(true) {
+            note(format_args!(
+                "warning: the writer of ledger {id} is connected, or has crashed in the last seconds: fencing it"
+            ));
+        }
+        let mut is_preview = false;
+        let waiting =
+            "waiting to recover the ledger: `inkfast status` shows whether its bookies are down";
+        let reader = match say_if_long(waiting, client.recover_ledger(id)).await {
+            Err(Error::NotRecovered { why, .. }) if accept_loss => {
+                loss::force_close(client, id, &why, yes).await?
+            }
+            // The ledger is closed, but may still have entries that no bookie has.
+            Ok(reader) if accept_loss => match loss::examine(client, &reader).await? {
+                Some(remains) if yes => client.accept_losses(&remains).await?,
+                // Scripts of earlier releases expect neither a prompt nor a failure here.
+                Some(_) => {
+                    is_preview = true;
+                    reader
+                }
+                None => reader,
+            },
+            recovered => recovered?,
+        };
+        let metadata = reader.metadata();
+        let view = LedgerView::new(&metadata);
+        match output.format {
+            Format::Table => print_line(view.summary())?,
+            Format::Json => output.print(&view)?,
+        }
+        // This comes last, because "ledger 7 closed" reads as if the work were done.
+        if is_preview {
+            note(
+                "warning: this was a preview, and the entries were not given up: add --yes to accept the loss",
+            );
+        }
+        Ok(())
+    }
+}
+
+async fn has_connected_writer(client: &Client, id: LedgerId) -> Result<bool, Error> {
+    let metadata = client.ledger_metadata(id).await?;
+    let roster = client.catalog().roster().await?;
+    let writers = WriterQuery::new(client, WRITER_TIMEOUT).writers(&roster, &[metadata]).await;
+    Ok(writers.get(&id) == Some(&Writer::Connected))
+}

@@ -1,0 +1,70 @@
+//! The scan of all ledgers with their writers, for the commands that list or recover many.
+
+use std::pin::Pin;
+
+use futures::future::ready;
+use futures::stream::{Stream, StreamExt, TryStreamExt};
+use inkfast::{Client, Error, LedgerMetadata};
+use inkfast_catalog::CatalogError;
+use inkfast_catalog::access::{Right, Subject};
+use inkfast_control::permissions::Permissions;
+use inkfast_control::writers::{Writer, WriterQuery};
+
+use crate::commands::advice::{LOOKUP_TIMEOUT, for_advice};
+use crate::output::note;
+
+/// How many ledgers the bookies are asked about at once.
+const PAGE_LEDGERS: usize = 4096;
+
+pub(super) struct Scan<'a> {
+    client: &'a Client,
+    pages: Pin<Box<dyn Stream<Item = Result<Vec<LedgerMetadata>, Error>> + Send + 'a>>,
+    writers: WriterQuery<'a>,
+}
+
+impl<'a> Scan<'a> {
+    /// Begins a scan of the ledgers that `is_wanted`. It warns about those whose metadata cannot be decoded, and about a
+    /// namespace that the client may not read.
+    pub(super) async fn begin(
+        client: &'a Client,
+        namespace: Option<&str>,
+        is_wanted: impl Fn(&LedgerMetadata) -> bool + Send + 'a,
+    ) -> Self {
+        if let Some(namespace) = namespace
+            && let Some(permissions) = for_advice(Permissions::read(client)).await
+            && let Err(denial) = permissions
+                .check_any(&[Right::Read, Right::Delete], &Subject::Namespace(namespace.to_owned()))
+        {
+            note(format_args!(
+                "warning: the plain ledgers of this namespace are omitted: {denial}"
+            ));
+        }
+
+        let ledgers = client.catalog().ledgers(namespace).filter_map(move |listed| {
+            ready(match listed {
+                Ok(metadata) => is_wanted(&metadata).then_some(Ok(metadata)),
+                Err(error @ CatalogError::Corrupt { .. }) => {
+                    note(format_args!("warning: skipping a ledger: {error}"));
+                    None
+                }
+                Err(error) => Some(Err(Error::from(error))),
+            })
+        });
+        let pages = ledgers.try_chunks(PAGE_LEDGERS).map_err(|failed| failed.1).boxed();
+        Self { client, pages, writers: WriterQuery::new(client, LOOKUP_TIMEOUT) }
+    }
+
+    /// Returns the next ledgers in the order of their ids, each with its writer if it is open.
+    pub(super) async fn next_page(
+        &mut self,
+    ) -> Result<Option<Vec<(LedgerMetadata, Option<Writer>)>>, Error> {
+        let Some(page) = self.pages.try_next().await? else { return Ok(None) };
+        let roster = self.client.catalog().roster().await?;
+        let mut writers = self.writers.writers(&roster, &page).await;
+        let with_writer = |metadata: LedgerMetadata| {
+            let writer = writers.remove(&metadata.ledger);
+            (metadata, writer)
+        };
+        Ok(Some(page.into_iter().map(with_writer).collect()))
+    }
+}
