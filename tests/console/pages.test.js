@@ -135,7 +135,7 @@ test('a bookie shows its disks, ledgers and certificate', async () => {
   page = await open(browser, cluster.url);
   await page.locator('a.daemon').first().press('Enter');
   await page.getByRole('region', {name: 'Disks'}).getByText(/bookie-\d$/).waitFor();
-  await shows('[aria-label=Ledgers] td a', [HOSTILE, 'wide', 'orders', 'orders']);
+  await shows('[aria-label=Ledgers] td a', ['3', HOSTILE, '2', 'wide', '1', 'orders', '0', 'orders']);
   assert.match(await page.locator('.figures').innerText(), /Certificate expires in\n[\d,]+ d/);
 });
 
@@ -178,6 +178,7 @@ test('no page is wider than a phone, and the dark theme is dark', async () => {
   page = await open(browser, cluster.url, {viewport: {width: 360, height: 740}, colorScheme: 'dark'});
   const bookie = await page.locator('a.daemon').first().getAttribute('href');
   const pages = [['#', '.plot text'], [bookie, '[aria-label=Ledgers]'], ['#logs', 'td a'], ['#log=wide', '.records'],
+    ['#ledgers', '[aria-label=Ledgers]'], ['#ledger=3', '.stripes'],
     ['#consumers', '[aria-label=Archivers]'], [`#log=${encodeURIComponent(HOSTILE)}`, '.records .key']];
   for (const [fragment, loaded] of pages) {
     await page.goto(`${cluster.url}/${fragment}`);

@@ -24,6 +24,8 @@
 //! # States
 //! * `unavailable`: all bookies of one of the log's segments are down, so it can be neither read nor repaired.
 //! * `no failover`: the log could not be taken over now. Its page gives the reason.
+//! * `abandoned`: the ledger is open, and its bookies have stated that no writer is connected.
+//! * `unwritable`: the ledger is open, and a writer would have no ack quorum, even with spare bookies.
 //! * `Outdated`: the last sample was healthy, but the next scan of the ledgers is overdue.
 //! * `unresponsive`: a registered bookie did not report its load within 1 s. It is `down` once its registration
 //!   has ended.
@@ -39,10 +41,11 @@
 //! In a large cluster, most samples only recheck the daemons, and `monitor/schedule.rs` decides which scan the ledgers.
 //! The figures of ledgers, logs and cursors are those of the last scan, and the front page gives its time.
 //!
-//! All pages share the samples. Only the page of a log sends requests of its own, and a hidden tab sends none.
+//! All pages share the samples. Only the pages of a log and of a ledger send requests of their own, and a hidden tab
+//! sends none.
 //!
 //! # URLs
-//! Each view has its own URL, such as `#log=orders&at=500`, `#log=orders&time=UNIX_MS` or `#bookie=ID`.
+//! Each view has its own URL, such as `#log=orders&at=500`, `#log=orders&time=UNIX_MS`, `#ledger=7` or `#bookie=ID`.
 
 use std::collections::HashMap;
 use std::str::FromStr;
@@ -59,6 +62,7 @@ pub(super) use files::{SECURITY_POLICY, file};
 mod bookies;
 mod consumers;
 mod files;
+mod ledgers;
 mod logs;
 mod overview;
 
@@ -74,6 +78,8 @@ pub(super) enum Query {
     Overview,
     History,
     Bookie,
+    Ledgers,
+    Ledger,
     LogStats,
     Cursors,
     Consumers,
@@ -100,6 +106,8 @@ impl Query {
             "/overview" => Some(Self::Overview),
             "/history" => Some(Self::History),
             "/bookie" => Some(Self::Bookie),
+            "/ledgers" => Some(Self::Ledgers),
+            "/ledger" => Some(Self::Ledger),
             "/log-stats" => Some(Self::LogStats),
             "/cursors" => Some(Self::Cursors),
             "/consumers" => Some(Self::Consumers),
@@ -118,6 +126,7 @@ impl Query {
             Self::Overview
                 | Self::History
                 | Self::Bookie
+                | Self::Ledgers
                 | Self::LogStats
                 | Self::Cursors
                 | Self::Consumers
@@ -135,6 +144,8 @@ impl Query {
             Self::Overview => overview::overview(monitor),
             Self::History => overview::history(monitor, parameters),
             Self::Bookie => bookies::bookie(monitor, parameters),
+            Self::Ledgers => ledgers::list(monitor, parameters).await,
+            Self::Ledger => ledgers::ledger(client, monitor, parameters).await,
             Self::LogStats => logs::stats(monitor, parameters).await,
             Self::Cursors => consumers::cursors(monitor, parameters).await,
             Self::Consumers => consumers::grouped(monitor, parameters).await,

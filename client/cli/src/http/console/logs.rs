@@ -9,6 +9,7 @@ use inkfast_control::survey::LogStats;
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 
+use super::ledgers::missing_on;
 use super::{Json, PAGE, Parameters, QueryError, invalid, json, survey};
 use crate::commands::ledger::view::LedgerView;
 use crate::commands::log::cursors::CursorsView;
@@ -171,16 +172,12 @@ pub(super) async fn records(client: &Client, parameters: &Parameters) -> Json {
 impl<'a> SegmentView<'a> {
     /// Describes a segment. Without a check of the cluster, no replica is reported as missing or misplaced.
     fn new(segment: &'a SegmentInfo, health: Option<&Health>) -> Self {
-        let lacking =
-            health.into_iter().flat_map(|health| health.bookies.that_lack(segment.ledger));
-        let mut missing_on: Vec<_> = lacking.map(|bookie| bookie.id.to_string()).collect();
-        missing_on.sort();
         Self {
             first: segment.first,
             epoch: segment.epoch,
             created_at_ms: to_unix_ms(segment.created_at),
             ledger: segment.metadata.as_ref().map(LedgerView::new),
-            missing_on,
+            missing_on: missing_on(segment.ledger, health),
             misplaced: health.is_some_and(|health| health.misplaced.contains_key(&segment.ledger)),
         }
     }

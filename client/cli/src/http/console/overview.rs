@@ -40,6 +40,10 @@ struct Overview<'a> {
     totals: Option<&'a Totals>,
     /// How many logs have an unfinished restore from an archive.
     restoring_logs: usize,
+    /// How many open ledgers have no writer.
+    abandoned_ledgers: usize,
+    /// How many open ledgers would have no ack quorum.
+    unwritable_ledgers: usize,
     backups: Option<Backups>,
     tasks: Vec<TaskView>,
     events: &'a Events,
@@ -121,6 +125,8 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
         bookies: health.into_iter().flat_map(|it| it.bookies.iter()).map(bookie_summary).collect(),
         totals: survey.map(|survey| &survey.totals),
         restoring_logs: survey.map_or(0, |survey| survey.restoring_logs),
+        abandoned_ledgers: health.map_or(0, |health| health.open.abandoned().count()),
+        unwritable_ledgers: health.map_or(0, |health| health.unwritable.len()),
         backups: health.map(|health| Backups::new(health)),
         tasks: state.tasks.views(),
         events: &state.events,

@@ -5,7 +5,7 @@ import {read} from './api.js';
 import {chartRow, latencyChart} from './charts.js';
 import {html, update} from './dom.js';
 import {byteRate, bytes, dateTime, DOT, duration, latency, short, UNKNOWN, whole} from './format.js';
-import {bookieName, logLink, numberInRoute} from './links.js';
+import {bookieName, ledgerLink, logLink, numberInRoute} from './links.js';
 import {bookieStates} from './racks.js';
 import {progress} from './tasks.js';
 import {card, diskUsage, facts, figures, note, pager, table, tag} from './widgets.js';
@@ -85,7 +85,7 @@ function disks(details) {
  */
 function ledgers({ledgers: rows, ledger_count: count}, from) {
   return card('Ledgers', 'newest first', count === 0 ? note('The bookie stores no ledger.') : table('Ledgers', [
-    {head: 'Ledger', cell: (it) => String(it.ledger)},
+    {head: 'Ledger', cell: (it) => ledgerLink(it.ledger)},
     {head: 'Log', kind: 'name', cell: (it) => [it.log !== null && logLink(it.log), ...replicaTags(it)]},
     {head: 'State', kind: 'quiet', cell: (it) => (it.open ? 'open' : 'closed')},
     {head: 'Size', kind: 'number', cell: (it) => bytes(it.bytes)},

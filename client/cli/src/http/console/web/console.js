@@ -5,6 +5,8 @@ import {bookiePage} from './bookie-page.js';
 import {consumersPage} from './consumers-page.js';
 import {update} from './dom.js';
 import {clock, DOT} from './format.js';
+import {ledgerPage} from './ledger-page.js';
+import {ledgersPage} from './ledgers-page.js';
 import {route} from './links.js';
 import {logPage} from './log-page.js';
 import {logsPage} from './logs-page.js';
@@ -25,24 +27,33 @@ let pageError = null;
 let refreshing = new AbortController();
 let timer = 0;
 
+/**
+ * Returns what the URL names: a key that identifies the page, the id of its link in the navigation, and its constructor.
+ * @returns {{key: string, section: string, create: () => Page}}
+ */
+function destination() {
+  const [log, ledger, bookie] = ['log', 'ledger', 'bookie'].map((name) => route().get(name));
+  if (log !== null) return {key: `log=${log}`, section: 'to-logs', create: () => logPage(log)};
+  if (ledger !== null) return {key: `ledger=${ledger}`, section: 'to-ledgers', create: () => ledgerPage(ledger)};
+  if (bookie !== null) return {key: `bookie=${bookie}`, section: 'to-cluster', create: () => bookiePage(bookie)};
+  if (route().has('logs')) return {key: 'logs', section: 'to-logs', create: logsPage};
+  if (route().has('ledgers')) return {key: 'ledgers', section: 'to-ledgers', create: ledgersPage};
+  if (route().has('consumers')) return {key: 'consumers', section: 'to-consumers', create: consumersPage};
+  return {key: 'cluster', section: 'to-cluster', create: overviewPage};
+}
+
 /** Returns the page for the URL. A change of its parameters keeps the page. */
 function currentPage() {
-  const [log, bookie, isList] = [route().get('log'), route().get('bookie'), route().has('logs')];
-  const isOfConsumers = route().has('consumers');
-  const key = JSON.stringify([log, bookie, isList, isOfConsumers]);
+  const {key, section, create} = destination();
   if (current?.key === key) return current.page;
-  const unnamedPage = isList ? logsPage : isOfConsumers ? consumersPage : overviewPage;
-  const page = log !== null ? logPage(log) : bookie !== null ? bookiePage(bookie) : unnamedPage();
+  const page = create();
   byId('page').replaceChildren(page.element);
   if (current) {
     byId('page').focus({preventScroll: true});
     scrollTo(0, 0);
   }
   document.title = `${page.title}${DOT}Inkfast`;
-  const isOfLogs = log !== null || isList;
-  byId('to-logs').ariaCurrent = isOfLogs ? 'page' : null;
-  byId('to-consumers').ariaCurrent = isOfConsumers && !isOfLogs ? 'page' : null;
-  byId('to-cluster').ariaCurrent = isOfLogs || isOfConsumers ? null : 'page';
+  for (const link of document.querySelectorAll('nav a')) link.ariaCurrent = link.id === section ? 'page' : null;
   [current, pageError] = [{key, page}, null];
   return page;
 }

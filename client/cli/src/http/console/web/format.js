@@ -54,6 +54,12 @@ export const clock = orUnknown((ms) => dateTime(ms).slice(-8));
  */
 export const counted = (count, noun) => `${whole(count)} ${noun}${count === 1 ? '' : 's'}`;
 
+/**
+ * Quotes an argument of a command for the shell, if it needs that.
+ * @param {string} text
+ */
+export const shellWord = (text) => (/^[\w./:@-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
+
 /** @param {string} cursor */
 export const isArchiver = (cursor) => /^archive-[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/.test(cursor);
 

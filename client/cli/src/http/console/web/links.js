@@ -32,8 +32,10 @@ export const bookieAddress = (id) => `#bookie=${encodeURIComponent(id)}`;
 export const memberAddress = (address) => `#member=${encodeURIComponent(address)}`;
 /** @param {string} cursor */
 export const consumerAddress = (cursor) => `#consumers&cursor=${encodeURIComponent(cursor)}`;
-export const UNDER_REPLICATED_LOGS = '#logs&only=under-replicated';
-export const MISPLACED_LOGS = '#logs&only=misplaced';
+export const ABANDONED_LEDGERS = '#ledgers&only=abandoned';
+export const UNWRITABLE_LEDGERS = '#ledgers&only=unwritable';
+export const UNDER_REPLICATED_LEDGERS = '#ledgers&only=under-replicated';
+export const MISPLACED_LEDGERS = '#ledgers&only=misplaced';
 
 /**
  * @param {string} href
@@ -42,6 +44,8 @@ export const MISPLACED_LOGS = '#logs&only=misplaced';
 export const link = (href, text) => html('a', {href}, text);
 /** @param {string} name */
 export const logLink = (name) => link(logAddress(name), name);
+/** @param {number | string} id */
+export const ledgerLink = (id) => link(`#ledger=${id}`, String(id));
 /** @param {Bookie} bookie */
 export const bookieName = (bookie) => bookie.address ?? bookie.id;
 

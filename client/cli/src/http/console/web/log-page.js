@@ -2,12 +2,12 @@
 /** @import {LogDetails, Page} from './types' */
 import {read} from './api.js';
 import {html, update} from './dom.js';
-import {byteRate, bytes, counted, cursorName, DOT, duration, isArchiver, short, whole} from './format.js';
+import {byteRate, bytes, counted, cursorName, DOT, duration, isArchiver, shellWord, short, whole} from './format.js';
 import {replicaTags} from './log-table.js';
 import {recordBrowser} from './records.js';
 import {segmentCard} from './segments.js';
 import {takeoverCard} from './takeovers.js';
-import {bar, card, facts, figures, note, table, tag} from './widgets.js';
+import {bar, card, facts, figures, note, notice, table, tag} from './widgets.js';
 
 /**
  * @param {string} name
@@ -29,6 +29,7 @@ export function logPage(name) {
       update(top,
         html('div', {class: 'title'}, html('h1', {}, name), details.log.sealed && tag('plain', 'sealed'), ...replicaTags(details.stats)),
         details.stats?.takeover_obstacle ? note(`This log cannot be taken over: ${details.stats.takeover_obstacle}`) : null,
+        endNotice(details.log),
         restoreNote(details.log),
         gapNote(details.log),
         details.log.error ? note(`The end and the size are unknown: ${details.log.error}`) : null,
@@ -39,6 +40,13 @@ export function logPage(name) {
       await records.refresh(details.log, Boolean(details.stats?.unavailable_segments), signal);
     },
   };
+}
+
+/** @param {LogDetails['log']} log */
+function endNotice({log: name, may_be_incomplete: mayBeIncomplete}) {
+  if (!mayBeIncomplete) return null;
+  return notice('warn', html('strong', {}, 'Later records may be confirmed.'),
+    ' If the writer has crashed, the next takeover or ', html('code', {}, `inkfast log roll ${shellWord(name)}`), ' recovers them.');
 }
 
 /** @param {LogDetails['log']} log */

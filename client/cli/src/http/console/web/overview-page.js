@@ -1,15 +1,15 @@
-// The front page: charts, running tasks, racks, the busiest logs, recent events and backups.
+// The front page: open ledgers that need attention, charts, running tasks, racks, the busiest logs, recent events and backups.
 /** @import {ChartOptions} from './chart.js' */
 /** @import {Overview, Page} from './types' */
 import {chartRow, latencyChart} from './charts.js';
 import {html, update} from './dom.js';
 import {eventList} from './events.js';
 import {byteRate, bytes, counted, duration, short} from './format.js';
-import {link, route} from './links.js';
+import {ABANDONED_LEDGERS, link, route, UNWRITABLE_LEDGERS} from './links.js';
 import {logTable} from './log-table.js';
 import {racks} from './racks.js';
 import {progress} from './tasks.js';
-import {card, facts, note} from './widgets.js';
+import {card, facts, note, notice} from './widgets.js';
 
 /** @type {ChartOptions[]} */
 const CHARTS = [
@@ -23,11 +23,12 @@ const CHARTS = [
 export function overviewPage() {
   const charts = chartRow('Activity', CHARTS, null);
   const [tasks, picture, lists] = [html('div', {class: 'tasks'}), html('section'), html('div', {class: 'columns'})];
+  const notices = html('div', {class: 'stack'});
   /** @type {string | null} The member that the page has scrolled to. */
   let shownMember = null;
   return {
     title: 'Cluster',
-    element: html('div', {class: 'stack'}, html('h1', {class: 'unseen'}, 'Cluster'), charts.element, tasks, picture, lists),
+    element: html('div', {class: 'stack'}, html('h1', {class: 'unseen'}, 'Cluster'), notices, charts.element, tasks, picture, lists),
     async refresh(overview, signal) {
       const {totals, bookies} = overview;
       update(tasks, ...overview.tasks.map((task) => progress(task, bookies)));
@@ -40,8 +41,19 @@ export function overviewPage() {
       if (route().get('member') !== shownMember) picture.querySelector('[aria-current]')?.scrollIntoView({block: 'center'});
       shownMember = route().get('member');
       await charts.refresh(overview, signal);
+      update(notices, ...openLedgerNotices(overview));
     },
   };
+}
+
+/** @param {Overview} overview */
+function openLedgerNotices({unwritable_ledgers: unwritable, abandoned_ledgers: abandoned}) {
+  return [
+    unwritable > 0 && notice('bad', link(UNWRITABLE_LEDGERS, counted(unwritable, 'unwritable ledger')),
+      ': open without an ack quorum. Restart the bookies that are down, or add one.'),
+    abandoned > 0 && notice('warn', link(ABANDONED_LEDGERS, counted(abandoned, 'abandoned ledger')),
+      ': open without a writer. Run ', html('code', {}, 'inkfast ledger recover --abandoned'), '.'),
+  ];
 }
 
 /** @param {NonNullable<Overview['backups']>} backups */

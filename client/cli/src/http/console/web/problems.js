@@ -1,8 +1,8 @@
-// The daemon's findings, with links to the bookies, members and logs that they name.
+// The daemon's findings, with links to the bookies, members, logs and ledgers that they name.
 /** @import {Child, Finding, Overview, Tone} from './types' */
 import {html} from './dom.js';
 import {clock, counted} from './format.js';
-import {bookieAddress, bookieName, link, logLink, memberAddress, MISPLACED_LOGS, UNDER_REPLICATED_LOGS} from './links.js';
+import {bookieAddress, bookieName, ledgerLink, link, logLink, memberAddress, MISPLACED_LEDGERS, UNDER_REPLICATED_LEDGERS} from './links.js';
 
 /** How late a survey may be before its result no longer counts as healthy. */
 const OUTDATED_MS = 10_000;
@@ -75,6 +75,7 @@ function linked({text, logs}, daemons) {
     '`[^`]+`',
     '\\d+ under-replicated ledgers?',
     '(?<=entries of |violated for |exists for )\\d+ ledgers?',
+    '(?<=\\bledger )\\d+\\b',
     // An address or an id, without the punctuation after it.
     '[\\w[][\\w.:\\]-]*\\w',
   ];
@@ -84,8 +85,9 @@ function linked({text, logs}, daemons) {
     const href = daemons.get(part);
     if (logs.includes(part) && before.endsWith('log ')) return logLink(part);
     if (href) return link(href, part);
+    if (/^\d+$/.test(part) && before.endsWith('ledger ')) return ledgerLink(part);
     if (/^`.+`$/.test(part)) return html('code', {}, part.slice(1, -1));
-    if (/^\d+ .*ledgers?$/.test(part)) return link(before.endsWith('for ') ? MISPLACED_LOGS : UNDER_REPLICATED_LOGS, part);
+    if (/^\d+ .*ledgers?$/.test(part)) return link(before.endsWith('for ') ? MISPLACED_LEDGERS : UNDER_REPLICATED_LEDGERS, part);
     return index <= 1 && !before ? part.charAt(0).toUpperCase() + part.slice(1) : part;
   });
 }

@@ -2,7 +2,7 @@
 /** @import {Bookie, Ledger, LogDetails, Segment} from './types' */
 import {html} from './dom.js';
 import {bytes, dateTime, DOT, whole} from './format.js';
-import {bookieLink, changed, numberInRoute} from './links.js';
+import {bookieLink, changed, ledgerLink, numberInRoute} from './links.js';
 import {card, note, table} from './widgets.js';
 
 /**
@@ -50,7 +50,7 @@ function replicas(segment, ledger, bookies) {
     return {head: end === fragment.first_entry ? 'No records' : `${whole(first)} to ${last}`, kind: 'fragment', cell};
   });
   return [
-    note(`Ledger ${ledger.ledger}, created ${dateTime(segment.created_at_ms)} UTC: ${ledger.write_quorum} replicas of each record, ` +
+    note('Ledger ', ledgerLink(ledger.ledger), `, created ${dateTime(segment.created_at_ms)} UTC: ${ledger.write_quorum} replicas of each record, ` +
       `confirmed when ${ledger.ack_quorum} are durable.`),
     table('Replicas', [
       {head: 'Bookie', cell: (id) => bookieLink(bookies, id)},

@@ -2,7 +2,7 @@
 /** @import {Bookie, Child, Task} from './types' */
 import {html} from './dom.js';
 import {bytes, counted, DOT, duration, percent} from './format.js';
-import {bookieLink, link, MISPLACED_LOGS, UNDER_REPLICATED_LOGS} from './links.js';
+import {bookieLink, link, MISPLACED_LEDGERS, UNDER_REPLICATED_LEDGERS} from './links.js';
 import {bar, note} from './widgets.js';
 
 /**
@@ -37,9 +37,9 @@ const waitNote = (ledgers, awaited) => ledgers > 0 && note(`${counted(ledgers, '
  */
 function title({kind, bookie}, bookies, isWaiting) {
   switch (kind) {
-    case 'repair': return [isWaiting ? 'Waiting to repair ' : 'Repairing ', link(UNDER_REPLICATED_LOGS, 'under-replicated logs')];
+    case 'repair': return [isWaiting ? 'Waiting to repair ' : 'Repairing ', link(UNDER_REPLICATED_LEDGERS, 'under-replicated ledgers')];
     case 'drain': return [isWaiting ? 'Waiting to drain bookie ' : 'Draining bookie ', bookieLink(bookies, bookie ?? '')];
-    case 'placement': return ['Moving ', link(MISPLACED_LOGS, 'misplaced logs')];
+    case 'placement': return ['Moving ', link(MISPLACED_LEDGERS, 'misplaced ledgers')];
     case 'rebalance': return ['Rebalancing the bookies'];
   }
 }

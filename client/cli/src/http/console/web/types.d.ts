@@ -14,6 +14,8 @@ export interface Overview {
   bookies: Bookie[];
   totals: Totals | null;
   restoring_logs: number;
+  abandoned_ledgers: number;
+  unwritable_ledgers: number;
   backups: {archived_logs: number; behind_logs: number; archive_lag_ms: number | null; backup_age_ms: number | null} | null;
   tasks: Task[];
   events: ClusterEvent[];
@@ -167,6 +169,7 @@ export interface Log {
   gap_at_takeover: boolean;
   bytes: number | null;
   error?: string;
+  may_be_incomplete: boolean;
   segments: number;
   epoch: number;
   writer: string;
@@ -192,6 +195,47 @@ export interface Ledger extends Replication {
   last_entry: number | null;
   length_bytes: number | null;
   fragments: {first_entry: number; bookies: string[]}[];
+}
+
+export type Writer = 'connected' | 'none' | 'unknown';
+
+/** A ledger with the fields that only its own page gets. */
+export interface ShownLedger extends Ledger {
+  writer?: Writer;
+  namespace: string;
+  log: string | null;
+  owner: string;
+  misplaced: boolean;
+  created_at_ms: number;
+  last_confirmed?: number;
+  may_be_incomplete: boolean;
+  /** The address of a bookie is null while it is down. */
+  addresses: Record<string, string | null>;
+  forced_end?: {by: string; at_ms: number; doubt: string};
+  lost_entries?: {first_entry: number; last_entry: number; count: number}[];
+}
+
+export interface LedgerDetails {
+  ledger: ShownLedger;
+  missing_on: string[];
+  unwritable: boolean;
+}
+
+export interface LedgerRow {
+  ledger: number;
+  state: string;
+  writer: Writer | null;
+  namespace: string;
+  log: string | null;
+  owner: string;
+  ensemble: number;
+  write_quorum: number;
+  ack_quorum: number;
+  entries: number | null;
+  bytes: number | null;
+  under_replicated: boolean;
+  misplaced: boolean;
+  unwritable: boolean;
 }
 
 export interface Segment {
@@ -235,6 +279,8 @@ export interface Endpoints {
   overview: Overview;
   history: Record<string, Point[]>;
   bookie: BookieDetails;
+  ledgers: {count: number; ledgers: LedgerRow[]};
+  ledger: LedgerDetails;
   'log-stats': {count: number; logs: LogStats[]};
   cursors: {count: number; cursors: {log: string; cursor: string; position: number; records_behind: number | null}[]};
   consumers: {count: number; consumers: Consumer[]; archivers: Consumer[]};

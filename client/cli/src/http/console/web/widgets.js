@@ -17,6 +17,13 @@ export const tag = (tone, text) => html('span', {class: `tag ${tone}`}, text);
 export const note = (...children) => html('p', {class: 'note'}, ...children);
 
 /**
+ * Returns a message that stands out from the page.
+ * @param {Tone} tone
+ * @param {Child[]} children
+ */
+export const notice = (tone, ...children) => html('div', {class: `notice ${tone}`}, ...children);
+
+/**
  * @param {string} title
  * @param {Child} aside
  * @param {Child[]} children

@@ -1,0 +1,77 @@
+// The list of all ledgers. The daemon filters and pages it.
+/** @import {LedgerRow, Page} from './types' */
+import {read} from './api.js';
+import {html, update} from './dom.js';
+import {bytes, counted, DOT, whole} from './format.js';
+import {changed, ledgerLink, logLink, numberInRoute, route} from './links.js';
+import {button, buttonGroup, note, pager, table, tag} from './widgets.js';
+
+/** @type {{label: string, only: string | null, meaning: string}[]} */
+const FILTERS = [
+  {label: 'All', only: null, meaning: 'A ledger is an append-only sequence of entries with one writer. Each segment of a log is a ledger.'},
+  {label: 'Plain', only: 'plain', meaning: 'A plain ledger is not a segment of a log.'},
+  {label: 'Open', only: 'open', meaning: 'The writer of an open ledger can still append to it.'},
+  {label: 'Abandoned', only: 'abandoned', meaning: 'An abandoned ledger is open, but its writer is gone.'},
+  {label: 'Unwritable', only: 'unwritable', meaning: 'An unwritable ledger is open, but has no ack quorum, even with spare bookies.'},
+  {label: 'Under-replicated', only: 'under-replicated', meaning: 'An under-replicated ledger has a replica that is unavailable or incomplete.'},
+  {label: 'Misplaced', only: 'misplaced', meaning: 'A misplaced ledger has replicas in the wrong racks or group.'},
+];
+
+/** @returns {Page} */
+export function ledgersPage() {
+  const label = 'Namespace or log contains';
+  const find = html('input', {type: 'search', placeholder: label, 'aria-label': label, autocomplete: 'off'});
+  find.oninput = () => location.replace(changed({find: find.value || null, from: null}));
+  const count = html('span', {class: 'quiet'});
+  const filters = html('span', {class: 'filters'});
+  const list = html('div', {class: 'card'});
+  /** The request whose result is shown. It changes only with a new check of the cluster. */
+  let shown = '';
+  return {
+    title: 'Ledgers',
+    element: html('div', {class: 'stack'},
+      html('div', {class: 'title'}, html('h1', {}, 'Ledgers'), count), html('div', {class: 'controls'}, find, filters), list),
+    async refresh({surveyed_at_ms: surveyedAt, checked_at_ms: checkedAt}, signal) {
+      const text = route().get('find') ?? '';
+      const only = route().get('only') || null;
+      const from = numberInRoute('from') ?? 0;
+      if (document.activeElement !== find) find.value = text;
+      update(filters, buttonGroup('Filter', ...FILTERS.map((it) => button(it.label, {only: it.only, from: null}, it.only === only))));
+
+      const request = `${surveyedAt} ${checkedAt} ${location.hash}`;
+      if (request === shown) return;
+      const found = await read('ledgers', {find: text, only, from}, signal);
+      shown = request;
+      update(count, `${counted(found.count, 'ledger')}${DOT}newest first`);
+      update(list,
+        note(FILTERS.find((it) => it.only === only)?.meaning ?? null, only === 'abandoned' && found.count > 0 && recoveryAdvice()),
+        found.count > 0 ? ledgerTable(found.ledgers) : note('No ledger matches.'),
+        pager(from, found.count));
+    },
+  };
+}
+
+const recoveryAdvice = () => html('span', {}, ' To recover them, run ', html('code', {}, 'inkfast ledger recover --abandoned'), '.');
+
+/** @param {LedgerRow[]} ledgers */
+const ledgerTable = (ledgers) => table('Ledgers', [
+  {head: 'Ledger', cell: (it) => ledgerLink(it.ledger)},
+  {head: 'State', cell: (it) => [it.state, ...ledgerTags(it)]},
+  {head: 'Log', kind: 'name', cell: (it) => it.log !== null && logLink(it.log)},
+  {head: 'Namespace', kind: 'wide clipped', cell: (it) => it.namespace},
+  {head: 'Owner', kind: 'wide quiet clipped', cell: (it) => it.owner},
+  {head: html('abbr', {title: 'Ensemble / write quorum / ack quorum'}, 'Quorums'), kind: 'wide quiet', cell: quorums},
+  {head: 'Entries', kind: 'wide number', cell: (it) => whole(it.entries)},
+  {head: 'Size', kind: 'wide number', cell: (it) => bytes(it.bytes)},
+], ledgers);
+
+/** @param {Pick<LedgerRow, 'ensemble' | 'write_quorum' | 'ack_quorum'>} ledger */
+export const quorums = (ledger) => `${ledger.ensemble}/${ledger.write_quorum}/${ledger.ack_quorum}`;
+
+/** @param {Pick<LedgerRow, 'writer' | 'unwritable' | 'under_replicated' | 'misplaced'>} ledger */
+export const ledgerTags = (ledger) => [
+  ledger.writer === 'none' && tag('warn', 'abandoned'),
+  ledger.unwritable && tag('bad', 'unwritable'),
+  ledger.under_replicated && tag('bad', 'under-replicated'),
+  ledger.misplaced && tag('warn', 'misplaced'),
+];
