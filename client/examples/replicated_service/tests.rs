@@ -1,27 +1,13 @@
 //! Runs the example through failovers.
 
-use inkfast::{Client, LedgerId, LedgerMetadata};
-use inkfast_metastore::{DEFAULT_TIMEOUT, Metastore, RemoteMetastore, Transaction};
-use inkfast_wire::Endpoint;
-use uuid::Uuid;
-
 use super::*;
+use gaps::lose;
+
+#[path = "../support/gaps.rs"]
+mod gaps;
 
 const fn id(client: u64, number: i64) -> RequestId {
     RequestId { client, number }
-}
-
-/// Deletes the ledger of a segment, which the metastore permits only once it no longer belongs to a log.
-async fn lose(cluster: &Cluster, ledger: LedgerId) {
-    let config = cluster.admin_config();
-    let endpoint = Endpoint::client(&config.net, &config.identity, Uuid::new_v4(), None).unwrap();
-    let metastore = RemoteMetastore::new(&endpoint, config.metastore.clone(), DEFAULT_TIMEOUT);
-    let admin = Client::connect(config).await.unwrap();
-    let metadata = LedgerMetadata { log: None, ..admin.ledger_metadata(ledger).await.unwrap() };
-    let key = format!("ledgers/{:016}", ledger.get());
-    let detach = Transaction::new().put(key, metadata.encode().unwrap());
-    metastore.commit(detach).await.unwrap();
-    admin.delete_ledger(ledger).await.unwrap();
 }
 
 #[test]
