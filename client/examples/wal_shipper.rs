@@ -67,7 +67,12 @@ async fn ship(writer: &LogWriter, wal: &[u8]) -> Result<(), Error> {
 
 /// Returns the offset after the last record. Only the log's writer gets an answer that stays true.
 async fn resume_offset(log: &Log) -> Result<u64, Error> {
-    Ok(log.last().await?.as_ref().map_or(0, end_of))
+    match (log.last().await?, log.first().await?) {
+        (Some(record), _) => Ok(end_of(&record)),
+        (None, 0) => Ok(0),
+        // Starting again at offset 0 would duplicate what was trimmed.
+        (None, first) => Err(Error::Trimmed { log: log.name().to_owned(), first }),
+    }
 }
 
 /// Returns the first retained record that ends after an offset.
@@ -137,6 +142,9 @@ mod tests {
             let expected = starts.into_iter().find(|start| start + 10 > offset);
             assert_eq!(find(&log, offset).await.unwrap().as_ref().map(offset_of), expected);
         }
+
+        log.trim(log.roll().await.unwrap()).await.unwrap();
+        assert!(matches!(resume_offset(&log).await, Err(Error::Trimmed { .. })));
         cluster.stop().await;
     }
 }

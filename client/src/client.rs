@@ -174,13 +174,12 @@ impl Client {
     /// and readers fail with [`Error::RuntimeEnded`].
     ///
     /// Close the writers first. For one that is still open, this is like a crash, except that the bookies are told what
-    /// it has confirmed, so that readers get those records. The call waits at most a second for that. A client that is
-    /// dropped closes its connections too, but only after its last writer and reader.
+    /// it has confirmed, so that readers get those records. The call waits at most a second for that, and skips it
+    /// if it is dropped. A client that is dropped closes its connections too, but only after its last writer and reader.
     pub async fn close(&self) {
+        // If a bookie is late, readers learn that they may miss records.
         let deliver =
-            async { Ok(timeout(CONFIRMED_DELIVERY_TIME, self.bookies.deliver_confirmed()).await) };
-        // If the client is closed already, or a bookie is late, readers learn that they may miss records.
-        let _ = self.runtime().run(deliver).await;
+            async { timeout(CONFIRMED_DELIVERY_TIME, self.bookies.deliver_confirmed()).await };
 
         let client = self.clone();
         let leases = self.leases.ids();
@@ -192,7 +191,7 @@ impl Client {
             let closing = client.connections().endpoint().close("the client is closed");
             let _ = timeout(DISCONNECT_TIME, closing).await;
         };
-        self.runtime().close(disconnect).await;
+        self.runtime().close(deliver, disconnect).await;
     }
 
     /// Returns a handle to the named log, which need not exist yet. Sends no request.

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
+use futures::FutureExt;
 use inkfast_wire::sync::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
@@ -89,11 +90,18 @@ impl ClientRuntime {
     }
 
     /// Ends all calls and tasks, as the end of the runtime would, and then runs a last task to completion.
-    pub(crate) async fn close(&self, last: impl Future<Output = ()> + Send + 'static) {
-        let tasks = self.tasks.lock().take();
-        for task in tasks.iter().flatten() {
-            task.abort();
-        }
+    ///
+    /// Before that, it runs `first`. If the caller drops the future meanwhile, the calls and tasks end at once.
+    pub(crate) async fn close(
+        &self,
+        first: impl Future,
+        last: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let abort_tasks = AbortTasks(self);
+        // This fails if the runtime is closed already.
+        let _ = self.run(first.map(Ok)).await;
+        drop(abort_tasks);
+
         // Errors are ignored, because both waits fail if the runtime has ended.
         let _ = self.running.clone().changed().await;
         let _ = self.handle.spawn(last).await;
@@ -143,4 +151,16 @@ impl Drop for EndNotice {
 /// Keeps the notice until the client is dropped or the runtime ends.
 async fn keep(notice: EndNotice) {
     notice.running.closed().await;
+}
+
+/// Aborts all tasks of a runtime when it is dropped.
+struct AbortTasks<'a>(&'a ClientRuntime);
+
+impl Drop for AbortTasks<'_> {
+    fn drop(&mut self) {
+        let tasks = self.0.tasks.lock().take();
+        for task in tasks.iter().flatten() {
+            task.abort();
+        }
+    }
 }

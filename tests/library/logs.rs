@@ -432,6 +432,9 @@ async fn a_segment_whose_ledger_was_deleted_is_a_gap() {
     let info = log.info().await.unwrap();
     assert_eq!((info.segments, info.deleted_segments, info.end), (2, 1, to));
     assert_eq!(log.end().await.unwrap(), to);
+    let warnings = crate::events::Warnings::start();
+    assert_eq!(log.last().await.unwrap().unwrap().bytes, "a");
+    assert_eq!(warnings.take("the log ends with a gap").len(), 1);
 
     let mut tail = log.tail(to);
     let writer = timeout(TIMEOUT, log.take_over()).await.unwrap().unwrap();

@@ -1,12 +1,12 @@
 //! What a client finds after the crash of a writer: warnings before a recovery, and the last record.
 
-use futures::TryStreamExt;
-use inkfast::{CreateOptions, EntryId, Log, Replication};
+use futures::{FutureExt, TryStreamExt};
+use inkfast::{CreateOptions, EntryId, Error, Log, Replication};
 use tokio::task::spawn_blocking;
-use tokio::time::Duration;
+use tokio::time::{Duration, timeout};
 
 use crate::events::Warnings;
-use crate::{append, crashed_writer, positions, start};
+use crate::{TIMEOUT, append, crashed_writer, positions, start};
 
 async fn last_position(log: &Log) -> Option<u64> {
     log.last().await.unwrap().map(|record| record.position)
@@ -81,5 +81,28 @@ async fn a_lease_below_the_minimum_warns() {
         campaign.with_lease(Duration::from_millis(lease_ms)).await.unwrap();
         assert_eq!(warnings.take("lease below the minimum").len(), count);
     }
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn concurrent_closes_of_a_client_tell_the_bookies_what_is_confirmed() {
+    let (cluster, client) = start(3).await;
+    let writer = client.log("orders").take_over().await.unwrap();
+    append(&writer, 1).await;
+    tokio::join!(client.close(), client.close());
+
+    assert_eq!(positions(cluster.client().await.unwrap().log("orders").read(..)).await, [0]);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_close_that_is_dropped_still_ends_the_writers() {
+    let (cluster, client) = start(3).await;
+    let writer = client.log("orders").take_over().await.unwrap();
+    append(&writer, 1).await;
+    assert_eq!(client.close().now_or_never(), None);
+
+    let ended = timeout(TIMEOUT, writer.closed()).await.unwrap();
+    assert!(matches!(ended, Error::RuntimeEnded { .. }), "{ended:?}");
     cluster.stop().await;
 }

@@ -54,6 +54,8 @@ fn reads_keep_their_results_and_warn_until_the_recovery() {
         assert!(String::from_utf8(cli.run(show).expect_success()).unwrap().contains(advice));
     }
 
+    assert!(cli.run(&["log", "list"]).stderr.contains("`inkfast log roll orders`"));
+
     cli.recover(&ledger);
     cli.run(&["log", "roll", "orders"]).expect_success();
     for (read, _) in reads {

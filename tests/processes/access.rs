@@ -275,6 +275,7 @@ fn the_list_of_a_namespace_warns_once_its_grant_is_revoked() {
         "{denied}"
     );
     assert_eq!(denied.expect_success(), b"[\n]\n");
+    shop.run(&["ledger", "recover", "--abandoned", "--namespace", "billing"]).expect_failure(1);
     let mut writer = write(&shop, "billing");
     writer.end_input();
     writer.wait().expect_success();

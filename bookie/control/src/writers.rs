@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use inkfast::Client;
-use inkfast_catalog::roster::Roster;
+use inkfast_catalog::roster::{Roster, RosterEntry};
 use inkfast_protocol::messages::{
     CheckReplicas, FenceStatus, ReplicaProgress, ReplicaSpans, ReplicasProgress, kind,
 };
@@ -103,7 +103,7 @@ impl<'a> WriterQuery<'a> {
         let mut ledgers_by_bookie = BTreeMap::<_, Vec<_>>::new();
         for ledger in open() {
             for &bookie in &ledger.last_fragment().ensemble {
-                if is_observer(roster, bookie) && !self.silent.contains(&bookie) {
+                if is_writable(roster, bookie) && !self.silent.contains(&bookie) {
                     ledgers_by_bookie.entry(bookie).or_default().push(ledger);
                 }
             }
@@ -158,6 +158,10 @@ pub(crate) fn is_observer(roster: &Roster, bookie: BookieId) -> bool {
     roster.bookies.get(&bookie).is_some_and(|entry| entry.is_running && !entry.is_withdrawn())
 }
 
+fn is_writable(roster: &Roster, bookie: BookieId) -> bool {
+    roster.bookies.get(&bookie).is_some_and(RosterEntry::is_writable)
+}
+
 /// Asks those bookies of a ledger's last fragment that can observe its writer. Bookies of all releases respond to this.
 pub(crate) async fn find(
     client: &Client,
@@ -184,7 +188,8 @@ pub(crate) async fn find(
 
 /// Judges a writer for a command or a metric, from the reports that have arrived.
 ///
-/// The writer also counts as unknown if the bookies that are not running could form an ack quorum: they may only be cut
+/// Only writable bookies are observers, because a full one refuses the sessions of live writers too. The writer also
+/// counts as unknown if the bookies that are not running could form an ack quorum: they may only be cut
 /// off from the metastore, and still confirm its entries.
 pub(crate) fn judge_for_operator(
     ledger: &LedgerMetadata,
@@ -192,7 +197,7 @@ pub(crate) fn judge_for_operator(
     report_of: impl Fn(BookieId) -> Option<Report>,
 ) -> Writer {
     let fragment = ledger.last_fragment();
-    let observers = fragment.ensemble.iter().filter(|bookie| is_observer(roster, **bookie));
+    let observers = fragment.ensemble.iter().filter(|bookie| is_writable(roster, **bookie));
     let reports = observers.map(|bookie| report_of(*bookie).unwrap_or(Report::Silent));
     let running = places(fragment, |bookie| roster.is_running(bookie));
     match judge(ledger, &Vec::from_iter(reports)) {

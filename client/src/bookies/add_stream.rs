@@ -121,12 +121,12 @@ struct State {
     delivery: Option<Delivery>,
 }
 
-/// A caller that waits until the bookie has received all that the sessions have queued.
+/// The callers that wait until the bookie has received all that the sessions have queued.
 struct Delivery {
     /// The receipt that shows it, once everything is sent.
     receipt: Option<u64>,
-    /// Dropping this ends the wait.
-    _waiter: oneshot::Sender<()>,
+    /// Dropping these ends the waits.
+    waiters: Vec<oneshot::Sender<()>>,
 }
 
 /// What the sender does next.
@@ -200,10 +200,13 @@ impl AddStream {
     /// Sends the last add confirmed of each session. The result resolves once the bookie has received these, or the
     /// stream has ended.
     pub(super) fn deliver_confirmed(&self) -> impl Future<Output = ()> + use<> {
-        let (_waiter, delivered) = oneshot::channel();
+        let (waiter, delivered) = oneshot::channel();
         let mut state = self.0.state.lock();
         if state.sessions.queue_confirmed() {
-            state.delivery = Some(Delivery { receipt: None, _waiter });
+            let mut waiters =
+                state.delivery.take().map_or_else(Vec::new, |earlier| earlier.waiters);
+            waiters.push(waiter);
+            state.delivery = Some(Delivery { receipt: None, waiters });
         }
         delivered.map(drop)
     }

@@ -9,7 +9,8 @@ use crate::{Error, LedgerReader};
 
 impl Log {
     /// Returns the last record that the bookies have, or `None` if they have none, because the log is empty or was
-    /// trimmed to its end. It looks past empty segments, and past gaps, such as the one after a restore.
+    /// trimmed to its end. It looks past empty segments. It also looks past gaps, such as the one after a restore, but
+    /// then logs a warning, because later records may have been lost there. It does not read the archive.
     ///
     /// A new writer uses it to resume exactly once. Call it after the [takeover](Self::take_over): before, the last
     /// records of a crashed writer may be missing, and then a warning is logged. Fails with [`Error::Restoring`] while
@@ -25,18 +26,31 @@ async fn find(log: &Log) -> Result<Option<Record>, Error> {
         return Err(log.error(LogError::Restoring));
     }
 
+    let mut last = None;
+    let mut has_passed_gap = false;
     for segment in metadata.value.segments.iter().rev() {
         // A segment whose ledger was deleted is a gap.
-        let Some(reader) = open_segment(log, &metadata, segment).await? else { continue };
+        let Some(reader) = open_segment(log, &metadata, segment).await? else {
+            has_passed_gap = true;
+            continue;
+        };
         let end = reader.last_to_read().await?;
         if end.may_be_incomplete {
             warn_of_incomplete_read(log);
         }
-        if let Some(record) = last_readable(&reader, segment, end.last).await? {
-            return Ok(Some(record));
+        has_passed_gap |=
+            end.last.is_some_and(|entry| reader.metadata().lost_entries().contains(entry));
+        last = last_readable(&reader, segment, end.last).await?;
+        if last.is_some() {
+            break;
         }
+        has_passed_gap |= segment.gap;
     }
-    Ok(None)
+
+    if has_passed_gap {
+        tracing::warn!(log = %log.name, "the log ends with a gap, in which later records than the last may have been lost");
+    }
+    Ok(last)
 }
 
 /// Returns the last record of a segment up to the entry `last`, except for those whose loss an admin has accepted.

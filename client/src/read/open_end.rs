@@ -98,10 +98,11 @@ impl LedgerReader {
         // Every ack quorum has a bookie that has responded, so no entry above this one was confirmed before.
         let last_written = self.known_written();
 
-        self.poll_until_confirmed(last_written).await?;
+        self.poll_until_confirmed(last_written, knows_ensemble).await?;
         let mut is_complete = self.covers(last_written);
         if !is_complete {
-            is_complete = self.is_writer_only_slow().await? || self.covers(last_written);
+            is_complete = self.is_writer_only_slow(last_written, knows_ensemble).await?
+                || self.covers(last_written);
         }
 
         let end = self.known_end();
@@ -121,7 +122,11 @@ impl LedgerReader {
 
     /// Polls the bookies until they know that an entry is confirmed, or until the writer has not raised the last add
     /// confirmed for a second. A writer that keeps raising it gets the `add` deadline.
-    async fn poll_until_confirmed(&self, entry: Option<EntryId>) -> Result<(), Error> {
+    async fn poll_until_confirmed(
+        &self,
+        entry: Option<EntryId>,
+        mut has_metastore: bool,
+    ) -> Result<(), Error> {
         let wait_max = self.connections.deadlines().add.max(WRITER_PATIENCE);
         let mut interval = POLL_INTERVAL_MIN;
         let mut waited = Duration::ZERO;
@@ -133,7 +138,10 @@ impl LedgerReader {
             waited_in_vain += interval;
             interval = (2 * interval).min(WRITER_PATIENCE / 2);
 
-            if self.find_end().await?.last > last_before {
+            // A metastore that is down would cost each poll its deadline.
+            has_metastore = has_metastore && self.refresh_metadata().await?;
+            self.refresh_last_confirmed().await?;
+            if self.known_end().last > last_before {
                 waited_in_vain = Duration::ZERO;
             }
         }
@@ -144,8 +152,12 @@ impl LedgerReader {
     ///
     /// With an ack quorum of 2 of 3, entry 80 may be on one fast disk for seconds. If the other two bookies respond
     /// without it, the read is complete. If one is silent, the writer is waiting for it too, and replaces it within the
-    /// `add` deadline. So this call waits as long, and then refreshes the last add confirmed.
-    async fn is_writer_only_slow(&self) -> Result<bool, Error> {
+    /// `add` deadline. So this call waits as long, and then polls for `last_written` once more.
+    async fn is_writer_only_slow(
+        &self,
+        last_written: Option<EntryId>,
+        has_metastore: bool,
+    ) -> Result<bool, Error> {
         let metadata = self.metadata();
         let next = EntryId::after(self.known_end().last);
         // The entry may belong to an earlier fragment only if the last add confirmed is outdated.
@@ -178,7 +190,7 @@ impl LedgerReader {
 
         let has_silent_bookie = responded.iter().count() < metadata.replication.ensemble();
         if has_silent_bookie {
-            self.find_end().await?;
+            self.poll_until_confirmed(last_written, has_metastore).await?;
         }
         Ok(false)
     }

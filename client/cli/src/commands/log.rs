@@ -407,6 +407,8 @@ async fn list(
     for view in &views {
         if let Some(error) = view.error() {
             note(format_args!("warning: cannot read log {}: {error}", view.name()));
+        } else if view.may_be_incomplete() {
+            warn_of_incomplete_read(&client.log(view.name()));
         }
     }
     order.sort(&mut views);

@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write as _};
 
 use inkfast::{Client, LedgerMetadata, LedgerState};
+use inkfast_catalog::access::Right;
 use inkfast_control::audit::audited_bookies;
 use inkfast_control::topology::Topology;
 use inkfast_control::writers::Writer;
 
-use super::scan::Scan;
+use super::scan::{Scan, denial};
 use super::view::{LedgerView, ROW_HEAD, WriterView};
 use crate::commands::bookie;
 use crate::commands::key_values::KeyValuesView;
 use crate::error::CommandError;
-use crate::output::{Format, Output, escaped};
+use crate::output::{Format, Output, escaped, note};
 
 /// The ledgers that `list` prints.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -76,7 +77,13 @@ impl ListArgs {
             };
             has_state && bookie.is_none_or(|bookie| metadata.bookies().contains(&bookie))
         };
-        let mut scan = Scan::begin(client, self.namespace.as_deref(), is_wanted).await;
+        let namespace = self.namespace.as_deref();
+        if let Some(denial) = denial(client, namespace, &[Right::Read, Right::Delete]).await {
+            note(format_args!(
+                "warning: the plain ledgers of this namespace are omitted: {denial}"
+            ));
+        }
+        let mut scan = Scan::new(client, namespace, is_wanted);
         let mut stdout = BufWriter::new(io::stdout().lock());
 
         let is_json = matches!(self.output.format, Format::Json);

@@ -23,9 +23,9 @@ pub(crate) struct RecoverArgs {
     id: Option<LedgerId>,
     /// Recovers all open ledgers whose writers are gone, including the segments of logs
     ///
-    /// A writer is gone if each running bookie of its ledger states, twice and 10 s apart, that it is not connected. A
-    /// bookie that does not respond is no evidence, so its ledgers stay open. A writer that is frozen or cut off looks
-    /// dead too: it is safely fenced, and its next append fails. The command also finishes interrupted recoveries.
+    /// A writer is gone if each writable bookie of its ledger states, twice and 10 s apart, that it is not connected. A
+    /// bookie that does not respond is no evidence, so its ledgers stay open until it counts as down. A writer that is
+    /// frozen or cut off looks dead too: it is safely fenced, and its next append fails. The command also finishes interrupted recoveries.
     #[arg(long, group = "many")]
     abandoned: bool,
     /// Closes all ledgers that are in recovery, for example after a metastore restore. Leaves open ledgers alone

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use futures::stream::{self, StreamExt};
 use inkfast::{Client, EntryId, Error, LedgerId, LedgerMetadata, LedgerState};
+use inkfast_catalog::access::Right;
 use inkfast_control::text::counted;
 use inkfast_control::writers::{GRACE, Writer};
 use inkfast_wire::shell::CommandLine;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::scan::Scan;
+use super::scan::{Scan, denial};
 use super::view::LedgerView;
 use crate::error::CommandError;
 use crate::output::{Format, Output, Progress, note, print_line};
@@ -85,6 +86,9 @@ enum Outcome {
 
 impl RecoverMany {
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
+        if let Some(denial) = denial(client, self.namespace.as_deref(), &[Right::Write]).await {
+            return Err(denial.into());
+        }
         let Found { selected, left_open } = self.select(client).await?;
         let mut ledgers = Vec::new();
         let progress = Progress::bar("recovering ledgers");
@@ -159,7 +163,7 @@ impl RecoverMany {
     ) -> Result<Found, Error> {
         let _progress = Progress::spinner("looking for ledgers to recover");
         let is_unclosed = |metadata: &LedgerMetadata| metadata.entry_count().is_none();
-        let mut scan = Scan::begin(client, self.namespace.as_deref(), is_unclosed).await;
+        let mut scan = Scan::new(client, self.namespace.as_deref(), is_unclosed);
         let mut found = Found::default();
         while let Some(page) = scan.next_page().await? {
             for (metadata, writer) in page {
@@ -230,8 +234,11 @@ impl RecoverMany {
             if let Some(namespace) = &self.namespace {
                 command = command.option("--namespace", namespace);
             }
-            let since =
-                if self.selection == Selection::Abandoned { " since the first check" } else { "" };
+            let since = if self.selection == Selection::Abandoned {
+                " at only one of the two checks"
+            } else {
+                ""
+            };
             note(format_args!("{} without a writer{since}: run `{command}`", left(none)));
         }
         if unknown > 0 {

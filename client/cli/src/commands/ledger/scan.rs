@@ -23,23 +23,12 @@ pub(super) struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    /// Begins a scan of the ledgers that `is_wanted`. It warns about those whose metadata cannot be decoded, and about a
-    /// namespace that the client may not read.
-    pub(super) async fn begin(
+    /// Begins a scan of the ledgers that `is_wanted`. It warns about those whose metadata cannot be decoded, and continues.
+    pub(super) fn new(
         client: &'a Client,
         namespace: Option<&str>,
         is_wanted: impl Fn(&LedgerMetadata) -> bool + Send + 'a,
     ) -> Self {
-        if let Some(namespace) = namespace
-            && let Some(permissions) = for_advice(Permissions::read(client)).await
-            && let Err(denial) = permissions
-                .check_any(&[Right::Read, Right::Delete], &Subject::Namespace(namespace.to_owned()))
-        {
-            note(format_args!(
-                "warning: the plain ledgers of this namespace are omitted: {denial}"
-            ));
-        }
-
         let ledgers = client.catalog().ledgers(namespace).filter_map(move |listed| {
             ready(match listed {
                 Ok(metadata) => is_wanted(&metadata).then_some(Ok(metadata)),
@@ -67,4 +56,14 @@ impl<'a> Scan<'a> {
         };
         Ok(Some(page.into_iter().map(with_writer).collect()))
     }
+}
+
+/// Returns why the client has none of some rights on a namespace, if that is known. A scan omits what it may not read.
+pub(super) async fn denial(
+    client: &Client,
+    namespace: Option<&str>,
+    rights: &[Right],
+) -> Option<Error> {
+    let subject = Subject::Namespace(namespace?.to_owned());
+    for_advice(Permissions::read(client)).await?.check_any(rights, &subject).err()
 }

@@ -206,6 +206,10 @@ impl ListedLog {
         }
     }
 
+    pub(super) fn may_be_incomplete(&self) -> bool {
+        self.view().is_some_and(|view| view.may_be_incomplete)
+    }
+
     pub(super) fn name(&self) -> &str {
         match self {
             Self::Read(view) => &view.log,
