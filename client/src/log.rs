@@ -18,6 +18,7 @@ use inkfast_protocol::log::{
 };
 use inkfast_wire::Role;
 
+use crate::read::EndSearch;
 use crate::warnings::{Cause, warn_once};
 use crate::{Client, Error, Items};
 
@@ -147,7 +148,8 @@ impl Log {
             Ok(Found::Outcome(outcome)) => Ok(outcome),
             // The metadata alone does not decide it: the record is in the log if this entry is confirmed.
             Ok(Found::IfConfirmed(ledger, entry)) => {
-                let last_confirmed = self.client.open_ledger(ledger).await?.read_end().await?.last;
+                let reader = self.client.open_ledger(ledger).await?;
+                let last_confirmed = reader.read_end_by(EndSearch::Brief).await?.last;
                 let is_confirmed = last_confirmed.is_some_and(|last| entry <= last);
                 Ok(if is_confirmed { Outcome::InLog } else { Outcome::Undecided })
             }
@@ -247,7 +249,7 @@ impl Log {
             if metadata.value.is_locked() {
                 return Err(self.error(LogError::Restoring));
             }
-            let end = records::end(self, &metadata).await?;
+            let end = records::end(self, &metadata, EndSearch::Thorough).await?;
             if end.may_be_incomplete {
                 warn_once!(
                     self.client.connections(), Cause::Incomplete(metadata.value.last().ledger),
@@ -262,7 +264,7 @@ impl Log {
     /// Returns the [end](Self::end), and whether the bookies have later records that only a recovery can confirm.
     #[doc(hidden)]
     pub async fn end_and_unconfirmed(&self) -> Result<(u64, bool), Error> {
-        let end = async || records::end(self, &self.metadata().await?).await;
+        let end = async || records::end(self, &self.metadata().await?, EndSearch::Brief).await;
         let end = self.client.runtime().run(repeat_if_trimmed(end)).await?;
         Ok((end.position, end.has_unconfirmed))
     }

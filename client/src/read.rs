@@ -4,6 +4,7 @@
 //! entries: a [`range`] read requests confirmed entries from the bookies in turn, and a [`tail`] has the
 //! bookies push entries as they are written. [`open_end`] finds where a read of an open ledger ends.
 
+pub(crate) use open_end::EndSearch;
 pub use open_end::ReadEnd;
 pub use reader::LedgerReader;
 

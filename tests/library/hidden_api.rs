@@ -38,6 +38,7 @@ const _: fn(&LedgerMetadata, &BTreeMap<BookieId, Progress>) -> EntryId =
     LedgerMetadata::confirmed_end_max;
 const _: fn(&[u8]) -> Result<LedgerMetadata, MetadataError> = LedgerMetadata::decode;
 const _: fn(&LedgerMetadata) -> Result<Bytes, MetadataError> = LedgerMetadata::encode;
+#[expect(clippy::type_complexity, reason = "this is the released signature")]
 const _: fn(&LedgerMetadata) -> Vec<(&Fragment, Option<EntryId>)> =
     |metadata| LedgerMetadata::fixed_fragments(metadata).collect();
 #[expect(deprecated, reason = "it was deprecated before it was hidden")]

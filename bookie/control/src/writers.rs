@@ -153,7 +153,8 @@ impl<'a> WriterQuery<'a> {
     }
 }
 
-/// Returns whether a bookie can tell that a writer is gone. A withdrawn one closes the sessions of live writers too.
+/// Returns whether a bookie can tell that a writer is gone. A withdrawn one closes the sessions of live writers too. So
+/// does a full one, but retention must be able to free its space, and fencing is safe.
 pub(crate) fn is_observer(roster: &Roster, bookie: BookieId) -> bool {
     roster.bookies.get(&bookie).is_some_and(|entry| entry.is_running && !entry.is_withdrawn())
 }

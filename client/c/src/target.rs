@@ -9,6 +9,7 @@ use inkfast::{Bytes, Error, LogWriter, Reserved, WriterStatus};
 use crate::failure::Failure;
 use crate::reader::Source;
 
+#[expect(clippy::large_enum_variant, reason = "a box would cost each append of a log a cache miss")]
 pub(crate) enum Target {
     Log(LogWriter),
     Ledger(Arc<LedgerWriter>),

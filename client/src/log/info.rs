@@ -15,6 +15,7 @@ use super::records::LogEnd;
 use super::{Log, records, repeat_if_trimmed};
 use crate::Error;
 use crate::clock::system_time;
+use crate::read::EndSearch;
 
 /// The size and the writer of a log.
 #[derive(Clone, Debug)]
@@ -149,7 +150,8 @@ impl LogInfo {
 /// Reads the summary of a log. If its last ledger is not closed, the bookies are asked for that ledger's size.
 pub(super) async fn read(log: &Log) -> Result<LogInfo, Error> {
     let (metadata, ledgers) = with_ledgers(log).await?;
-    let LogEnd { position: end, may_be_incomplete, .. } = records::end(log, &metadata).await?;
+    let LogEnd { position: end, may_be_incomplete, .. } =
+        records::end(log, &metadata, EndSearch::Thorough).await?;
 
     let last_segment = metadata.value.last();
     let open_size = match ledgers.last() {

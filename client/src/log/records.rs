@@ -18,7 +18,7 @@ use super::read_ahead::ReadAhead;
 use super::record::Record;
 use super::segment_end::{Continuation, Reached, decide};
 use crate::items::{IncompleteFlag, RESUME_DELAY, bounds};
-use crate::read::ReadEnd;
+use crate::read::{EndSearch, ReadEnd};
 use crate::{Error, Items, LedgerReader};
 
 /// A stream of a log's records.
@@ -503,14 +503,18 @@ pub(super) struct LogEnd {
 }
 
 /// Returns the end of the log's last segment.
-pub(super) async fn end(log: &Log, metadata: &VersionedLog) -> Result<LogEnd, Error> {
+pub(super) async fn end(
+    log: &Log,
+    metadata: &VersionedLog,
+    search: EndSearch,
+) -> Result<LogEnd, Error> {
     let last_segment = metadata.value.last();
     let Some(reader) = open_segment(log, metadata, last_segment).await? else {
         // The ledger was deleted directly, so the whole segment counts as a gap.
         let position = metadata.value.end_of_deleted(metadata.value.segments.len() - 1);
         return Ok(LogEnd { position, has_unconfirmed: false, may_be_incomplete: false });
     };
-    let ReadEnd { last, has_unconfirmed, may_be_incomplete } = reader.read_end().await?;
+    let ReadEnd { last, has_unconfirmed, may_be_incomplete } = reader.read_end_by(search).await?;
     let position = last_segment.first + EntryId::after(last).get();
     Ok(LogEnd { position, has_unconfirmed, may_be_incomplete })
 }

@@ -31,6 +31,15 @@ pub struct ReadEnd {
     pub may_be_incomplete: bool,
 }
 
+/// How long a search for the end continues while a bookie has an entry that stays unconfirmed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EndSearch {
+    /// It ends after the polling, which suits a caller that reports no doubt to the user.
+    Brief,
+    /// It then finds out whether a live writer is only waiting for its bookies. That can take as long as the writer waits.
+    Thorough,
+}
+
 impl LedgerReader {
     /// Returns the highest readable entry, or `None` if no entry is known to be confirmed.
     ///
@@ -52,7 +61,11 @@ impl LedgerReader {
     /// Returns where a read ends now. Logs no warning.
     #[doc(hidden)]
     pub async fn read_end(&self) -> Result<ReadEnd, Error> {
-        self.connections.runtime().run(self.find_read_end()).await
+        self.read_end_by(EndSearch::Thorough).await
+    }
+
+    pub(crate) async fn read_end_by(&self, search: EndSearch) -> Result<ReadEnd, Error> {
+        self.connections.runtime().run(self.find_read_end(search)).await
     }
 
     /// Like [`read_end`](Self::read_end), with the retries of a read.
@@ -91,7 +104,7 @@ impl LedgerReader {
         format!("if the writer has crashed, `recover_ledger` or `{command}` recovers them")
     }
 
-    async fn find_read_end(&self) -> Result<ReadEnd, Error> {
+    async fn find_read_end(&self, search: EndSearch) -> Result<ReadEnd, Error> {
         // Without the metastore, the writer may be on other bookies than those that are asked.
         let knows_ensemble = self.refresh_metadata().await?;
         self.refresh_last_confirmed().await?;
@@ -100,7 +113,7 @@ impl LedgerReader {
 
         self.poll_until_confirmed(last_written, knows_ensemble).await?;
         let mut is_complete = self.covers(last_written);
-        if !is_complete {
+        if !is_complete && search == EndSearch::Thorough {
             is_complete = self.is_writer_only_slow(last_written, knows_ensemble).await?
                 || self.covers(last_written);
         }

@@ -177,7 +177,7 @@ impl LedgerWriter {
         payloads: impl IntoIterator<Item = P>,
     ) -> Result<Vec<EntryAppend>, Error> {
         let payloads: Vec<Bytes> = payloads.into_iter().map(Into::into).collect();
-        payloads.iter().try_for_each(|payload| check_size(payload))?;
+        payloads.iter().try_for_each(check_size)?;
 
         let mut appends = Vec::new();
         for payload in payloads {

@@ -86,7 +86,7 @@ impl Bookie {
         };
         let stored = match self.disk.entries.get(&run.first()) {
             None => Stored::Nothing,
-            Some(stored) if stored.bytes() == run.bytes() => Stored::Same,
+            Some(stored) if stored.encoded() == run.bytes() => Stored::Same,
             Some(_) => Stored::Other,
         };
         self.gate.on_add(request, &adder, run.into(), stored);

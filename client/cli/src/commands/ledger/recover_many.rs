@@ -86,7 +86,10 @@ enum Outcome {
 
 impl RecoverMany {
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
-        if let Some(denial) = denial(client, self.namespace.as_deref(), &[Right::Write]).await {
+        // The default namespace also has the segments of logs, which have grants of their own.
+        let plain_namespace = self.namespace.as_deref().filter(|namespace| *namespace != "default");
+        let right = if self.dry_run { Right::Read } else { Right::Write };
+        if let Some(denial) = denial(client, plain_namespace, &[right]).await {
             return Err(denial.into());
         }
         let Found { selected, left_open } = self.select(client).await?;
