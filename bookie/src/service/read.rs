@@ -80,7 +80,11 @@ impl BookieService {
         let entries = request.entries.into_iter().map(EntryId::new).collect();
         let runs = into_runs(store.locate(ledger.id, entries).await?);
         // A read that fences comes from a recovery. A takeover may be waiting for it, so it is urgent.
-        let options = ReadOptions { is_urgent: request.fence, keeps_runs: request.accepts_runs };
+        let options = ReadOptions {
+            is_urgent: request.fence,
+            keeps_runs: request.accepts_runs,
+            is_filtered: false,
+        };
         Ok(LocatedRead { store, runs, options })
     }
 }

@@ -1,4 +1,4 @@
-//! Push streams, on which the bookie pushes one stripe of a ledger: a range of it, or its entries as they are confirmed.
+//! Push streams, on which the bookie pushes some stripes of a ledger: a range, or the entries as they are confirmed.
 //!
 //! A *stripe* is every n-th entry: stripe 1 of 3 has the entries 1, 4, 7 and so on. The client grants *credit*, in
 //! bytes, and the bookie pauses when that is used up.
@@ -7,8 +7,10 @@ use std::future::pending;
 use std::mem;
 
 use inkfast_catalog::access::Right;
-use inkfast_protocol::messages::{Missing, OpenTail, decode_number, encode_number, kind};
-use inkfast_protocol::{EntryId, LedgerIdentity, Refusal};
+use inkfast_protocol::messages::{
+    Missing, OpenTail, Subscription, decode_number, encode_number, kind,
+};
+use inkfast_protocol::{EntryId, LedgerIdentity, Refusal, Stripes};
 use inkfast_wire::{Frame, FrameBatch, FrameReceiver, Stream, expect_burst};
 use prost::Message;
 use tokio::sync::watch;
@@ -22,11 +24,12 @@ use crate::store::{Progress, RangeSearch, ReadOptions, ReadPart, Store};
 /// The shortest interval between two notices that the disk is busy.
 const NOTICE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
-/// The state of one tail: one stripe of a ledger, and how far it was pushed.
+/// The state of one tail: some stripes of a ledger, and how far they were pushed.
 struct Tail {
     ledger: LedgerIdentity,
-    /// The distance between two entries of the stripe.
-    stripes: u64,
+    stripes: Stripes,
+    /// Whether the client has yet to be told that its filter is applied.
+    must_announce_filter: bool,
     /// The next entry to be pushed.
     next: u64,
     /// The last entry to be pushed, if the tail has an end. Everything up to it is confirmed.
@@ -136,17 +139,15 @@ async fn changed(progress: &mut Option<watch::Receiver<Progress>>) -> Result<(),
 impl Tail {
     fn new(request: &Frame) -> Result<Self, Refusal> {
         let request: OpenTail = decode(request)?;
-        let ledger = request.parse()?;
-        let OpenTail { from, to, stripes, stripe, credit, accepts_runs, .. } = request;
-        let stripes = u64::from(stripes);
-        // We begin at the stripe's first entry that is not below `from`: for stripe 0 of 3 and `from` 7, at 9.
-        let distance_to_stripe = (u64::from(stripe) + stripes - from % stripes) % stripes;
-        let next = from.saturating_add(distance_to_stripe);
+        let Subscription { ledger, stripe, filter } = request.parse()?;
+        let OpenTail { from, to, credit, accepts_runs, .. } = request;
+        let stripes = filter.unwrap_or(stripe);
 
         Ok(Self {
             ledger,
             stripes,
-            next,
+            must_announce_filter: filter.is_some(),
+            next: stripes.first_from(from),
             end: to.map(|to| to.min(EntryId::MAX.get())),
             reported: None,
             granted_bytes: credit,
@@ -155,8 +156,12 @@ impl Tail {
                 0 => Duration::ZERO,
                 millis => Duration::from_millis(millis.into()).max(NOTICE_INTERVAL_MIN),
             },
-            // A run has consecutive entries, so it can be sent whole only to a tail that wants every entry.
-            options: ReadOptions { is_urgent: false, keeps_runs: accepts_runs && stripes == 1 },
+            options: ReadOptions {
+                is_urgent: false,
+                // A run has consecutive entries, so a single stripe of several never has a whole one.
+                keeps_runs: accepts_runs && stripe == Stripes::ALL,
+                is_filtered: filter.is_some(),
+            },
         })
     }
 
@@ -193,6 +198,9 @@ impl Tail {
         self.ledger.check(progress.writer)?;
 
         let mut frames = FrameBatch::default();
+        if mem::take(&mut self.must_announce_filter) {
+            frames.push_copy(kind::FILTERED, &[]);
+        }
         self.report_confirmed(progress, &mut frames);
         while let Some(search) = self.due(progress, outbox.memory.lookup_bytes() as u64) {
             let located = store.locate_range(self.ledger.id, search).await?;
@@ -211,7 +219,7 @@ impl Tail {
         Ok(())
     }
 
-    /// Returns a search for the next entries of the stripe that are due, if there is credit for any.
+    /// Returns a search for the next entries that are due, if there is credit for any.
     ///
     /// If the tail has an end, everything up to it is due. Otherwise a confirmed entry is due only
     /// below the highest one on disk: one above that may still arrive, and must not be reported
@@ -240,7 +248,7 @@ impl Tail {
             }
         };
         self.spent_bytes = self.spent_bytes.saturating_add(spent_bytes as u64);
-        self.next = self.next.saturating_add(u64::from(count) * self.stripes);
+        self.next = self.stripes.first_from(self.next.saturating_add(count.into()));
     }
 
     const fn credit(&self) -> u64 {

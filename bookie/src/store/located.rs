@@ -1,6 +1,6 @@
 //! Entries with their locations, and the search for those of a range.
 
-use inkfast_protocol::{ENTRY_HEADER_BYTES, EntryId, Refusal};
+use inkfast_protocol::{ENTRY_HEADER_BYTES, EntryId, Refusal, Stripes};
 
 use super::ledgers::Ledger;
 use crate::index::EntryLocation;
@@ -74,11 +74,11 @@ pub(crate) fn into_runs(entries: Vec<LocatedEntry>) -> Vec<LocatedRun> {
     runs
 }
 
-/// A search for the entries of one stripe of a range. It stops after a number of bytes, but not within a record.
+/// A search for the entries of some stripes of a range. It stops after a number of bytes, but not within a record.
 pub(crate) struct RangeSearch {
     next: u64,
     last: u64,
-    step: u64,
+    stripes: Stripes,
     bytes_left: u64,
     has_ended: bool,
     runs: Vec<LocatedRun>,
@@ -86,10 +86,10 @@ pub(crate) struct RangeSearch {
 
 impl RangeSearch {
     /// # Panics
-    /// If the search is for no entry or no byte.
-    pub(crate) fn new(first: u64, last: u64, step: u64, bytes: u64) -> Self {
-        assert!(first <= last && step > 0 && bytes > 0, "the search is empty");
-        Self { next: first, last, step, bytes_left: bytes, has_ended: false, runs: Vec::new() }
+    /// If the search is for no entry or no byte, or if `first` is in none of its stripes.
+    pub(crate) fn new(first: u64, last: u64, stripes: Stripes, bytes: u64) -> Self {
+        assert!(first <= last && stripes.contains(first) && bytes > 0, "the search is empty");
+        Self { next: first, last, stripes, bytes_left: bytes, has_ended: false, runs: Vec::new() }
     }
 
     pub(super) const fn next(&self) -> EntryId {
@@ -177,7 +177,8 @@ impl RangeSearch {
             self.runs.push(LocatedRun::one((entry, location)));
         }
 
-        match self.next.checked_add(self.step).filter(|next| *next <= self.last) {
+        let next = self.next.checked_add(1).map(|after| self.stripes.first_from(after));
+        match next.filter(|next| *next <= self.last) {
             Some(next) => self.next = next,
             None => self.has_ended = true,
         }

@@ -23,6 +23,9 @@ pub(crate) struct ReadOptions {
     pub(crate) is_urgent: bool,
     /// Whether runs are returned as they are stored. Each part then also has free space for its count.
     pub(crate) keeps_runs: bool,
+    /// Whether the entries of some stripes are read. The rest of a run then comes from another bookie, so a run is kept
+    /// only if all of its entries are wanted.
+    pub(crate) is_filtered: bool,
 }
 
 impl ReadOptions {
@@ -132,7 +135,9 @@ impl Store {
             let record = reads.next().expect("each location has a result");
 
             // We return a record as it is stored only if the reader wants more than a quarter of its entries.
-            let returns_whole_record = options.keeps_runs && count > location.entries / 4;
+            let count_min =
+                if options.is_filtered { location.entries } else { location.entries / 4 + 1 };
+            let returns_whole_record = options.keeps_runs && count >= count_min;
             if returns_whole_record && let Ok(bytes) = record {
                 parts.push(ReadPart { count, bytes: Ok(bytes) });
                 continue;

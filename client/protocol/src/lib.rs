@@ -147,6 +147,7 @@ pub use placement::{Group, Placement};
 pub use quorum::{ENSEMBLE_MAX, Places, Replication};
 pub use refusal::Refusal;
 pub use small_queue::SmallQueue;
+pub use stripes::Stripes;
 
 pub mod admission;
 mod entry;
@@ -172,5 +173,6 @@ mod refusal;
 pub mod repair;
 pub mod replica;
 mod small_queue;
+mod stripes;
 pub mod tail;
 pub mod writer;

@@ -41,6 +41,7 @@
 //! | 33 | receipt | both | fixed: a number u64, higher in each request; the bookie returns it in a [`Receipt`] once it has read the add stream so far, optionally with a share u64 |
 //! | 34 | large entry | client | fixed: the length u64 of an entry of the current session, which follows in parts |
 //! | 35 | entry part | client | the next bytes of that entry |
+//! | 36 | filtered | bookie | empty: the push stream has only the entries of the request's filter |
 //!
 //! # Add streams
 //! An add stream multiplexes all adds from one client to one bookie. With many ledgers that each have few
@@ -81,6 +82,10 @@
 //! the end of a ledger, only the metastore may have that information. The bookie then need not send frame 9.
 //! A range read uses such streams: it ends its direction after the request, and so grants no further credit.
 //!
+//! A range read of a striped ledger wants several stripes from one bookie. It asks for all entries, with a filter. A bookie
+//! that applies the filter says so first (36), and treats the other entries as if they were not in the range. An earlier
+//! release sends them, or reports them as missing, and the client discards that.
+//!
 //! For an entry of the stripe that it should have but cannot read, the bookie sends frame 12 and continues
 //! with the next entry. It should have every entry up to the requested last one or, if none was requested,
 //! every entry below the highest one on its disk.
@@ -107,6 +112,7 @@ pub use append::{
     Added, LOOKUP_NOTICE, RECEIPTS_VERSION, Receipt, SESSIONS_MAX, decode_session, encode_session,
 };
 pub use read::{ENDS_MAX, READ_ENTRIES_MAX};
+pub use tail::Subscription;
 
 /// How many buckets of a [`DirectoryLoad`]'s histograms span a doubling of the latency.
 pub const BUCKETS_PER_DOUBLING: f64 = 4.0;
@@ -194,6 +200,8 @@ pub mod kind {
     pub const LARGE_ENTRY: u8 = 34;
     /// Carries the next part of that entry.
     pub const ENTRY_PART: u8 = 35;
+    /// Reports that a push stream applies the filter of its request.
+    pub const FILTERED: u8 = 36;
 }
 
 /// The size of the count at the start of a [`kind::RUN`] frame.

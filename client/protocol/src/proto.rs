@@ -258,6 +258,13 @@ pub struct OpenTail {
     /// The id of the ledger's writer. If it is set, the bookie refuses the request if it has another ledger with this id.
     #[prost(bytes = "vec", tag = "9")]
     pub creation: ::prost::alloc::vec::Vec<u8>,
+    /// With filter_stripes, the period of the stripes that the client wants, 1 to 64.
+    #[prost(uint32, tag = "10")]
+    pub filter_period: u32,
+    /// If this is not 0, and there is one stripe, the client wants only the entries whose id modulo filter_period is the
+    /// number of a bit that is set. The bookie then begins with a FILTERED frame. Bookies up to 0.1.6 push all entries.
+    #[prost(uint64, tag = "11")]
+    pub filter_stripes: u64,
 }
 /// Reports an entry of a tail that the bookie cannot push. The tail continues after it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use inkfast_protocol::messages::{
-    Missing, OpenTail, decode_number, decode_run, encode_number, kind,
+    Missing, OpenTail, Subscription, decode_number, decode_run, encode_number, kind,
 };
 use inkfast_protocol::tail::StreamId;
-use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal, Run, RunSlice};
+use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal, Run, RunSlice, Stripes};
 use inkfast_wire::{Frame, FrameReceiver, FrameSender};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Duration;
@@ -37,7 +37,7 @@ pub(crate) enum PushEvent {
     Missing(EntryId, Refusal),
     /// The stripe's next entries wait for a disk that is completing other reads.
     Busy,
-    /// A part of a frame has arrived.
+    /// Something has arrived that completes no entry, such as a part of a frame.
     Partial,
     /// The stream has failed. It is the last event.
     Ended(Refusal),
@@ -115,20 +115,20 @@ async fn send_credit(sender: &mut FrameSender, bytes: u64) -> Result<(), Refusal
     sender.send(&Frame { kind: kind::CREDIT, body }).await.map_err(unreachable)
 }
 
-/// Decodes the frames of a stripe, whose entries must come in order and without a gap.
+/// Decodes the frames of some stripes, whose entries must come in order and without a gap.
 pub(super) struct StripeDecoder {
     ledger: LedgerId,
     next: u64,
-    stripes: u64,
+    /// What the bookie pushes.
+    stripes: Stripes,
+    /// What it pushes once it says that it applies the filter.
+    filter: Option<Stripes>,
 }
 
 impl StripeDecoder {
     pub(super) fn new(request: &OpenTail) -> Result<Self, Refusal> {
-        Ok(Self {
-            ledger: request.parse()?.id,
-            next: request.from,
-            stripes: request.stripes.into(),
-        })
+        let Subscription { ledger, stripe, filter } = request.parse()?;
+        Ok(Self { ledger: ledger.id, next: request.from, stripes: stripe, filter })
     }
 
     /// Decodes the frames that one call of `receive` has completed. An error becomes a final `Ended` event.
@@ -162,6 +162,10 @@ impl StripeDecoder {
                 _ => Err(Refusal::Corrupt("the last add confirmed is out of range".to_owned())),
             },
             kind::BUSY => Ok(PushEvent::Busy),
+            kind::FILTERED => {
+                self.stripes = self.filter.take().ok_or_else(|| refusal(frame))?;
+                Ok(PushEvent::Partial)
+            }
             kind::MISSING => {
                 let Missing { entry, refused } = frame.decode().map_err(unreachable)?;
                 self.advance_past(EntryId::new(entry))?;
@@ -176,7 +180,7 @@ impl StripeDecoder {
     fn decode_entries(&mut self, count: u64, run: Bytes) -> PushEvent {
         let first = EntryId::new(self.next);
         let end = EntryId::new(self.next.saturating_add(count));
-        self.next = self.next.saturating_add(count * self.stripes);
+        self.next = self.stripes.first_from(end.get());
         match slice_of(&Run::decode(run), self.ledger, first..end) {
             Ok(entries) => PushEvent::Entries(entries),
             Err(refusal) => PushEvent::Missing(first, refusal),
@@ -189,7 +193,7 @@ impl StripeDecoder {
             let why = format!("pushed entry {entry} instead of entry {}", self.next);
             return Err(Refusal::Unknown(why));
         }
-        self.next = self.next.saturating_add(self.stripes);
+        self.next = self.stripes.first_from(self.next.saturating_add(1));
         Ok(())
     }
 }

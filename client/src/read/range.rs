@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use inkfast_protocol::reader::{Preferences, Reader, ReaderAction, Request, RequestId};
-use inkfast_protocol::{BookieId, Entry, EntryId, LedgerMetadata, Refusal, RunSlice, Versioned};
+use inkfast_protocol::{
+    BookieId, Entry, EntryId, LedgerMetadata, Refusal, RunSlice, Stripes, Versioned,
+};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::{Duration, MissedTickBehavior, interval};
@@ -226,10 +228,9 @@ struct RangeDriver<'a> {
 
 struct OutstandingRequest {
     bookie: BookieId,
-    /// The entry after those that the bookie has returned so far.
+    stripes: Stripes,
+    /// The entry that the bookie returns next.
     next: EntryId,
-    /// The last entry, which a request has in common with its hedges.
-    to: EntryId,
     partial_bytes: Arc<AtomicUsize>,
     /// The value of `partial_bytes` at the last comparison.
     compared_bytes: usize,
@@ -239,7 +240,7 @@ struct OutstandingRequest {
 /// The progress of a request within one frame.
 struct Progress {
     request: RequestId,
-    to: EntryId,
+    entry: EntryId,
     bytes: usize,
     /// The bytes since the last comparison.
     gain: usize,
@@ -251,7 +252,9 @@ impl Progress {
     /// For example, a hedge and its rival have each gained 1 MiB. They probably share the client's link, so the hedge
     /// only halves the speed. Had the rival gained 100 KiB, its bookie would be the slow part.
     fn loses_to(&self, rival: &Self) -> bool {
-        self.to == rival.to && self.bytes < rival.bytes && self.gain < rival.gain * SPEEDUP_MIN
+        self.entry == rival.entry
+            && self.bytes < rival.bytes
+            && self.gain < rival.gain * SPEEDUP_MIN
     }
 }
 
@@ -326,8 +329,8 @@ impl<'a> RangeDriver<'a> {
         let stream = RangeStream::new(connections, ledger, request, *hedging_delay, events);
         let outstanding = OutstandingRequest {
             bookie: request.bookie,
+            stripes: request.stripes,
             next: request.from,
-            to: request.to,
             partial_bytes: stream.partial_bytes(),
             compared_bytes: 0,
             task: self.tasks.spawn(stream.run()),
@@ -343,7 +346,7 @@ impl<'a> RangeDriver<'a> {
             // A request is compared only once it has been receiving for a whole interval.
             if (1..=bytes).contains(&outstanding.compared_bytes) {
                 let gain = bytes - outstanding.compared_bytes;
-                receiving.push(Progress { request, to: outstanding.to, bytes, gain });
+                receiving.push(Progress { request, entry: outstanding.next, bytes, gain });
             }
             outstanding.compared_bytes = bytes;
         }
@@ -372,7 +375,8 @@ impl<'a> RangeDriver<'a> {
                 if let Some(outstanding) = self.requests.get_mut(&request)
                     && let Some(last) = entries.last()
                 {
-                    outstanding.next = last.ids().end;
+                    outstanding.next =
+                        EntryId::new(outstanding.stripes.first_from(last.ids().end.get()));
                 }
                 self.state.on_entries(request, entries);
             }

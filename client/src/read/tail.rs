@@ -3,8 +3,8 @@
 //! The entries are divided into *stripes*, and one bookie at a time pushes the entries of each. A stripe's *credit* is
 //! the number of bytes that its bookie may still push. A *near* bookie is one in the client's rack.
 //!
-//! A tail that is far behind reads its backlog as a range, which spreads the load over the disks of all replicas. For
-//! example, a tail starts 40 MiB behind. One bookie pushes 4 MiB, and gets no further credit, so that no entry is sent
+//! A tail that is far behind reads its backlog as a range, which spreads the load over the disks of all replicas, and
+//! reads the stripes of a bookie together. For example, a tail starts 40 MiB behind. One bookie pushes 4 MiB, and gets no further credit, so that no entry is sent
 //! twice. A range read fetches the other 36 MiB. Then a bookie pushes again, and if the writer is still far ahead, this
 //! repeats.
 
@@ -17,7 +17,9 @@ use inkfast_catalog::subscription::Subscription;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::OpenTail;
 use inkfast_protocol::tail::{Tail, TailAction, TailError};
-use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId, MetadataVersion, Refusal, RunSlice};
+use inkfast_protocol::{
+    BookieId, Entry, EntryId, LedgerId, MetadataVersion, Refusal, RunSlice, Stripes,
+};
 use inkfast_wire::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant, sleep_until};
@@ -47,7 +49,8 @@ const STRIPE_CREDIT_BYTES_MIN: i64 = 64 << 10;
 const EVENTS_MAX: usize = 16;
 /// The backoff after all bookies of an entry have failed.
 const TAIL_BACKOFF: Backoff = Backoff::from_millis(100, 100);
-/// How often a tail returns to the bookies in its rack, if it has left them and they have caught up.
+/// How often a tail returns to the bookies in its rack, if it has left them and they have caught up. A stripe also gets
+/// one quick change of its bookie in this time.
 const NEAR_INTERVAL: Duration = Duration::from_secs(10);
 
 impl LedgerReader {
@@ -249,7 +252,9 @@ impl TailDriver {
                 return outcome.map(|()| Stopped::AtEnd);
             }
 
-            let is_drained = self.ready.is_empty() && !self.stripes.iter().any(Stripe::has_credit);
+            let lacks_credit = |entry| !self.stripes[self.tail.stripe_of(entry)].has_credit();
+            let is_drained =
+                self.ready.is_empty() && self.tail.awaited_entry().is_some_and(lacks_credit);
             if is_drained && let Some(last_confirmed) = self.end_of_large_backlog() {
                 return Ok(Stopped::FarBehind { tail: Box::new(self.tail), last_confirmed });
             }
@@ -288,18 +293,16 @@ impl TailDriver {
             tracing::trace!(%ledger, ?action);
             match action {
                 TailAction::OpenStream { stream, bookie, stripe, from, to } => {
-                    let to_u32 = |index: usize| u32::try_from(index).unwrap_or(u32::MAX);
+                    let stripes = Stripes::of_entries(self.stripes.len() as u64, [stripe as u64]);
                     let request = OpenTail {
                         ledger: ledger.get(),
                         creation: self.reader.identity().creation_bytes(),
                         from: from.get(),
                         to: to.map(EntryId::get),
-                        stripes: to_u32(self.stripes.len()),
-                        stripe: to_u32(stripe),
-                        // The stream fills in the credit when it opens.
-                        credit: 0,
                         accepts_runs: true,
                         notice_interval_ms: self.on_new_stream(stripe, from),
+                        // The stream fills in the credit when it opens.
+                        ..OpenTail::of_stripes(stripes)
                     };
                     self.open_stream(stripe, PushStream { id: stream, bookie, request });
                 }
@@ -495,10 +498,6 @@ impl TailDriver {
 
     /// Returns the last confirmed entry, if the tail is so far behind that it should read up to there as a range.
     fn end_of_large_backlog(&self) -> Option<EntryId> {
-        // Several stripes are spread over the bookies already.
-        if self.stripes.len() > 1 {
-            return None;
-        }
         let (first, last) = self.tail.backlog()?.into_inner();
         if self.estimator.is_large(last.get() - first.get() + 1) { Some(last) } else { None }
     }

@@ -3,6 +3,8 @@
 use inkfast_protocol::messages::RUN_COUNT_BYTES;
 use inkfast_protocol::{Run, RunBuilder};
 
+use inkfast_protocol::Stripes;
+
 use super::*;
 use crate::store::maintenance::compaction::FreeSpace;
 
@@ -52,7 +54,7 @@ async fn a_run_is_returned_as_it_is_stored_unless_few_of_its_entries_are_request
     world.add_run(&writer(1), 7, 10..30).await;
     let ids = (2..12).chain([40]).map(EntryId::new).collect();
     let located = world.store.locate(ledger(7), ids).await.unwrap();
-    let options = ReadOptions { keeps_runs: true, is_urgent: false };
+    let options = ReadOptions { keeps_runs: true, ..ReadOptions::default() };
     let runs = into_runs(located);
     let parts = futures::StreamExt::concat(world.store.read_runs(ledger(7), &runs, options)).await;
     let parts = parts.into_iter().map(|part| {
@@ -75,10 +77,12 @@ async fn a_range_is_located_as_each_of_its_entries_is() {
     for ids in [0..1, 12..14, 35..45, 60..70] {
         world.add_run(&Arc::new(AddSource::Recovery), 7, ids).await;
     }
-    let locate_range = async |(first, step): (u64, u64), bytes| {
+    let locate_range = async |(first, stripes): (u64, Stripes), bytes| {
         let mut found = Vec::<(EntryId, _)>::new();
-        while let next @ ..=80 = found.last().map_or(first, |(entry, _)| entry.get() + step) {
-            let search = RangeSearch::new(next, 80, step, bytes);
+        while let next @ ..=80 =
+            found.last().map_or(first, |(entry, _)| stripes.first_from(entry.get() + 1))
+        {
+            let search = RangeSearch::new(next, 80, stripes, bytes);
             let runs = world.store.locate_range(ledger(7), search).await.unwrap();
             assert!(bytes > 1 || runs.len() == 1, "the search ends with its bytes: {runs:?}");
             found
@@ -90,8 +94,11 @@ async fn a_range_is_located_as_each_of_its_entries_is() {
         if is_deleted {
             world.store.delete(ledger(7)).await.unwrap();
         }
-        for stripe @ (first, step) in [(0, 1), (5, 1), (1, 3), (3, 5), (80, 1)] {
-            let ids = (first..=80).filter(|it| (it - first) % step == 0).map(EntryId::new);
+        for (first, period, mask) in
+            [(0, 1, 1), (5, 1, 1), (1, 3, 0b10), (3, 5, 0b1000), (3, 5, 0b11001), (80, 1, 1)]
+        {
+            let stripe @ (_, stripes) = (first, Stripes::new(period, mask).unwrap());
+            let ids = (first..=80).filter(|it| stripes.contains(*it)).map(EntryId::new);
             let each = world.store.locate(ledger(7), ids.collect()).await.unwrap();
             for bytes in [1, 3000, u64::MAX] {
                 assert_eq!(locate_range(stripe, bytes).await, each, "{stripe:?}, {bytes} bytes");

@@ -3,7 +3,7 @@
 #[cfg(doc)]
 use super::Reader;
 use crate::writer::list;
-use crate::{BookieId, EntryId, Refusal, RunSlice};
+use crate::{BookieId, EntryId, Refusal, RunSlice, Stripes};
 
 /// Identifies a request. Later requests of the same reader have higher ids.
 pub type RequestId = u64;
@@ -24,7 +24,7 @@ pub enum ReaderAction {
     Fail(UnreadableEntry),
 }
 
-/// A request for the entries of one stripe within a range.
+/// A request for the entries of some stripes within a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Request {
     /// The request's id.
@@ -33,10 +33,10 @@ pub struct Request {
     pub bookie: BookieId,
     /// The first entry.
     pub from: EntryId,
-    /// The last entry.
+    /// The last entry of the range, which need not be in one of the stripes.
     pub to: EntryId,
-    /// The number of stripes, which is the distance between two entries.
-    pub stripes: u64,
+    /// The stripes.
+    pub stripes: Stripes,
     /// The bookie stops when it has sent this many bytes. The last entry or run may exceed them.
     pub credit: u64,
     /// Whether the entries are probably few bytes, or the whole read is for one entry.

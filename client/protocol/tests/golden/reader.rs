@@ -76,13 +76,17 @@ impl goldenscript::Runner for Runner {
                 let Request { from, stripes, .. } =
                     self.requests.get_mut(request).ok_or("there is no such request")?;
                 let payload = vec![b'x'; bytes.unwrap_or(1)];
-                let ids = (0..*count).map(|index| from.get() + index * *stripes);
-                let entries = ids.map(|id| entry(id, None, 0, &payload).into()).collect();
-                *from = EntryId::new(from.get() + count * *stripes);
+                let mut entries = Vec::new();
+                for _ in 0..*count {
+                    entries.push(entry(from.get(), None, 0, &payload).into());
+                    *from = EntryId::new(stripes.first_from(from.get() + 1));
+                }
                 self.reader()?.on_entries(*request, entries);
             }
             Input::Run(request, first, last) => {
-                self.requests.entry(*request).and_modify(|it| it.from = EntryId::new(last + 1));
+                self.requests
+                    .entry(*request)
+                    .and_modify(|it| it.from = EntryId::new(it.stripes.first_from(last + 1)));
                 self.reader()?.on_entries(*request, vec![run(*first, *last)]);
             }
             Input::Finished(request) => self.reader()?.on_finished(*request),
@@ -115,7 +119,8 @@ impl Runner {
             match action {
                 ReaderAction::Request(request @ Request { id, bookie, from, to, stripes, .. }) => {
                     let bookie = with_short_names(&bookie);
-                    let step = if stripes > 1 { format!(" by {stripes}") } else { String::new() };
+                    let step =
+                        if stripes.period() > 1 { format!(", {stripes:?}") } else { String::new() };
                     lines += &format!("request {id}: ask {bookie} for {from} to {to}{step}\n");
                     self.requests.insert(id, request);
                 }
