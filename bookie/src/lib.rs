@@ -33,8 +33,8 @@
 //!
 //! # Files
 //! * `log-<number>` is a journal segment, of up to 256 MiB. Small entries that a writer appends together are stored as
-//!   one *run* with one checksum, so a read reads the whole run, and corruption affects all its entries. Writers of
-//!   striped ledgers form no runs.
+//!   one *run* with one checksum, so a read reads the whole run, and corruption affects all its entries. A run of
+//!   a striped ledger has at most Qw entries.
 //! * `spare-*` is one of up to two freed segments, which are kept because overwriting is faster.
 //! * `bookie` and `bookie.copy` hold the bookie's identity. Either is sufficient.
 //! * `.mirror`, in one of the directories, is a copy of the metadata. The bookie rewrites it at each start, and when it

@@ -147,7 +147,7 @@ impl Bookies {
     ) -> SendQueue {
         assert!(request.writer.is_none(), "the bookie would take the session for the writer's");
         // The queue has one place, because it serves only this bookie.
-        let queue = SendQueue::new(1);
+        let queue = SendQueue::single();
         self.open_session(bookie, AddSession::single(request, &queue, Arc::new(on_event)));
         queue
     }

@@ -3,6 +3,10 @@
 
 use std::fmt;
 
+use smallvec::SmallVec;
+
+use crate::Stripes;
+
 /// The maximum ensemble size.
 pub const ENSEMBLE_MAX: usize = 64;
 
@@ -76,6 +80,23 @@ impl Replication {
     #[doc(hidden)]
     pub fn is_written(&self, entry: u64, acknowledged: Places) -> bool {
         self.acknowledgements_needed(entry, acknowledged) == 0
+    }
+
+    /// Returns the end of the entries from `first` on that are all written, if the bookie at each place has acknowledged
+    /// all of its entries from `first` up to, but not including, `missing[place]`.
+    ///
+    /// Each entry counts by its own write set. At E=3, Qw=2 and Qa=2, the places 0 and 1 do not confirm entry 1.
+    pub(crate) fn written_end(&self, first: u64, missing: &[u64]) -> u64 {
+        assert_eq!(missing.len(), self.ensemble, "each place has a first missing entry");
+        let period = if self.is_striped() { self.ensemble as u64 } else { 1 };
+        let first_unwritten_of_stripe = |entry: u64| {
+            let mut ends: SmallVec<[u64; 8]> =
+                self.write_set(entry).map(|place| missing[place]).collect();
+            ends.sort_unstable();
+            let quorum_end = ends[self.write_quorum - self.ack_quorum];
+            Stripes::of_entries(period, [entry]).first_from(quorum_end.max(entry))
+        };
+        (first..first + period).map(first_unwritten_of_stripe).min().unwrap_or(first)
     }
 
     /// Returns how many more acknowledgements an entry needs to be written.

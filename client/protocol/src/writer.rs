@@ -7,16 +7,17 @@ use smallvec::SmallVec;
 
 use crate::{
     BookieId, EntryHeader, EntryId, LedgerMetadata, LedgerState, MetadataVersion,
-    PAYLOAD_BYTES_MAX, Refusal, RunBuilder, SmallQueue, Tenure,
+    PAYLOAD_BYTES_MAX, Refusal, Run, RunBuilder, SmallQueue, Stripes, Tenure,
 };
 
+use acknowledged::Acknowledged;
 use ensemble_change::Change;
 use metastore::MetastoreRequest;
-use pending::PendingRun;
 
 pub(crate) use actions::list;
 pub use actions::{CasOutcome, WriteError, WriterAction};
 
+mod acknowledged;
 mod actions;
 mod ensemble_change;
 mod incomplete;
@@ -39,8 +40,8 @@ pub struct Writer {
     metadata: LedgerMetadata,
     /// The bookies of the last ensemble, by place.
     places: ByPlace<PlaceState>,
-    /// The entries above the last add confirmed that were sent or are held back, all consecutive.
-    pending: SmallQueue<PendingRun>,
+    /// The runs with entries above the last add confirmed that were sent or are held back, all consecutive.
+    pending: SmallQueue<Run>,
     /// The entries after `pending`, which wait for a flush. The buffer is released when the writer is idle.
     staged: RunBuilder,
     /// The id of the next entry, and the ledger's length before it.
@@ -86,6 +87,9 @@ struct PlaceState {
     failure: Option<Refusal>,
     /// The last entry that the bookie has acknowledged, or that was confirmed before its tenure.
     acknowledged: Option<EntryId>,
+    /// The unconfirmed entries that it has acknowledged. They are kept even beyond the ack quorum, because an ensemble
+    /// change discards the acknowledgements of replaced bookies.
+    unconfirmed: Acknowledged,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -109,8 +113,12 @@ impl PlaceState {
         failed: &BTreeMap<usize, Refusal>,
     ) -> ByPlace<Self> {
         let places = 0..metadata.replication.ensemble();
-        let initial_state =
-            |place| Self { tenure, failure: failed.get(&place).cloned(), acknowledged: None };
+        let initial_state = |place| Self {
+            tenure,
+            failure: failed.get(&place).cloned(),
+            acknowledged: None,
+            unconfirmed: Acknowledged::new(Stripes::of_place(metadata.replication, place)),
+        };
         places.map(initial_state).collect()
     }
 }
@@ -211,11 +219,6 @@ impl Writer {
             for run in finished_runs {
                 self.send_first_time(run);
             }
-        }
-
-        // The entries of a run must have the same write set.
-        if self.metadata.replication.is_striped() {
-            self.flush();
         }
         Ok(entry)
     }

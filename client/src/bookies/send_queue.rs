@@ -1,6 +1,7 @@
 //! The entries of one writer that wait to be sent to its bookies.
 //!
-//! All replicas share the writer's [runs](Run), and each bookie takes them at its own pace. The entries that a
+//! All replicas share the writer's [runs](Run), and each bookie takes them at its own pace. With striping, its
+//! entries are copied out of a run only then, so waiting entries are in memory once. The entries that a
 //! recovery or a repair copies are packed here, until their bookie wants them.
 
 use std::mem;
@@ -10,7 +11,7 @@ use std::sync::Arc;
 use inkfast_protocol::messages::{encode_number, kind};
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::ByPlace;
-use inkfast_protocol::{Entry, EntryId, Places, Run, RunBuilder, SmallQueue};
+use inkfast_protocol::{Entry, EntryId, Places, Replication, Run, RunBuilder, SmallQueue, Stripes};
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch};
 use tokio::time::Instant;
@@ -28,6 +29,7 @@ pub struct SendQueue(Arc<Mutex<Shared>>);
 pub(super) struct ReplicaQueue {
     shared: Arc<Mutex<Shared>>,
     place: usize,
+    stripes: Stripes,
     number: u32,
 }
 
@@ -76,6 +78,7 @@ pub(crate) struct Transfer {
 }
 
 struct Shared {
+    replication: Replication,
     /// The newest copies, which are not in the queue of place 0 yet.
     copies: RunBuilder,
     /// By place. A place without an add session has none.
@@ -108,10 +111,11 @@ struct Replica {
 }
 
 impl SendQueue {
-    /// Makes the queue of an ensemble with this many places.
-    pub(crate) fn new(places: usize) -> Self {
-        let replicas = (0..places).map(|_| None).collect();
+    /// Makes the queue of a ledger's writer.
+    pub(crate) fn new(replication: Replication) -> Self {
+        let replicas = (0..replication.ensemble()).map(|_| None).collect();
         Self(Arc::new(Mutex::new(Shared {
+            replication,
             copies: RunBuilder::default(),
             replicas,
             replica_count: 0,
@@ -121,10 +125,15 @@ impl SendQueue {
         })))
     }
 
+    /// Makes a queue with one place, which gets every entry.
+    pub(crate) fn single() -> Self {
+        Self::new(Replication::new(1, 1, 1).expect("one replica is valid"))
+    }
+
     /// Makes the queue of a log's next ledger. It keeps the link's progress, on which a pending close depends.
-    pub(crate) fn successor(&self, places: usize) -> Self {
+    pub(crate) fn successor(&self, replication: Replication) -> Self {
         let link_progressed_at = self.link_progressed_at();
-        let next = Self::new(places);
+        let next = Self::new(replication);
         next.0.lock().link_progressed_at = link_progressed_at;
         next
     }
@@ -267,12 +276,13 @@ impl SendQueue {
         // The copies that are not queued yet belong to the earlier session.
         shared.finish_copies();
         let replaced = shared.replicas[place].replace(replica);
+        let stripes = Stripes::of_place(shared.replication, place);
         drop(shared);
         if let Some(mut replaced) = replaced {
             // Wakes the replaced session, so that it ends.
             replaced.ready.set();
         }
-        ReplicaQueue { shared: Arc::clone(&self.0), place, number }
+        ReplicaQueue { shared: Arc::clone(&self.0), place, stripes, number }
     }
 }
 
@@ -290,7 +300,15 @@ impl ReplicaQueue {
         shared.finish_copies();
 
         // If a later session has taken the place, the queue counts as closed for this one.
-        self.replica(&mut shared)?.take(limits)
+        let mut batch = self.replica(&mut shared)?.take(limits)?;
+        // The writer need not wait for the copies.
+        drop(shared);
+        if self.stripes != Stripes::ALL {
+            for run in mem::take(&mut batch.runs) {
+                run.select(self.stripes, EntryId::FIRST, |share| batch.runs.push_back(share));
+            }
+        }
+        Some(batch)
     }
 
     /// Takes the next part of the entry at which a batch has [stopped](Rest::LargeEntry). Returns none if the entry is
@@ -315,7 +333,8 @@ impl ReplicaQueue {
 
     /// Returns the first entry that has not been taken whole.
     pub(super) fn first_queued(&self) -> Option<EntryId> {
-        self.replica(&mut self.shared.lock())?.first_queued()
+        let first = self.replica(&mut self.shared.lock())?.first_queued()?;
+        Some(EntryId::new(self.stripes.first_from(first.get())))
     }
 
     pub(super) fn queued_bytes(&self) -> usize {

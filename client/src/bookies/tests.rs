@@ -61,7 +61,7 @@ async fn a_bookie_is_given_up_when_the_backlog_exceeds_the_budget() {
     // So that the bookie is not given up for being late.
     let deadlines = Deadlines { add: 2 * PATIENCE, ..Deadlines::default() };
     let (bookies, _) = test_bookie::start(StuckBookie { response: None }, deadlines, budgets).await;
-    let queue = SendQueue::new(1);
+    let queue = SendQueue::single();
     let events = open_session(&bookies, &queue);
     let backlog_bytes = || bookies.0.backlog_bytes.load(Ordering::Relaxed);
 
@@ -81,7 +81,7 @@ async fn a_bookie_is_given_up_when_it_acknowledges_nothing_in_time() {
     let deadlines = Deadlines { add: Duration::from_millis(200), ..Deadlines::default() };
     let bookie = StuckBookie { response: None };
     let (bookies, _) = test_bookie::start(bookie, deadlines, Budgets::default()).await;
-    let queue = SendQueue::new(1);
+    let queue = SendQueue::single();
     let events = open_session(&bookies, &queue);
     queue.push_copy(entry(0, 10));
     end_of(events).await;
@@ -93,7 +93,7 @@ async fn a_refused_stream_decides_nothing_about_its_ledgers() {
     let response = Some(Frame::message(kind::REFUSED, &refused));
     let (deadlines, budgets) = Default::default();
     let (bookies, _) = test_bookie::start(StuckBookie { response }, deadlines, budgets).await;
-    let queue = SendQueue::new(1);
+    let queue = SendQueue::single();
     let events = open_session(&bookies, &queue);
     queue.push_copy(entry(0, 10));
     let refusal = end_of(events).await;
@@ -119,7 +119,7 @@ async fn consecutive_entries_are_sent_as_one_run() {
     let (sender, mut bodies) = mpsc::unbounded_channel();
     let (bookies, _) =
         test_bookie::start(Recorder(sender), Deadlines::default(), Budgets::default()).await;
-    let queue = SendQueue::new(1);
+    let queue = SendQueue::single();
     let _events = open_session(&bookies, &queue);
     for id in 0..5 {
         let header = EntryHeader { last_add_confirmed: None, ..*entry(id, 0).header() };

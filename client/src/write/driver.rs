@@ -129,7 +129,8 @@ impl WriterDriver {
         metadata_requests: mpsc::Sender<MetadataRequest>,
     ) -> Arc<Mutex<Self>> {
         let VersionedLedger { version, value: metadata } = created;
-        let places = metadata.replication.ensemble();
+        let replication = metadata.replication;
+        let places = replication.ensemble();
         let failed = failed_places(bookies, &metadata, &unwritable);
         Arc::new_cyclic(|this| {
             Mutex::new(Self {
@@ -137,7 +138,7 @@ impl WriterDriver {
                 confirmations,
                 writer: Writer::new(&failed, version, metadata),
                 bookies: bookies.clone(),
-                send_queue: SendQueue::new(places),
+                send_queue: SendQueue::new(replication),
                 group: None,
                 sessions: ByPlace::from_elem(None, places),
                 followed: Places::default(),
@@ -395,15 +396,18 @@ impl WriterDriver {
         // Only the writer of a log has a size at which it rolls.
         let is_log = self.log.ledger_bytes.is_some();
         let has_entries_in_doubt = !is_log && !self.in_flight.is_empty();
-        let error = if has_entries_in_doubt { error.with_entries_in_doubt() } else { error };
+        let in_doubt = error.clone().with_entries_in_doubt();
+        // After the end of the runtime, later calls do not begin at all.
+        let is_later_call_in_doubt =
+            has_entries_in_doubt && !matches!(error, Error::RuntimeEnded { .. });
+        let error = if is_later_call_in_doubt { in_doubt.clone() } else { error };
 
         self.in_flight.clear();
         if is_log {
             // The log's task determines the outcome of each unconfirmed append.
             self.log.wake.notify_one();
         } else {
-            let error = error.clone();
-            self.confirmations.end(Box::new(move |_| Err(error.clone())));
+            self.confirmations.end(Box::new(move |_| Err(in_doubt.clone())));
         }
 
         self.send_queue.close_at_confirmed();

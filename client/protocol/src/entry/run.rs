@@ -12,7 +12,7 @@ use std::fmt;
 use bytes::{Bytes, BytesMut};
 
 use super::{ENTRY_HEADER_BYTES, Entry, EntryError, EntryHeader, VERSION};
-use crate::{EntryId, LedgerId};
+use crate::{EntryId, LedgerId, Stripes};
 
 pub use builder::RunBuilder;
 pub use slice::RunSlice;
@@ -115,6 +115,30 @@ impl Run {
         let is_packed = self.count > 1;
         let mut buffer = BytesMut::with_capacity(if is_packed { self.unpacked_bytes() } else { 0 });
         self.parts().map(move |part| part.to_entry(&mut buffer))
+    }
+
+    /// Passes the entries of some stripes, from the entry `from` on, to a callback. Consecutive ones stay in one run.
+    ///
+    /// For example, the bookie with the stripes 1 and 2 of 3 gets the entries 0 to 7 as the runs 1 to 2, 4 to 5, and 7.
+    pub fn select(&self, stripes: Stripes, from: EntryId, mut on_run: impl FnMut(Self)) {
+        let is_selected = |entry: EntryId| entry >= from && stripes.contains(entry.get());
+        if self.count == 1 || (stripes == Stripes::ALL && from <= self.first) {
+            if is_selected(self.first) {
+                on_run(self.clone());
+            }
+            return;
+        }
+
+        // Each period adds a header. Two more cover the partial ones at the ends, and the error of the estimate.
+        let to_usize = |number: u64| usize::try_from(number).expect("a period is at most 64");
+        let periods = usize::from(self.count) / to_usize(stripes.period()) + 2;
+        let period_bytes = self.bytes.len() / usize::from(self.count) * to_usize(stripes.count());
+        let mut builder =
+            RunBuilder::with_capacity(periods * (ENTRY_HEADER_BYTES + SIZE_BYTES + period_bytes));
+        for part in self.parts().filter(|part| is_selected(part.header.entry)) {
+            builder.push(part.header, part.payload, &mut on_run);
+        }
+        builder.finish().into_iter().for_each(on_run);
     }
 
     /// Unpacks one entry, if the run contains it.

@@ -9,8 +9,8 @@ use crate::{
 /// An action that the writer's caller must execute.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum WriterAction {
-    /// Send entries to the bookies at the given places. Each bookie must receive its entries in action order.
-    /// Report its response with the place's current [tenure](Writer::tenure).
+    /// Send entries to the bookies at the given places: to each those of [its stripes](crate::Stripes::of_place). Each
+    /// bookie must receive its entries in action order. Report its response with the place's current [tenure](Writer::tenure).
     Send {
         /// The entries.
         run: Run,

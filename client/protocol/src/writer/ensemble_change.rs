@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{PendingRun, Phase, Writer, WriterAction};
+use super::{Phase, Writer, WriterAction};
 use crate::{BookieId, EntryId, Fragment, LedgerMetadata, MetadataVersion, Places};
 
 /// An ensemble change that is requested from the metastore and may take effect at any moment.
@@ -203,19 +203,15 @@ impl Writer {
         let held_from = self.held_from.unwrap_or(EntryId::MAX);
 
         // The entries from `held_from` on exceed the ledger's length limit, and are not sent to any bookie yet.
-        for PendingRun { run, .. } in
-            self.pending.clone().into_iter().filter(|pending| pending.run.first() < held_from)
-        {
+        for run in self.unconfirmed().into_iter().filter(|run| run.first() < held_from) {
             let except = places.complement();
             self.send(&run, except);
         }
     }
 
     fn drop_acknowledgements(&mut self, places: Places) {
-        for pending in self.pending.iter_mut() {
-            for place in places.iter() {
-                pending.acknowledged.remove(place);
-            }
+        for place in places.iter() {
+            self.places[place].unconfirmed.clear();
         }
     }
 }

@@ -8,7 +8,7 @@ use std::mem;
 
 use super::{Phase, PlaceState, WriteError, Writer};
 use crate::log::VersionedLedger;
-use crate::{LedgerMetadata, Refusal, Tenure};
+use crate::{LedgerMetadata, Refusal, Run, Tenure};
 
 impl Writer {
     /// Stops writing to the ledger at the last add confirmed. Returns the metadata to close it with and the
@@ -56,7 +56,7 @@ impl Writer {
         let highest = self.places.iter().map(|place| place.tenure.0).max();
         let tenure = Tenure(highest.map_or(0, |highest| highest + 1));
         self.flush();
-        let unconfirmed = mem::take(&mut self.pending);
+        let unconfirmed = self.unconfirmed();
         let actions = mem::take(&mut self.actions);
         let places = PlaceState::of_ensemble(&metadata, tenure, failed);
         let written_at_ms = self.written_at_ms.max(metadata.created_at_ms);
@@ -68,7 +68,7 @@ impl Writer {
             ..Self::with_places(places, version, metadata)
         };
         self.choose();
-        for entry in unconfirmed.iter().flat_map(|pending| pending.run.entries()) {
+        for entry in unconfirmed.iter().flat_map(Run::entries) {
             let appended = self.stage(&entry.payload(), entry.header().written_at_ms);
             assert!(appended.is_ok(), "the entry was accepted before");
         }

@@ -1,19 +1,10 @@
 //! The entries that were sent and are not confirmed.
 //!
-//! All entries of a pending run have the same acknowledgements. A run that is acknowledged in part is split first.
+//! A run has consecutive entries, so with striping they have different write sets. Each bookie gets only its own
+//! entries of a run, and each entry is confirmed by its own write set. So the first pending run may be confirmed in part.
 
-use std::mem;
-
-use super::{Writer, WriterAction};
-use crate::{EntryId, Places, Run};
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct PendingRun {
-    pub(super) run: Run,
-    /// All places that have acknowledged the run, even beyond the ack quorum, because an ensemble change discards the
-    /// acknowledgements of replaced bookies.
-    pub(super) acknowledged: Places,
-}
+use super::{ByPlace, Writer, WriterAction};
+use crate::{EntryId, Places, Run, Stripes};
 
 impl Writer {
     /// Sends no entry after the run with which the ledger reaches this length. The later ones wait for the next ledger,
@@ -27,16 +18,14 @@ impl Writer {
 
         // The runs that the old limit has held back are sent now, until one of them reaches the new limit.
         let Some(first_held) = self.held_from.take() else { return };
-        for PendingRun { run, .. } in
-            self.pending.clone().into_iter().filter(|pending| pending.run.first() >= first_held)
-        {
+        for run in self.pending.clone().into_iter().filter(|run| run.first() >= first_held) {
             self.send_unless_held(&run);
         }
     }
 
     pub(super) fn send_first_time(&mut self, run: Run) {
         self.send_unless_held(&run);
-        self.pending.push_back(PendingRun { run, acknowledged: Places::default() });
+        self.pending.push_back(run);
     }
 
     /// Sends a run, unless entries are held back. If the run reaches the length `hold_after`, later ones are held back.
@@ -48,76 +37,82 @@ impl Writer {
         }
     }
 
-    /// Sends a run to its write set, except to some places and to bookies that have failed.
+    /// Sends a run to the write sets of its entries, except to some places and to bookies that have failed.
     pub(super) fn send(&mut self, run: &Run, except: Places) {
-        let write_set = self.metadata.replication.write_set(run.first().get());
+        let replication = self.metadata.replication;
+        // The write sets of consecutive entries start at consecutive places.
+        let place_count = replication.write_quorum() + usize::from(run.count()) - 1;
+        let ensemble = replication.ensemble();
+        let first_place = replication.write_set(run.first().get()).next().unwrap_or(0);
+        let covered =
+            (0..place_count.min(ensemble)).map(|distance| (first_place + distance) % ensemble);
+
         let gets_it = |place: &usize| !except.contains(*place) && self.tenure(*place).is_some();
-        let places: Places = write_set.filter(gets_it).collect();
+        let places: Places = covered.filter(gets_it).collect();
         if places != Places::default() {
             self.actions.push_back(WriterAction::Send { run: run.clone(), places });
         }
     }
 
-    /// Records that a place has acknowledged the entries from `first` to `last`, as far as it is in their write sets.
-    pub(super) fn acknowledge(&mut self, place: usize, first: EntryId, last: EntryId) {
-        if first > last {
-            return;
+    /// Returns the pending entries, without the confirmed part of the first run.
+    pub(super) fn unconfirmed(&self) -> Vec<Run> {
+        let first = EntryId::after(self.last_add_confirmed);
+        let mut runs = Vec::new();
+        for run in self.pending.iter() {
+            run.select(Stripes::ALL, first, |unconfirmed| runs.push(unconfirmed));
         }
-        self.split_before(first);
-        self.split_before(EntryId::new(last.get().saturating_add(1)));
+        runs
+    }
 
-        // After the two splits, each run is either wholly inside the range or wholly outside it.
-        let first_index = self.pending.partition_point(|pending| pending.run.first() < first);
-        for index in first_index.. {
-            let Some(pending) =
-                self.pending.get_mut(index).filter(|pending| pending.run.last() <= last)
-            else {
-                return;
-            };
-            if self.metadata.replication.write_set(pending.run.first().get()).any(|p| p == place) {
-                pending.acknowledged.insert(place);
+    /// Records that a place has acknowledged its entries from `first` to `last`, as far as they were sent.
+    pub(super) fn acknowledge(&mut self, place: usize, first: EntryId, last: EntryId) {
+        let start = first.max(EntryId::after(self.last_add_confirmed)).get();
+        let end = last.get().saturating_add(1).min(self.sent_end().get());
+        self.places[place].unconfirmed.insert(start..end);
+    }
+
+    /// Confirms pending entries in order, as far as an ack quorum of each one's write set has acknowledged it.
+    pub(super) fn confirm(&mut self) {
+        let first_unconfirmed = EntryId::after(self.last_add_confirmed);
+        let end = self.written_end(first_unconfirmed);
+        assert!(end <= self.sent_end(), "an entry would be confirmed before it was sent");
+        let Some(last) = end.previous().filter(|_| end > first_unconfirmed) else { return };
+
+        while self.pending.front().is_some_and(|run| run.last() < last) {
+            self.pending.pop_front();
+        }
+        let run = self.pending.front().expect("the confirmed entry was pending");
+        let last_part = run.parts().find(|part| part.header().entry == last);
+        self.confirmed_length = last_part.expect("the run has the entry").header().length;
+        if run.last() == last {
+            self.pending.pop_front();
+        }
+
+        self.places.iter_mut().for_each(|place| place.unconfirmed.forget_before(end.get()));
+        self.last_add_confirmed = Some(last);
+        self.overdue = false;
+        self.actions.push_back(WriterAction::Confirm(last));
+    }
+
+    /// Returns the first entry from `first` on that is not written.
+    fn written_end(&self, first: EntryId) -> EntryId {
+        let mut next = first.get();
+        // A bookie that lacks one entry may have later ones. These count once other bookies have confirmed that one.
+        while next < self.sent_end().get() {
+            let missing: ByPlace<u64> =
+                self.places.iter().map(|place| place.unconfirmed.first_missing(next)).collect();
+            match self.metadata.replication.written_end(next, &missing) {
+                end if end > next => next = end,
+                _ => break,
             }
         }
+        EntryId::new(next)
     }
 
-    /// Confirms pending entries in order, as far as an ack quorum has acknowledged them.
-    pub(super) fn confirm(&mut self) {
-        let mut last_confirmed_run = None;
-        while let Some(PendingRun { run, acknowledged }) = self.pending.front()
-            && self.metadata.replication.is_written(run.first().get(), *acknowledged)
-        {
-            assert!(
-                run.first() == EntryId::after(self.last_add_confirmed),
-                "confirmed out of order"
-            );
-            self.last_add_confirmed = Some(run.last());
-            last_confirmed_run = self.pending.pop_front();
-        }
-
-        // One action covers all runs that were confirmed above.
-        if let Some(PendingRun { run, .. }) = last_confirmed_run {
-            self.confirmed_length = run.length();
-            self.overdue = false;
-            self.actions.push_back(WriterAction::Confirm(run.last()));
-        }
-    }
-
-    /// Makes `entry` the start of a run. If it is inside a run, that run is split into single entries.
-    fn split_before(&mut self, entry: EntryId) {
-        let index = self.pending.partition_point(|pending| pending.run.last() < entry);
-        // There is nothing to split if `entry` is not pending, or already starts a run.
-        if self.pending.get(index).is_none_or(|pending| pending.run.first() >= entry) {
-            return;
-        }
-
-        // The queue is rebuilt from the earlier runs, the entries of the run at `index`, and the later runs.
-        let mut old_runs = mem::take(&mut self.pending).into_iter();
-        self.pending.extend(old_runs.by_ref().take(index));
-        if let Some(PendingRun { run, acknowledged }) = old_runs.next() {
-            self.pending.extend(
-                run.entries().map(|single| PendingRun { run: single.into(), acknowledged }),
-            );
-        }
-        self.pending.extend(old_runs);
+    /// Returns the entry after the last one that was sent.
+    fn sent_end(&self) -> EntryId {
+        let last_run = self.pending.get(self.pending.len().wrapping_sub(1));
+        let pending_end = last_run.map(|run| run.last().next());
+        self.held_from.or(pending_end).unwrap_or_else(|| EntryId::after(self.last_add_confirmed))
     }
 }

@@ -36,8 +36,8 @@ pub(crate) enum Input {
     },
     /// Another client has taken the log over.
     TakenOver,
-    /// Stages an entry of one byte.
-    Stage,
+    /// Stages entries of one byte, one if no number is given.
+    Stage(Option<usize>),
     /// Appends entries, one if no number is given, with this payload size, one byte by default.
     Append {
         count: Option<usize>,
@@ -110,7 +110,11 @@ impl goldenscript::Runner for Runner {
                 self.writer()?.continue_in(&failed(*without), ledger);
             }
             Input::TakenOver => self.writer()?.abandon(WriteError::Fenced),
-            Input::Stage => drop(self.writer()?.stage(b"x", 0)?),
+            Input::Stage(count) => {
+                for _ in 0..count.unwrap_or(1) {
+                    self.writer()?.stage(b"x", 0)?;
+                }
+            }
             Input::Append { count, bytes } => {
                 let payload = vec![b'x'; bytes.unwrap_or(1)];
                 for _ in 0..count.unwrap_or(1) {
@@ -176,16 +180,22 @@ impl Runner {
         while let Some(action) = self.writer.as_mut().and_then(Writer::next_action) {
             let line = match action {
                 WriterAction::Send { run, places } => {
+                    let replication = self.metastore.metadata.replication;
                     let send = |entry: inkfast_protocol::Entry| {
+                        let write_set = replication.write_set(entry.id().get());
+                        let places: Places =
+                            write_set.filter(|place| places.contains(*place)).collect();
                         let (id, header) = (entry.id(), entry.header());
                         let confirmed = entry_or_none(header.last_add_confirmed);
-                        format!(
-                            "send {id} (lac {confirmed}, {} bytes) to {}",
-                            header.length,
-                            list(places)
-                        )
+                        (places != Places::default()).then(|| {
+                            format!(
+                                "send {id} (lac {confirmed}, {} bytes) to {}",
+                                header.length,
+                                list(places)
+                            )
+                        })
                     };
-                    run.entries().map(send).collect::<Vec<_>>().join("\n")
+                    run.entries().filter_map(send).collect::<Vec<_>>().join("\n")
                 }
                 WriterAction::SendConfirmed { confirmed, places } => {
                     format!("send lac {confirmed} to {}", list(places))

@@ -273,9 +273,11 @@ impl World {
         assert!(!self.ended, "{action:?} came after the last action");
         match action {
             WriterAction::Send { run, places } => run.entries().for_each(|entry| {
-                self.send_to(places, |place, tenure| {
-                    MachineAction::Add(place, tenure, entry.clone())
-                });
+                let write_set = self.writer.metadata().replication.write_set(entry.id().get());
+                self.send_to(
+                    write_set.filter(|place| places.contains(*place)).collect(),
+                    |place, tenure| MachineAction::Add(place, tenure, entry.clone()),
+                );
             }),
             WriterAction::SendConfirmed { confirmed, places } => {
                 self.send_to(places, |_, _| MachineAction::ReportConfirmed(confirmed));

@@ -404,7 +404,7 @@ mod tests {
 
         /// Opens a session, and returns the queue of its entries.
         fn open(&mut self) -> SendQueue {
-            let queue = SendQueue::new(1);
+            let queue = SendQueue::single();
             let session = AddSession::single(OpenSession::default(), &queue, Arc::new(|_| ()));
             let backlog = Arc::new(Backlog::new(&Arc::default()));
             self.sessions.open(session, &self.ready, &backlog);

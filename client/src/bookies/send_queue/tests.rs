@@ -56,7 +56,7 @@ fn ids(batch: &SendBatch) -> Vec<u64> {
 
 #[test]
 fn copies_that_wait_together_share_a_run() {
-    let queue = SendQueue::new(1);
+    let queue = SendQueue::single();
     let replica = replica(&queue, 0);
     for ids in [0..10, 10..11] {
         ids.clone().for_each(|id| queue.push_copy(entry(id, 1000)));
@@ -72,7 +72,7 @@ fn each_replica_gets_the_frames_of_its_entries_in_order() {
     for (ensemble, write_quorum, payload_bytes) in
         [(3, 3, 10), (3, 3, 3000), (5, 3, 10), (5, 3, 1000), (4, 2, 20_000), (3, 2, 100_000)]
     {
-        let queue = SendQueue::new(ensemble);
+        let queue = SendQueue::new(Replication::new(ensemble, ensemble, 1).unwrap());
         let replicas: Vec<_> = (0..ensemble).map(|place| replica(&queue, place)).collect();
         let mut expected = vec![Vec::new(); ensemble];
         let mut sent = expected.clone();
@@ -103,7 +103,7 @@ fn each_replica_gets_the_frames_of_its_entries_in_order() {
 
 #[test]
 fn confirmed_entries_that_wait_for_a_bookie_are_its_backlog() {
-    let queue = SendQueue::new(2);
+    let queue = SendQueue::new(Replication::new(2, 2, 1).unwrap());
     let client_bytes = Arc::default();
     let backlogs = [(); 2].map(|()| Arc::new(Backlog::new(&client_bytes)));
     let bytes = || backlogs.each_ref().map(|backlog| backlog.bytes());
@@ -137,7 +137,7 @@ fn confirmed_entries_that_wait_for_a_bookie_are_its_backlog() {
 
 #[test]
 fn a_replica_is_ready_once_for_all_that_waits() {
-    let queue = SendQueue::new(2);
+    let queue = SendQueue::new(Replication::new(2, 2, 1).unwrap());
     let list = Arc::<ReadyList>::default();
     let ready = || {
         let mut turns = VecDeque::new();
@@ -177,7 +177,7 @@ fn a_replica_is_ready_once_for_all_that_waits() {
 
 #[test]
 fn a_closed_queue_is_sent_to_its_end_and_the_last_add_confirmed_comes_last() {
-    let queue = SendQueue::new(1);
+    let queue = SendQueue::single();
     let replica = replica(&queue, 0);
     queue.push_confirmed(places([0]), EntryId::new(2));
     queue.push(&entry(4, BATCH_BYTES).into(), places([0]));
@@ -193,7 +193,7 @@ fn a_closed_queue_is_sent_to_its_end_and_the_last_add_confirmed_comes_last() {
 
 #[test]
 fn a_later_session_of_a_place_ends_the_earlier_one() {
-    let queue = SendQueue::new(1);
+    let queue = SendQueue::single();
     let earlier = replica(&queue, 0);
     queue.push(&entry(0, 10).into(), places([0]));
     let later = replica(&queue, 0);
@@ -206,7 +206,7 @@ fn a_later_session_of_a_place_ends_the_earlier_one() {
 
 #[test]
 fn an_ended_ledger_sends_only_its_confirmed_entries() {
-    let queue = SendQueue::new(1);
+    let queue = SendQueue::single();
     let replica = replica(&queue, 0);
     for id in 0..2 {
         queue.push(&entry(id, 2 << 20).into(), places([0]));
@@ -222,8 +222,8 @@ fn an_ended_ledger_sends_only_its_confirmed_entries() {
 
 #[test]
 fn the_progress_of_the_link_outlasts_a_roll() {
-    let queue = SendQueue::new(1);
+    let queue = SendQueue::single();
     let now = Instant::now();
     replica(&queue, 0).on_link_wait(EntryId::FIRST, now);
-    assert_eq!(queue.successor(1).link_progressed_at(), Some(now));
+    assert_eq!(queue.successor(Replication::DEFAULT).link_progressed_at(), Some(now));
 }

@@ -130,11 +130,11 @@ impl WriterDriver {
             // The appends have failed meanwhile.
             return;
         }
-        let places = segment.ledger.value.replication.ensemble();
+        let replication = segment.ledger.value.replication;
         // Use a new queue. The old one lives on, to send a slow bookie the confirmed entries of the previous ledger.
         self.send_queue.close_at_confirmed();
-        self.send_queue = self.send_queue.successor(places);
-        self.sessions = ByPlace::from_elem(None, places);
+        self.send_queue = self.send_queue.successor(replication);
+        self.sessions = ByPlace::from_elem(None, replication.ensemble());
         self.metadata_requests = metadata_requests;
         self.confirmations.continue_at(segment.log.value.last().first);
         self.log.link = Some(Link { revision: segment.log.version.0, ..segment.log.value.link() });

@@ -22,6 +22,11 @@ pub struct RunBuilder {
 }
 
 impl RunBuilder {
+    /// Creates a builder whose runs share one allocation, as long as they have at most this many bytes in all.
+    pub(super) fn with_capacity(bytes: usize) -> Self {
+        Self { buffer: BytesMut::with_capacity(bytes), ..Self::default() }
+    }
+
     /// Returns whether no run is open.
     pub const fn is_empty(&self) -> bool {
         self.open.is_none()

@@ -39,6 +39,29 @@ fn a_run_ends_at_its_limits() {
 }
 
 #[test]
+fn a_selection_has_the_same_entries_in_the_fewest_runs() {
+    let entries = entries(&[5, 0, 300, 7, 7, 1, 2, 3, 9]);
+    let run = pack_all(&entries).remove(0);
+    for (period, mask, from, counts) in [
+        (3, 0b110, 0, &[2, 2, 2][..]),
+        (5, 0b11001, 0, &[1, 3, 1]),
+        (1, 1, 14, &[5]),
+        (64, 1, 0, &[]),
+    ] {
+        let stripes = Stripes::new(period, mask).unwrap();
+        let mut runs = Vec::new();
+        run.select(stripes, EntryId::new(from), |run| {
+            runs.push(Run::decode(run.bytes().clone()).unwrap())
+        });
+
+        let is_selected =
+            |entry: &&Entry| entry.id().get() >= from && stripes.contains(entry.id().get());
+        assert!(runs.iter().flat_map(Run::entries).eq(entries.iter().filter(is_selected).cloned()));
+        assert_eq!(Vec::from_iter(runs.iter().map(Run::count)), counts);
+    }
+}
+
+#[test]
 fn traces_show_no_payloads() {
     let run = pack_all(&entries(&[5, 5, 5])).remove(0);
     assert_eq!(format!("{run:?}"), "entries 10 to 12 of ledger 7");
