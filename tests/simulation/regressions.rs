@@ -36,6 +36,7 @@ mod slow_links;
 mod slow_reads;
 mod stale_bookie;
 mod standbys;
+mod striping;
 mod tail_of_a_log;
 mod undos;
 mod watch;

@@ -371,7 +371,7 @@ impl Tail {
     }
 
     /// Returns whether only near bookies push, although the ensemble has others.
-    pub fn is_pushed_from_near(&self) -> bool {
+    fn is_pushed_from_near(&self) -> bool {
         let is_far = |bookie: &BookieId| !self.near.contains(bookie);
         let has_far_source = |stripe: &Stripe| matches!(&stripe.source, StripeSource::Stream { bookie, .. } if is_far(bookie));
         !self.near.is_empty()
@@ -383,6 +383,19 @@ impl Tail {
     pub fn stripe_of(&self, entry: EntryId) -> usize {
         // The remainder is below the number of stripes, so it fits.
         usize::try_from(entry.get() % self.stripes.len() as u64).unwrap_or(0)
+    }
+
+    /// Returns the bookie that pushes a stripe, if another that has not failed could take over.
+    pub fn replaceable_source(&self, stripe: usize) -> Option<BookieId> {
+        let Stripe { next, source: StripeSource::Stream { bookie, .. }, tried, .. } =
+            &self.stripes[stripe]
+        else {
+            return None;
+        };
+        let is_spare = |other: BookieId| {
+            other != *bookie && !tried.contains(&other) && !self.unresponsive.contains(&other)
+        };
+        self.write_set(*next).any(is_spare).then_some(*bookie)
     }
 
     /// Returns the stripe and the bookie of a stream, or `None` if the stream was replaced.

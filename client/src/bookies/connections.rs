@@ -320,7 +320,7 @@ impl Connections {
     }
 
     /// Returns how long the network may delay a bookie's response to a read. Behind a long queue, that is seconds.
-    pub(super) fn read_transit_time(&self, bookie: BookieId) -> Duration {
+    pub(crate) fn read_transit_time(&self, bookie: BookieId) -> Duration {
         let remotes = self.remotes(bookie, Traffic::Reads);
         let round_trip = remotes.iter().filter_map(Remote::round_trip).max();
         round_trip.unwrap_or_default() * READ_ROUND_TRIPS

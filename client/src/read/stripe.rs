@@ -18,11 +18,20 @@ pub(super) struct Stripe {
     untaken: i64,
     /// How long the next entry may take before another bookie is tried.
     lateness: Duration,
+    /// Whether a silent bookie may be left before that. Doing so once in a while repairs the fault of one bookie. Doing it
+    /// again and again would only add to an overload.
+    may_change_quickly: bool,
 }
 
 impl Stripe {
     pub(super) fn new(lateness: Duration) -> Self {
-        Self { granted: watch::Sender::new(0), credit: 0, untaken: 0, lateness }
+        Self {
+            granted: watch::Sender::new(0),
+            credit: 0,
+            untaken: 0,
+            lateness,
+            may_change_quickly: true,
+        }
     }
 
     /// Begins another stream, and ends the previous one. `limit` is how many bytes of the stripe
@@ -65,6 +74,18 @@ impl Stripe {
             let free = u64::try_from(free).unwrap_or(0);
             self.granted.send_modify(|granted| *granted += free);
         }
+    }
+
+    pub(super) const fn may_change_quickly(&self) -> bool {
+        self.may_change_quickly
+    }
+
+    pub(super) const fn allow_quick_change(&mut self) {
+        self.may_change_quickly = true;
+    }
+
+    pub(super) const fn on_quick_change(&mut self) {
+        self.may_change_quickly = false;
     }
 
     /// Notes that the next entry is late: the next bookie gets more time.

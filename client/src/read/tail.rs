@@ -300,7 +300,7 @@ impl TailDriver {
                         from: from.get(),
                         to: to.map(EntryId::get),
                         accepts_runs: true,
-                        notice_interval_ms: self.on_new_stream(stripe, from),
+                        notice_interval_ms: self.on_new_stream(from),
                         // The stream fills in the credit when it opens.
                         ..OpenTail::of_stripes(stripes)
                     };
@@ -406,6 +406,7 @@ impl TailDriver {
     fn prefer_near(&mut self) {
         if self.near_at <= self.quiet_since {
             self.near_at = self.quiet_since + NEAR_INTERVAL;
+            self.stripes.iter_mut().for_each(Stripe::allow_quick_change);
             let reader = self.reader.clone();
             self.requests
                 .push(Box::pin(async move { Response::Near(reader.caught_up_near().await) }));

@@ -187,6 +187,6 @@ fn a_tail_leaves_its_only_source_if_that_lags() {
             scenario.cut(writing, bookie, false);
             scenario.run_for(60);
         }
-        assert!((500..2500).contains(delays.iter().max().unwrap()), "{delays:?}");
+        assert!((100..300).contains(delays.iter().max().unwrap()), "{delays:?}");
     });
 }

@@ -1,4 +1,8 @@
 //! Decides when a tail has waited long enough for a bookie.
+//!
+//! Once any bookie has reported an entry as confirmed, a source that does not deliver it is late, whether it is dead, has
+//! a slow disk or lags behind the writer. If it sends nothing, it is left after the hedging delay of range reads. If the
+//! link may be the cause, it gets the [lateness](crate::read::stripe::Stripe::lateness) of its stripe: a second or more.
 
 use inkfast_protocol::EntryId;
 use tokio::time::{Duration, Instant};
@@ -12,6 +16,8 @@ const OVERDUE: Duration = Duration::from_secs(30);
 /// After how long without an event all bookies are asked for their last add confirmed. The ones
 /// that push may have lost the connection to the writer.
 const QUIET: Duration = Duration::from_secs(10);
+/// For how long after a congestion the link counts as slow.
+const SLOW_LINK_MEMORY: Duration = Duration::from_secs(10);
 
 /// The next entry for the user: it is confirmed, and has not come.
 #[derive(Clone, Copy)]
@@ -21,7 +27,9 @@ pub(super) struct Awaited {
     since: Instant,
     /// When its stripe last received a part of a frame. It is `since` until then.
     partial_at: Instant,
-    /// When another bookie is tried.
+    /// When the wait for the current bookie began, or was last extended.
+    asked_at: Instant,
+    /// When to check whether that bookie is late.
     late_at: Instant,
     /// When the whole write set is asked once more.
     overdue_at: Instant,
@@ -47,17 +55,14 @@ impl TailDriver {
 
         // If the entry is late, another bookie is tried. If it is overdue, its whole write set is asked once more.
         if let Some(awaited) = &mut self.awaited {
-            let stripe = &mut self.stripes[awaited.stripe];
             if awaited.overdue_at <= now {
                 // Restart both timers, so that the entry does not also count as late: if this process was suspended,
                 // the entry may be among the queued events.
                 awaited.overdue_at = now + OVERDUE;
-                awaited.late_at = now + stripe.lateness();
+                awaited.restart(now);
                 self.tail.on_overdue();
             } else if awaited.late_at <= now {
-                stripe.on_late();
-                awaited.late_at = now + stripe.lateness();
-                self.tail.on_late();
+                self.change_bookie_if_late(now);
             }
         }
 
@@ -69,6 +74,45 @@ impl TailDriver {
                 Response::LastConfirmed(reader.read_last_confirmed(&reader.metadata()).await)
             }));
         }
+    }
+
+    fn change_bookie_if_late(&mut self, now: Instant) {
+        let Some(mut awaited) = self.awaited else { return };
+        let silence_max = self.silence_max(&awaited, now);
+        let stripe = &mut self.stripes[awaited.stripe];
+        let is_quick = silence_max < stripe.lateness();
+
+        awaited.late_at = awaited.asked_at + silence_max.min(stripe.lateness());
+        if awaited.late_at <= now {
+            if is_quick {
+                stripe.on_quick_change()
+            } else {
+                stripe.on_late()
+            }
+            awaited.restart(now);
+            self.tail.on_late();
+        }
+        self.awaited = Some(awaited);
+    }
+
+    /// Returns how long the awaited entry's bookie may send nothing. There is no such limit if the link may be slow, or if
+    /// no other bookie is likely to do better.
+    fn silence_max(&self, awaited: &Awaited, now: Instant) -> Duration {
+        let connections = &self.reader.connections;
+        let is_link_slow = awaited.partial_at > awaited.since
+            || connections
+                .was_congested_since(now.checked_sub(SLOW_LINK_MEMORY).unwrap_or(awaited.since));
+        let source = self.tail.replaceable_source(awaited.stripe);
+        // The transit time is zero until the bookie is connected.
+        let transit_time =
+            source.map_or(Duration::ZERO, |bookie| connections.read_transit_time(bookie));
+        if is_link_slow
+            || transit_time.is_zero()
+            || !self.stripes[awaited.stripe].may_change_quickly()
+        {
+            return Duration::MAX;
+        }
+        HEDGING_DELAY + transit_time
     }
 
     /// Keeps the awaited entry from becoming overdue, and so unreadable, while it may be waiting for the link.
@@ -93,7 +137,7 @@ impl TailDriver {
         {
             awaited.partial_at = Instant::now();
             if self.stripes[stripe].has_longest_lateness() {
-                awaited.late_at = Instant::now() + self.stripes[stripe].lateness();
+                awaited.asked_at = Instant::now();
             }
         }
     }
@@ -119,43 +163,45 @@ impl TailDriver {
         }
 
         let now = Instant::now();
-        self.awaited = entry.map(|entry| {
-            let stripe = self.tail.stripe_of(entry);
-            let late_at = now + self.lateness(stripe);
-            Awaited {
-                entry,
-                stripe,
-                since: now,
-                partial_at: now,
-                late_at,
-                overdue_at: now + OVERDUE,
-            }
+        self.awaited = entry.map(|entry| Awaited {
+            entry,
+            stripe: self.tail.stripe_of(entry),
+            since: now,
+            partial_at: now,
+            asked_at: now,
+            late_at: now + self.silence_min(),
+            overdue_at: now + OVERDUE,
         });
     }
 
-    /// Returns how long the bookie of a stripe may be silent while its entry is awaited.
-    fn lateness(&self, stripe: usize) -> Duration {
-        // A near bookie was chosen for its rack and not for its speed, so another bookie is tried sooner.
-        let most = if self.tail.is_pushed_from_near() { HEDGING_DELAY } else { Duration::MAX };
-        self.stripes[stripe].lateness().min(most)
+    /// Returns the shortest time after which any bookie is late.
+    fn silence_min(&self) -> Duration {
+        HEDGING_DELAY.min(self.reader.connections.deadlines().read)
     }
 
     /// Gives a busy bookie more time for the awaited entry. Another bookie would have to queue the read again.
     pub(super) fn on_busy(&mut self, stripe: usize) {
-        let late_at = Instant::now() + self.lateness(stripe);
         if let Some(awaited) = &mut self.awaited
             && awaited.stripe == stripe
             && awaited.since.elapsed() < OVERDUE
         {
-            awaited.late_at = awaited.late_at.max(late_at);
+            awaited.asked_at = Instant::now();
         }
     }
 
     /// Notes that a stripe gets another stream from an entry on. Returns how often its bookie has to say that it is busy.
-    pub(super) fn on_new_stream(&mut self, stripe: usize, from: EntryId) -> u32 {
+    pub(super) fn on_new_stream(&mut self, from: EntryId) -> u32 {
         if let Some(awaited) = self.awaited.as_mut().filter(|awaited| awaited.entry == from) {
-            awaited.late_at = Instant::now() + self.stripes[stripe].lateness();
+            awaited.restart(Instant::now());
         }
-        notice_interval_ms(self.lateness(stripe).min(self.reader.connections.deadlines().read))
+        notice_interval_ms(self.silence_min())
+    }
+}
+
+impl Awaited {
+    /// Begins the wait for a bookie.
+    fn restart(&mut self, now: Instant) {
+        self.asked_at = now;
+        self.late_at = now + HEDGING_DELAY;
     }
 }
