@@ -73,7 +73,7 @@ pub enum Error {
     #[error("another consumer has moved the cursor {0}; read it again")]
     CursorMoved(String),
     /// Too few bookies are reachable or writable. The message gives the cause; retry when it is resolved.
-    #[error("{0}; retry when this is resolved")]
+    #[error("{0}{advice}", advice = retry_advice(.0))]
     NotEnoughBookies(String),
     /// The ledger was never created, or was deleted more than an hour ago. Check the id.
     #[error("ledger {0} does not exist")]
@@ -523,6 +523,14 @@ const fn ends_with_doubt(why: &[u8]) -> bool {
         (why, suffix) = (why_rest, suffix_rest);
     }
     suffix.is_empty()
+}
+
+fn retry_advice(shortage: &str) -> &'static str {
+    if shortage.contains(crate::placement::IMPOSSIBLE) {
+        ""
+    } else {
+        "; retry when this is resolved"
+    }
 }
 
 fn recovery_advice(ledger: LedgerId, why: &RecoveryError) -> String {

@@ -10,9 +10,12 @@ use inkfast_protocol::{Group, LedgerMetadata, Placement, Places, Replication};
 
 use crate::Error;
 
+pub use advice::lack_of_spare;
+pub(crate) use advice::{IMPOSSIBLE, for_impossible_rule};
 pub use choose::{Candidate, Purpose, Vacancies, ensemble, improvement, replacements};
 pub use degraded::first_ensemble;
 
+mod advice;
 mod choose;
 mod degraded;
 #[cfg(test)]

@@ -34,6 +34,8 @@ pub(crate) enum Cause {
     Incomplete(LedgerId),
     /// A setting of the application that is not used as it is.
     Setting,
+    /// A striped ledger has all bookies.
+    NoSpare,
 }
 
 impl Cause {

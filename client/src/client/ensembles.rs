@@ -6,6 +6,7 @@ use inkfast_protocol::{BookieId, LedgerMetadata, WriterId};
 
 use crate::clock::unix_time_ms;
 use crate::placement::{self, Rule, Site};
+use crate::warnings::{Cause, warn_once};
 use crate::{Client, Error};
 
 /// How many bookies that are not writable an error names.
@@ -51,6 +52,11 @@ impl Client {
         let candidates =
             registry.candidates_of(registered.iter().map(|(id, registration)| (*id, registration)));
         if let Ok(ensemble) = placement::ensemble(&candidates, rule) {
+            let admitted = candidates.iter().filter(|candidate| rule.admits(&candidate.site));
+            if let Some(warning) = placement::lack_of_spare(rule.replication, admitted.count()) {
+                warn_once!(self.connections(), Cause::NoSpare, "{warning}");
+            }
+
             // The writer needs the site of each of its bookies, even if that bookie goes down.
             for candidate in &candidates {
                 if ensemble.contains(&candidate.bookie) {
@@ -66,7 +72,7 @@ impl Client {
         let candidates =
             registry.candidates_of(running.map(|(id, entry)| (*id, &entry.registration)));
         let (ensemble, unwritable) = placement::first_ensemble(&candidates, &roster, rule)
-            .map_err(|error| explain_shortage(error, &roster))?;
+            .map_err(|error| explain_shortage(error, &roster, rule))?;
         for bookie in &ensemble {
             registry.note_site(*bookie, &Site::of(&roster.bookies[bookie].registration));
         }
@@ -84,8 +90,9 @@ impl Client {
     }
 }
 
-/// Adds to a shortage of bookies which of them are not writable, and why. Other errors are returned unchanged.
-fn explain_shortage(error: Error, roster: &Roster) -> Error {
+/// Adds to a shortage of bookies which of them are not writable and why, and whether the rule can be met at all. Other errors
+/// are returned unchanged.
+fn explain_shortage(error: Error, roster: &Roster, rule: Rule) -> Error {
     let Error::NotEnoughBookies(mut message) = error else { return error };
     let reasons = roster.bookies.iter().filter_map(|(bookie, entry)| {
         let state = if entry.is_running {
@@ -106,5 +113,10 @@ fn explain_shortage(error: Error, roster: &Roster) -> Error {
         }
     });
     message.extend(reasons.take(SHORTAGE_BOOKIES_MAX));
+
+    let sites = Vec::from_iter(roster.bookies.values().map(|entry| Site::of(&entry.registration)));
+    message.extend(
+        placement::for_impossible_rule(rule, sites.iter()).map(|advice| format!("; {advice}")),
+    );
     Error::NotEnoughBookies(message)
 }

@@ -5,15 +5,17 @@ use std::io::{IsTerminal, stdin};
 use std::pin::pin;
 use std::time::Duration;
 
+use inkfast::placement::lack_of_spare;
 use inkfast::{Bytes, Client, EntryId, LedgerWriter};
 use inkfast_protocol::metadata::{check_custom_key, check_custom_size};
 use inkfast_wire::shell::CommandLine;
 
+use crate::commands::advice::for_advice;
 use crate::commands::key_values::parse_key_value;
 use crate::commands::{ReplicationArgs, check_text};
 use crate::error::CommandError;
 use crate::input::{append_stdin, check_chunk_bytes, parse_size};
-use crate::output::{Progress, print_line};
+use crate::output::{Progress, note, print_line};
 
 /// The interval at which the progress line is updated.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -62,6 +64,7 @@ impl WriteArgs {
     }
 
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
+        self.warn_of_lacking_spare(client).await?;
         let options = self.replication.options()?.with_namespace(&self.namespace);
         let writer =
             client.create_ledger(options.with_custom_metadata(self.custom_metadata()?)).await?;
@@ -72,6 +75,21 @@ impl WriteArgs {
             client.close().await;
         } else {
             writer.close().await?;
+        }
+        Ok(())
+    }
+
+    async fn warn_of_lacking_spare(&self, client: &Client) -> Result<(), CommandError> {
+        let replication = self.replication.replication()?;
+        if replication.is_striped()
+            && let Some(running) = for_advice(client.catalog().registrations()).await
+        {
+            let group = self.replication.group.map(|group| group.to_string());
+            let usable =
+                running.iter().filter(|(_, it)| it.read_only.is_none() && it.group == group);
+            if let Some(warning) = lack_of_spare(replication, usable.count()) {
+                note(format_args!("warning: {warning}"));
+            }
         }
         Ok(())
     }
