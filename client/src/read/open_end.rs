@@ -65,7 +65,7 @@ impl LedgerReader {
     }
 
     pub(crate) async fn read_end_by(&self, search: EndSearch) -> Result<ReadEnd, Error> {
-        self.connections.runtime().run(self.find_read_end(search)).await
+        self.connections.runtime().run(self.find_read_end(|_| search == EndSearch::Brief)).await
     }
 
     /// Like [`read_end`](Self::read_end), with the retries of a read.
@@ -82,7 +82,7 @@ impl LedgerReader {
     ) -> Result<ReadEnd, Error> {
         let mut retries = Retries::new(self);
         loop {
-            match self.read_end().await {
+            match self.connections.runtime().run(self.find_read_end(&is_known_enough)).await {
                 Err(error) if error.is_temporary() && is_known_enough(self) => {
                     let last = self.known_end().last;
                     return Ok(ReadEnd { last, has_unconfirmed: false, may_be_incomplete: true });
@@ -104,7 +104,11 @@ impl LedgerReader {
         format!("if the writer has crashed, `recover_ledger` or `{command}` recovers them")
     }
 
-    async fn find_read_end(&self, search: EndSearch) -> Result<ReadEnd, Error> {
+    /// Searches once. The search is brief if `is_known_enough` accepts what the polling has found.
+    async fn find_read_end(
+        &self,
+        is_known_enough: impl Fn(&Self) -> bool,
+    ) -> Result<ReadEnd, Error> {
         // Without the metastore, the writer may be on other bookies than those that are asked.
         let knows_ensemble = self.refresh_metadata().await?;
         self.refresh_last_confirmed().await?;
@@ -113,7 +117,7 @@ impl LedgerReader {
 
         self.poll_until_confirmed(last_written, knows_ensemble).await?;
         let mut is_complete = self.covers(last_written);
-        if !is_complete && search == EndSearch::Thorough {
+        if !is_complete && !is_known_enough(self) {
             is_complete = self.is_writer_only_slow(last_written, knows_ensemble).await?
                 || self.covers(last_written);
         }
