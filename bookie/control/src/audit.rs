@@ -17,7 +17,7 @@ use inkfast_wire::{Backoff, Frame};
 use tokio::time::{Duration, Instant};
 
 use crate::bookies::{Bookie, Bookies};
-use crate::health::OpenLedgers;
+use crate::open_ledgers::OpenLedgers;
 use crate::writers::{self, Report};
 
 /// How many ledgers are verified together. This bounds the memory when no replica has a verdict, as after a recovery of

@@ -63,10 +63,10 @@ use crate::{audit, clocks, probe};
 use losses::Losses;
 
 pub use crate::logs::ArchivedLog;
+pub use crate::open_ledgers::OpenLedgers;
 pub use archive::ArchiveLag;
 pub use finding::{Finding, Severity};
 pub use members::{Member, Members};
-pub use open_ledgers::OpenLedgers;
 pub use readiness::Readiness;
 pub use stop::{Daemons, Objections, StopCheck};
 
@@ -78,7 +78,6 @@ pub(crate) mod losses;
 mod lost_ends;
 pub(crate) mod members;
 mod misplaced;
-mod open_ledgers;
 mod outage;
 mod readiness;
 mod recovery;

@@ -66,6 +66,7 @@ mod golden;
 pub mod health;
 pub mod listing;
 pub mod logs;
+mod open_ledgers;
 pub mod permissions;
 pub mod placement;
 pub mod planner;

@@ -43,7 +43,7 @@ impl OpenLedgers {
     }
 
     /// Returns the ledgers whose writer would have no ack quorum with a roster, even with spare bookies.
-    pub(super) fn unwritable(&self, roster: Roster) -> BTreeSet<LedgerId> {
+    pub(crate) fn unwritable(&self, roster: Roster) -> BTreeSet<LedgerId> {
         let failover = Failover::new(roster);
         let open = self.0.values().map(|(open, _)| open);
         open.filter(|open| !failover.can_write(open)).map(|open| open.id).collect()
