@@ -73,7 +73,7 @@ fn for_misplaced_command(typed: &str, usage: &str) -> Option<String> {
         }
         (Some("ledger"), "close" | "fence") => Some("use `inkfast ledger recover ID`, which fences and closes".to_owned()),
         (Some("bookie"), "recover") => Some(
-            "the cluster repairs the replicas of a lost bookie by itself: see `inkfast status`, and `inkfast bookie \
+            "the cluster repairs the replicas of a lost bookie automatically: see `inkfast status`, and `inkfast bookie \
              decommission` if it will not return"
                 .to_owned(),
         ),
@@ -187,7 +187,7 @@ mod tests {
         for (line, tip) in [
             ("ledger fence 7", "`inkfast ledger recover ID`"),
             ("ledger metadata 7", "`inkfast ledger show`"),
-            ("bookie recover n1", "by itself"),
+            ("bookie recover n1", "automatically"),
         ] {
             let text = refusal(&format!("inkfast {line}"));
             assert!(text.contains(tip), "{line}: {text}");

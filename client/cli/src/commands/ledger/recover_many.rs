@@ -86,12 +86,7 @@ enum Outcome {
 
 impl RecoverMany {
     pub(super) async fn run(self, client: &Client) -> Result<(), CommandError> {
-        // The default namespace also has the segments of logs, which have grants of their own.
-        let plain_namespace = self.namespace.as_deref().filter(|namespace| *namespace != "default");
-        let right = if self.dry_run { Right::Read } else { Right::Write };
-        if let Some(denial) = denial(client, plain_namespace, &[right]).await {
-            return Err(denial.into());
-        }
+        self.check_permission(client).await?;
         let Found { selected, left_open } = self.select(client).await?;
         let mut ledgers = Vec::new();
         let progress = Progress::bar("recovering ledgers");
@@ -134,6 +129,21 @@ impl RecoverMany {
                 counted(failed, "ledger")
             ))),
         }
+    }
+
+    /// Fails if the client may not recover the ledgers of the namespace, because a scan would just omit them.
+    async fn check_permission(&self, client: &Client) -> Result<(), Error> {
+        let namespace = self.namespace.as_deref();
+        let right = if self.dry_run { Right::Read } else { Right::Write };
+        let Some(denial) = denial(client, namespace, &[right]).await else { return Ok(()) };
+        // The default namespace also has the segments of logs, which have grants of their own.
+        if namespace != Some("default") {
+            return Err(denial);
+        }
+        note(format_args!(
+            "warning: the plain ledgers of this namespace cannot be recovered: {denial}"
+        ));
+        Ok(())
     }
 
     /// Returns the ledgers to recover. An open one must be without its writer in two scans, `GRACE` apart.
