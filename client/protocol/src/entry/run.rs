@@ -138,7 +138,9 @@ impl Run {
         for part in self.parts().filter(|part| is_selected(part.header.entry)) {
             builder.push(part.header, part.payload, &mut on_run);
         }
-        builder.finish().into_iter().for_each(on_run);
+        if let Some(run) = builder.finish() {
+            on_run(run);
+        }
     }
 
     /// Unpacks one entry, if the run contains it.

@@ -76,7 +76,10 @@ impl Writer {
         let first_unconfirmed = EntryId::after(self.last_add_confirmed);
         let end = self.written_end(first_unconfirmed);
         assert!(end <= self.sent_end(), "an entry would be confirmed before it was sent");
-        let Some(last) = end.previous().filter(|_| end > first_unconfirmed) else { return };
+        if end <= first_unconfirmed {
+            return;
+        }
+        let Some(last) = end.previous() else { return };
 
         while self.pending.front().is_some_and(|run| run.last() < last) {
             self.pending.pop_front();
