@@ -165,7 +165,7 @@ impl LedgerReader {
         Ok(())
     }
 
-    /// Returns whether a writer is connected, and so many bookies lack the next entry that it cannot be confirmed yet.
+    /// Returns whether a writer is connected, and the next entry cannot have reached its ack quorum yet.
     ///
     /// With an ack quorum of 2 of 3, entry 80 may be on one fast disk for seconds. If the other two bookies respond
     /// without it, the read is complete. If one is silent, the writer is waiting for it too, and replaces it within the

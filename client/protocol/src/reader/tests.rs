@@ -1,4 +1,4 @@
-//! Reads from bookies that lack entries, fail, are late, and respond in any order.
+//! Reads from bookies that have missing replicas, fail, are late, and respond in any order.
 
 use std::collections::BTreeSet;
 

@@ -110,7 +110,7 @@ pub(super) async fn ledger(client: &Client, monitor: &Monitor, parameters: &Para
     })
 }
 
-/// Returns the sorted ids of the bookies that lack entries of a ledger. Without a check of the cluster, there are none.
+/// Returns the sorted ids of the bookies with missing replicas of a ledger. Without a cluster check, there are none.
 pub(super) fn missing_on(ledger: LedgerId, health: Option<&Health>) -> Vec<String> {
     let lacking = health.into_iter().flat_map(|health| health.bookies.that_lack(ledger));
     let mut bookies: Vec<_> = lacking.map(|bookie| bookie.id.to_string()).collect();
