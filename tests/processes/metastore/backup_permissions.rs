@@ -62,6 +62,8 @@ fn a_restore_stops_if_it_may_not_read_the_newest_backup() {
     assert_stops(restore);
     assert_stops("metastore backup --inspect backups");
 
+    // The backup may end with a change that is not mirrored, and only a mirrored change takes the mirrors beyond it.
+    cluster.cli.run(&["log", "write", "payments"]).expect_success();
     // A recovery takes its metadata from a mirror, if a readable source leads to the bookies.
     let recover = "metastore recover --dry-run backups";
     let mut warnings = String::new();
