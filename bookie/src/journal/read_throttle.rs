@@ -35,6 +35,8 @@ pub(super) const LONG_READS_MAX: u32 = 4;
 const ACCESS_COST_BYTES: u32 = 32 << 10;
 /// A read stops counting after this time, so that one that hangs on a bad sector does not stop the others.
 const COUNTED_TIME_MAX: Duration = Duration::from_secs(1);
+/// A disk that reads more slowly than this counts as hanging.
+const BYTES_PER_SECOND_MIN: u32 = 8 << 20;
 /// How often the next read checks whether that time has passed, or the limit has ended.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -205,6 +207,18 @@ impl ReadThrottle {
         fitting.clamp(ACCESSES_MIN, if is_long { ACCESSES_MIN } else { ACCESSES_MAX }) as usize
     }
 
+    /// Returns whether the admitted reads are too long to have completed on a slow disk.
+    ///
+    /// For example, a volume of 10 MB/s completes no read of 1 MiB within a client's hedging delay of 100 ms. If that
+    /// counted as a hang, the client would ask a second bookie, whose volume would read the same entries.
+    pub(crate) fn is_transferring(&self) -> bool {
+        let disk = self.disk.lock();
+        let Some(&(began, _)) = disk.counted.values().next() else { return false };
+        let progressed_at = disk.last_read_end.map_or(began, |end| end.max(began));
+        let transfer_time = Duration::from_secs(disk.admitted_bytes.into()) / BYTES_PER_SECOND_MIN;
+        progressed_at.elapsed() < transfer_time
+    }
+
     /// Returns how many admitted reads have ended, without the steps of scans.
     pub(crate) fn completed_reads(&self) -> u64 {
         self.completed_reads.load(Ordering::Relaxed)
@@ -305,6 +319,17 @@ mod tests {
             (0..50).for_each(|_| throttle.on_accesses(Duration::from_micros(each_micros)));
             let admitted = admit_all(&throttle, ReadKind::Short, 1024);
             assert_eq!((admitted.len(), throttle.accesses_per_read(false)), expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_long_read_excuses_a_silent_disk_and_only_for_a_while() {
+        let throttle = ReadThrottle::new();
+        assert!(!throttle.is_transferring());
+        for (bytes, millis, expected) in [(1024, 20, false), (MIB, 110, true), (MIB, 200, false)] {
+            let _read = throttle.admit(ReadKind::Long, bytes).await;
+            sleep(millis * MILLISECOND).await;
+            assert_eq!(throttle.is_transferring(), expected, "{bytes} bytes after {millis} ms");
         }
     }
 

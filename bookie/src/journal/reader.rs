@@ -346,6 +346,8 @@ impl OpenSegments {
             // The segment's header, at offset 0, is corrupt.
             Ok(None) => Err(corrupt(number, 0)),
             Ok(Some(segment)) => {
+                // The kernel's read-ahead can be as large as 64 MiB, and would pass the throttle.
+                segment.file.disable_read_ahead();
                 let segment = Arc::new(segment);
                 let mut open = self.open.lock();
                 if open.len() >= OPEN_SEGMENTS_MAX {

@@ -136,7 +136,9 @@ impl Outbox<'_> {
         loop {
             let reads_before = store.completed_reads();
             sleep(interval).await;
-            let is_busy = store.completed_reads() != reads_before || self.memory.waits_for_others();
+            let is_busy = store.completed_reads() != reads_before
+                || store.is_transferring()
+                || self.memory.waits_for_others();
             // If the queue is full, other frames are on their way to the client, so we skip the notice.
             if is_busy && let Ok(room) = self.queue.try_reserve() {
                 let mut frames = FrameBatch::default();

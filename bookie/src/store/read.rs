@@ -76,6 +76,9 @@ impl Store {
     ) -> impl Stream<Item = Vec<ReadPart>> + Send + 'a {
         let locations = runs.iter().filter_map(|run| run.location.as_ref().ok());
         let records: Vec<_> = locations.map(|location| location.record).collect();
+        if !options.is_urgent {
+            self.reader.note_dense_blocks(ledger, &records);
+        }
 
         // A job is a group of records that one call of the reader reads. Several jobs run at once, and return in order.
         let mut next_record = 0;
@@ -102,6 +105,11 @@ impl Store {
     /// Returns a number that grows while the disk completes reads.
     pub(crate) fn completed_reads(&self) -> u64 {
         self.reader.throttle().completed_reads()
+    }
+
+    /// Returns whether the disk has reads that it cannot be expected to have completed yet.
+    pub(crate) fn is_transferring(&self) -> bool {
+        self.reader.throttle().is_transferring()
     }
 
     /// Reads some runs. `records` has the record of each run that has a location, in the same order.

@@ -142,6 +142,9 @@ pub trait DiskFile: Send + Sync {
     /// Evicts this range from the page cache, so that the next read comes from the disk. This is
     /// only a hint, and has no effect on systems other than Linux.
     fn forget(&self, offset: u64, bytes: u64);
+    /// Makes reads through this handle fetch only the pages that they ask for. This is only a hint, and has no effect
+    /// on systems other than Linux.
+    fn disable_read_ahead(&self) {}
     /// Syncs the file and [evicts](Self::forget) it from the page cache, so that reads return what is on
     /// the disk. Call it when reopening a file that is read through the cache.
     ///

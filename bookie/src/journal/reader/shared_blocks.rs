@@ -1,9 +1,12 @@
-//! Loads a block of a segment into the page cache if the readers of several ledgers want records from it.
+//! The bookie's read-ahead: loads a block of a segment into the page cache if many small accesses share it.
 //!
-//! For example, 64 logs of 1 KiB records were written together, and are now replayed. A block of 256 KiB has about 240
-//! records, which would take 240 accesses. The whole block costs a cloud volume as much as six. But a log that is read
-//! alone has only four records there. So we load a block only for several ledgers, and only once their accesses would
-//! cost as much as the block. If nobody else comes, that at most doubles the cost.
+//! A block of 256 KiB costs a cloud volume as much as six accesses. It has about 240 records of 1 KiB:
+//!
+//! - If 4 logs were written together, the replay of one needs 60 accesses there. The block is *dense* for that read,
+//!   and is loaded before the first of them.
+//! - If 64 logs were written together, each has only four records there. So we load the block only if several ledgers
+//!   are read, and only once their accesses would cost as much as the block. If nobody else comes, that at most doubles
+//!   the cost.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -18,8 +21,8 @@ use crate::journal::read_throttle::ReadKind;
 
 /// The size of a block. Cloud volumes count up to this much as one operation.
 const SHARED_BLOCK_BYTES: u32 = 256 << 10;
-/// A block is loaded once it would take this many accesses.
-const ACCESSES_PER_BLOCK: u32 = 6;
+/// A block costs as much as this many accesses.
+const ACCESSES_PER_BLOCK: usize = 6;
 /// Longer accesses are efficient on their own.
 const SMALL_ACCESS_BYTES_MAX: u32 = 16 << 10;
 /// The most blocks that are tracked. They cover 2 GiB, and take about 1.5 MiB.
@@ -37,9 +40,17 @@ struct Block {
 struct Demand {
     first_ledger: LedgerId,
     has_other_ledgers: bool,
-    accesses: u32,
+    accesses: usize,
+    /// Whether a single read needs more accesses than the block costs.
+    is_dense: bool,
     /// One reader loads the block, and the others wait for it.
     loaded: Arc<OnceCell<()>>,
+}
+
+impl Demand {
+    const fn is_worth_loading(&self) -> bool {
+        self.is_dense || (self.has_other_ledgers && self.accesses >= ACCESSES_PER_BLOCK)
+    }
 }
 
 /// The blocks that were accessed recently.
@@ -51,8 +62,8 @@ pub(super) struct SharedBlocks {
 }
 
 impl SharedBlocks {
-    /// Counts an access, and returns the demand for its block.
-    fn note_access(&mut self, ledger: LedgerId, block: Block, now: Instant) -> &Demand {
+    /// Notes that a ledger is read in a block, and returns the demand for that block.
+    fn demand(&mut self, ledger: LedgerId, block: Block, now: Instant) -> &mut Demand {
         while let Some(&(accessed_at, oldest)) = self.by_age.front()
             && (self.by_age.len() >= BLOCKS_MAX || now - accessed_at > BLOCK_AGE_MAX)
         {
@@ -60,23 +71,37 @@ impl SharedBlocks {
             self.demands.remove(&oldest);
         }
 
-        let demand = self.demands.entry(block).or_insert_with(|| Demand {
-            first_ledger: ledger,
-            has_other_ledgers: false,
-            accesses: 0,
-            loaded: Arc::default(),
-        });
-        if demand.accesses == 0 {
+        let demand = self.demands.entry(block).or_insert_with(|| {
             self.by_age.push_back((now, block));
-        }
-        demand.accesses = demand.accesses.saturating_add(1);
+            Demand {
+                first_ledger: ledger,
+                has_other_ledgers: false,
+                accesses: 0,
+                is_dense: false,
+                loaded: Arc::default(),
+            }
+        });
         demand.has_other_ledgers |= ledger != demand.first_ledger;
         demand
     }
 }
 
 impl Reader {
-    /// Prepares a read of these records: loads the blocks that readers of other ledgers want too.
+    /// Finds the dense blocks of a whole read. Call it before the read is divided into jobs.
+    pub(crate) fn note_dense_blocks(&self, ledger: LedgerId, locations: &[RecordLocation]) {
+        if locations.len() <= ACCESSES_PER_BLOCK {
+            return;
+        }
+        let now = Instant::now();
+        let blocks: Vec<Block> = self.blocks_of_small_accesses(locations).collect();
+        for same_block in blocks.chunk_by(Block::eq) {
+            if same_block.len() > ACCESSES_PER_BLOCK {
+                self.shared_blocks.lock().demand(ledger, same_block[0], now).is_dense = true;
+            }
+        }
+    }
+
+    /// Prepares a job that reads these records: loads those of their blocks that are worth it.
     pub(crate) async fn load_shared_blocks(&self, ledger: LedgerId, locations: &[RecordLocation]) {
         for (block, loaded) in self.blocks_to_load(ledger, locations) {
             loaded.get_or_init(|| self.load_block(block)).await;
@@ -91,21 +116,30 @@ impl Reader {
     ) -> BTreeMap<Block, Arc<OnceCell<()>>> {
         let now = Instant::now();
         let mut wanted = BTreeMap::new();
-        for access in accesses(locations, SKIPPED_BYTES_MAX) {
-            let is_cached = self.tail_cache.read().find(access[0]).is_some();
-            if is_cached || access_bytes(access) > SMALL_ACCESS_BYTES_MAX {
-                continue;
-            }
-            let RecordLocation { segment, offset, .. } = access[0];
-            let block = Block { segment, start: offset - offset % SHARED_BLOCK_BYTES };
+        for block in self.blocks_of_small_accesses(locations) {
             let mut blocks = self.shared_blocks.lock();
-            let demand = blocks.note_access(ledger, block, now);
-            let is_worth = demand.has_other_ledgers && demand.accesses >= ACCESSES_PER_BLOCK;
-            if is_worth && !demand.loaded.initialized() {
+            let demand = blocks.demand(ledger, block, now);
+            demand.accesses += 1;
+            if demand.is_worth_loading() && !demand.loaded.initialized() {
                 wanted.insert(block, Arc::clone(&demand.loaded));
             }
         }
         wanted
+    }
+
+    /// Returns the block of each small disk access that these records need.
+    fn blocks_of_small_accesses(
+        &self,
+        locations: &[RecordLocation],
+    ) -> impl Iterator<Item = Block> {
+        accesses(locations, SKIPPED_BYTES_MAX)
+            .filter(|access| access_bytes(access) <= SMALL_ACCESS_BYTES_MAX)
+            .map(|access| access[0])
+            .filter(|first| self.tail_cache.read().find(*first).is_none())
+            .map(|first| Block {
+                segment: first.segment,
+                start: first.offset - first.offset % SHARED_BLOCK_BYTES,
+            })
     }
 
     /// Reads a block through the page cache, in as many parts as the throttle requires.

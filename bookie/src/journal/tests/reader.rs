@@ -191,7 +191,7 @@ async fn a_long_access_is_divided_beside_a_writer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_block_is_loaded_once_and_only_for_many_accesses_of_several_ledgers() {
+async fn a_block_is_loaded_once_for_a_dense_read_or_many_accesses_of_several_ledgers() {
     let (disk, mut writer) = new_journal();
     let all = locations(&write(&mut writer, &[vec![1000; 200]], None));
     let reader = reader(&disk);
@@ -200,10 +200,13 @@ async fn a_block_is_loaded_once_and_only_for_many_accesses_of_several_ledgers() 
         let records = all.iter().copied().skip(ledger.into()).step_by(10);
         let records: Vec<_> = records.take(count).collect();
         let before = disk.reads();
-        reader.load_shared_blocks(LedgerId::new(ledger.into()).unwrap(), &records).await;
+        let ledger = LedgerId::new(ledger.into()).unwrap();
+        reader.note_dense_blocks(ledger, &records);
+        reader.load_shared_blocks(ledger, &records).await;
         disk.reads() - before
     };
-    assert_eq!([loads(1, 20).await, loads(2, 20).await, loads(3, 20).await], [0, 1, 0]);
+    assert_eq!([loads(1, 4).await, loads(1, 4).await], [0, 0]);
+    assert_eq!([loads(1, 20).await, loads(2, 20).await], [1, 0]);
     // By now, the page cache may have evicted the block.
     tokio::time::advance(Duration::from_secs(60)).await;
     assert_eq!([loads(1, 2).await, loads(2, 2).await, loads(3, 2).await], [0, 0, 1]);

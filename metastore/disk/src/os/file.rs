@@ -111,6 +111,10 @@ impl DiskFile for OsFile {
         let _ = system::evict(&self.file, offset, Some(bytes));
     }
 
+    fn disable_read_ahead(&self) {
+        system::disable_read_ahead(&self.file);
+    }
+
     fn len_bytes(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }
@@ -211,6 +215,29 @@ mod tests {
         assert_eq!(file.read_blocks(1, &mut buffer).unwrap(), 3);
         assert_eq!(&buffer, b"bcd");
         assert_eq!(is_direct(&file), !is_refused);
+    }
+
+    #[test]
+    fn without_read_ahead_sequential_reads_fetch_only_their_pages() {
+        let fetched_bytes = || {
+            let counters = std::fs::read_to_string("/proc/thread-self/io").ok()?;
+            counters
+                .lines()
+                .find_map(|line| line.strip_prefix("read_bytes: ")?.parse::<usize>().ok())
+        };
+        let file = os_file(tempfile::tempfile().unwrap());
+        file.write_at(0, &vec![7; 4 << 20]).unwrap();
+        file.drop_lost_pages().unwrap();
+        file.disable_read_ahead();
+
+        // Some kernels are built without these counters.
+        let Some(before) = fetched_bytes() else { return };
+        let mut buffer = vec![0; 64 << 10];
+        for number in 0..4 {
+            file.read_at(number * buffer.len() as u64, &mut buffer).unwrap();
+        }
+        let fetched = fetched_bytes().unwrap() - before;
+        assert!(fetched < 5 * buffer.len(), "{fetched} bytes");
     }
 
     /// `/dev/null` has no direct I/O, accepts every write, and fails every sync.

@@ -46,6 +46,11 @@ pub(super) fn evict(file: &File, offset: u64, bytes: Option<u64>) -> io::Result<
     Ok(fadvise(file, start, length.and_then(NonZeroU64::new), Advice::DontNeed)?)
 }
 
+pub(super) fn disable_read_ahead(file: &File) {
+    // Reads work with read-ahead, too.
+    let _ = fadvise(file, 0, None, Advice::Random);
+}
+
 pub(super) fn request_huge_pages(memory: &MmapMut) {
     // Ordinary pages work, too.
     let _ = memory.advise(memmap2::Advice::HugePage);
