@@ -20,6 +20,7 @@ from .cluster import WAIT, Cluster
 from .disaster import Disaster
 from .health import HealthWatch
 from .imports import Imports
+from .ledgers import REPLICATION, StripedLedgers
 from .operators import LONG_RUN, ClientOperator, ServerOperator, scale_of
 from .processes import DEADLINE, Failure, Supervisor, for_each, report, until, within
 from .resources import ResourceWatch, require_no_panics
@@ -55,11 +56,12 @@ class Soak:
         self.workloads = Workloads(self.context, arguments.rate << 10, scale_of(self.seconds))
         self.service = Service(self.context, max(2, arguments.tenants))
         self.imports = Imports(self.context, arguments.rate << 10, scale_of(self.seconds))
+        self.ledgers = StripedLedgers(self.context)
         self.logs = [*self.workloads.logs, *self.service.logs, *self.imports.logs]
         self.s3 = S3(self.supervisor, processes, home)
         # Each pass stores an object for each active log.
         self.archiver = Archiver(self.cluster, interval=max(2, arguments.tenants // 10))
-        programs = [*self.workloads.identities(), self.service.identity, self.archiver.identity]
+        programs = [*self.workloads.identities(), self.service.identity, self.archiver.identity, self.ledgers.identity]
         programs += [importer.identity for importer in self.imports.importers]
         self.access = Access(self.cluster, programs)
         self.health = HealthWatch(self.cluster)
@@ -116,7 +118,8 @@ class Soak:
         # These need upgraded servers. After the roll, a trim of the log `archive` has something to delete.
         await self.cluster.run("log", "roll", "archive")
         until_ending += [spawn(intruder.run()) for intruder in workloads.intruders]
-        await self.cluster.run("log", "options", "archive", "--survive-rack-loss", "--segment-bytes", "256KiB")
+        await self.cluster.run("log", "options", "archive", *REPLICATION, "--segment-bytes", "256KiB")
+        until_ending.append(spawn(self.ledgers.run()))
         await self.cluster.run("bookie", "repairs", "--delay", "5s")
         spawn(self.health.watch_status())
         spawn(self.health.watch_metrics())
@@ -205,6 +208,7 @@ class Soak:
         log.verify(end)
 
     def _summarise(self) -> None:
+        report(f"striped ledgers: {self.ledgers.verified_ledgers} with {self.ledgers.verified_entries} entries")
         groups = {f"log {log.name}": [log] for log in (*self.workloads.logs, *self.imports.logs)}
         groups["tenants"] = self.service.logs
         for name, logs in groups.items():

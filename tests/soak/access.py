@@ -29,6 +29,8 @@ class Identity:
 
     name: str
     grants: Permissions
+    # The keys of these are namespaces of plain ledgers.
+    namespace_grants: Permissions = field(default_factory=dict)
     # The permissions that the program lacks, and tries to use on purpose.
     intended_denials: Permissions = field(default_factory=dict)
     # Whether only processes of the earlier release use this certificate.
@@ -65,6 +67,9 @@ class Access:
         for pattern, permissions in identity.grants.items():
             options = [f"--{permission}" for permission in permissions]
             await self.cluster.run("access", "grant", identity.name, pattern, *options)
+        for namespace, permissions in identity.namespace_grants.items():
+            options = [f"--{permission}" for permission in permissions]
+            await self.cluster.run("access", "grant", identity.name, namespace, "--namespace", *options)
 
     async def _write_first_log(self) -> None:
         config = self.cluster.config(FIRST_LOG_OWNER)

@@ -92,7 +92,7 @@ class Cluster:
         return self.home / f"{identity}.toml"
 
     async def deploy(self, identities: list[str]) -> None:
-        """Follows bookie/docs/deploy.md, with one bookie in the first rack and two in each of the others."""
+        """Follows bookie/docs/deploy.md, with two bookies in each rack, and a third in the last one."""
         self.identities = identities
         library = await self._preload(Path(__file__).with_name("host.c"), "metastore", "bookie")
         self.names.mkdir()
@@ -133,7 +133,7 @@ class Cluster:
         self.config("admin").write_text(f'{metastore}certs = "certs"\n')
         for identity in self.identities:
             self.config(identity).write_text(f'{metastore}certs = "certs-clients"\nidentity = "{identity}"\n')
-        await asyncio.gather(*(self.add_bookie(rack) for rack in (*RACKS, *RACKS[1:])))
+        await asyncio.gather(*(self.add_bookie(rack) for rack in (*RACKS, *RACKS, RACKS[-1])))
         await self.run("status", *WAIT)
 
     def distribute(self, *patterns: str) -> None:

@@ -86,8 +86,8 @@ class Operator:
 class ServerOperator(Operator):
     """Follows the manuals. Between operations it waits only for `can-stop`.
 
-    Leaks need time to show. So the two daemons of the first rack are frozen but not restarted, and the restores, which
-    replace all members, end after three rounds.
+    Leaks need time to show. So the first member and the first bookie are frozen but not restarted, and the restores,
+    which replace all members, end after three rounds.
 
     A colleague starts some of the same commands, and is paused in them.
     """
