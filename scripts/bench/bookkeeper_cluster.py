@@ -1,9 +1,9 @@
-"""Apache BookKeeper: ZooKeeper and three bookies, with a synced journal and without TLS. A log is a ledger."""
+"""Apache BookKeeper: ZooKeeper and bookies, with a synced journal and without TLS. A log is a ledger."""
 
 import os
 import time
 
-from loads import Appends, System
+from loads import Appends, Quorums, System
 from processes import Process, Processes, build_client, free_ports
 
 JVM_OPTIONS = [
@@ -43,11 +43,13 @@ BOOKIE_SETTINGS = {
 class BookKeeper(System):
     name = "BookKeeper"
 
-    def __init__(self, client: Process) -> None:
+    def __init__(self, client: Process, bookies: dict[int, Process]) -> None:
         self.client = client
+        # The keys are ports.
+        self.bookies = bookies
 
     def append(self, load: Appends, seconds: int) -> tuple[float, float]:
-        rate, p99_us = self.client.ask(load.record_bytes, load.window, load.logs, seconds)
+        rate, p99_us = self.client.ask("append", load.quorums, load.record_bytes, load.window, load.logs, seconds)
         return rate, p99_us
 
     def settle(self) -> None:
@@ -60,9 +62,9 @@ def build() -> str:
     return build_client("bookkeeper")
 
 
-def start(processes: Processes) -> list[System]:
+def start(processes: Processes, bookie_count: int = 3) -> BookKeeper:
     java = ["java", *JVM_OPTIONS, "-cp", build()]
-    port, *bookie_ports = free_ports(4)
+    port, *bookie_ports = free_ports(1 + bookie_count)
     zookeeper = {
         "dataDir": processes.home / "zookeeper",
         "clientPort": port,
@@ -73,7 +75,7 @@ def start(processes: Processes) -> list[System]:
     file = processes.write_properties("zoo.cfg", zookeeper)
     processes.start("zookeeper", *java, "org.apache.zookeeper.server.ZooKeeperServerMain", file).wait_for_port(port)
     metadata = f"zk+hierarchical://127.0.0.1:{port}/ledgers"
-    bookies = []
+    bookies = {}
     for number, bookie_port in enumerate(bookie_ports):
         settings = {
             "metadataServiceUri": metadata,
@@ -85,12 +87,14 @@ def start(processes: Processes) -> list[System]:
         if number == 0:
             shell = "org.apache.bookkeeper.bookie.BookieShell"
             processes.start("init", *java, shell, "-conf", file, "initnewcluster").wait_for_success()
-        bookies.append(processes.start(f"bookie-{number}", *java, "org.apache.bookkeeper.server.Main", "--conf", file))
-    for bookie, bookie_port in zip(bookies, bookie_ports, strict=True):
+        server = "org.apache.bookkeeper.server.Main"
+        bookies[bookie_port] = processes.start(f"bookie-{number}", *java, server, "--conf", file)
+    for bookie_port, bookie in bookies.items():
         bookie.wait_for_port(bookie_port)
-    system = BookKeeper(processes.start("bookkeeper-client", *java, "BookKeeperLoad", metadata, has_pipes=True))
+    client = processes.start("bookkeeper-client", *java, "BookKeeperLoad", metadata, has_pipes=True)
+    system = BookKeeper(client, bookies)
     # After this minute, the rate no longer grows.
     for record_bytes, window in [(1024, 1000), (128, 1000), (128, 8)] * 4:
-        system.append(Appends("", record_bytes, window), 4)
+        system.append(Appends("", record_bytes, window, quorums=Quorums(ensemble=bookie_count)), 4)
     system.settle()
-    return [system]
+    return system

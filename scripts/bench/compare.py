@@ -11,8 +11,6 @@ INKFAST is the path of the command; without it, the command is built with the pa
 import argparse
 import json
 import os
-import signal
-import subprocess
 import sys
 import tempfile
 from collections.abc import Callable
@@ -22,15 +20,15 @@ from pathlib import Path
 import bookkeeper_cluster
 import kafka_cluster
 import report
-from inkfast_cluster import InkfastCluster
+from inkfast_cluster import InkfastCluster, find_inkfast
 from loads import APPENDS, INKFAST, READS, Sample, System
-from processes import TARGET, Processes, note
+from processes import TARGET, Processes, note, run_script
 
 # Each of these starts a cluster, and returns the configurations that it can measure.
 PEERS: dict[str, Callable[[Processes], list[System]]] = {
     "kafka": lambda processes: kafka_cluster.start(processes, has_tls=False),
     "kafka-tls": lambda processes: kafka_cluster.start(processes, has_tls=True),
-    "bookkeeper": bookkeeper_cluster.start,
+    "bookkeeper": lambda processes: [bookkeeper_cluster.start(processes)],
 }
 
 
@@ -46,13 +44,6 @@ def parse_arguments() -> argparse.Namespace:
     if arguments.rounds < 1 or arguments.seconds < 1:
         parser.error("--rounds and --seconds must be at least 1")
     return arguments
-
-
-def find_inkfast() -> Path:
-    if path := os.environ.get("INKFAST"):
-        return Path(path).resolve(strict=True)
-    subprocess.run(["cargo", "build", "--release", "--locked", "-p", "inkfast-cli"], cwd=TARGET, check=True)
-    return TARGET.parent / "release/inkfast"
 
 
 def measure(peer: str, inkfast: Path, rounds: int, seconds: int, save: Callable[[Sample], None]) -> None:
@@ -113,9 +104,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    # The exception ends the servers, and removes their data.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    try:
-        main()
-    except (OSError, RuntimeError, subprocess.SubprocessError) as error:
-        sys.exit(f"error: {error}")
+    run_script(main)

@@ -6,6 +6,16 @@ INKFAST = "Inkfast"
 
 
 @dataclass(frozen=True)
+class Quorums:
+    ensemble: int = 3
+    write: int = 3
+    ack: int = 2
+
+    def __str__(self) -> str:
+        return f"{self.ensemble}/{self.write}/{self.ack}"
+
+
+@dataclass(frozen=True)
 class Appends:
     """A client keeps a window of records in flight, and appends to its logs in turn."""
 
@@ -13,6 +23,7 @@ class Appends:
     record_bytes: int
     window: int
     logs: int = 1
+    quorums: Quorums = Quorums()
 
 
 @dataclass(frozen=True)

@@ -3,11 +3,12 @@
 import contextlib
 import os
 import select
+import signal
 import socket
 import subprocess
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
@@ -18,6 +19,15 @@ TIMEOUT = 300
 
 def note(text: str) -> None:
     print(time.strftime("%H:%M:%S"), text, file=sys.stderr, flush=True)
+
+
+def run_script(main: Callable[[], None]) -> None:
+    # The exception ends the servers, and removes their data.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    try:
+        main()
+    except (OSError, RuntimeError, subprocess.SubprocessError) as error:
+        sys.exit(f"error: {error}")
 
 
 def build_client(peer: str) -> str:
@@ -41,6 +51,7 @@ class Process:
 
     def __init__(self, log: Path, command: list[str | Path], has_pipes: bool) -> None:
         self.log = log
+        self.command = command
         environment = {name: value for name, value in os.environ.items() if name != "INKFAST_CONFIG"}
         with log.open("w") as file:
             output = subprocess.PIPE if has_pipes else file
@@ -48,8 +59,11 @@ class Process:
                 command, stdin=subprocess.PIPE, stdout=output, stderr=file, env=environment, text=True
             )
 
-    def ask(self, *words: object) -> list[float]:
+    def send(self, *words: object) -> None:
         print(*words, file=self.child.stdin, flush=True)
+
+    def ask(self, *words: object) -> list[float]:
+        self.send(*words)
         return [float(word) for word in self.next_line().split()]
 
     def next_line(self) -> str:
@@ -70,6 +84,10 @@ class Process:
         if self.child.wait(TIMEOUT) != 0:
             raise self.failure("has failed")
 
+    def kill(self) -> None:
+        self.child.kill()
+        self.child.wait()
+
     def failure(self, what: str) -> RuntimeError:
         return RuntimeError(f"the process {self.log.stem} {what}:\n{self.log.read_text()[-3000:]}")
 
@@ -83,8 +101,7 @@ class Processes(contextlib.ExitStack):
 
     def start(self, name: str, *command: str | Path, has_pipes: bool = False) -> Process:
         process = Process(self.home / f"{name}.log", list(command), has_pipes)
-        self.callback(process.child.wait)
-        self.callback(process.child.kill)
+        self.callback(process.kill)
         return process
 
     def write_properties(self, name: str, settings: Mapping[str, object]) -> Path:

@@ -47,6 +47,21 @@ def figure(ratio: float) -> str:
     return f"{ratio:.{2 if ratio < 1 else 1 if ratio < 10 else 0}f}"
 
 
+def rounded(value: float) -> str:
+    """Returns a whole number with three significant digits."""
+    return f"{float(f'{value:.3g}'):,.0f}"
+
+
+def text(x: float, y: float, content: str, anchor: str = "start") -> str:
+    return f'<text x="{x:.0f}" y="{y:.0f}" text-anchor="{anchor}">{escape(content)}</text>'
+
+
+def svg(height: int, parts: list[str]) -> str:
+    root = f'xmlns="http://www.w3.org/2000/svg" width="{CHART_WIDTH}" height="{height}"'
+    background = '<rect width="100%" height="100%" fill="white"/>'
+    return "\n".join([f'<svg {root} font-family="sans-serif" font-size="12">', background, *parts, "</svg>\n"])
+
+
 def tables(samples: list[Sample]) -> str:
     """Returns a table of the ratios, in which the rates that Inkfast loses are bold, and one of the rates."""
 
@@ -57,7 +72,7 @@ def tables(samples: list[Sample]) -> str:
         return f"{rate}, {figure(found.p99)}" if found.p99 else rate
 
     def rate(system: str, load: str) -> str:
-        return f"{float(f'{found[0]:.3g}'):,.0f}" if (found := medians(samples, system, load)) else ""
+        return rounded(found[0]) if (found := medians(samples, system, load)) else ""
 
     lines = []
     for title, systems, cell in [("Load", peers(samples), compared), ("Records/s", [INKFAST, *peers(samples)], rate)]:
@@ -72,9 +87,6 @@ def chart(samples: list[Sample]) -> str:
 
     def x_of(ratio: float) -> float:
         return LABEL_WIDTH + DOUBLING_WIDTH * (2.5 + max(-2.5, min(4.75, math.log2(ratio))))
-
-    def text(x: float, y: float, content: str, anchor: str = "start") -> str:
-        return f'<text x="{x:.0f}" y="{y:.0f}" text-anchor="{anchor}">{escape(content)}</text>'
 
     def bar(x: float, y: float, width: float, colour: str) -> str:
         return f'<rect x="{x:.1f}" y="{y}" width="{width:.1f}" height="{BAR_HEIGHT - 2}" fill="{colour}"/>'
@@ -99,6 +111,4 @@ def chart(samples: list[Sample]) -> str:
     for ratio in [0.25, 0.5, 1, 2, 4, 8, 16]:
         line = f'<path d="M{x_of(ratio):.0f} 60V{y}" stroke="{"#444" if ratio == 1 else "#e4e4e4"}"/>'
         grid += [line, text(x_of(ratio), y + 16, f"{ratio:g}", "middle")]
-    root = f'xmlns="http://www.w3.org/2000/svg" width="{CHART_WIDTH}" height="{y + 28}"'
-    background = '<rect width="100%" height="100%" fill="white"/>'
-    return "\n".join([f'<svg {root} font-family="sans-serif" font-size="12">', background, *grid, *parts, "</svg>\n"])
+    return svg(y + 28, [*grid, *parts])

@@ -2,27 +2,35 @@ import io.netty.buffer.ByteBuf;
 import io.netty.buffer.Unpooled;
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
+import java.io.PrintStream;
+import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Scanner;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.HdrHistogram.ConcurrentHistogram;
 import org.HdrHistogram.Histogram;
 import org.apache.bookkeeper.client.BKException;
 import org.apache.bookkeeper.client.BookKeeper;
 import org.apache.bookkeeper.client.LedgerHandle;
+import org.apache.bookkeeper.client.api.LedgerEntries;
 import org.apache.bookkeeper.conf.ClientConfiguration;
 
 /**
- * Runs a load for each line of its input, in one JVM that stays warm. The argument is the URI of the metadata service.
+ * Runs a load for each line of its input, in one JVM that stays warm. The arguments are the URI of the metadata service,
+ * and optionally the timeout of an add in seconds.
  *
- * <p>A line is {@code BYTES WINDOW LEDGERS SECONDS}. The response has the entries per second, and their p99 latency in
- * microseconds.
+ * <p>A line has a verb and its arguments, which the method of that name describes. Quorums are given as {@code 3/2/2}.
  */
 public final class BookKeeperLoad {
     /** Each load runs for this long before it is measured. */
     private static final int WARM_UP_SECONDS = 2;
+
+    private static final int BATCH_ENTRIES = 1000;
+    private static final BookKeeper.DigestType DIGEST = BookKeeper.DigestType.CRC32C;
+    private static final byte[] PASSWORD = new byte[0];
 
     private final List<LedgerHandle> ledgers;
     private final ByteBuf entry;
@@ -52,33 +60,105 @@ public final class BookKeeperLoad {
         System.setOut(System.err);
         var configuration = new ClientConfiguration();
         configuration.setMetadataServiceUri(arguments[0]);
-        configuration.setUseV2WireProtocol(true).setThrottleValue(0).setAddEntryTimeout(30);
+        configuration.setUseV2WireProtocol(true).setThrottleValue(0);
+        // The loads of failures pass the default timeout. The others must survive a pause of an overloaded bookie.
+        configuration.setAddEntryTimeout(arguments.length > 1 ? Integer.parseInt(arguments[1]) : 30);
         var client = new BookKeeper(configuration);
         var lines = new BufferedReader(new InputStreamReader(System.in));
         for (String line = lines.readLine(); line != null; line = lines.readLine()) {
-            var request = new Scanner(line);
-            ByteBuf entry = Unpooled.directBuffer().writeZero(request.nextInt());
-            int window = request.nextInt();
-            var ledgers = new ArrayList<LedgerHandle>();
-            for (int count = request.nextInt(); count > 0; count--) {
-                ledgers.add(create(client));
-            }
-            new BookKeeperLoad(ledgers, entry, window, WARM_UP_SECONDS).run();
-            String result = new BookKeeperLoad(ledgers, entry, window, request.nextInt()).run();
-            for (LedgerHandle ledger : ledgers) {
-                ledger.close();
-                client.deleteLedger(ledger.getId());
-            }
-            responses.println(result);
+            var request = new Scanner(line).useDelimiter("[ /]");
+            responses.println(
+                    switch (request.next()) {
+                        case "append" -> append(client, request);
+                        case "write" -> write(client, request, responses);
+                        case "fill" -> fill(client, request);
+                        case "read" -> read(client, request.nextLong());
+                        case "recover" -> recover(client, request.nextLong()).getLastAddConfirmed();
+                        default -> throw new IllegalArgumentException("unknown request: " + line);
+                    });
         }
         System.exit(0);
     }
 
-    /** Creates a ledger with an ack quorum of two. At first, it waits for the bookies to register. */
-    private static LedgerHandle create(BookKeeper client) throws Exception {
+    private record Quorums(int ensemble, int write, int ack) {
+        Quorums(Scanner request) {
+            this(request.nextInt(), request.nextInt(), request.nextInt());
+        }
+    }
+
+    /** Takes {@code QUORUMS BYTES WINDOW LEDGERS SECONDS}, and returns the rate and the p99 in microseconds. */
+    private static String append(BookKeeper client, Scanner request) throws Exception {
+        var quorums = new Quorums(request);
+        ByteBuf entry = Unpooled.directBuffer().writeZero(request.nextInt());
+        int window = request.nextInt();
+        var ledgers = new ArrayList<LedgerHandle>();
+        for (int count = request.nextInt(); count > 0; count--) {
+            ledgers.add(create(client, quorums));
+        }
+        new BookKeeperLoad(ledgers, entry, window, WARM_UP_SECONDS).run();
+        String result = new BookKeeperLoad(ledgers, entry, window, request.nextInt()).run();
+        for (LedgerHandle ledger : ledgers) {
+            ledger.close();
+            client.deleteLedger(ledger.getId());
+        }
+        return result;
+    }
+
+    /**
+     * Takes {@code QUORUMS BYTES WINDOW SECONDS}. Responds at once with a new ledger and the port of its first bookie,
+     * and returns the longest latency in microseconds.
+     */
+    private static long write(BookKeeper client, Scanner request, PrintStream responses) throws Exception {
+        LedgerHandle ledger = create(client, new Quorums(request));
+        ByteBuf entry = Unpooled.directBuffer().writeZero(request.nextInt());
+        // The connections are made before the measurement.
+        new BookKeeperLoad(List.of(ledger), entry, 1, WARM_UP_SECONDS).run();
+        var ensemble = ledger.getLedgerMetadata().getAllEnsembles().lastEntry().getValue();
+        responses.println(ledger.getId() + " " + client.getBookieAddressResolver().resolve(ensemble.get(0)).getPort());
+        var load = new BookKeeperLoad(List.of(ledger), entry, request.nextInt(), request.nextInt());
+        load.run();
+        ledger.close();
+        return load.latencies.getMaxValue();
+    }
+
+    /** Takes {@code QUORUMS BYTES COUNT}, and returns a closed ledger with these entries. */
+    private static long fill(BookKeeper client, Scanner request) throws Exception {
+        LedgerHandle ledger = create(client, new Quorums(request));
+        var entry = new byte[request.nextInt()];
+        for (int remaining = request.nextInt() - 1; remaining >= 0; remaining--) {
+            var confirmation = ledger.appendAsync(entry);
+            if (remaining % BATCH_ENTRIES == 0) {
+                confirmation.get();
+            }
+        }
+        ledger.close();
+        return ledger.getId();
+    }
+
+    /** Reads a ledger with two batches in flight, and returns the number of its entries. */
+    private static long read(BookKeeper client, long id) throws Exception {
+        LedgerHandle ledger = recover(client, id);
+        long last = ledger.getLastAddConfirmed();
+        var reads = new ArrayDeque<Future<LedgerEntries>>();
+        for (long first = 0; first <= last; first += BATCH_ENTRIES) {
+            reads.add(ledger.readAsync(first, Math.min(first + BATCH_ENTRIES - 1, last)));
+            if (reads.size() == 2) {
+                reads.remove().get().close();
+            }
+        }
+        reads.remove().get().close();
+        return last + 1;
+    }
+
+    private static LedgerHandle recover(BookKeeper client, long id) throws Exception {
+        return client.openLedger(id, DIGEST, PASSWORD);
+    }
+
+    /** Creates a ledger. At first, it waits for the bookies to register. */
+    private static LedgerHandle create(BookKeeper client, Quorums quorums) throws Exception {
         for (int attempt = 1; ; attempt++) {
             try {
-                return client.createLedger(3, 3, 2, BookKeeper.DigestType.CRC32C, new byte[0]);
+                return client.createLedger(quorums.ensemble, quorums.write, quorums.ack, DIGEST, PASSWORD);
             } catch (BKException.BKNotEnoughBookiesException error) {
                 if (attempt == 600) {
                     throw error;
