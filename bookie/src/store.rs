@@ -10,14 +10,15 @@
 //! The index's *omission* is the part of the journal that it lacks, during a rebuild or because that part is corrupt.
 
 use std::future::pending;
-use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::{io, mem};
 
 use futures::future::{BoxFuture, FutureExt};
-use inkfast_disk::{Disk, Executor, is_shortage};
+use inkfast_disk::{Disk, Executor};
 use inkfast_protocol::messages::Load;
 use inkfast_protocol::{EntryId, LedgerId, LedgerIdentity, Refusal};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use uuid::Uuid;
@@ -36,7 +37,7 @@ use supervisor::Supervisor;
 
 #[cfg(test)]
 pub(crate) use commands::Written;
-pub(crate) use commands::{AddRequest, Outcome, Outcomes, Presence};
+pub(crate) use commands::{AddRequest, Outcome, Outcomes, Presence, Prognosis};
 pub(crate) use holdings::HOLDINGS_MAX;
 pub(crate) use inventory::STEP_ENTRIES;
 pub(crate) use ledgers::LedgerStatus;
@@ -59,6 +60,7 @@ pub(crate) mod maintenance;
 mod pending_write;
 mod progress;
 mod read;
+mod reopening;
 mod replay;
 mod share;
 mod share_size;
@@ -96,6 +98,7 @@ pub(crate) struct Store {
     queries: Arc<Semaphore>,
     executor: Executor,
     read_only: watch::Receiver<bool>,
+    prognosis: Arc<Mutex<Prognosis>>,
     omission: watch::Receiver<Option<IndexOmission>>,
     /// Writers of all ledgers below this id are refused as fenced.
     writers_fenced_below: Arc<AtomicU64>,
@@ -118,18 +121,9 @@ pub(crate) enum StoreError {
     /// The index could not be opened.
     #[error(transparent)]
     Index(#[from] IndexError),
-}
-
-impl StoreError {
-    /// Returns whether disk space, file descriptors or the like were short, so that a retry may
-    /// succeed.
-    fn is_shortage(&self) -> bool {
-        match self {
-            Self::Log(error) => error.is_shortage(),
-            Self::Index(IndexError::Io(error)) => is_shortage(error),
-            Self::Index(_) => false,
-        }
-    }
+    /// The disk of a failed store does not work yet.
+    #[error("a test write has failed: {0}")]
+    TestWrite(io::Error),
 }
 
 impl Store {
@@ -160,6 +154,7 @@ impl Store {
         let durable_batch = Arc::new(AtomicU64::new(opened.durable.position.sequence));
         let share_bytes = Arc::new(AtomicUsize::new(FIRST_SHARE_BYTES));
         let limbo = Arc::<Limbo>::default();
+        let prognosis = Arc::default();
         let supervisor = Supervisor {
             disk,
             journal,
@@ -169,6 +164,7 @@ impl Store {
             index: index_sender,
             status: StatusSender {
                 read_only: read_only_sender,
+                prognosis: Arc::clone(&prognosis),
                 omission: omission_sender,
                 writers_fenced_below: Arc::clone(&writers_fenced_below),
                 limbo: Arc::clone(&limbo),
@@ -190,6 +186,7 @@ impl Store {
             index,
             executor,
             read_only,
+            prognosis,
             omission,
             writers_fenced_below,
             limbo,
@@ -339,7 +336,7 @@ impl Store {
         self.durable_batch.load(Ordering::Relaxed)
     }
 
-    /// Makes the store refuse all writes from now on, for this reason.
+    /// Makes the store refuse all writes until the bookie restarts, for this reason.
     ///
     /// Does nothing while too many commands wait, so call it again until the store is read-only.
     pub(crate) fn fail(&self, reason: String) {
@@ -349,6 +346,11 @@ impl Store {
     /// Watches whether the writers of all ledgers are refused.
     pub(crate) fn read_only(&self) -> watch::Receiver<bool> {
         self.read_only.clone()
+    }
+
+    /// Returns what ends the store's failure, if it has failed.
+    pub(crate) fn prognosis(&self) -> Prognosis {
+        *self.prognosis.lock()
     }
 
     /// Watches the omission of the index: the part of the journal that it lacks.

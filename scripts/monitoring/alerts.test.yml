@@ -223,7 +223,9 @@ tests:
           - exp_labels: {severity: warning, instance: b1, directory: d}
             exp_annotations:
               summary: b1 does not accept writes in d
-              description: Run `inkfast bookie show ADDR` for the reason. Free disk space, or replace the disk.
+              description: >-
+                Run `inkfast bookie show ADDR` for the reason. Free disk space, or fix the storage, and the bookie resumes
+                automatically. Replace a disk only if it keeps failing while the other bookies are healthy.
       - eval_time: 7m
         alertname: InkfastBookieReadOnly
         exp_alerts: []

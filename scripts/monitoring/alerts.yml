@@ -81,7 +81,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not accept writes in {{ $labels.directory }}"
-          description: Run `inkfast bookie show ADDR` for the reason. Free disk space, or replace the disk.
+          description: >-
+            Run `inkfast bookie show ADDR` for the reason. Free disk space, or fix the storage, and the bookie resumes
+            automatically. Replace a disk only if it keeps failing while the other bookies are healthy.
       - alert: InkfastDiskNearlyFull
         expr: >
           inkfast_bookie_free_bytes / inkfast_bookie_capacity_bytes < 0.1

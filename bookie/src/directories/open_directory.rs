@@ -24,7 +24,7 @@ use crate::Error;
 use crate::journal::ReplayReport;
 use crate::memory_budget::MemoryBudget;
 use crate::metrics::{DirectoryMetrics, DirectoryState};
-use crate::store::{NewLedgerId, Presence, Store};
+use crate::store::{NewLedgerId, Presence, Prognosis, Store};
 
 /// A ledger directory in use.
 pub(crate) struct OpenDirectory {
@@ -216,10 +216,19 @@ impl OpenDirectory {
 
         let dir = self.path().display();
         if has_failed {
-            Some(format!(
-                "the data directory {dir} is not writable: its disk has failed, or it was removed \
-                 or replaced; see the bookie's log"
-            ))
+            let advice = match self.store.prognosis() {
+                Prognosis::Reopens => {
+                    "its disk has returned an error; fix the storage and keep its data, because the bookie resumes \
+                     automatically"
+                }
+                Prognosis::KeepsFailing => {
+                    "its disk keeps failing; see the bookie's log, and replace the disk unless other bookies fail too"
+                }
+                Prognosis::NeedsRestart => {
+                    "it was removed or replaced, or has lost data; see the bookie's log, and restart the bookie"
+                }
+            };
+            Some(format!("the data directory {dir} is not writable: {advice}"))
         } else if omission.is_some_and(|omission| omission.corrupt) {
             Some(format!(
                 "the journal in {dir} is corrupt: replace the disk as if it were lost, and start \

@@ -323,7 +323,7 @@ async fn a_ledger_that_a_directory_may_have_lost_is_never_absent() {
     assert_eq!(world.read(500, 0).await, Err(Refusal::Absent));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failed_store_refuses_its_own_ledgers_and_the_other_takes_new_ones() {
     let world = World::new(2).await;
     let ids = world.ledger_on_each_disk().await;
@@ -393,7 +393,7 @@ async fn store_that_did_not_answer_is_asked_again() {
     assert!(!*read_only.borrow_and_update());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn fence_without_an_answer_stays_with_the_failed_store() {
     let world = World::new(2).await;
     world.disks[0].fail_next_sync();

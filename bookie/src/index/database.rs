@@ -114,6 +114,8 @@ impl IndexDatabase {
     fn open_again(&self) -> Result<(), IndexError> {
         let mut open = self.open.write();
         if open.is_none() {
+            // After a failed fsync, the page cache may hold pages that never reached the disk.
+            self.file.drop_lost_pages()?;
             // The same open file, not the file that has its name now, which may be another index.
             let pages = Pages::open(Arc::clone(&self.file), self.journal)?;
             *open = Some(OpenDatabase::new(pages, self.cache_bytes)?);

@@ -64,12 +64,17 @@ impl<T> Appender<T> {
     pub(crate) fn request_small_batch(&self) {
         self.0.state.lock().next_batch_bytes = 1;
     }
+
+    /// Lets the write task end once the queue is empty, as dropping the appender does.
+    pub(crate) fn close(&self) {
+        self.0.state.lock().closed = true;
+        self.0.pushed.notify_one();
+    }
 }
 
 impl<T> Drop for Appender<T> {
     fn drop(&mut self) {
-        self.0.state.lock().closed = true;
-        self.0.pushed.notify_one();
+        self.close();
     }
 }
 

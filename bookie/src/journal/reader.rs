@@ -164,6 +164,11 @@ impl Reader {
         self.segments.open.lock().remove(&number);
     }
 
+    /// Closes the files of all segments. A read opens them again.
+    pub(crate) fn close_segments(&self) {
+        self.segments.open.lock().clear();
+    }
+
     /// Drops the first `bytes` of a segment from the page cache, if the system does so. Blocks.
     pub(crate) fn drop_from_page_cache(&self, number: SegmentNumber, bytes: u32) {
         if let Ok(segment) = self.segment(number) {

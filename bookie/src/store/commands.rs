@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use inkfast_protocol::gate::AddSource;
 use inkfast_protocol::{EntryBatch, EntryId, LedgerId, Refusal, Run};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::ledgers::{End, LedgerStatus};
@@ -169,11 +170,25 @@ pub(crate) type Outcomes = mpsc::UnboundedSender<Outcome>;
 /// A part of a memory budget, shared by all entries that it was taken for. It is free when this is dropped.
 pub(crate) type BudgetPermit = Arc<dyn Send + Sync>;
 
+/// What ends the failure of a store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Prognosis {
+    /// The store is reopened once its disk works.
+    #[default]
+    Reopens,
+    /// The same holds, but the disk has been failing for minutes, constantly or repeatedly.
+    KeepsFailing,
+    /// The directory was removed or has lost data, so it needs the checks of a start.
+    NeedsRestart,
+}
+
 /// The state that the task and the handles share without a command.
 #[derive(Clone)]
 pub(super) struct StatusSender {
     /// Whether the writers of all ledgers are refused.
     pub(super) read_only: watch::Sender<bool>,
+    /// This has a meaning only while the store has failed.
+    pub(super) prognosis: Arc<Mutex<Prognosis>>,
     /// The part of the journal that the index lacks.
     pub(super) omission: watch::Sender<Option<IndexOmission>>,
     /// Writers of all ledgers below this id are refused as fenced. The handles set it.

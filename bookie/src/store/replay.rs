@@ -42,23 +42,26 @@ pub(super) fn open(
     journal: Uuid,
     index_bytes: usize,
 ) -> Result<OpenedStore, StoreError> {
-    match open_with_index(disk.clone(), journal, index_bytes) {
+    let attempt = || {
+        let index = Index::open(&*disk, journal, index_bytes)?;
+        open_with_index(Arc::clone(&disk), journal, index)
+    };
+    match attempt() {
         Err(StoreError::Index(IndexError::Corrupt(why))) => {
             tracing::error!(why, "index corrupt, rebuilding it from the journal");
             Index::remove(&*disk).map_err(IndexError::Io)?;
-            open_with_index(disk, journal, index_bytes)
+            attempt()
         }
         opened => opened,
     }
 }
 
-/// Makes one attempt to open the store, with the existing index or, if there is none, an empty one.
-fn open_with_index(
+/// Makes one attempt to open the store with an open index, which may be empty. Blocks.
+pub(super) fn open_with_index(
     disk: Arc<dyn Disk>,
     journal: Uuid,
-    index_bytes: usize,
+    index: Index,
 ) -> Result<OpenedStore, StoreError> {
-    let index = Index::open(&*disk, journal, index_bytes)?;
     let (start, omission) = match index.replay_start()? {
         Some(start) => (Some(start), index.omission()?),
         // The index is empty. We replay only the end of the journal, and leave the rest to the rebuild.

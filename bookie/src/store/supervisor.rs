@@ -1,22 +1,22 @@
-//! Keeps a store open. If its index is corrupt, reopens the store with an empty index, which is
-//! then rebuilt from the journal.
+//! Keeps a store open. After an I/O error, the store is [reopened](super::reopening) once its disk works. If its index
+//! is corrupt, it is reopened with an empty index, which is then rebuilt from the journal.
 
 use std::sync::Arc;
 
 use inkfast_disk::{Disk, Executor};
-use inkfast_wire::Backoff;
 use tokio::sync::{mpsc, watch};
 use uuid::Uuid;
 
-use super::commands::{Command, REOPENING, StatusSender};
+use super::NewLedgerId;
+use super::commands::{Command, Prognosis, REOPENING, StatusSender};
+use super::reopening::{ATTEMPT_BACKOFF, Reopener};
 use super::replay::{self, OpenedStore};
 use super::task::{Exit, StoreTask};
-use super::{NewLedgerId, StoreError};
 use crate::index::{Index, IndexError};
 use crate::journal::Reader;
 
-/// How often a store is opened at most: a disk that damages its index again and again is broken.
-const OPENS_MAX: usize = if cfg!(test) { 1000 } else { 10 };
+/// A disk that has corrupted this many indexes is broken.
+const CORRUPT_INDEXES_MAX: usize = if cfg!(test) { 1000 } else { 10 };
 
 pub(super) struct Supervisor {
     pub(super) disk: Arc<dyn Disk>,
@@ -25,48 +25,54 @@ pub(super) struct Supervisor {
     /// The memory budget of the index.
     pub(super) index_bytes: usize,
     pub(super) reader: Reader,
-    /// Gives the index to the store's handles; none while the store is being reopened.
+    /// Gives the index to the store's handles; none while a corrupt one is replaced.
     pub(super) index: watch::Sender<Option<Index>>,
     pub(super) status: StatusSender,
     pub(super) new_ledger_id: NewLedgerId,
 }
 
 impl Supervisor {
-    /// Runs the store's task, and a new one whenever the index is damaged, until all handles of the
-    /// store are dropped.
+    /// Runs the store's task, and a new one whenever the store is reopened, until all handles of the store are dropped.
     pub(super) async fn run(self, mut opened: OpenedStore, mut commands: mpsc::Receiver<Command>) {
-        for _ in 0..OPENS_MAX {
-            if let Exit::Stopped = self.run_task(opened, &mut commands).await {
-                return;
-            }
-
-            // The task has found the index corrupt. We refuse commands while we reopen, so that callers do not wait.
-            tracing::error!("{REOPENING}");
-            let reopened = tokio::select! {
-                reopened = self.reopen() => reopened,
-                // All handles are dropped.
-                () = refuse_all(&mut commands) => return,
-            };
-            match reopened {
-                Ok(reopened) => opened = reopened,
-                Err(error) => {
-                    tracing::error!(%error, "cannot reopen the store; restart on a healthy disk");
-                    return refuse_all(&mut commands).await;
+        let mut reopener =
+            Reopener::new(Arc::clone(&self.disk), self.journal, self.executor, self.status.clone());
+        let mut corrupt_indexes = 0;
+        loop {
+            opened = match self.run_task(opened, &mut commands, &mut reopener).await {
+                Exit::Stopped => return,
+                Exit::Reopened(reopened) => {
+                    tracing::info!("store reopened: accepting writes again");
+                    // The failed write may have dropped a segment.
+                    self.reader.close_segments();
+                    *reopened
                 }
-            }
+                Exit::IndexCorrupt => {
+                    self.index.send_replace(None);
+                    corrupt_indexes += 1;
+                    if corrupt_indexes == CORRUPT_INDEXES_MAX {
+                        break;
+                    }
+                    // We refuse commands while we reopen, so that callers do not wait.
+                    tracing::error!("{REOPENING}");
+                    tokio::select! {
+                        reopened = self.reopen_with_empty_index() => reopened,
+                        // All handles are dropped.
+                        () = refuse_all(&mut commands) => return,
+                    }
+                }
+            };
             for corruption in &opened.report.corruptions {
                 tracing::error!(%corruption, "journal corrupt");
             }
         }
 
         tracing::error!("index repeatedly corrupted; replace the disk");
+        *self.status.prognosis.lock() = Prognosis::KeepsFailing;
         refuse_all(&mut commands).await;
     }
 
-    /// Opens the store with an empty index.
-    ///
-    /// Retries for as long as disk space, file descriptors or the like are short.
-    async fn reopen(&self) -> Result<OpenedStore, StoreError> {
+    /// Opens the store with an empty index, and retries until that succeeds.
+    async fn reopen_with_empty_index(&self) -> OpenedStore {
         let disk = Arc::clone(&self.disk);
         let journal = self.journal;
         let index_bytes = self.index_bytes;
@@ -75,20 +81,23 @@ impl Supervisor {
             replay::open(Arc::clone(&disk), journal, index_bytes)
         };
 
-        let mut backoff = Backoff::from_millis(250, 1000);
+        let mut backoff = ATTEMPT_BACKOFF;
         loop {
             match self.executor.run(open.clone()).await {
-                Err(error) if error.is_shortage() => {
-                    tracing::warn!(%error, "cannot reopen the store, retrying");
-                    backoff.wait().await;
-                }
-                opened => return opened,
+                Ok(opened) => return opened,
+                Err(error) => tracing::warn!(%error, "cannot reopen the store, retrying"),
             }
+            backoff.wait().await;
         }
     }
 
-    /// Runs one task of the store until it exits. The handles can use the index only during that time.
-    async fn run_task(&self, opened: OpenedStore, commands: &mut mpsc::Receiver<Command>) -> Exit {
+    /// Runs one task of the store until it exits, and gives its index to the handles.
+    async fn run_task(
+        &self,
+        opened: OpenedStore,
+        commands: &mut mpsc::Receiver<Command>,
+        reopener: &mut Reopener,
+    ) -> Exit {
         let index = opened.index.clone();
         let (task, completions) =
             StoreTask::new(opened, self.reader.clone(), self.executor, self.status.clone());
@@ -98,9 +107,7 @@ impl Supervisor {
 
         // The task awaits this id only if the index lacks records: ledgers from that id on cannot be affected.
         let new_ledger_id = (self.new_ledger_id)();
-        let exit = task.run(commands, completions, new_ledger_id).await;
-        self.index.send_replace(None);
-        exit
+        task.run(commands, completions, new_ledger_id, reopener).await
     }
 }
 

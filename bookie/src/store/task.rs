@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Duration, Instant};
 
 use super::commands::{
-    Command, Located, Presence, PresenceLookup, REOPENING, StatusLookup, StatusSender,
+    Command, Located, Presence, PresenceLookup, Prognosis, REOPENING, StatusLookup, StatusSender,
 };
 use super::gate_actions::{PendingRequests, Reply, carry_out};
 use super::index_unreadable;
@@ -27,6 +27,7 @@ use super::maintenance::commands::{Maintenance, MaintenanceCommand};
 use super::maintenance::rebuild::{Rebuild, SegmentPart};
 use super::pending_write::PendingWrite;
 use super::progress::{Followers, Progress};
+use super::reopening::Reopener;
 use super::replay::OpenedStore;
 use super::share_size::{NextBatch, ShareSize};
 use crate::index::{Index, IndexError, IndexOmission};
@@ -72,6 +73,8 @@ pub(super) enum Exit {
     Stopped,
     /// The index is of no more use. The journal has all records.
     IndexCorrupt,
+    /// The store has failed, and was opened again. A new task continues with it.
+    Reopened(Box<OpenedStore>),
 }
 
 impl StoreTask {
@@ -84,6 +87,7 @@ impl StoreTask {
         executor: Executor,
         status: StatusSender,
     ) -> (Self, Completions<PendingWrite>) {
+        status.durable_batch.fetch_max(opened.durable.position.sequence, Ordering::Relaxed);
         let segment_bytes_max = opened.writer.segment_bytes_max();
         let mut writer = opened.writer;
         writer.write_seconds = status.metrics.journal_write_seconds.clone();
@@ -109,22 +113,23 @@ impl StoreTask {
         (task, completions)
     }
 
-    /// Takes commands until all handles are dropped, or until the index turns out to be damaged.
-    /// Then lets the journal write all records that it was given. Polls `new_ledger_id` only if the
-    /// index has an omission.
+    /// Takes commands until all handles are dropped, the index turns out to be corrupt, or the store is reopened after a
+    /// failure. The journal has then ended. Polls `new_ledger_id` only if the index has an omission.
     pub(super) async fn run(
         mut self,
         commands: &mut mpsc::Receiver<Command>,
         mut completions: Completions<PendingWrite>,
         mut new_ledger_id: BoxFuture<'static, LedgerId>,
+        reopener: &mut Reopener,
     ) -> Exit {
         self.rebuild.begin_next_segment(&mut self.index);
         self.publish_status();
         // The replay at the start may have left many entries in memory.
         self.checkpoint_if_due();
 
-        let mut journal_has_failed = false;
+        let mut has_journal_ended = false;
         let index = self.index.handle();
+        let mut reopening = Box::pin(reopener.reopen(index.clone()));
         loop {
             let writable = self.failed.is_none();
             // Entries stay in memory until a checkpoint takes them, so we pause commands when checkpoints fall behind.
@@ -132,14 +137,23 @@ impl StoreTask {
             let takes_commands = self.ledgers.recent() < RECENT_ENTRIES_MAX || !writable;
             let has_unbounded_omission =
                 writable && self.index.omission().is_some_and(|omission| omission.concerns_all());
+            // Nothing may write to the journal or the index during their replay.
+            let may_reopen =
+                has_journal_ended && !self.index.is_checkpointing() && !self.needs_restart();
 
             tokio::select! {
-                durable = completions.next(), if !journal_has_failed => match durable {
-                    Ok(batch) => self.on_durable(batch),
+                durable = completions.next(), if !has_journal_ended => match durable {
+                    Ok(Some(batch)) => self.on_durable(batch),
+                    // A failed checkpoint has closed the journal.
+                    Ok(None) => has_journal_ended = true,
                     Err(error) => {
-                        journal_has_failed = true;
+                        has_journal_ended = true;
                         self.fail(&error.to_string());
                     }
+                },
+                reopened = &mut reopening, if may_reopen => match reopened {
+                    Ok(reopened) => return self.hand_over(reopened).await,
+                    Err(why) => self.fail_until_restart(&why),
                 },
                 ended = self.index.checkpoint_ended() => self.on_checkpoint_ended(ended),
                 (ledger, queue) = self.comparisons.next() => self.on_queue(ledger, queue).await,
@@ -150,9 +164,8 @@ impl StoreTask {
                 }
                 // Every ledger whose records the index may lack has a lower id than this one.
                 id = &mut new_ledger_id, if has_unbounded_omission => self.on_new_ledger_id(id),
-                // A journal that has failed must not be opened again by this process: its last batch
-                // may or may not be on disk.
-                () = index.corrupt(), if !journal_has_failed => {
+                // Once the journal has ended, `reopening` alone opens it.
+                () = index.corrupt(), if !has_journal_ended && !self.needs_restart() => {
                     self.give_up(completions).await;
                     return Exit::IndexCorrupt;
                 }
@@ -166,6 +179,29 @@ impl StoreTask {
         }
         self.finish(completions).await;
         Exit::Stopped
+    }
+
+    /// Ends a failed task in favour of its reopened store.
+    async fn hand_over(mut self, mut reopened: OpenedStore) -> Exit {
+        assert!(self.failed.is_some(), "only a failed store is reopened");
+        self.finish_comparisons().await;
+
+        // The journal lacks the last add confirmed that a writer has sent after its last entry. Unlike after a restart,
+        // an idle writer keeps its connection, and would not send that again.
+        let ids = self.ledgers.ids();
+        if let Err(error) = self.index.load(&mut reopened.ledgers, ids.iter().copied()).await {
+            tracing::warn!(%error, "cannot keep the last add confirmed of idle ledgers");
+        }
+        for id in ids {
+            if let Some(confirmed) =
+                self.ledgers.get(id).and_then(|old| old.gate.last_add_confirmed())
+                && let Some(ledger) = reopened.ledgers.get_mut(id)
+                && ledger.is_live()
+            {
+                ledger.gate.on_refilled(confirmed);
+            }
+        }
+        Exit::Reopened(Box::new(reopened))
     }
 
     /// Refuses all pending requests, and waits until the journal has written its queue.
@@ -183,7 +219,7 @@ impl StoreTask {
         self.finish_comparisons().await;
         while !self.requests.is_empty() {
             match completions.next().await {
-                Ok(Some(batch)) => self.on_durable(Some(batch)),
+                Ok(Some(batch)) => self.on_durable(batch),
                 // The journal has stopped, so nothing more becomes durable.
                 Ok(None) => break,
                 Err(error) => self.fail(&error.to_string()),
@@ -222,12 +258,12 @@ impl StoreTask {
                 respond(reply, self.locate_range(ledger, search));
             }
             Command::Follow { ledger, reply } => respond(reply, self.follow(ledger).await),
+            Command::Fail { reason } => self.fail_until_restart(&reason),
 
             // A failed store ignores the commands below. That drops the reply channel, so the caller gets an error.
             _ if self.failed.is_some() => {}
             Command::Delete { ledger, reply } => self.on_delete(ledger, reply).await,
             Command::Refilled { ledger, confirmed } => self.on_refilled(ledger, confirmed).await,
-            Command::Fail { reason } => self.fail(&reason),
             Command::Maintain(command) => self.on_maintain(command).await,
         }
     }
@@ -344,10 +380,8 @@ impl StoreTask {
     }
 
     /// Applies a batch that the journal has made durable, and responds to the requests that waited for it.
-    ///
-    /// `None` means that the journal has stopped.
-    fn on_durable(&mut self, batch: Option<DurableBatch<PendingWrite>>) {
-        let Some(DurableBatch { appends, position, bytes, took }) = batch else { return };
+    fn on_durable(&mut self, batch: DurableBatch<PendingWrite>) {
+        let DurableBatch { appends, position, bytes, took } = batch;
         if self.share_size.on_written(bytes.len(), took) == NextBatch::Small {
             self.journal.request_small_batch();
         }
@@ -443,7 +477,13 @@ impl StoreTask {
         let checkpointed = match ended {
             Ok(checkpointed) => checkpointed,
             // The store cannot continue without checkpoints, because the entries in memory would grow without limit.
-            Err(error) => return self.fail(&error.to_string()),
+            Err(error) => {
+                // If the index is corrupt, `run` learns that too, and replaces it.
+                if !matches!(error, IndexError::Corrupt(_)) {
+                    self.journal.close();
+                }
+                return self.fail(&error.to_string());
+            }
         };
 
         self.checkpointed_at = Instant::now();
@@ -477,7 +517,18 @@ impl StoreTask {
         self.checkpoint_if_due();
     }
 
-    /// Refuses all pending writes, and all later ones.
+    fn needs_restart(&self) -> bool {
+        *self.status.prognosis.lock() == Prognosis::NeedsRestart
+    }
+
+    fn fail_until_restart(&mut self, why: &str) {
+        if !self.needs_restart() {
+            *self.status.prognosis.lock() = Prognosis::NeedsRestart;
+            self.fail(why);
+        }
+    }
+
+    /// Refuses all pending writes, and all later ones of this task.
     fn fail(&mut self, why: &str) {
         tracing::error!(why, "store failed: refusing all writes");
         for id in self.ledgers.ids() {

@@ -21,6 +21,7 @@ use crate::store::maintenance::checkpoint::RECENT_ENTRIES_MAX;
 mod compaction;
 mod corruption;
 mod read;
+mod reopening;
 mod runs;
 mod scrub;
 mod shares;
@@ -330,7 +331,7 @@ async fn all(mut received: UnboundedReceiver<Outcome>) -> Vec<Written> {
     outcomes
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn after_a_failed_sync_writes_are_refused_and_nothing_is_absent() {
     let world = World::new().await;
     world.add(&writer(1), &entry(7, 0, "a")).await.unwrap();

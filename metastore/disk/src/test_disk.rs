@@ -142,6 +142,11 @@ impl MemoryDisk {
         self.state().sync_fails = true;
     }
 
+    /// Undoes [`fail_next_sync`](Self::fail_next_sync), if no sync has failed yet.
+    pub fn cancel_sync_failure(&self) {
+        self.state().sync_fails = false;
+    }
+
     /// Starts or stops failing all syncs of a file. A crash may keep its unsynced bytes or not.
     /// Panics if there is no such file.
     pub fn fail_syncs(&self, name: &str, fail: bool) {

@@ -1,5 +1,5 @@
 //! A disk fails to sync once, and forgets what was not synced. Or a single file cannot be synced for a
-//! while. The server is restarted at the end.
+//! while. A bookie must then resume without a restart, unless its machine loses power at the end.
 
 use fastrand::Rng;
 use inkfast_disk::Disk;
@@ -13,13 +13,16 @@ pub(super) struct SyncError {
     dir: usize,
     /// The number of the file that cannot be synced.
     file: Option<usize>,
+    is_restarted: bool,
 }
 
 impl SyncError {
     pub(super) fn new(random: &mut Rng, shape: &Shape) -> Self {
         let server = random.usize(shape.servers());
         let file = random.bool().then(|| random.usize(..));
-        Self { server, dir: random.usize(shape.dirs(server)), file }
+        // A member exits after a failed sync, and relies on its supervisor.
+        let is_restarted = !shape.bookies().contains(&server) || random.clone().u8(..4) == 0;
+        Self { server, dir: random.usize(shape.dirs(server)), file, is_restarted }
     }
 }
 
@@ -43,8 +46,12 @@ impl Fault for SyncError {
             let names = disk.list().unwrap_or_default();
             names.iter().for_each(|name| disk.fail_syncs(name, false));
         }
-        // Without power, so that a disk that was not used meanwhile does not fail later.
-        cluster.kill(self.server, Some(self.dir as u64));
+        if self.is_restarted {
+            cluster.kill(self.server, Some(self.dir as u64));
+        }
+        // A disk that was not used meanwhile must not fail later.
+        cluster.disk(self.server, self.dir).cancel_sync_failure();
+        // The bookie is down if the error has met its start.
         cluster.start(self.server);
     }
 

@@ -96,12 +96,13 @@ impl Store {
             .await?;
 
         // The removal has no journal record, so only a checkpoint makes it durable.
-        self.checkpoint().await?;
-        // Earlier checks of these replicas have noted how far they are complete, which no longer holds.
+        let checkpointed = self.checkpoint().await;
+        // Earlier checks of these replicas have noted how far they are complete, which no longer holds. Even a failed
+        // checkpoint may be on disk.
         for ledger in ledgers {
             self.forget_progress(ledger);
         }
-        Ok(())
+        checkpointed
     }
 
     /// Tells compaction that about this many bytes were moved to other bookies.
