@@ -241,7 +241,8 @@ impl Client {
             None => new_writer_id(),
         };
         let rule = Rule { replication: options.replication, placement: options.placement() };
-        let PreparedLedger { metadata, unwritable } = self.prepare_ledger(writer_id, rule).await?;
+        let PreparedLedger { metadata, unwritable } =
+            self.prepare_ledger(writer_id, rule, None).await?;
         let metadata = LedgerMetadata {
             custom: options.stored_custom_metadata(),
             namespace: options.namespace,

@@ -1,6 +1,7 @@
 //! The error type, and its classification by what the caller should do.
 
 use inkfast_catalog::CatalogError;
+use inkfast_metastore::ends_with;
 use inkfast_protocol::log::being_restored;
 use inkfast_protocol::reader::UnreadableEntry;
 use inkfast_protocol::recovery::RecoveryError;
@@ -164,7 +165,7 @@ pub enum Error {
     #[error("{0}")]
     Invalid(String),
     /// The metastore refused the request or is unreachable. Retry if it [is
-    /// unavailable](Self::is_metastore_unavailable).
+    /// unavailable](Self::is_metastore_unavailable), or its disks [are full](Self::is_metastore_full).
     #[error("{}", name_metastore(.0))]
     Metastore(MetastoreError),
     /// This version of the library cannot use the stored metadata. Upgrade the program.
@@ -325,7 +326,9 @@ impl Error {
                 | WireError::Unreachable { .. }
                 | WireError::Lost { .. },
             )) => ErrorKind::Unavailable,
-            Self::Metastore(_) if self.is_metastore_unavailable() => ErrorKind::Unavailable,
+            Self::Metastore(_) if self.is_metastore_unavailable() || self.is_metastore_full() => {
+                ErrorKind::Unavailable
+            }
             Self::WriterEnded { .. }
             | Self::Closed(_)
             | Self::RuntimeEnded { .. }
@@ -431,7 +434,9 @@ impl Error {
             Self::Fenced(target)
             | Self::Closed(target)
             | Self::WriterEnded { writer: target, .. } => is_ledger_target(target.as_bytes()),
-            Self::PermissionDenied(why) | Self::Invalid(why) => ends_with_doubt(why.as_bytes()),
+            Self::PermissionDenied(why) | Self::Invalid(why) => {
+                ends_with(why.as_str(), ENTRIES_IN_DOUBT)
+            }
             _ => false,
         };
         is_unknown || self.is_metastore_unavailable()
@@ -456,6 +461,11 @@ impl Error {
                 StoreError::Unavailable { .. } | StoreError::TimedOut { .. }
             ))
         )
+    }
+
+    /// Returns whether the metastore has refused a change because its disks are nearly full.
+    pub const fn is_metastore_full(&self) -> bool {
+        matches!(self, Self::Metastore(MetastoreError(error)) if error.is_out_of_space())
     }
 
     /// Returns whether a read may succeed if it is retried soon.
@@ -511,19 +521,6 @@ const fn is_ledger_target(target: &[u8]) -> bool {
 
 /// The end of the reason of a variant that otherwise means that nothing has happened.
 const ENTRIES_IN_DOUBT: &str = "; the unconfirmed entries may be in the ledger";
-
-const fn ends_with_doubt(why: &[u8]) -> bool {
-    let mut why = why;
-    let mut suffix = ENTRIES_IN_DOUBT.as_bytes();
-    // `ends_with` is not available in a constant function.
-    while let ([why_rest @ .., why_last], [suffix_rest @ .., suffix_last]) = (why, suffix) {
-        if *why_last != *suffix_last {
-            return false;
-        }
-        (why, suffix) = (why_rest, suffix_rest);
-    }
-    suffix.is_empty()
-}
 
 fn retry_advice(shortage: &str) -> &'static str {
     if shortage.contains(crate::placement::IMPOSSIBLE) {

@@ -6,6 +6,8 @@ use crate::keys::Version;
 
 /// The reason of [`Error::busy`]. Clients compare it, so it must not change.
 pub(crate) const BUSY: &str = "busy: too many requests are waiting";
+/// The end of the reason of [`Error::out_of_space`]. Clients compare it, so it must not change.
+const OUT_OF_SPACE: &str = ", so writes that need more space are refused: free some space there, or delete logs or ledgers";
 
 /// Why a request failed. Each variant calls for a different reaction.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,7 +28,8 @@ pub enum Error {
     /// page's revision.
     #[error("changes that the watch needs were compacted: scan again and watch from that revision")]
     Compacted,
-    /// The request is invalid or not permitted, and a retry would fail too.
+    /// The request is invalid or not permitted, and a retry would fail too, unless the metastore is only
+    /// [out of space](Self::is_out_of_space).
     #[error("bad metastore request: {why}")]
     BadRequest {
         /// The rule, and the value that breaks it.
@@ -88,6 +91,16 @@ impl Error {
         inkfast_wire::denial(why)
     }
 
+    /// Creates the [`Error::BadRequest`] for a change that the members have no room for. `disks` says which are full.
+    pub fn out_of_space(disks: &str) -> Self {
+        Self::bad_request(format!("{disks}{OUT_OF_SPACE}"))
+    }
+
+    /// Returns whether the request was refused for [lack of space](Self::out_of_space). Retry when there is room.
+    pub const fn is_out_of_space(&self) -> bool {
+        matches!(self, Self::BadRequest { why } if ends_with(why.as_str(), OUT_OF_SPACE))
+    }
+
     /// Creates the [`Error::Unavailable`] of a member that is overloaded. Clients of all releases retry it.
     pub fn busy() -> Self {
         Self::unavailable(BUSY)
@@ -108,6 +121,21 @@ impl From<StateError> for Error {
     fn from(error: StateError) -> Self {
         Self::unavailable(error.to_string())
     }
+}
+
+/// Does what [`str::ends_with`] does, in a constant function.
+#[doc(hidden)]
+pub const fn ends_with(text: &str, suffix: &str) -> bool {
+    let mut text = text.as_bytes();
+    let mut suffix = suffix.as_bytes();
+    while let ([text_rest @ .., text_last], [suffix_rest @ .., suffix_last]) = (text, suffix) {
+        if *text_last != *suffix_last {
+            return false;
+        }
+        text = text_rest;
+        suffix = suffix_rest;
+    }
+    suffix.is_empty()
 }
 
 fn state(found: Option<Version>) -> String {

@@ -113,6 +113,8 @@ pub mod validation;
 mod watch;
 
 pub use error::Error;
+#[doc(hidden)]
+pub use error::ends_with;
 pub use keys::{Change, KeyValue, LeaseId, Page, Scan, Version};
 pub use limits::{
     KEY_BYTES_MAX, PAGE_ENTRIES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,

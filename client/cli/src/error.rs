@@ -101,7 +101,7 @@ fn next_step(error: &inkfast::Error) -> &'static str {
         Error::Metastore(MetastoreError(StoreError::TimedOut { .. })) => {
             "; `inkfast status` checks the cluster"
         }
-        Error::Metastore(_) if error.is_retryable() => {
+        Error::Metastore(_) if error.is_metastore_unavailable() => {
             "; check that the cluster is running and that the configured addresses are correct; if the members are lost, \
              see \"Disaster recovery\" in the manual"
         }

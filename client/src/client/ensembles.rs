@@ -2,7 +2,7 @@
 
 use inkfast_catalog::roster::Roster;
 use inkfast_catalog::unwritable::UnwritableBookie;
-use inkfast_protocol::{BookieId, LedgerMetadata, WriterId};
+use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, WriterId};
 
 use crate::clock::unix_time_ms;
 use crate::placement::{self, Rule, Site};
@@ -20,15 +20,19 @@ pub(crate) struct PreparedLedger {
 }
 
 impl Client {
-    /// Allocates a ledger id, and chooses bookies for a ledger that does not exist yet. The placement rule is stored in
-    /// the ledger's custom metadata, so that later ensembles follow it too.
+    /// Chooses bookies for a ledger that does not exist yet, and allocates its id unless one is `reserved`. The placement
+    /// rule is stored in the ledger's custom metadata, so that later ensembles follow it too.
     pub(crate) async fn prepare_ledger(
         &self,
         writer: WriterId,
         rule: Rule,
+        reserved: Option<LedgerId>,
     ) -> Result<PreparedLedger, Error> {
         let (ensemble, unwritable) = self.choose_ensemble(rule).await?;
-        let ledger = self.catalog.next_ledger_id().await?;
+        let ledger = match reserved {
+            Some(ledger) => ledger,
+            None => self.catalog.next_ledger_id().await?,
+        };
         let metadata = LedgerMetadata {
             owner: self.name.clone(),
             created_at_ms: unix_time_ms(),

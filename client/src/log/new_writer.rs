@@ -45,6 +45,8 @@ pub(super) struct NewWriter {
     predecessor: Option<LedgerId>,
     /// The last segment of that log.
     last: Option<LastSegment>,
+    /// The id for the new ledger. It was allocated after the log was read, and so exceeds the ids of all its ledgers.
+    reserved: Option<LedgerId>,
     /// What the transaction writes besides the log and its ledgers.
     details: ChangeDetails,
 }
@@ -83,6 +85,7 @@ impl NewWriter {
             warning: None,
             predecessor: None,
             last: None,
+            reserved: None,
             details: ChangeDetails::default(),
         }
     }
@@ -113,6 +116,7 @@ impl NewWriter {
             return Err(log.error(LogError::NotFound));
         }
 
+        self.reserved = None;
         self.last = stored.as_ref().map(|stored| LastSegment::new(&stored.value));
         self.predecessor = live.map(|live| live.value.epoch);
         let inherited = match live {
@@ -178,8 +182,10 @@ impl NewWriter {
             None
         };
 
-        // This check comes first, so that the previous writer is not fenced by a takeover that cannot replace it.
+        // These steps come first, so that the previous writer is not fenced by a takeover that cannot replace it. The
+        // metastore issues an id only while it has room for the ledger.
         log.client.check_ensemble(self.options.rule()).await?;
+        self.reserved = Some(log.client.catalog().next_ledger_id().await?);
         let terms = Terms { goal: Goal::Closed, turn: Some(&mut self.turn), premise };
         let closed = match recover(log, ledger, terms).await {
             // The premise no longer holds: a writer has announced itself meanwhile.
@@ -203,8 +209,8 @@ impl NewWriter {
         }
         self.check_candidate(log).await?;
         let prepared = match &self.last {
-            Some(last) => prepare_next(log, &self.options, last).await?,
-            None => prepare_ledger(log, &self.options).await?,
+            Some(last) => prepare_next(log, &self.options, last, self.reserved.take()).await?,
+            None => prepare_ledger(log, &self.options, None).await?,
         };
         if self.conditions.is_campaign {
             reachability::check_ledger(log.client.connections(), &prepared).await?;

@@ -2,7 +2,7 @@
 
 use futures::future::join;
 use inkfast_catalog::roster::RosterEntry;
-use inkfast_protocol::LedgerMetadata;
+use inkfast_protocol::{LedgerId, LedgerMetadata};
 
 use super::times::LastSegment;
 use super::{Log, LogOptions};
@@ -10,12 +10,13 @@ use crate::Error;
 use crate::client::{PreparedLedger, new_writer_id};
 use crate::clock::unix_time_ms;
 
-/// Chooses the bookies of the log's next ledger.
+/// Chooses the bookies of the log's next ledger, and allocates its id unless one is `reserved`.
 pub(super) async fn prepare_ledger(
     log: &Log,
     options: &LogOptions,
+    reserved: Option<LedgerId>,
 ) -> Result<PreparedLedger, Error> {
-    let mut prepared = log.client.prepare_ledger(new_writer_id(), options.rule()).await?;
+    let mut prepared = log.client.prepare_ledger(new_writer_id(), options.rule(), reserved).await?;
     prepared.metadata.log = Some(log.name.to_string());
     Ok(prepared)
 }
@@ -56,9 +57,10 @@ pub(super) async fn prepare_next(
     log: &Log,
     options: &LogOptions,
     last: &LastSegment,
+    reserved: Option<LedgerId>,
 ) -> Result<PreparedLedger, Error> {
     let (prepared, written_at_ms) =
-        join(prepare_ledger(log, options), last.written_at_ms(log)).await;
+        join(prepare_ledger(log, options, reserved), last.written_at_ms(log)).await;
     let PreparedLedger { mut metadata, unwritable } = prepared?;
     metadata.created_at_ms = metadata.created_at_ms.max(written_at_ms);
     Ok(PreparedLedger { metadata, unwritable })

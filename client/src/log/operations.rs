@@ -119,6 +119,11 @@ pub(super) async fn carry_out<O: LogOperation>(
                 timeout_cause = format!(": {error}");
                 None
             }
+            // A refusal for lack of space says nothing about an earlier attempt, so the transaction is repeated.
+            Err(error) if error.is_metastore_full() && may_have_committed => {
+                timeout_cause = format!(": {error}");
+                None
+            }
             // A denial would tell the caller that nothing has changed, while a timeout leaves that open.
             Err(error @ Error::PermissionDenied(_)) if may_have_committed => {
                 let what = format!("changing log {}, with an unknown outcome: {error}", log.name);

@@ -29,7 +29,8 @@ impl Log {
         let options = self.options.unwrap_or_default();
 
         // A log needs a segment, so it starts with an empty, closed ledger. That ledger's id is also the log's id.
-        let PreparedLedger { mut metadata, unwritable } = prepare_ledger(self, &options).await?;
+        let PreparedLedger { mut metadata, unwritable } =
+            prepare_ledger(self, &options, None).await?;
         metadata.state = LedgerState::Closed { last: None, length: 0 };
 
         // These are as many of the saved settings, such as cursors, as fit into the transaction.

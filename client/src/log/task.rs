@@ -187,7 +187,7 @@ impl LogTask {
     /// Chooses the bookies of the next ledger. If all disks are full but the segment is due to end, an idle writer
     /// reuses its current bookies, so that the old segment can be trimmed to free space.
     async fn prepare(&self, driver: &Mutex<WriterDriver>) -> Result<PreparedLedger, Error> {
-        let shortage = match prepare_ledger(&self.log, &self.options).await {
+        let shortage = match prepare_ledger(&self.log, &self.options, None).await {
             Err(shortage @ Error::NotEnoughBookies(_)) if self.is_due => shortage,
             prepared => return prepared,
         };
@@ -243,8 +243,11 @@ impl LogTask {
             }
             // The log's state rules out the roll, for example because another writer has taken over.
             Ok(Err(error)) => self.log.error(error),
-            // A bookie that was down is being drained, so the next ledger needs other bookies.
-            Err(error @ Error::NotEnoughBookies(_)) => {
+            // A bookie that was down is being drained, so the next ledger needs other bookies. Or the metastore has run
+            // out of space since it issued the ledger's id.
+            Err(error)
+                if matches!(error, Error::NotEnoughBookies(_)) || error.is_metastore_full() =>
+            {
                 // The lock is not held during the backoff.
                 drop(rolling_guard);
                 return self.retry(driver, why, error).await;

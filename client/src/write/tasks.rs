@@ -131,6 +131,7 @@ async fn run_metadata_requests(
     // The version that a change with an unknown outcome may still replace.
     let mut version_in_doubt = None;
     let mut backoff = METASTORE_BACKOFF;
+    let mut shortage_backoff = METASTORE_BACKOFF;
     while let Some(request) = requests.recv().await {
         match request {
             MetadataRequest::Read => match catalog.ledger(ledger).await {
@@ -164,6 +165,12 @@ async fn run_metadata_requests(
                             version_in_doubt = Some(version);
                         }
                         notify_writer(&|writer| writer.on_cas(outcome));
+                    }
+                    // The shortage may pass, so the writer repeats the change until its deadline, as in an outage.
+                    Err(CatalogError::Metastore(error)) if error.is_out_of_space() => {
+                        tracing::debug!(%ledger, %error, "failed to change metadata, retrying");
+                        shortage_backoff.wait().await;
+                        notify_writer(&|writer| writer.on_cas(CasOutcome::Unknown));
                     }
                     Err(error) => {
                         let may_be_changed = version_in_doubt == Some(latest.version);

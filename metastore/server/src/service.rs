@@ -59,6 +59,7 @@ pub(crate) struct MetastoreService {
     clock: Arc<Mutex<CommandClock>>,
     eras: eras::Eras,
     unknown_senders: UnknownSenders,
+    space_promises: Arc<disk_space::Promises>,
     pub(crate) backups: Arc<Mutex<BackupState>>,
     /// The outcome of the last test write, if it has failed or is overdue.
     disk_fault: Arc<Mutex<Option<String>>>,
@@ -111,6 +112,7 @@ impl MetastoreService {
             unknown_senders: UnknownSenders::default(),
             disk_fault: Arc::default(),
             eras: eras::Eras::default(),
+            space_promises: Arc::default(),
             backups: Arc::default(),
             // The caller sets these two from its options.
             guard: None,

@@ -105,7 +105,7 @@ impl TakeOver {
             return LogStep::Request(LogRequest::CheckBookies);
         }
 
-        // Allocate the ledger id only after the last ledger is closed. The id becomes the new epoch, and must be higher
+        // The ledger's id must have been allocated after the log was read. It becomes the new epoch, and must be higher
         // than the id of every ledger in the log.
         self.prepare(Some(closed_log))
     }

@@ -160,6 +160,32 @@ impl Consensus {
         Some((level, low_disks.join(", and ")))
     }
 
+    /// Returns the voter with the most room, if this member leads and its own disk limits the changes.
+    ///
+    /// With the levels `Full` here, and `Low` and `Plenty` on the others, a majority has more room, and the last one
+    /// takes over. With `Full` here and on one other member, every majority has a full disk, whoever leads.
+    pub(crate) fn successor_with_room(&self) -> Option<Uuid> {
+        self.leading_term()?;
+        let own_level = self.own_space().level;
+        let mut voters = self.status().members;
+        voters.retain(|member| member.voter);
+
+        let others = self.0.others.0.lock();
+        let mut roomier = Vec::new();
+        for voter in &voters {
+            if let Some(other) = others.get(&voter.id)
+                && other.answers
+                && other.space.level < own_level
+            {
+                roomier.push((other.space.level, voter.id));
+            }
+        }
+        if roomier.len() <= voters.len() / 2 {
+            return None;
+        }
+        roomier.into_iter().min().map(|(_, id)| id)
+    }
+
     fn own_space(&self) -> FreeSpace {
         let (level, bytes) = self.0.store.space().level();
         FreeSpace { level, bytes }

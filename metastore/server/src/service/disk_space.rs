@@ -3,6 +3,9 @@
 //! Reads, keep-alives, lease revocations, deletions and membership changes still work. So do the
 //! writes that keep the cluster running: registrations of known bookies, and small changes to
 //! existing keys. The reserve is for these.
+//!
+//! A roll ends its segment, and a takeover fences a writer, before they commit. So they must learn of a shortage earlier:
+//! their request for a ledger id is refused. The commits of those that already have an id are still admitted.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,6 +14,8 @@ use inkfast_disk::SpaceLevel;
 use inkfast_metastore::limits::OPERATION_BYTES;
 use inkfast_metastore::state::{self, Operation, Rows, StateError};
 use inkfast_metastore::{Condition, Error, Transaction, Write};
+use inkfast_wire::Role;
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::MetastoreService;
@@ -25,9 +30,31 @@ const LOW_GROWTH_BYTES_MAX: usize = 4096;
 const FULL_GROWTH_BYTES_MAX: usize = 256;
 /// The largest value with a lease that does not count: it goes with the lease.
 const LEASED_BYTES_MAX: usize = 4096;
+/// The most rolls and takeovers that may finish after a disk has become nearly full. They grow the state by 1 MiB.
+const PROMISES_MAX: u64 = 256;
+
+/// The number of recent ledger ids whose commits may still arrive.
+#[derive(Default)]
+pub(super) struct Promises(Mutex<u64>);
+
+impl Promises {
+    fn add(&self, count: u64) {
+        let mut open = self.0.lock();
+        *open = open.saturating_add(count).min(PROMISES_MAX);
+    }
+
+    /// Uses up a promise. Returns false if there is none.
+    fn redeem(&self) -> bool {
+        let mut open = self.0.lock();
+        let Some(remaining) = open.checked_sub(1) else { return false };
+        *open = remaining;
+        true
+    }
+}
 
 impl MetastoreService {
-    /// Measures the free space of this member in an endless loop, for `check_space` and the metrics.
+    /// Measures the free space of this member in an endless loop, for `check_space` and the metrics. A leader that is
+    /// short of space hands over to a member with room.
     pub(crate) async fn measure_free_space(self) {
         loop {
             match self.store.measure_space().await {
@@ -37,13 +64,19 @@ impl MetastoreService {
                 }
                 Err(error) => tracing::warn!(%error, "cannot measure free disk space"),
             }
+            if let Some(successor) = self.consensus.successor_with_room() {
+                tracing::warn!(%successor, "free disk space low: transferring leadership");
+                if let Err(error) = self.consensus.transfer_leader(successor).await {
+                    tracing::warn!(%successor, %error, "leadership transfer failed");
+                }
+            }
             sleep(INTERVAL).await;
         }
     }
 
     /// Fails if an operation needs more space than the members may still use.
     pub(super) async fn check_space(&self, operation: &Operation) -> Result<(), Error> {
-        // Only transactions are limited. Operations on leases and sequences always pass.
+        // Only transactions are limited. Operations on leases always pass, and `promise_space` has checked sequences.
         let Operation::Commit(transaction) = operation else { return Ok(()) };
         let Some((level, why)) = self.consensus.space_shortage() else {
             // There is plenty of space. The bytes count as used until the next measurement, so that fast writers cannot
@@ -52,15 +85,30 @@ impl MetastoreService {
             return Ok(());
         };
 
-        let transaction = transaction.clone();
-        let check = move |rows: &_| is_admitted(level, rows, &transaction);
-        if self.store.read(check).await? {
+        let is_admitted_at = |level| {
+            let transaction = transaction.clone();
+            self.store.read(move |rows: &_| is_admitted(level, rows, &transaction))
+        };
+        if is_admitted_at(level).await? {
             return Ok(());
         }
-        Err(Error::bad_request(format!(
-            "{why}, so writes that need more space are refused: free some space there, or delete \
-             logs or ledgers"
-        )))
+        if is_admitted_at(SpaceLevel::Low).await? && self.space_promises.redeem() {
+            return Ok(());
+        }
+        Err(Error::out_of_space(&why))
+    }
+
+    /// Fails if there is no room for the ledgers whose ids a caller requests, and otherwise promises that room.
+    pub(super) fn promise_space(&self, caller: Role, id_count: u64) -> Result<(), Error> {
+        // A bookie needs an id to start, and creates no ledger with it.
+        if caller == Role::Bookie {
+            return Ok(());
+        }
+        if let Some((SpaceLevel::Full, why)) = self.consensus.space_shortage() {
+            return Err(Error::out_of_space(&why));
+        }
+        self.space_promises.add(id_count);
+        Ok(())
     }
 }
 
@@ -130,7 +178,7 @@ mod tests {
     use inkfast_metastore::messages::Request;
     use inkfast_metastore::state::Answer;
     use inkfast_metastore::{LeaseId, Version};
-    use inkfast_wire::{Frame, Role};
+    use inkfast_wire::Frame;
     use uuid::Uuid;
 
     use super::*;
@@ -248,6 +296,24 @@ mod tests {
 
             set_free(&service, 2 * MIN_FREE);
             commit(&service, new_ledger(Transaction::new(), 5)).await.unwrap();
+        });
+    }
+
+    #[test]
+    fn a_roll_is_refused_at_its_ledger_id_and_not_at_its_commit() {
+        block_on(async {
+            let service = start().await;
+            set_free(&service, 10 * MIN_FREE);
+            let log = commit(&service, Transaction::new().create("logs/1", "")).await.unwrap();
+            let next_id = Operation::NextSequence { name: "ledgers".to_owned(), count: 1 };
+            change(&service, next_id.clone()).await.unwrap();
+
+            set_free(&service, MIN_FREE / 4 - 1);
+            assert!(change(&service, next_id).await.unwrap_err().is_out_of_space());
+            assert_eq!(service.promise_space(Role::Bookie, 1), Ok(()));
+            let roll = |log, id| new_ledger(Transaction::new().replace("logs/1", log, ""), id);
+            let log = commit(&service, roll(log, 1)).await.unwrap();
+            assert!(commit(&service, roll(log, 2)).await.unwrap_err().is_out_of_space());
         });
     }
 
