@@ -27,6 +27,7 @@ use add_stream::AddStream;
 use backlog::Backlog;
 use connections::Lane;
 use precedence::Precedence;
+use timestamps::BookieClocks;
 
 pub use add_stream::AddEvent;
 pub(crate) use add_stream::AddSession;
@@ -36,6 +37,7 @@ pub(crate) use denials::{denial, unconfirmed};
 pub(crate) use in_flight::{Charge, InFlight, InFlightBudget, InFlightPermit};
 pub use registry::Registry;
 pub use send_queue::SendQueue;
+pub use timestamps::warn_of_future_time;
 
 mod add_stream;
 mod backlog;
@@ -55,6 +57,7 @@ mod send_queue;
 pub(crate) mod test_bookie;
 #[cfg(test)]
 mod tests;
+mod timestamps;
 
 /// The least budget for unconfirmed entries.
 const UNCONFIRMED_BYTES_MIN: usize = 2 << 20;
@@ -75,6 +78,7 @@ struct Shared {
     backlog_bytes: Arc<AtomicUsize>,
     precedence: Arc<Precedence>,
     active_writers: AtomicU32,
+    clocks: BookieClocks,
 }
 
 impl Bookies {
@@ -96,7 +100,18 @@ impl Bookies {
             backlog_bytes: Arc::default(),
             precedence: Arc::default(),
             active_writers: AtomicU32::new(0),
+            clocks: BookieClocks::default(),
         }))
+    }
+
+    /// Prepares for [`timestamp`](Self::timestamp): reads the clocks of these bookies, unless some were read recently.
+    pub(crate) async fn read_clocks(&self, bookies: &[BookieId]) {
+        self.0.clocks.refresh(&self.0.connections, bookies).await;
+    }
+
+    /// Returns `own_ms`, which is this machine's Unix time, or the time of the bookies if it is far ahead of theirs.
+    pub(crate) fn timestamp(&self, ensemble: &[BookieId], own_ms: u64) -> u64 {
+        self.0.clocks.timestamp(&self.0.connections, ensemble, own_ms)
     }
 
     /// Returns the connections to the bookies.

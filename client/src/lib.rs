@@ -209,6 +209,7 @@ pub mod internal {
 
     pub use crate::bookies::{
         AddEvent, Bookies, Connections, Registry, SendQueue, refusal, unreachable,
+        warn_of_future_time,
     };
     pub use crate::clock::unix_time_ms;
     pub use crate::log::{Batches, Branch, Holders, LedgerSummary, LogIdentity, Origin, Segments};

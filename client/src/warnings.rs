@@ -36,6 +36,8 @@ pub(crate) enum Cause {
     Setting,
     /// A striped ledger has all bookies.
     NoSpare,
+    /// This machine's clock is wrong.
+    Clock,
 }
 
 impl Cause {

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use futures::stream::TryStreamExt;
 use inkfast::Error;
-use inkfast::internal::{Branch, LogIdentity, Origin};
+use inkfast::internal::{Branch, LogIdentity, Origin, warn_of_future_time};
 
 use crate::Archive;
 use crate::lineage::Lineage;
@@ -62,14 +62,15 @@ impl Lineage {
                     continue;
                 };
                 let batch = source.read(archive, position..position + 1).try_next().await?;
-                if batch.iter().flatten().any(|record| record.time >= time) {
-                    earliest_match = Some(position);
+                if let Some(record) = batch.iter().flatten().find(|record| record.time >= time) {
+                    earliest_match = Some((position, record.time));
                     high = middle;
                 } else {
                     low = position + 1;
                 }
             }
-            if let Some(position) = earliest_match {
+            if let Some((position, written_at)) = earliest_match {
+                warn_of_future_time(&log.name, written_at);
                 return Ok(position);
             }
         }

@@ -59,7 +59,8 @@ mod tips;
 /// that matter: the others are part of every election and of every shutdown.
 const SERVER_LEVELS: &str = "info,openraft=error,openraft::raft=off";
 /// The default log levels of the other commands, which report most problems themselves.
-const COMMAND_LEVELS: &str = "error,inkfast_wire::text_file=warn,inkfast_archive=warn";
+const COMMAND_LEVELS: &str =
+    "error,inkfast_wire::text_file=warn,inkfast::bookies::timestamps=warn,inkfast_archive=warn";
 
 fn main() -> ExitCode {
     let status = run();

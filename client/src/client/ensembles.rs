@@ -29,13 +29,17 @@ impl Client {
         reserved: Option<LedgerId>,
     ) -> Result<PreparedLedger, Error> {
         let (ensemble, unwritable) = self.choose_ensemble(rule).await?;
-        let ledger = match reserved {
-            Some(ledger) => ledger,
-            None => self.catalog.next_ledger_id().await?,
+        let allocate = async {
+            match reserved {
+                Some(ledger) => Ok(ledger),
+                None => self.catalog.next_ledger_id().await,
+            }
         };
+        let (ledger, ()) = tokio::join!(allocate, self.bookies.read_clocks(&ensemble));
+        let ledger = ledger?;
         let metadata = LedgerMetadata {
             owner: self.name.clone(),
-            created_at_ms: unix_time_ms(),
+            created_at_ms: self.bookies.timestamp(&ensemble, unix_time_ms()),
             custom: rule.placement.to_custom(),
             ..LedgerMetadata::new(ledger, writer, rule.replication, ensemble)
         };

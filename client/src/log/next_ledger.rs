@@ -7,8 +7,9 @@ use inkfast_protocol::{LedgerId, LedgerMetadata};
 use super::times::LastSegment;
 use super::{Log, LogOptions};
 use crate::Error;
+use crate::bookies::warn_of_future_time;
 use crate::client::{PreparedLedger, new_writer_id};
-use crate::clock::unix_time_ms;
+use crate::clock::{system_time, unix_time_ms};
 
 /// Chooses the bookies of the log's next ledger, and allocates its id unless one is `reserved`.
 pub(super) async fn prepare_ledger(
@@ -45,7 +46,7 @@ pub(super) async fn prepare_in_place(
         owner: current.owner.clone(),
         log: current.log.clone(),
         custom: current.placement().to_custom(),
-        created_at_ms: unix_time_ms(),
+        created_at_ms: log.client.bookies().timestamp(&ensemble, unix_time_ms()),
         ..LedgerMetadata::new(ledger_id, new_writer_id(), current.replication, ensemble)
     };
     Ok(Some(PreparedLedger { metadata, unwritable: read_only }))
@@ -62,6 +63,7 @@ pub(super) async fn prepare_next(
     let (prepared, written_at_ms) =
         join(prepare_ledger(log, options, reserved), last.written_at_ms(log)).await;
     let PreparedLedger { mut metadata, unwritable } = prepared?;
+    warn_of_future_time(&log.name, system_time(written_at_ms));
     metadata.created_at_ms = metadata.created_at_ms.max(written_at_ms);
     Ok(PreparedLedger { metadata, unwritable })
 }

@@ -11,7 +11,8 @@ use inkfast_protocol::{EntryId, LedgerState};
 
 use super::Log;
 use super::records::open_segment;
-use crate::clock::{to_unix_ms, unix_time_ms};
+use crate::bookies::warn_of_future_time;
+use crate::clock::{system_time, to_unix_ms, unix_time_ms};
 use crate::warnings::{Cause, warn_once};
 use crate::{Error, LedgerReader};
 
@@ -67,7 +68,9 @@ impl LastSegment {
                     log.client.connections(), Cause::Error(error.code()),
                     log = %log.name, %error, "failed to read the time of the last record"
                 );
-                self.created_at_ms.max(unix_time_ms())
+                let ensemble = &ledger.value.last_fragment().ensemble;
+                log.client.bookies().read_clocks(ensemble).await;
+                self.created_at_ms.max(log.client.bookies().timestamp(ensemble, unix_time_ms()))
             }
         }
     }
@@ -89,6 +92,7 @@ pub(super) async fn position_at(
 
     // Binary search for the first entry that was not written before the time.
     let mut low = 0;
+    let mut latest_ms = metadata.value.last().created_at_ms;
     let mut high = EntryId::after(reader.last_to_read().await?.last).get();
     while low < high {
         let middle = low + (high - low) / 2;
@@ -101,11 +105,13 @@ pub(super) async fn position_at(
             Err(Error::EntriesLost { .. }) => None,
             read => read?,
         };
+        latest_ms = latest_ms.max(middle_time_ms.unwrap_or(0));
         match middle_time_ms {
             Some(written_at_ms) if written_at_ms < time_ms => low = middle + 1,
             _ => high = middle,
         }
     }
+    warn_of_future_time(&log.name, system_time(latest_ms));
     Ok(segment.first + low)
 }
 

@@ -27,7 +27,13 @@ impl WriterDriver {
         if in_flight == 0 {
             self.prefetch_parts();
         }
-        let entry = match self.writer.stage(payload, unix_time_ms()) {
+        let mut now_ms = unix_time_ms();
+        // Only a time that advances the ledger's needs a check, which spares most appends of a busy writer.
+        if now_ms > self.writer.written_at_ms() {
+            now_ms =
+                self.bookies.timestamp(&self.writer.metadata().last_fragment().ensemble, now_ms);
+        }
+        let entry = match self.writer.stage(payload, now_ms) {
             Ok(entry) => entry,
             Err(error) => {
                 self.in_flight.refund(charge);
