@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use inkfast_protocol::PAYLOAD_BYTES_MAX;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Duration, timeout};
@@ -16,6 +17,8 @@ use tokio::time::{Duration, timeout};
 const READ_BYTES_MAX: usize = 1 << 20;
 /// The most bytes of a short read.
 const SHORT_BYTES_MAX: usize = 64 << 10;
+/// An entry is large if it has more bytes. A payload of 1 MiB with its headers is not.
+const ORDINARY_BYTES_MAX: usize = READ_BYTES_MAX + SHORT_BYTES_MAX;
 /// What an account may hold without its pool, so that no number of other clients can stop its reads.
 const GUARANTEED_BYTES: usize = 64 << 10;
 /// This fills the send window of a connection, and leaves 8 MiB for reads in progress.
@@ -26,6 +29,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The accounts of one connection.
 pub(super) struct ReadMemory {
     long: Arc<Account>,
+    /// A slow client holds a large entry for half a minute, so no other read waits for these.
+    large: Arc<Account>,
     /// Single reads, and tails that have caught up, do not wait behind a replay.
     short: Arc<Account>,
     /// Recoveries wait for neither of those.
@@ -35,6 +40,8 @@ pub(super) struct ReadMemory {
 #[derive(Clone)]
 struct Pool {
     bytes: usize,
+    /// The part that is kept for entries that exceed an allowance.
+    kept_bytes: usize,
     free: Arc<Semaphore>,
 }
 
@@ -59,29 +66,24 @@ pub(super) struct Reservation {
     permit: Option<OwnedSemaphorePermit>,
 }
 
-/// Returns how much one account may hold, in a pool of which `free_bytes` are free.
-///
-/// It may hold as much as is free beyond half of the pool. In a pool of 64 MiB, one client so gets 16 MiB, three get
-/// 8 MiB each, and 31 get 1 MiB each. The other half is left for entries that exceed an allowance.
-fn allowance(pool_bytes: usize, free_bytes: usize) -> usize {
-    assert!(free_bytes <= pool_bytes);
-    let spare_bytes = free_bytes.saturating_sub(pool_bytes / 2);
-    spare_bytes.clamp(GUARANTEED_BYTES, ALLOWANCE_BYTES_MAX)
-}
-
 impl ReadMemory {
     /// Creates the pools of a bookie, which have this many bytes together.
     pub(super) fn new(bytes: usize) -> Self {
+        // A part has at least 8 MiB, so two of them hold the largest entry.
+        let part = bytes / 16;
+        let account = |parts, kept_parts| Account::new(Pool::new(parts * part, kept_parts * part));
         Self {
-            long: Account::new(Pool::new(bytes / 2)),
-            short: Account::new(Pool::new(bytes / 4)),
-            urgent: Account::new(Pool::new(bytes / 4)),
+            long: account(5, 1),
+            large: account(6, 2),
+            short: account(1, 0),
+            urgent: account(4, 2),
         }
     }
 
     /// Returns empty accounts with the same pools.
     pub(super) fn for_connection(&self) -> Self {
         Self {
+            large: Account::new(self.large.pool.clone()),
             long: Account::new(self.long.pool.clone()),
             short: Account::new(self.short.pool.clone()),
             urgent: Account::new(self.urgent.pool.clone()),
@@ -98,8 +100,11 @@ impl ReadMemory {
         plan: impl Fn(usize) -> (usize, usize),
     ) -> Reservation {
         let (_, wanted_bytes) = plan(SHORT_BYTES_MAX + 1);
+        let (_, first_run_bytes) = plan(1);
         let account = if is_urgent {
             &self.urgent
+        } else if first_run_bytes > ORDINARY_BYTES_MAX {
+            &self.large
         } else if wanted_bytes <= SHORT_BYTES_MAX {
             &self.short
         } else {
@@ -117,26 +122,31 @@ impl ReadMemory {
         2 * allowed_bytes.min(READ_BYTES_MAX)
     }
 
-    /// Returns whether long reads wait for memory that other connections hold.
+    /// Returns whether reads wait for memory that other connections hold.
     pub(super) fn waits_for_others(&self) -> bool {
-        self.long.queued_reads.load(Ordering::Relaxed) > 0
+        [&self.long, &self.large]
+            .iter()
+            .any(|account| account.queued_reads.load(Ordering::Relaxed) > 0)
     }
 }
 
 impl Pool {
-    fn new(bytes: usize) -> Self {
+    fn new(bytes: usize, kept_bytes: usize) -> Self {
         let bytes = bytes.min(Semaphore::MAX_PERMITS);
-        Self { bytes, free: Arc::new(Semaphore::new(bytes)) }
+        Self { bytes, kept_bytes, free: Arc::new(Semaphore::new(bytes)) }
     }
 
+    /// Returns how much one account may hold, which is as much as is free beyond the kept part. If 32 MiB are not kept,
+    /// one client so gets 16 MiB, three get 8 MiB each, and 31 get 1 MiB each.
     fn allowance(&self) -> usize {
-        allowance(self.bytes, self.free.available_permits())
+        let spare_bytes = self.free.available_permits().saturating_sub(self.kept_bytes);
+        spare_bytes.clamp(GUARANTEED_BYTES, ALLOWANCE_BYTES_MAX)
     }
 
-    /// Returns what a read takes from the pool. The largest entry exceeds half of the smallest pool by its header, and
-    /// must still leave room for another one.
+    /// Returns what a read takes from the pool. The header of the largest entry does not count, so that a whole number
+    /// of these entries fills a pool.
     fn permits_for(&self, bytes: usize) -> u32 {
-        u32::try_from(bytes.min(self.bytes / 2)).unwrap_or(u32::MAX)
+        u32::try_from(bytes.min(PAYLOAD_BYTES_MAX).min(self.bytes / 2)).unwrap_or(u32::MAX)
     }
 }
 
@@ -286,7 +296,7 @@ mod tests {
     use std::pin::pin;
 
     use futures::{FutureExt, poll};
-    use inkfast_protocol::{ENTRY_HEADER_BYTES, PAYLOAD_BYTES_MAX};
+    use inkfast_protocol::ENTRY_HEADER_BYTES;
     use tokio::task::unconstrained;
 
     use super::*;
@@ -325,8 +335,8 @@ mod tests {
             assert!((32 * MIB..=64 * MIB).contains(&bytes), "{bytes} for {entry_bytes}");
 
             let other = bookie.for_connection();
-            // The pool stops filling once half of an allowance is within the guarantee.
-            assert!(other.lookup_bytes() <= 4 * GUARANTEED_BYTES);
+            // The pool stops filling once half of an allowance is within the guarantee. Large entries have their own.
+            assert_eq!(other.lookup_bytes() <= 4 * GUARANTEED_BYTES, entry_bytes != LARGEST);
             let replay = fill(&other, false, 42_000);
             assert!(!replay.is_empty());
             assert!(other.reserve(false, |_| (1, SHORT_BYTES_MAX)).now_or_never().is_some());
@@ -346,6 +356,18 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn slow_readers_of_large_entries_take_nothing_from_the_others() {
+        let bookie = ReadMemory::new(128 * MIB);
+        let reads =
+            || [100, 100_000, MIB].map(|bytes| fill(&bookie.for_connection(), false, bytes).len());
+        let undisturbed = reads();
+        let _held = [(); 3].map(|()| fill(&bookie.for_connection(), false, LARGEST));
+        let mut queued = pin!(bookie.reserve(false, entries_of(LARGEST)));
+        assert!(poll!(&mut queued).is_pending());
+        assert_eq!(reads(), undisturbed);
+    }
+
+    #[tokio::test]
     async fn late_clients_get_an_equal_share() {
         let bookie = ReadMemory::new(128 * MIB);
         let mut clients: Vec<_> =
@@ -362,14 +384,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn small_reads_do_not_overtake_a_large_one() {
+    async fn smaller_entries_of_its_pool_do_not_overtake_the_largest() {
         let client = ReadMemory::new(128 * MIB);
-        let mut held = fill(&client, false, MIB);
+        let mut held = fill(&client, false, 2 * MIB);
         let mut large = pin!(client.reserve(false, entries_of(LARGEST)));
         assert!(poll!(&mut large).is_pending());
         assert!(!client.waits_for_others());
-        held.truncate(12);
-        assert!(fill(&client, false, MIB).is_empty());
+        held.truncate(6);
+        assert!(fill(&client, false, 2 * MIB).is_empty());
         held.clear();
         assert!(poll!(&mut large).is_ready());
     }
@@ -377,7 +399,7 @@ mod tests {
     #[tokio::test]
     async fn a_large_entry_does_not_wait_for_an_unread_stream() {
         let client = ReadMemory::new(128 * MIB);
-        let _unread = client.reserve(false, entries_of(MIB)).await;
+        let _unread = client.reserve(false, entries_of(2 * MIB)).await;
         let _others = fill(&client.for_connection(), false, LARGEST);
         assert_eq!(fill(&client, false, LARGEST).len(), 1);
     }
