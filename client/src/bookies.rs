@@ -48,6 +48,7 @@ mod in_flight;
 mod precedence;
 pub(crate) mod push_stream;
 pub(crate) mod range_stream;
+pub(crate) mod read_budget;
 mod read_load;
 pub(crate) mod read_stream;
 mod ready_list;
@@ -92,7 +93,7 @@ impl Bookies {
     ) -> Self {
         let unconfirmed_bytes = budgets.unconfirmed_bytes.max(UNCONFIRMED_BYTES_MIN);
         Self(Arc::new(Shared {
-            connections: Connections::new(endpoint, catalog, deadlines, budgets.connections),
+            connections: Connections::new(endpoint, catalog, deadlines, budgets),
             add_streams: Mutex::default(),
             budgets: Budgets { unconfirmed_bytes, ..budgets },
             // Each permit is one byte of that budget.

@@ -144,6 +144,10 @@ pub struct Budgets {
     /// The limit for confirmed entries that are still queued for slower bookies. When it is reached, the bookie
     /// that is furthest behind is dropped from its ledgers as if it had failed. Default: 64 MiB.
     pub backlog_bytes: usize,
+    /// The limit for entries that reads, tails and consumers fetch ahead of the application. When it is used up, they
+    /// continue with less read-ahead. Each also holds up to about 1 MiB outside of it, or a few entries if these are
+    /// larger. Default: 128 MiB.
+    pub read_bytes: usize,
     /// The number of connections to each bookie for appends, and again for reads. Default: 1.
     ///
     /// One core encrypts the traffic of a connection, so more of them let many busy logs use more cores. Each ledger
@@ -166,6 +170,12 @@ impl Budgets {
         Self { backlog_bytes, ..self }
     }
 
+    /// Sets the limit for entries that are read ahead, in bytes.
+    #[must_use]
+    pub const fn with_read_bytes(self, read_bytes: usize) -> Self {
+        Self { read_bytes, ..self }
+    }
+
     /// Sets the number of connections to each bookie.
     #[must_use]
     pub const fn with_connections(self, connections: NonZeroU8) -> Self {
@@ -184,6 +194,7 @@ impl Default for Budgets {
         Self {
             unconfirmed_bytes: 32 << 20,
             backlog_bytes: 64 << 20,
+            read_bytes: 128 << 20,
             connections: NonZeroU8::MIN,
             loss_limit: LossLimit::default(),
         }

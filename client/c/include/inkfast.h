@@ -146,7 +146,8 @@ int64_t inkfast_queue_next(inkfast_handle queue, int64_t timeout);
  * `metastore` lists addresses with commas between them. It needs either `certs`, a directory, with an optional
  * `identity`, the name of a certificate in it; or the PEM texts `authority`, `certificate` and `key`.
  * The deadlines are `add_deadline`, `read_deadline`, `metastore_deadline`, `quorum_deadline`, `close_deadline` and
- * `recovery_deadline`, and the budgets `unconfirmed_bytes` and `backlog_bytes`. `threads` is 1 by default. The flag
+ * `recovery_deadline`, and the budgets `unconfirmed_bytes`, `backlog_bytes` and `read_bytes`.
+ * `threads` is 1 by default. The flag
  * `metrics` enables inkfast_metrics. Reads prefer the bookies in `rack` (bytes), which is INKFAST_RACK by default.
  * Reads from a position, tails and consumers take trimmed records from the archive at the URL `archive` (bytes), which
  * is INKFAST_ARCHIVE by default. An empty one stands for none. */

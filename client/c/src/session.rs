@@ -233,6 +233,7 @@ struct Limits {
     recovery: Option<Duration>,
     unconfirmed_bytes: Option<usize>,
     backlog_bytes: Option<usize>,
+    read_bytes: Option<usize>,
 }
 
 impl Limits {
@@ -246,6 +247,7 @@ impl Limits {
             recovery: read_deadline(options, "recovery_deadline")?,
             unconfirmed_bytes: options.size("unconfirmed_bytes")?,
             backlog_bytes: options.size("backlog_bytes")?,
+            read_bytes: options.size("read_bytes")?,
         })
     }
 
@@ -263,6 +265,7 @@ impl Limits {
             self.unconfirmed_bytes.unwrap_or(budgets.unconfirmed_bytes).min(BUDGET_BYTES_MAX);
         budgets.backlog_bytes =
             self.backlog_bytes.unwrap_or(budgets.backlog_bytes).min(BUDGET_BYTES_MAX);
+        budgets.read_bytes = self.read_bytes.unwrap_or(budgets.read_bytes).min(BUDGET_BYTES_MAX);
     }
 }
 

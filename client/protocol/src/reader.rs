@@ -29,7 +29,7 @@ mod tests;
 mod window;
 
 /// The default of [`Preferences::window_bytes`].
-const WINDOW_BYTES: u64 = 8 << 20;
+pub const WINDOW_BYTES: u64 = 8 << 20;
 
 /// Reads a range of confirmed entries.
 ///
@@ -180,6 +180,11 @@ impl Reader {
     /// Signals that the user has taken delivered entries, which makes room for further ones.
     pub fn on_taken(&mut self, entries: &RunSlice) {
         self.window.on_taken(entries);
+    }
+
+    /// Changes [`Preferences::window_bytes`] for the following requests.
+    pub const fn set_window_bytes(&mut self, bytes: u64) {
+        self.window.set_bytes(bytes);
     }
 
     /// Returns the next action, if there is one.

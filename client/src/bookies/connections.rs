@@ -14,13 +14,14 @@ use prost::Message;
 use tokio::sync::watch;
 use tokio::time::{Duration, sleep, sleep_until};
 
+use super::read_budget::ReadBudget;
 use super::read_load::ReadLoad;
 use super::registry::{Registry, dropped};
-use crate::Deadlines;
 use crate::clock::Clock;
 use crate::metrics::{ReadMetrics, WriterMetrics};
 use crate::runtime::ClientRuntime;
 use crate::warnings::Warnings;
+use crate::{Budgets, Deadlines};
 
 /// The delay before the first probe of a bookie that was reachable but refused an add.
 const FIRST_PROBE_DELAY: Duration = Duration::from_millis(100);
@@ -47,8 +48,10 @@ struct Shared {
     writer_metrics: WriterMetrics,
     read_metrics: ReadMetrics,
     read_load: ReadLoad,
+    read_budget: ReadBudget,
     warnings: Warnings,
     runtime: ClientRuntime,
+    /// The number of connections to each bookie for adds, and also that for reads.
     lanes: NonZeroU8,
     remotes: Mutex<BTreeMap<(BookieId, Traffic), RegisteredBookie>>,
 }
@@ -88,13 +91,12 @@ pub(crate) struct ReplicaEnd {
 }
 
 impl Connections {
-    /// Starts the background tasks, but connects to no bookie yet. `lanes` is the number of connections to each bookie
-    /// for adds, and also that for reads.
+    /// Starts the background tasks, but connects to no bookie yet.
     pub(super) fn new(
         endpoint: Endpoint,
         catalog: Catalog,
         deadlines: Deadlines,
-        lanes: NonZeroU8,
+        budgets: Budgets,
     ) -> Self {
         let shared = Arc::new(Shared {
             endpoint,
@@ -105,9 +107,10 @@ impl Connections {
             writer_metrics: WriterMetrics::new(),
             read_metrics: ReadMetrics::new(),
             read_load: ReadLoad::new(),
+            read_budget: ReadBudget::new(budgets.read_bytes),
             warnings: Warnings::default(),
             runtime: ClientRuntime::current(),
-            lanes,
+            lanes: budgets.connections,
             remotes: Mutex::default(),
         });
 
@@ -147,6 +150,10 @@ impl Connections {
 
     pub(super) fn read_load(&self) -> &ReadLoad {
         &self.0.read_load
+    }
+
+    pub(crate) fn read_budget(&self) -> &ReadBudget {
+        &self.0.read_budget
     }
 
     pub(crate) fn warnings(&self) -> &Warnings {

@@ -11,6 +11,7 @@ use inkfast_protocol::log::Segment;
 use inkfast_protocol::{ENTRY_HEADER_BYTES, EntryId, LedgerState, RunSlice};
 
 use super::chain::Chain;
+use crate::bookies::read_budget::ReadAllowance;
 use crate::{Items, LedgerReader};
 
 /// The most segments whose metadata is requested ahead.
@@ -25,6 +26,8 @@ pub(super) struct ReadAhead {
     segments: VecDeque<SegmentAhead>,
     /// How many segments to open ahead. The number doubles with each segment, so a read that stops early wastes little.
     count: usize,
+    /// The memory for the entries of those segments.
+    allowance: Option<ReadAllowance>,
 }
 
 struct SegmentAhead {
@@ -70,11 +73,16 @@ impl ReadAhead {
         // The queue's target length doubles with each segment, so a read that stops early wastes little.
         self.count = (2 * self.count).clamp(2, SEGMENTS_MAX);
 
-        // Begin to read as many of the queued segments as fit into `BYTES_MAX`.
+        // Begin to read as many of the queued segments as the client's budget allows.
+        self.allowance = None;
+        let ledgers = self.segments.iter().filter_map(|ahead| ahead.ledger.get());
+        let sizes = ledgers.map(|ledger| ledger.bytes).take_while(|bytes| *bytes <= BYTES_MAX);
+        let budget = chain.log.client.connections().read_budget();
+        let allowance = self.allowance.insert(budget.for_range(sizes.sum::<u64>().min(BYTES_MAX)));
         let mut bytes = 0_u64;
         for ahead in &mut self.segments {
             bytes = bytes.saturating_add(ahead.ledger.get().map_or(0, |ledger| ledger.bytes));
-            if bytes > BYTES_MAX {
+            if bytes > allowance.bytes() {
                 break;
             }
             ahead.begin();

@@ -6,7 +6,9 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use inkfast_protocol::reader::{Preferences, Reader, ReaderAction, Request, RequestId};
+use inkfast_protocol::reader::{
+    Preferences, Reader, ReaderAction, Request, RequestId, WINDOW_BYTES,
+};
 use inkfast_protocol::{
     BookieId, Entry, EntryId, LedgerMetadata, Refusal, RunSlice, Stripes, Versioned,
 };
@@ -19,6 +21,7 @@ use super::reader::{End, LedgerReader};
 use super::retries::Retries;
 use crate::bookies::denial;
 use crate::bookies::range_stream::{RangeEvent, RangeStream};
+use crate::bookies::read_budget::ReadAllowance;
 use crate::items::{IncompleteFlag, entry_range};
 use crate::warnings::{Cause, warn_once};
 use crate::{Error, Items};
@@ -45,7 +48,8 @@ impl LedgerReader {
     ///
     /// While too many bookies or the metastore are unreachable, the read is retried until no new entry has
     /// arrived for [`Deadlines::quorum`](crate::Deadlines::quorum) (30 s by default). The time in which it waits
-    /// behind other reads of this client does not count. The stream reads about 8 MiB ahead.
+    /// behind other reads of this client does not count. The stream reads up to 8 MiB ahead, within the client's
+    /// [budget](crate::Budgets::read_bytes).
     pub fn read(&self, entries: impl RangeBounds<EntryId>) -> Items<Entry> {
         if let Bound::Unbounded = entries.end_bound() {
             let incomplete = IncompleteFlag::default();
@@ -150,8 +154,9 @@ async fn try_read(
             lost_range.as_ref().and_then(|lost_range| lost_range.start.previous()).unwrap_or(last);
 
         let preferences = preferences(reader, &metadata);
+        let wanted_bytes = preferences.window_bytes.unwrap_or(WINDOW_BYTES);
         let protocol_reader = Reader::new(metadata.clone(), next..=last_before_loss, preferences);
-        let outcome = RangeDriver::new(reader, protocol_reader).run(delivery).await;
+        let outcome = RangeDriver::new(reader, protocol_reader, wanted_bytes).run(delivery).await;
         // The read has reached the lost range, which the next iteration reports.
         if outcome.is_ok() && lost_range.is_some() {
             continue;
@@ -224,6 +229,9 @@ struct RangeDriver<'a> {
     events: mpsc::Receiver<(RequestId, RangeEvent)>,
     /// Entries that the user has not taken yet.
     ready: VecDeque<RunSlice>,
+    /// The window of the read if the client's budget has room.
+    wanted_bytes: u64,
+    allowance: ReadAllowance,
 }
 
 struct OutstandingRequest {
@@ -259,7 +267,9 @@ impl Progress {
 }
 
 impl<'a> RangeDriver<'a> {
-    fn new(reader: &'a LedgerReader, state: Reader) -> Self {
+    fn new(reader: &'a LedgerReader, mut state: Reader, wanted_bytes: u64) -> Self {
+        let allowance = reader.connections.read_budget().for_range(wanted_bytes);
+        state.set_window_bytes(allowance.bytes());
         let (event, events) = mpsc::channel(EVENTS_MAX);
         Self {
             reader,
@@ -269,6 +279,8 @@ impl<'a> RangeDriver<'a> {
             event,
             events,
             ready: VecDeque::new(),
+            wanted_bytes,
+            allowance,
         }
     }
 
@@ -290,9 +302,7 @@ impl<'a> RangeDriver<'a> {
 
             tokio::select! {
                 biased;
-                () = delivery.room(), if !self.ready.is_empty() => {
-                    delivery.send(&mut self.ready, |entries| self.state.on_taken(entries));
-                }
+                () = delivery.room(), if !self.ready.is_empty() => self.deliver(delivery),
                 // No timeout is needed here, because each request has its own deadline.
                 Some((request, event)) = self.events.recv() => self.on_event(request, event),
                 _ = comparisons.tick(), if self.requests.len() > 1 => self.cancel_losers(),
@@ -304,6 +314,17 @@ impl<'a> RangeDriver<'a> {
                 }
             }
         }
+    }
+
+    /// Hands the next batch to the user, and adapts the window to the client's other reads.
+    fn deliver(&mut self, delivery: &mut Delivery) {
+        let mut taken_bytes = 0;
+        delivery.send(&mut self.ready, |entries| {
+            taken_bytes += entries.run().bytes().len() as u64;
+            self.state.on_taken(entries);
+        });
+        self.allowance.adapt(self.wanted_bytes, taken_bytes);
+        self.state.set_window_bytes(self.allowance.bytes());
     }
 
     /// Carries out the actions of the protocol's reader. Returns the outcome if it has ended.

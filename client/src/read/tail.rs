@@ -31,6 +31,7 @@ use super::stripe::Stripe;
 use super::witness::{self, Witness};
 use crate::bookies::denial;
 use crate::bookies::push_stream::{self, PushEvent, PushEvents, PushStream};
+use crate::bookies::read_budget::ReadAllowance;
 use crate::warnings::{Cause, warn_once};
 use crate::{Error, Items};
 
@@ -40,8 +41,8 @@ use timers::Awaited;
 mod backlog;
 mod timers;
 
-/// The bytes that a tail holds for its user, over all stripes.
-const CREDIT_BYTES: i64 = 4 << 20;
+/// The most bytes that a tail holds for its user, over all stripes.
+const CREDIT_BYTES: u64 = 4 << 20;
 /// The minimum credit of one stripe, in bytes.
 const STRIPE_CREDIT_BYTES_MIN: i64 = 64 << 10;
 /// How many batches of events may wait for the driver. Then the streams stop reading from their
@@ -130,15 +131,19 @@ impl LedgerReader {
 async fn follow(reader: &LedgerReader, delivery: &mut Delivery) -> Result<(), Error> {
     let mut earlier_tail = None;
     loop {
+        let mut allowance = reader.connections.read_budget().for_tail(CREDIT_BYTES);
         let driver = TailDriver::new(reader.clone(), delivery.next(), earlier_tail);
-        let Stopped::FarBehind { tail, last_confirmed } = driver.run(delivery).await? else {
+        let Stopped::FarBehind { tail, last_confirmed } =
+            driver.run(delivery, &mut allowance).await?
+        else {
             return Ok(());
         };
+        drop(allowance);
         earlier_tail = Some(*tail);
 
         reader.note_confirmed(Some(last_confirmed));
         let mut backlog_reader = reader.clone().without_patience();
-        backlog_reader.window_bytes = Some(CREDIT_BYTES.unsigned_abs());
+        backlog_reader.window_bytes = Some(CREDIT_BYTES);
         // The future is boxed, because most tails never need its memory.
         match Box::pin(range::read(&backlog_reader, last_confirmed, delivery)).await {
             Ok(()) => {}
@@ -241,9 +246,13 @@ impl TailDriver {
     }
 
     /// Follows the ledger until its end is delivered, the tail is far behind, or the user drops the stream.
-    async fn run(mut self, delivery: &mut Delivery) -> Result<Stopped, Error> {
+    async fn run(
+        mut self,
+        delivery: &mut Delivery,
+        allowance: &mut ReadAllowance,
+    ) -> Result<Stopped, Error> {
         loop {
-            if let Some(outcome) = self.run_actions() {
+            if let Some(outcome) = self.run_actions(allowance) {
                 let ready = mem::take(&mut self.ready);
                 // This ends the streams. Entries that they still push would otherwise wait in the
                 // connection, which others share, until the user has taken everything.
@@ -274,7 +283,7 @@ impl TailDriver {
                     self.on_events(events);
                     self.prefer_near();
                 }
-                () = delivery.room(), if !self.ready.is_empty() => self.deliver(delivery),
+                () = delivery.room(), if !self.ready.is_empty() => self.deliver(delivery, allowance),
                 // Pause the watch while the tail waits for a metadata read, because the watch may return an older
                 // version than the tail has asked for.
                 changed = self.metadata_watch.next(), if !self.is_reading_metadata => {
@@ -287,7 +296,7 @@ impl TailDriver {
     }
 
     /// Carries out the actions of the protocol's tail. Returns the outcome if it has ended.
-    fn run_actions(&mut self) -> Option<Result<(), Error>> {
+    fn run_actions(&mut self, allowance: &ReadAllowance) -> Option<Result<(), Error>> {
         let ledger = self.ledger;
         while let Some(action) = self.tail.next_action() {
             tracing::trace!(%ledger, ?action);
@@ -304,7 +313,7 @@ impl TailDriver {
                         // The stream fills in the credit when it opens.
                         ..OpenTail::of_stripes(stripes)
                     };
-                    self.open_stream(stripe, PushStream { id: stream, bookie, request });
+                    self.open_stream(stripe, PushStream { id: stream, bookie, request }, allowance);
                 }
                 TailAction::Deliver(entries) => {
                     // A tail delivers only confirmed entries, so other reads need not ask the bookies about these.
@@ -336,8 +345,8 @@ impl TailDriver {
     }
 
     /// Replaces the stream of a stripe.
-    fn open_stream(&mut self, stripe: usize, stream: PushStream) {
-        let limit = self.stripe_credit();
+    fn open_stream(&mut self, stripe: usize, stream: PushStream, allowance: &ReadAllowance) {
+        let limit = self.stripe_credit(allowance);
         let granted = self.stripes[stripe].begin_stream(limit);
         let connections = self.reader.connections.clone();
         tokio::spawn(push_stream::run(connections, stream, granted, self.event.clone()));
@@ -482,16 +491,19 @@ impl TailDriver {
     }
 
     /// Hands the next batch to the user, and lets the bookies push as much again, unless a range read is to follow.
-    fn deliver(&mut self, delivery: &mut Delivery) {
+    fn deliver(&mut self, delivery: &mut Delivery, allowance: &mut ReadAllowance) {
+        let mut taken_bytes = 0;
         delivery.send(&mut self.ready, |entries| {
+            taken_bytes += credit_of(entries).unsigned_abs();
             let stripe = self.tail.stripe_of(entries.ids().start);
             self.stripes[stripe].on_taken(credit_of(entries));
         });
+        allowance.adapt(CREDIT_BYTES, taken_bytes);
 
         if self.end_of_large_backlog().is_some() {
             return;
         }
-        let credit_max = self.stripe_credit();
+        let credit_max = self.stripe_credit(allowance);
         for stripe in &mut self.stripes {
             stripe.grant(credit_max);
         }
@@ -504,9 +516,9 @@ impl TailDriver {
     }
 
     /// Returns how many bytes of one stripe may wait for the user.
-    fn stripe_credit(&self) -> i64 {
-        let stripes = i64::try_from(self.stripes.len()).unwrap_or(i64::MAX);
-        (CREDIT_BYTES / stripes).max(STRIPE_CREDIT_BYTES_MIN)
+    fn stripe_credit(&self, allowance: &ReadAllowance) -> i64 {
+        let bytes = allowance.bytes() / self.stripes.len() as u64;
+        bytes.cast_signed().max(STRIPE_CREDIT_BYTES_MIN)
     }
 }
 

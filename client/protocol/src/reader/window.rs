@@ -9,6 +9,8 @@ use crate::{ENTRY_HEADER_BYTES, LedgerMetadata, LedgerState, RunSlice};
 const SPANS_PER_WINDOW: u64 = 8;
 /// The least that such a span has.
 const SPAN_BYTES_MIN: u64 = 64 << 10;
+/// A small window has only two spans, up to this size, because shorter requests would waste the disks' IOPS.
+const EFFICIENT_SPAN_BYTES: u64 = 256 << 10;
 /// The most bytes of a short request.
 const SHORT_BYTES_MAX: u64 = 64 << 10;
 /// The assumed size of an open ledger's entries, until one has arrived.
@@ -45,6 +47,10 @@ impl Window {
             _ => Sample::default(),
         };
         Self { bytes, held_bytes: 0, untaken_bytes: 0, sample }
+    }
+
+    pub(super) const fn set_bytes(&mut self, bytes: u64) {
+        self.bytes = bytes;
     }
 
     /// Returns the index of a span whose idle stripes have to be requested now, after cutting it to size. Returns `None`
@@ -127,7 +133,8 @@ impl Window {
     }
 
     fn span_bytes(&self) -> u64 {
-        (self.bytes / SPANS_PER_WINDOW).max(SPAN_BYTES_MIN)
+        let least_bytes = (self.bytes / 2).clamp(SPAN_BYTES_MIN, EFFICIENT_SPAN_BYTES);
+        (self.bytes / SPANS_PER_WINDOW).max(least_bytes)
     }
 
     /// Returns the credit of all requests for a span. The margin lets most of them reach their last entry.

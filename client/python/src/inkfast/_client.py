@@ -45,6 +45,7 @@ class BaseClient(Generic[W, R]):
         recovery_deadline: Duration | None = None,
         unconfirmed_bytes: int | None = None,
         backlog_bytes: int | None = None,
+        read_bytes: int | None = None,
         threads: int | None = None,
         metrics: bool = False,
         rack: str | None = None,
@@ -75,7 +76,11 @@ class BaseClient(Generic[W, R]):
                 recovery_deadline=recovery_deadline,
             ),
             **_convert.options(
-                _convert.number, unconfirmed_bytes=unconfirmed_bytes, backlog_bytes=backlog_bytes, threads=threads
+                _convert.number,
+                unconfirmed_bytes=unconfirmed_bytes,
+                backlog_bytes=backlog_bytes,
+                read_bytes=read_bytes,
+                threads=threads,
             ),
             "metrics": _convert.flag("metrics", metrics),
         }

@@ -82,6 +82,11 @@ public final class Config {
         return new Config(options.with("backlog_bytes", bytes), callbacks);
     }
 
+    /** Limits the memory for records that reads, tails and consumers fetch ahead. Default: 128 MiB. */
+    public Config withReadBytes(long bytes) {
+        return new Config(options.with("read_bytes", bytes), callbacks);
+    }
+
     /** Sets the number of the client's native threads. Default: 1. */
     public Config withThreads(int threads) {
         return new Config(options.with("threads", threads), callbacks);

@@ -25,7 +25,8 @@ final class ClientTest extends ClusterFixture {
         Path certs = configFile().getParent();
         Config pem = Config.fromPem(metastore, Files.readAllBytes(certs.resolve("ca.pem")),
                 Files.readAllBytes(certs.resolve("client.pem")), Files.readAllBytes(certs.resolve("client.key")));
-        for (Config config : List.of(Config.fromCerts(metastore, certs), pem.withBacklogBytes(1 << 26))) {
+        Config limited = pem.withBacklogBytes(1 << 26).withReadBytes(1 << 20);
+        for (Config config : List.of(Config.fromCerts(metastore, certs), limited)) {
             try (Client other = Client.connect(config.withDeadline(Config.Deadline.METASTORE, TIMEOUT))) {
                 assertTrue(other.listLogs().contains(log.name()));
             }
