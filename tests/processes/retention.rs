@@ -102,6 +102,10 @@ fn trim_warns_if_it_is_meant_to_keep_no_record() {
     let cluster = Cluster::start(3);
     write(&cluster, "orders", 3);
     let trim = |before| notes(&cluster, &["trim", "orders", "--before", before]);
+    let error = log(&cluster, &["trim", "orders", "--before", "20270101"]).expect_failure(1);
+    assert!(error.contains("--before 2027-01-01T00:00:00.000Z` for that time, or `--before 200`"));
+    let preview = log(&cluster, &["trim", "orders", "--before", "0", "--dry-run"]);
+    assert!(text(preview.expect_success()).ends_with("position 0\n"));
     assert_eq!(trim("100"), "");
     let understood = trim("1d");
     assert!(understood.starts_with("--before means "), "{understood}");

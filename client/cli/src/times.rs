@@ -67,6 +67,30 @@ pub(crate) fn parse_time(text: &str) -> Result<SystemTime, String> {
     }
 }
 
+/// Returns the time that a number may stand for: a date such as 20270101, with or without a time of day, or a Unix time
+/// from ten years ago to a year ahead, in any unit from seconds to nanoseconds.
+pub(crate) fn time_in_digits(number: u64, now: SystemTime) -> Option<SystemTime> {
+    let digits = number.to_string();
+    if digits.starts_with("20") && [8, 10, 12, 14].contains(&digits.len()) {
+        let mut text = format!("{digits:0<14}");
+        for (index, separator) in [(4, '-'), (7, '-'), (10, 'T'), (13, ':'), (16, ':')] {
+            text.insert(index, separator);
+        }
+        if let Some(date) = parse_iso_date(&text) {
+            return Some(date.into());
+        }
+    }
+
+    let year = Duration::from_secs(365 * 86_400);
+    let now = now.duration_since(UNIX_EPOCH).ok()?;
+    let recent = now.saturating_sub(10 * year)..now + year;
+    let units =
+        [Duration::from_secs, Duration::from_millis, Duration::from_micros, Duration::from_nanos];
+    let unix_time =
+        units.into_iter().map(|unit| unit(number)).find(|time| recent.contains(time))?;
+    Some(UNIX_EPOCH + unix_time)
+}
+
 /// Returns the date at the start of `text` if it has the right form but is not in the calendar, such as `2026-02-30`.
 fn nonexistent_day(text: &str) -> Option<&str> {
     let date = text.get(.."2026-12-30".len())?;
@@ -262,6 +286,17 @@ mod tests {
         assert!(since.resembles_unix_time && since.time < time_before(50 * 365 * DAY));
         for text in ["31536000", "60y", "1970-01-02"] {
             assert!(!Since::parse(text).unwrap().resembles_unix_time, "{text}");
+        }
+    }
+
+    #[test]
+    fn only_dates_and_recent_unix_times_read_as_times() {
+        let time = parse_time("2027-01-01").unwrap();
+        for number in [20_270_101, 202_701_010_000, 1_798_761_600, 1_798_761_600_000] {
+            assert_eq!(time_in_digits(number, time + DAY), Some(time), "{number}");
+        }
+        for number in [0, 2027, 20_000_000, 99_999_999, 1_000_000_000, 2_000_000_000, u64::MAX] {
+            assert_eq!(time_in_digits(number, time + DAY), None, "{number}");
         }
     }
 

@@ -11,8 +11,8 @@ use inkfast_protocol::log::{LogMetadata, Positions};
 use super::cursors::archived_before;
 use crate::commands::advice::for_advice;
 use crate::error::CommandError;
-use crate::output::{note, print_line};
-use crate::times::{check_past, note_time, parse_time};
+use crate::output::{exact_date, note, print_line};
+use crate::times::{check_past, note_time, parse_time, time_in_digits};
 
 #[derive(clap::Args)]
 pub(crate) struct TrimArgs {
@@ -92,6 +92,9 @@ impl TrimArgs {
         let metadata =
             client.catalog().log(name).await?.filter(|metadata| !metadata.value.deleting);
         let metadata = metadata.ok_or_else(|| Error::LogNotFound(name.clone()))?.value;
+        if let Before::Position(position) = self.before {
+            refuse_time_in_digits(&log, &metadata, position).await?;
+        }
         let archived = match archived_before(client, name, metadata.id).await? {
             Some(before) => {
                 Some(Archived { before, positions: log.info_of_metadata().await?.positions })
@@ -215,6 +218,35 @@ impl TrimArgs {
             ));
         }
     }
+}
+
+/// Refuses a position beyond the log's end that also reads as a time, such as 20270101. It would delete all records.
+async fn refuse_time_in_digits(
+    log: &Log,
+    metadata: &LogMetadata,
+    position: u64,
+) -> Result<(), CommandError> {
+    let last_segment_start = metadata.last().first;
+    let Some(time) = time_in_digits(position, SystemTime::now()) else { return Ok(()) };
+    if position <= last_segment_start {
+        return Ok(());
+    }
+
+    let end = match log.end().await {
+        Ok(end) => end,
+        // A trim needs neither the bookies nor the permission to read. Without them, only a position close to the last
+        // segment counts as one of the log's.
+        Err(_) => last_segment_start + last_segment_start / 100,
+    };
+    if position <= end {
+        return Ok(());
+    }
+    Err(CommandError::Failed(format!(
+        "--before {position} is beyond the end of log {} and looks like a time, so nothing was deleted: pass \
+         `--before {}` for that time, or `--before {last_segment_start}` to delete all but the last segment",
+        log.name(),
+        exact_date(time)
+    )))
 }
 
 fn describe_cursor(cursor: &str, position: u64) -> String {
