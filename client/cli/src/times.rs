@@ -51,14 +51,15 @@ impl Since {
 
 /// Parses an age, or a date with an optional time and offset. A bare number is refused, because it may be a position.
 pub(crate) fn parse_time(text: &str) -> Result<SystemTime, String> {
-    let text = text.trim().trim_end_matches(" UTC").trim_end_matches(" utc");
+    let with_zone = text.trim();
+    let text = with_zone.trim_end_matches(" UTC").trim_end_matches(" utc");
     let age = text.strip_suffix(" ago").unwrap_or(text);
     let is_bare_number = age.parse::<u64>().is_ok();
     if !is_bare_number && let Ok(age) = parse_duration(age) {
         return Ok(time_before(age));
     }
 
-    if let Some(time) = parse_iso_date(text).or_else(|| parse_git_date(text)) {
+    if let Some(time) = parse_iso_date(text).or_else(|| parse_date_with_weekday(with_zone)) {
         return Ok(time.into());
     }
     match nonexistent_day(text) {
@@ -109,6 +110,10 @@ fn parse_iso_date(text: &str) -> Option<OffsetDateTime> {
 
     // `date -Ins` prints a decimal comma.
     let mut clock = clock.trim().replace(',', ".");
+    // After a sign, as in `2026-12-30-8:00`, such an hour may be meant as an offset.
+    if clock.find(':') == Some(1) && text[date.len()..].starts_with([' ', 'T']) {
+        clock.insert(0, '0');
+    }
     if clock.len() == "21:55".len() {
         clock += ":00";
     }
@@ -122,16 +127,39 @@ fn parse_iso_date(text: &str) -> Option<OffsetDateTime> {
     OffsetDateTime::parse(&format!("{date}T{clock}{offset}"), &Rfc3339).ok()
 }
 
-/// Parses the default form of `git log`, such as `Wed Dec 30 21:55:00 2026 +0100`, by reordering it to RFC 2822.
-fn parse_git_date(text: &str) -> Option<OffsetDateTime> {
+/// Parses the forms that begin with a weekday.
+fn parse_date_with_weekday(text: &str) -> Option<OffsetDateTime> {
     let words: Vec<_> = text.split_whitespace().collect();
-    let [weekday, month, day, clock, year, offset] = words[..] else { return None };
-    // RFC 2822 also has names of zones, but those are ambiguous: CST is used in both America and China.
-    if !offset.starts_with(['+', '-']) {
+    let weekday = words.first()?.trim_end_matches(',');
+    if !["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"].contains(&weekday) {
         return None;
     }
-    let reordered = format!("{weekday}, {day} {month} {year} {clock} {offset}");
+
+    let is_number = |word: &str| word.bytes().all(|byte| byte.is_ascii_digit());
+    let [day, month, year, clock, zone] = match words[1..] {
+        // systemd prints `Wed 2026-12-30 21:55:00 UTC`.
+        [date, clock, zone] => {
+            return parse_iso_date(&format!("{date} {clock} {}", offset_of(zone)?));
+        }
+        // `date -R` prints `Wed, 30 Dec 2026 21:55:00 +0100`.
+        [day, month, year, clock, zone] if is_number(day) => [day, month, year, clock, zone],
+        // `git log` prints `Wed Dec 30 21:55:00 2026 +0100`.
+        [month, day, clock, year, zone] if is_number(year) => [day, month, year, clock, zone],
+        // `date` prints `Wed Dec 30 21:55:00 UTC 2026`.
+        [month, day, clock, zone, year] => [day, month, year, clock, zone],
+        _ => return None,
+    };
+    let reordered = format!("{weekday}, {day} {month} {year} {clock} {}", offset_of(zone)?);
     OffsetDateTime::parse(&reordered, &Rfc2822).ok()
+}
+
+/// Returns the offset of a zone. Most names are ambiguous: CST is used in both America and China.
+fn offset_of(zone: &str) -> Option<&str> {
+    match zone {
+        "UTC" | "GMT" => Some("+0000"),
+        offset if offset.starts_with(['+', '-']) => Some(offset),
+        _ => None,
+    }
 }
 
 /// Returns the time that is `age` ago.
@@ -211,13 +239,6 @@ pub(crate) fn advice_on_split_time(arguments: &[String]) -> Option<String> {
             }
         }
     }
-
-    // An age such as `2 hours ago` would be refused in quotes too.
-    for words in arguments.windows(3) {
-        if words[0].parse::<u64>().is_ok() && words[2] == "ago" {
-            return Some("an age is one word, such as 30m, 2h or 7d".to_owned());
-        }
-    }
     None
 }
 
@@ -243,6 +264,10 @@ mod tests {
             "1970-01-01 20:30:00 -0330",
             "1970-01-01 16:00:00.000000-08",
             "Fri Jan 2 01:00:00 1970 +0100",
+            "1970-01-02 0:00",
+            "Fri Jan  2 00:00:00 UTC 1970",
+            "Fri, 02 Jan 1970 01:00:00 +0100",
+            "Fri 1970-01-02 00:00:00 UTC",
         ] {
             assert_eq!(parse_time(text), Ok(UNIX_EPOCH + DAY), "{text}");
         }
@@ -265,6 +290,8 @@ mod tests {
             "2026-12-30 21:55 +100",
             "2026-12-30 21:55 \u{2212}01:00",
             "Wed Dec 30 21:55:00 2026 CST",
+            "Wed Dec 30 21:55:00 CST 2026",
+            "Wed 2026-12-30 21:55:00 CET",
         ] {
             assert!(parse_time(text).is_err(), "{text}");
         }
@@ -302,7 +329,7 @@ mod tests {
 
     #[test]
     fn an_age_counts_back_from_now() {
-        for text in ["1d", "24h ago"] {
+        for text in ["1d", "24h ago", "23h 60m ago", "1 day ago"] {
             let earliest = time_before(DAY);
             let time = parse_time(text).unwrap();
             assert!(earliest <= time && time <= time_before(DAY), "{text}");

@@ -173,7 +173,7 @@ mod tests {
             ("list orders-*", "`--matching`"),
             ("read orders --since 2h ago", "quotes: \"2h ago\""),
             ("read --since=2h ago orders", "quotes: \"2h ago\""),
-            ("read orders --since 2 hours ago", "an age is one word"),
+            ("read orders --since 2 hours ago", "needs quotes: \"2 hours ago\""),
             ("trim orders --before 2026-12-30 21:55 -0800", "quotes: \"2026-12-30 21:55 -0800\""),
         ] {
             let text = refusal(&format!("inkfast log {line}"));

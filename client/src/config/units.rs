@@ -5,19 +5,10 @@ use std::time::Duration;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 
-const UNITS_MS: [(&str, u64); 7] = [
-    ("ms", 1),
-    ("s", 1000),
-    ("m", 60_000),
-    ("h", 3_600_000),
-    ("d", DAY_MS),
-    ("w", 7 * DAY_MS),
-    ("y", 365 * DAY_MS),
-];
 const DAY_MS: u64 = 86_400_000;
 
-/// Parses a duration: a whole number with the unit `ms`, `s`, `m`, `h`, `d`, `w` or `y` (365 days). A number
-/// without a unit means seconds.
+/// Parses a duration: a number with the unit `ms`, `s`, `m`, `h`, `d`, `w` or `y` (365 days). A whole number
+/// without a unit means seconds. The forms `1h30m`, `1.5d`, `90min` and `7 days` work too.
 ///
 /// ```
 /// use std::time::Duration;
@@ -26,20 +17,60 @@ const DAY_MS: u64 = 86_400_000;
 /// assert_eq!(inkfast::config::parse_duration("5m"), Ok(Duration::from_secs(300)));
 /// ```
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let digit_count = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digit_count);
-    let unit = if unit.is_empty() { "s" } else { unit };
-    let unit_ms = UNITS_MS.iter().find(|(name, _)| *name == unit).map(|(_, ms)| *ms);
-
-    // The number and the total in days must each fit into a `u32`, so that sums of durations and times do not overflow.
-    let number = number.parse::<u32>().ok();
-    let ms = number.zip(unit_ms).and_then(|(number, unit_ms)| unit_ms.checked_mul(number.into()));
+    let is_bare_number = text.bytes().all(|byte| byte.is_ascii_digit());
+    let ms = if is_bare_number { term_ms(text, 1000) } else { sum_ms(text) };
+    // The total in days must fit into a `u32`, so that sums of durations and times do not overflow.
     match ms {
         Some(ms) if ms / DAY_MS <= u32::MAX.into() => Ok(Duration::from_millis(ms)),
         _ => Err(format!(
             "`{text}` is not a valid duration: use a number with a unit, such as 250ms, 30s, 5m, 2h, 7d, 2w or 1y; \
              a bare number means seconds"
         )),
+    }
+}
+
+/// Adds up terms such as `1h` and `30m`, whose units must descend.
+fn sum_ms(mut text: &str) -> Option<u64> {
+    let mut total_ms = 0_u64;
+    let mut previous_unit_ms = u64::MAX;
+    while !text.is_empty() {
+        let (number, rest) = text.split_at(text.find(char::is_alphabetic)?);
+        let (unit, rest) = rest.split_at(rest.bytes().take_while(u8::is_ascii_alphabetic).count());
+        let unit_ms = unit_ms(unit).filter(|unit_ms| *unit_ms < previous_unit_ms)?;
+        // In `1y6m`, the second unit is probably meant as months.
+        if unit == "m" && previous_unit_ms == 365 * DAY_MS {
+            return None;
+        }
+        total_ms = total_ms.checked_add(term_ms(number.trim(), unit_ms)?)?;
+        previous_unit_ms = unit_ms;
+        text = rest;
+    }
+    Some(total_ms)
+}
+
+/// Multiplies a unit by a decimal number. The result must be a whole number of milliseconds.
+fn term_ms(number: &str, unit_ms: u64) -> Option<u64> {
+    if !number.starts_with(|first: char| first.is_ascii_digit()) {
+        return None;
+    }
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits: u32 = format!("{whole}{fraction}").parse().ok()?;
+    let divisor = 10_u64.checked_pow(fraction.len().try_into().ok()?)?;
+    let product = unit_ms.checked_mul(digits.into())?;
+    product.is_multiple_of(divisor).then_some(product / divisor)
+}
+
+/// Upper case is refused, because `M` may mean months.
+fn unit_ms(unit: &str) -> Option<u64> {
+    match unit {
+        "ms" | "msec" | "millisecond" | "milliseconds" => Some(1),
+        "s" | "sec" | "secs" | "second" | "seconds" => Some(1000),
+        "m" | "min" | "mins" | "minute" | "minutes" => Some(60_000),
+        "h" | "hr" | "hrs" | "hour" | "hours" => Some(3_600_000),
+        "d" | "day" | "days" => Some(DAY_MS),
+        "w" | "week" | "weeks" => Some(7 * DAY_MS),
+        "y" | "year" | "years" => Some(365 * DAY_MS),
+        _ => None,
     }
 }
 
@@ -69,6 +100,11 @@ mod tests {
             ("1y", 365 * DAY_MS),
             ("2h", 7_200_000),
             ("7d", 604_800_000),
+            ("7 days", 604_800_000),
+            ("168h0m0s", 604_800_000),
+            ("1h 30m", 5_400_000),
+            ("90min", 5_400_000),
+            ("1.5h", 5_400_000),
         ] {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
         }
@@ -76,8 +112,22 @@ mod tests {
 
     #[test]
     fn other_texts_are_refused_with_examples() {
-        for text in ["", "s", "-1", "+1", "1.5s", "5 s", "5S", "5min", "5sm", "4294967296", "soon"]
-        {
+        for text in [
+            "",
+            "s",
+            "-1",
+            "+1",
+            "1.5",
+            "1,5s",
+            "0.1ms",
+            "1h30",
+            "1m2d",
+            "1y6m",
+            "5S",
+            "5sm",
+            "4294967296",
+            "soon",
+        ] {
             let error = parse_duration(text).unwrap_err();
             assert!(error.starts_with(&format!("`{text}` is not a valid duration")), "{error}");
             assert!(error.contains("250ms"), "{error}");

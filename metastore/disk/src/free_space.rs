@@ -30,14 +30,15 @@ impl FromStr for MinFree {
 }
 
 /// Parses a human-readable size: a number of bytes, or a number with a unit such as `64MiB`, `64 MB` or
-/// `1G`. `KB` is 1000 bytes, `K` and `KiB` are 1024.
+/// `1.5G`. `KB` is 1000 bytes, and `K`, `Ki` and `KiB` are 1024.
 ///
 /// ```
 /// assert_eq!(inkfast_disk::parse_bytes("64MiB"), Ok(64 << 20));
 /// assert_eq!(inkfast_disk::parse_bytes("1 kB"), Ok(1000));
 /// ```
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let digit_count = text.bytes().take_while(u8::is_ascii_digit).count();
+    let digit_count =
+        text.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'.').count();
     let (number, unit) = text.split_at(digit_count);
     let unit = unit.trim_start().to_ascii_lowercase();
     let invalid =
@@ -45,10 +46,10 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
 
     let unit_bytes: u64 = match unit.as_str() {
         "" | "b" => 1,
-        "k" | "kib" => 1 << 10,
-        "m" | "mib" => 1 << 20,
-        "g" | "gib" => 1 << 30,
-        "t" | "tib" => 1 << 40,
+        "k" | "ki" | "kib" => 1 << 10,
+        "m" | "mi" | "mib" => 1 << 20,
+        "g" | "gi" | "gib" => 1 << 30,
+        "t" | "ti" | "tib" => 1 << 40,
         "kb" => 1_000,
         "mb" => 1_000_000,
         "gb" => 1_000_000_000,
@@ -56,8 +57,16 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
         _ => return Err(invalid()),
     };
 
-    let count: u64 = number.parse().map_err(|_| invalid())?;
-    count.checked_mul(unit_bytes).ok_or_else(invalid)
+    // In `1.000MB`, the point may separate thousands.
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let divisor = match fraction.len() {
+        0 => 1,
+        1 if unit_bytes > 1 => 10,
+        2 if unit_bytes > 1 => 100,
+        _ => return Err(invalid()),
+    };
+    let digits: u64 = format!("{whole}{fraction}").parse().map_err(|_| invalid())?;
+    digits.checked_mul(unit_bytes).map(|bytes| bytes / divisor).ok_or_else(invalid)
 }
 
 impl MinFree {
@@ -132,11 +141,26 @@ mod tests {
             ("64 MB", 64_000_000),
             ("64m", 64 << 20),
             ("2k", 2048),
+            ("512Mi", 512 << 20),
+            ("1.5GiB", 3 << 29),
             ("1 TiB", 1 << 40),
         ] {
             assert_eq!(parse_bytes(text), Ok(bytes), "{text}");
         }
-        for text in ["", "B", "MiB", "-1", "1.5G", "1X", "1GiBs", "1iB", "99999999999T", "\u{e9}"] {
+        for text in [
+            "",
+            "B",
+            "MiB",
+            "-1",
+            "1.5",
+            "1.000MB",
+            "1..5G",
+            "1X",
+            "1GiBs",
+            "1iB",
+            "99999999999T",
+            "\u{e9}",
+        ] {
             assert!(parse_bytes(text).unwrap_err().contains(&format!("`{text}`")), "{text}");
         }
     }
