@@ -56,6 +56,8 @@ pub struct Selection {
     pub until: Option<SystemTime>,
     /// Which of two histories counts.
     pub branch: Option<Branch>,
+    /// Whether logs begin where the backup says, even if that trim may depend on a snapshot that is not restored.
+    pub trims_from_backup: bool,
     /// The replication and the placement, if they are not to be those of the backup.
     pub options: Option<LogOptions>,
 }

@@ -270,6 +270,8 @@ fn a_trim_comes_back_only_with_the_snapshot_that_follows_it() {
     let warnings = run(&cluster, restore).stderr;
     assert!(warnings.contains("behind begins at position 0, although it was trimmed before 10"));
     assert!(!warnings.contains("current begins"), "{warnings}");
+    assert!(warnings.contains("--trims-from-backup"), "{warnings}");
+    assert_eq!(plan("behind --trims-from-backup"), (10..10, true));
     assert_eq!(plan("current --before 11"), (0..11, false));
     assert_eq!(plan("late"), (10..12, false));
     assert_eq!(plan("late --before 11"), (10..11, true));

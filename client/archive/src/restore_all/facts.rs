@@ -95,7 +95,9 @@ impl<'a> Facts<'a> {
         let noted_position = archive.noted_position(name).await?;
         let mut facts =
             Self { shared, folders, saved, lineage, notes, noted_position, live, before: Ok(None) };
+        // Without notes, a log begins where the backup says.
         if saved_log.is_some_and(is_trimmed_by_program)
+            && !shared.selection.trims_from_backup
             && let Ok(Some(log)) = facts.candidates().choose(shared.selection.id.as_deref())
         {
             facts.notes = TrimNotes::read(archive, &facts.lineage, &log).await?;

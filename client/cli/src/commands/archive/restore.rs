@@ -42,7 +42,7 @@ pub(crate) struct RestoreArgs {
     ///
     /// If several logs have had a name, a restored log is newer than its origins (the logs that it was restored from),
     /// and within one cluster a higher id is newer. If these rules do not decide, repeat the command with the name and
-    /// --id. --until and --before apply to all logs.
+    /// --id. --until applies to all logs, and --before needs the name of a single log.
     ///
     /// If the backup has the log or its origin, the restored log begins at the first position that the backup shows, or
     /// after the archive's last hole if that is later. A sealed log is sealed again, after a gap if the archive lacks
@@ -78,6 +78,10 @@ pub(crate) struct RestoreArgs {
     /// the restored log is not archived yet. Options such as --ensemble replace the backup's replication and placement.
     #[arg(long, value_name = "BACKUP", requires = "all")]
     settings: Option<PathBuf>,
+    /// Begins each log at the first position in the backup, even if its program has trimmed it after a snapshot that is
+    /// not restored. That is safe if the backup is older than the last restored record
+    #[arg(long, requires = "settings")]
+    trims_from_backup: bool,
     /// Prints what --all would restore, and changes nothing
     #[arg(long, requires = "all")]
     dry_run: bool,

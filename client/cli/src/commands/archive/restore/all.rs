@@ -159,6 +159,7 @@ impl RestoreArgs {
             patterns: patterns.collect::<Result<_, _>>()?,
             id: self.history.id.clone(),
             before: self.before,
+            trims_from_backup: self.trims_from_backup,
             until: self.period.until,
             branch: self.history.branch(),
             options: self.replication.as_ref().map(ReplicationArgs::log_options).transpose()?,
@@ -194,7 +195,8 @@ fn warn_of_plan(name: &str, summary: &Summary) {
     if let Some(trim) = summary.omitted_trim {
         note(format_args!(
             "warning: log {name} begins at position {}, although it was trimmed before {trim} in the backup, because \
-             that trim may depend on a snapshot that is not restored; if the log has no snapshots, trim it again",
+             that trim may depend on a snapshot that is not restored; with --trims-from-backup, the log begins at \
+             {trim}, and its program may find no complete snapshot",
             summary.positions.start
         ));
     }
