@@ -32,7 +32,7 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 
 use crate::{Config, Error, Items, LogInfo, LogOptions, Outcome, Record};
 
@@ -93,10 +93,7 @@ pub struct ItemIter<T> {
 impl Client {
     /// Connects to a cluster. Returns once the metastore has responded.
     pub fn connect(config: Config) -> Result<Self, Error> {
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        let runtime = runtime.map_err(|error| {
-            Error::Invalid(format!("cannot start the client's runtime: {error}"))
-        })?;
+        let runtime = crate::runtime::start_runtime(1).map_err(Error::Invalid)?;
         let client = runtime.block_on(crate::Client::connect(config))?;
         Ok(Self { client, runtime: Arc::new(Threads(Some(runtime))) })
     }

@@ -214,6 +214,7 @@ pub mod internal {
     pub use crate::clock::unix_time_ms;
     pub use crate::log::{Batches, Branch, Holders, LedgerSummary, LogIdentity, Origin, Segments};
     pub use crate::read::ReadEnd;
+    pub use crate::runtime::start_runtime;
 }
 
 // Earlier releases exported these names at the crate root.

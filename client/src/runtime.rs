@@ -4,10 +4,11 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::thread;
 
 use futures::FutureExt;
 use inkfast_wire::sync::{Mutex, RwLock};
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{oneshot, watch};
 use tokio::task::{AbortHandle, JoinHandle};
 use tracing::Instrument;
@@ -163,4 +164,20 @@ impl Drop for AbortTasks<'_> {
             task.abort();
         }
     }
+}
+
+/// Starts a runtime for a client whose application has none. The error is a message for the application.
+pub fn start_runtime(worker_threads: usize) -> Result<Runtime, String> {
+    // Tokio would panic at the process's limit of threads, and leak its descriptors.
+    let trial = thread::Builder::new().spawn(|| {});
+    let trial = trial.map_err(|error| {
+        format!("cannot start the client's thread: {error}; check the limit of threads")
+    })?;
+    // The thread does nothing that could panic.
+    let _ = trial.join();
+
+    let mut builder = Builder::new_multi_thread();
+    let runtime =
+        builder.worker_threads(worker_threads).thread_name("inkfast").enable_all().build();
+    runtime.map_err(|error| format!("cannot start the client's runtime: {error}"))
 }

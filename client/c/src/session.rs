@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use inkfast::{Budgets, Bytes, Client, Config, Deadlines, Identity, Role};
 use inkfast_archive::Archive;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Handle, Runtime};
 
 use crate::call::{Call, Started, Work};
 use crate::failure::Failure;
@@ -49,16 +49,8 @@ impl Threads {
         }
 
         // A fork in another thread waits for this, so that its child inherits no half-initialized state.
-        let runtime = without_fork(|| {
-            Builder::new_multi_thread()
-                .worker_threads(count)
-                .thread_name("inkfast")
-                .enable_all()
-                .build()
-        });
-        let runtime = runtime.map_err(|error| {
-            Failure::invalid(format!("cannot start the client's runtime: {error}"))
-        })?;
+        let runtime =
+            without_fork(|| inkfast::internal::start_runtime(count)).map_err(Failure::invalid)?;
         Ok(Arc::new(Self {
             handle: runtime.handle().clone(),
             runtime: Some(runtime),

@@ -175,6 +175,7 @@ mod net;
 #[expect(unreachable_pub, reason = "it is generated")]
 mod proto;
 mod quic_config;
+mod receive_buffer;
 mod refusals;
 mod remote;
 mod renewal;

@@ -12,6 +12,7 @@ use quinn::udp::UdpSocketState;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::bursts::BurstRuntime;
+use crate::receive_buffer::WithSmallBuffer;
 
 /// The requested size of a socket's send and receive buffers. The system may grant less.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
@@ -134,7 +135,8 @@ fn bind_os(address: SocketAddr) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
             );
         });
     }
-    quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, socket)
+    let socket = quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, socket)?;
+    Ok(Arc::new(WithSmallBuffer(socket)))
 }
 
 /// Opens a socket. One that is bound to all IPv6 addresses reaches IPv4 peers as well.

@@ -20,7 +20,7 @@ const IDLE_TIMEOUT_MS: u32 = 6000;
 
 /// The largest UDP payload that path MTU discovery tries. Large packets halve the work per byte.
 /// Above about 6550 bytes, Linux silently drops batches of them.
-const DATAGRAM_BYTES_MAX: u16 = 6500;
+pub(crate) const DATAGRAM_BYTES_MAX: u16 = 6500;
 
 /// The received and unread data of one stream.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
