@@ -166,6 +166,9 @@ class Cluster:
     def _options(self, daemon: Daemon, joins: bool) -> list[object]:
         options: list[object] = ["--dir", daemon.directory, "--certs", self.home / f"certs-{daemon.rack}"]
         options += ["--listen", f"{daemon.host}:{daemon.port}", "--http", "127.0.0.1:0"]
+        # On two cores, the default is a single worker, which would hide races between threads.
+        if self.is_upgraded and daemon.rack == RACKS[1]:
+            options += ["--worker-threads", 3]
         others = ",".join(it.address for it in self.members if it is not daemon and it.port)
         if daemon.kind == "bookie":
             # The smallest memory budget fills early, after which growth is a leak.

@@ -12,13 +12,13 @@ const M_TRIM_THRESHOLD: c_int = -1;
 const M_MMAP_THRESHOLD: c_int = -3;
 const M_ARENA_MAX: c_int = -8;
 
-/// Limits glibc to one arena for each core, but at least two.
+/// Limits glibc to one arena for each core, but to between two and four.
 ///
 /// The default is eight for each core. An arena keeps much of what it has freed, so a server that reads its disk
 /// from a pool of threads grows until every arena has served a burst.
 pub(crate) fn limit_arenas() {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    set("MALLOC_ARENA_MAX", M_ARENA_MAX, c_int::try_from(cores.max(2)).unwrap_or(c_int::MAX));
+    let cores = c_int::try_from(crate::threads::cores()).unwrap_or(c_int::MAX);
+    set("MALLOC_ARENA_MAX", M_ARENA_MAX, cores.clamp(2, 4));
 }
 
 /// Sets how much freed memory is kept, and from which size an allocation gets a mapping of its own. By default, glibc

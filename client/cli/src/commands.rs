@@ -1,5 +1,6 @@
 //! The command line.
 
+use std::num::NonZeroU8;
 use std::path::{Path, PathBuf};
 
 use clap::{Parser, Subcommand};
@@ -136,6 +137,12 @@ impl Arguments {
     pub(crate) const fn starts_one_server(&self) -> bool {
         use start::StartCommand::{Bookie, Metastore};
         matches!(self.command, Command::Start(Metastore(_) | Bookie(_)))
+    }
+
+    /// Completes the flags of a bookie or a member from its configuration file, and returns its worker threads.
+    pub(crate) fn load_server_settings(&mut self) -> Result<Option<NonZeroU8>, CommandError> {
+        let Command::Start(start) = &mut self.command else { return Ok(None) };
+        start.load_settings(self.config.as_deref())
     }
 
     /// Runs the chosen command. The futures of the commands are boxed, so that this one does not grow to the largest.

@@ -32,7 +32,6 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use inkfast_wire::check_no_key;
-use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::Level;
 use tracing_subscriber::Layer;
@@ -52,6 +51,7 @@ mod error;
 mod http;
 mod input;
 mod output;
+mod threads;
 mod times;
 mod tips;
 
@@ -77,7 +77,7 @@ fn run() -> ExitCode {
         }
     }
     let with_tip = |error| tips::suggest(error, &input::typed_arguments());
-    let arguments = match Arguments::try_parse().map_err(with_tip) {
+    let mut arguments = match Arguments::try_parse().map_err(with_tip) {
         Ok(arguments) => arguments,
         // clap quotes an invalid argument verbatim, so escape the characters that could alter the terminal.
         Err(error) if error.use_stderr() && has_unsafe_argument() => {
@@ -100,11 +100,16 @@ fn run() -> ExitCode {
     let levels = if arguments.starts_servers() { SERVER_LEVELS } else { COMMAND_LEVELS };
     log_to_stderr(levels, &arguments);
 
-    let mut runtime = Builder::new_multi_thread();
-    if arguments.starts_one_server() {
-        runtime.worker_threads(server_threads());
-    }
-    let runtime = match runtime.enable_all().build() {
+    threads::exit_at_limit();
+    let runtime = if arguments.starts_one_server() {
+        match arguments.load_server_settings() {
+            Ok(workers) => threads::server_runtime(workers),
+            Err(error) => return fail(&error),
+        }
+    } else {
+        threads::command_runtime()
+    };
+    let runtime = match runtime {
         Ok(runtime) => runtime,
         Err(error) => {
             return fail(&CommandError::Failed(format!("cannot start the runtime: {error}")));
@@ -169,13 +174,6 @@ async fn stop_signal() -> u8 {
         () = wait_for(SignalKind::interrupt()) => 2,
         () = wait_for(SignalKind::terminate()) => 15,
     }
-}
-
-/// Returns the number of worker threads of a server: half of the cores. Fewer threads find more
-/// requests waiting, handle them in larger batches, and wake up less often. That gains more than
-/// the other half of the cores would.
-fn server_threads() -> usize {
-    std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))
 }
 
 /// Logs to standard error. `RUST_LOG` sets the levels, such as `warn,inkfast_bookie=debug`.

@@ -159,6 +159,10 @@ impl Cluster {
         let mut args = vec!["bookie", "--dir", &dir, "--metastore", &metastore, "--certs", "certs"];
         // The tests must also pass on a disk that is nearly full.
         args.extend(["--min-free", "0"]);
+        // On two cores, the default is a single worker, which would hide races between threads.
+        if index == 0 {
+            args.extend(["--worker-threads", "3"]);
+        }
         args.extend(self.bookie_flags.iter().map(String::as_str));
         args.extend(flags);
         Daemon::spawn(self.home(), &args)

@@ -1,7 +1,8 @@
 //! `inkfast start`: servers.
 
-use std::fmt;
+use std::num::NonZeroU8;
 use std::path::{Path, PathBuf};
+use std::{fmt, mem};
 
 use inkfast::config::relative_to;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -31,7 +32,26 @@ pub(crate) enum StartCommand {
 }
 
 impl StartCommand {
-    /// Runs a server until it stops. `config` is the server's own configuration file, which its flags override.
+    /// Reads the server's own configuration file, which its flags override. Returns the setting of worker threads, which
+    /// is needed before the runtime starts.
+    pub(crate) fn load_settings(
+        &mut self,
+        config: Option<&Path>,
+    ) -> Result<Option<NonZeroU8>, CommandError> {
+        match self {
+            Self::Cluster(_) => Ok(None),
+            Self::Metastore(settings) => {
+                *settings = mem::take(settings).or_from_file(config)?;
+                Ok(settings.worker_threads)
+            }
+            Self::Bookie(settings) => {
+                *settings = mem::take(settings).or_from_file(config)?;
+                Ok(settings.worker_threads)
+            }
+        }
+    }
+
+    /// Runs a server until it stops. Its [settings](Self::load_settings) must be loaded.
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), CommandError> {
         raise_open_files_limit();
         match self {
@@ -39,8 +59,8 @@ impl StartCommand {
                 reject_config(config, "start cluster")?;
                 args.run().await
             }
-            Self::Metastore(flags) => flags.or_from_file(config)?.run().await,
-            Self::Bookie(flags) => flags.or_from_file(config)?.run().await,
+            Self::Metastore(settings) => settings.run().await,
+            Self::Bookie(settings) => settings.run().await,
         }
     }
 }

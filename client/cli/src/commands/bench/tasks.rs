@@ -1,16 +1,14 @@
 //! Spreads a load over tasks, so that it can use all cores.
 
-use std::num::NonZeroUsize;
-use std::thread::available_parallelism;
-
 use inkfast::Error;
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use crate::error::CommandError;
 
 /// Returns the number of tasks that drive a load.
 pub(super) fn cores() -> usize {
-    available_parallelism().map_or(1, NonZeroUsize::get)
+    Handle::current().metrics().num_workers()
 }
 
 /// Splits `total` into `parts` sizes that differ by at most one, and returns the size with the index `part`.

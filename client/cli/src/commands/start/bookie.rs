@@ -1,6 +1,6 @@
 //! `inkfast start bookie`.
 
-use std::num::NonZeroU32;
+use std::num::{NonZeroU8, NonZeroU32};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -127,6 +127,9 @@ pub(crate) struct BookieSettings {
     /// regardless of ACLs
     #[arg(long)]
     http_records: bool,
+    /// The number of threads that serve requests. Disk I/O has further ones [default: half of the cores, up to 16]
+    #[arg(long, value_name = "N")]
+    pub(super) worker_threads: Option<NonZeroU8>,
 }
 
 impl BookieSettings {
@@ -159,6 +162,7 @@ impl BookieSettings {
             http: self.http.or(file.http),
             http_host: or_list(self.http_host, file.http_host),
             http_records: self.http_records || file.http_records,
+            worker_threads: self.worker_threads.or(file.worker_threads),
         })
     }
 

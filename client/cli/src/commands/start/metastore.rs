@@ -1,6 +1,6 @@
 //! `inkfast start metastore`.
 
-use std::num::{NonZeroU32, NonZeroUsize};
+use std::num::{NonZeroU8, NonZeroU32, NonZeroUsize};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -86,6 +86,9 @@ pub(crate) struct MetastoreSettings {
     /// regardless of ACLs
     #[arg(long)]
     http_records: bool,
+    /// The number of threads that serve requests. Disk I/O has further ones [default: half of the cores, up to 16]
+    #[arg(long, value_name = "N")]
+    pub(super) worker_threads: Option<NonZeroU8>,
     /// The directory to which this member writes scheduled backups, preferably on another disk
     #[arg(long, value_name = "DIR")]
     backup_dir: Option<PathBuf>,
@@ -122,6 +125,7 @@ impl MetastoreSettings {
             http: self.http.or(file.http),
             http_host: or_list(self.http_host, file.http_host),
             http_records: self.http_records || file.http_records,
+            worker_threads: self.worker_threads.or(file.worker_threads),
             backup_dir: or_path(self.backup_dir, file.backup_dir, path),
             backup_interval: self.backup_interval.or(file.backup_interval),
             backup_keep: self.backup_keep.or(file.backup_keep),
