@@ -2,12 +2,13 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustix::fs::fstatvfs;
+use rustix::process::geteuid;
 
 use super::{Disk, DiskFile, Space};
 use file::{DirectIo, OsFile};
@@ -25,7 +26,8 @@ const UNKNOWN_BYTES: u64 = 1 << 40;
 
 /// A directory of the operating system, locked by this process.
 ///
-/// New files and a new directory are accessible only to their owner, because some files contain keys.
+/// New files and a new directory are accessible only to their owner, because some files contain keys. A file that
+/// root creates gets the directory's owner, so that a service still starts after root has run a command once.
 ///
 /// On Linux, [`DiskFile::write_blocks`] and [`DiskFile::read_blocks`] use direct I/O. On other systems, and from
 /// the moment that the file system refuses direct I/O, they use buffered I/O: each write is followed by an fsync
@@ -62,7 +64,7 @@ impl OsDisk {
     }
 
     fn lock(path: &Path, writable: bool) -> io::Result<Self> {
-        let directory = File::open(path)?;
+        let directory = open_file(OpenOptions::new().read(true), path, "")?;
         try_lock(&directory, path)?;
         let direct_io = Arc::new(DirectIo::new(path));
         Ok(Self { path: path.to_owned(), directory, locked: Mutex::default(), writable, direct_io })
@@ -70,6 +72,18 @@ impl OsDisk {
 
     fn file(&self, file: File) -> Arc<dyn DiskFile> {
         Arc::new(OsFile::new(file, Arc::clone(&self.direct_io)))
+    }
+
+    fn create_file(&self, name: &str) -> io::Result<File> {
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create_new(true).mode(0o600);
+        let file = open_file(&options, &self.path, name)?;
+        if geteuid().is_root() {
+            let directory = self.directory.metadata()?;
+            // In a container, root may lack this capability. The owner then gets the advice of `open_file`.
+            let _ = fchown(&file, Some(directory.uid()), Some(directory.gid()));
+        }
+        Ok(file)
     }
 
     fn check_writable(&self) -> io::Result<()> {
@@ -92,15 +106,13 @@ impl Drop for OsDisk {
 
 impl Disk for OsDisk {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let file = OpenOptions::new().read(true).write(self.writable).open(self.path.join(name))?;
+        let file = open_file(OpenOptions::new().read(true).write(self.writable), &self.path, name)?;
         Ok(self.file(file))
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         self.check_writable()?;
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create_new(true).mode(0o600);
-        Ok(self.file(options.open(self.path.join(name))?))
+        Ok(self.file(self.create_file(name)?))
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -153,9 +165,10 @@ impl Disk for OsDisk {
 
     fn lock_file(&self, name: &str) -> io::Result<()> {
         self.check_writable()?;
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let file = options.open(self.path.join(name))?;
+        let file = match open_file(OpenOptions::new().read(true).write(true), &self.path, name) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.create_file(name)?,
+            opened => opened?,
+        };
         try_lock(&file, &self.path)?;
         self.locked.lock().push(file);
         Ok(())
@@ -172,6 +185,24 @@ pub fn boot_id() -> Option<String> {
 /// than Linux.
 pub fn evict_from_cache(file: &File) -> io::Result<()> {
     system::evict(file, 0, None)
+}
+
+/// Opens a file of a directory. If that is denied, the error names the file and the remedy.
+fn open_file(options: &OpenOptions, directory: &Path, name: &str) -> io::Result<File> {
+    let path = directory.join(name);
+    options.open(&path).map_err(|error| {
+        if error.kind() != io::ErrorKind::PermissionDenied {
+            return error;
+        }
+        let quoted = directory.display().to_string().replace('\'', r"'\''");
+        let advice = format!(
+            "{}: {error}; run this as the user of the service, or if that is this user, run `chown -R {} '{quoted}'` \
+             as root",
+            path.display(),
+            geteuid().as_raw()
+        );
+        io::Error::new(error.kind(), advice)
+    })
 }
 
 /// Locks a directory or a file in it.
@@ -220,6 +251,22 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+
+    #[test]
+    fn root_creates_files_for_the_owner_and_other_users_get_advice() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = OsDisk::open(directory.path()).unwrap();
+        let path = directory.path().join("index");
+        if std::os::unix::fs::chown(directory.path(), Some(61_001), None).is_ok() {
+            disk.create("index").unwrap();
+            assert_eq!(fs::metadata(path).unwrap().uid(), 61_001);
+        } else if !geteuid().is_root() {
+            disk.create("index").unwrap();
+            fs::set_permissions(path, fs::Permissions::from_mode(0o000)).unwrap();
+            let error = disk.open("index").err().unwrap().to_string();
+            assert!(error.contains("index: ") && error.contains("chown -R"), "{error}");
+        }
+    }
 
     #[test]
     fn directory_is_locked_while_it_is_open() {
