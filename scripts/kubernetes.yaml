@@ -54,6 +54,13 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {app: inkfast-metastore}
+      # Nodes without a zone label remain usable. If all have one, use DoNotSchedule: see bookie/docs/deploy.md.
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: inkfast-metastore}
       containers:
         - name: metastore
           image: registry.example.com/inkfast:VERSION
@@ -164,6 +171,13 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {app: inkfast-bookie}
+      # Nodes without a zone label remain usable. If all have one, use DoNotSchedule: see bookie/docs/deploy.md.
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: inkfast-bookie}
       containers:
         - name: bookie
           image: registry.example.com/inkfast:VERSION
