@@ -19,11 +19,18 @@ pub enum Error {
     /// Another client has taken over the log, recovered the ledger, or deleted either, or a recovery of the metastore has
     /// fenced all writers. Stop writing to it.
     ///
+    /// If a log has a retention policy, the bookies also fence a writer that is frozen or cut off. The log then keeps
+    /// its epoch, so a takeover [`after`](crate::TakeOver::after) that epoch succeeds.
+    ///
     /// If an append to a log fails with this error, the record is not in the log and never will be. Unconfirmed
     /// appends to a ledger may or may not be in the ledger: [recover](crate::Client::recover_ledger) it to find out.
     #[error(
-        "fenced: {0} was {how} or deleted, or the metastore was recovered; stop writing to it",
-        how = if is_ledger_target(.0.as_bytes()) { "recovered" } else { "taken over" }
+        "fenced: {0} was {how}, or the metastore was recovered; stop writing to it",
+        how = if is_ledger_target(.0.as_bytes()) {
+            "recovered or deleted"
+        } else {
+            "taken over or deleted, or retention has closed its segment while this writer was frozen or cut off"
+        }
     )]
     Fenced(String),
     /// The outcome of an append is unknown. Take the log over, or wait until another client has, and ask
