@@ -27,8 +27,8 @@ pub(crate) fn set_thresholds() {
     // This is as much as a read has in flight. With less, a command returns its buffers to the system all the time, and
     // takes a page fault for each page of the next ones.
     set("MALLOC_TRIM_THRESHOLD_", M_TRIM_THRESHOLD, 16 << 20);
-    // Each socket has a receive buffer of just over 2 MiB, most of which is never used. In a mapping, that part takes no memory.
-    set("MALLOC_MMAP_THRESHOLD_", M_MMAP_THRESHOLD, 2 << 20);
+    // Larger buffers are rare, and return to the system as soon as they are freed.
+    set("MALLOC_MMAP_THRESHOLD_", M_MMAP_THRESHOLD, 4 << 20);
 }
 
 /// Returns freed memory to the system periodically, until it is dropped.
