@@ -195,6 +195,11 @@ impl ArchiveOption {
         Ok(self.open_without_patience()?.as_ref().map(patient))
     }
 
+    /// Returns whether the archive is an argument of the command, and not only named by the variable.
+    pub(crate) const fn is_explicit(&self) -> bool {
+        self.archive.is_some()
+    }
+
     /// Returns an archive that does not wait for a failing bucket to recover.
     pub(crate) fn open_without_patience(&self) -> Result<Option<Archive>, CommandError> {
         let archive = match self.archive.as_deref() {

@@ -9,7 +9,9 @@ use inkfast::{Client, Error, Log};
 use inkfast_archive::Archive;
 use inkfast_archive::internal::Lineage;
 use inkfast_protocol::log::GAP;
+use tokio::time::timeout;
 
+use crate::commands::advice::LOOKUP_TIMEOUT;
 use crate::commands::archive::ArchiveOption;
 use crate::error::CommandError;
 use crate::output::note;
@@ -24,6 +26,7 @@ pub(super) async fn position_at(
 ) -> Result<u64, CommandError> {
     let position = log.position_at(time).await?;
     let Some(origin) = copied_from(client, log, position).await? else { return Ok(position) };
+    let is_explicit = archive.is_explicit();
     let archive = match archive.open_without_patience() {
         Ok(Some(archive)) => archive,
         Ok(None) => {
@@ -37,6 +40,15 @@ pub(super) async fn position_at(
         }
     };
 
+    // A bucket that the command was not asked to use must not hold it up. The search reports any other error.
+    if !is_explicit && timeout(LOOKUP_TIMEOUT, archive.id()).await.is_err() {
+        warn(
+            log,
+            &origin,
+            &format!("the archive {archive} does not respond: pass it as --archive to wait for it"),
+        );
+        return Ok(position);
+    }
     match search(&archive, &origin, position, time).await {
         Ok(Found::Exact(position)) => Ok(position),
         Ok(Found::AtLeast(position)) => {
