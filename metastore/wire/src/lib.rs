@@ -215,4 +215,5 @@ pub use send_turns::SendTurns;
 pub use serve::{Service, serve, serve_with};
 pub use stored_certificate::{Signer, StoredCertificate};
 pub use stream::{FrameReceiver, FrameSender, Stream};
+pub use validity::{says_expired, says_not_valid_yet};
 pub use window::Window;

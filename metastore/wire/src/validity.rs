@@ -51,6 +51,16 @@ pub(crate) fn not_valid_yet(start: &str, now: &str) -> String {
     format!("is not valid before {start}, and this machine's clock shows {now}: check the clock")
 }
 
+/// Returns whether an error message of this crate says that a certificate is not valid yet.
+pub fn says_not_valid_yet(message: &str) -> bool {
+    message.contains(" is not valid before ")
+}
+
+/// Returns whether an error message of this crate says that a certificate has expired.
+pub fn says_expired(message: &str) -> bool {
+    message.contains(" expired on ")
+}
+
 /// Explains a TLS error about the certificate of a peer, which is not accepted here. The text continues a
 /// sentence about the certificate.
 pub(crate) fn explain_peer(tls_error: &str) -> String {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{fmt, mem};
 
 use inkfast::config::relative_to;
+use inkfast_wire::{Backoff, says_expired, says_not_valid_yet};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
@@ -149,6 +150,31 @@ async fn serve_http(
     let Some(config) = config else { return Ok(None) };
     let hosts = config.hosts.with_addresses(addresses);
     HttpServer::start(HttpConfig { hosts, ..config }).await.map(Some)
+}
+
+/// Loads a daemon's certificate, and waits while the clock is outside its dates, as it can be early in a boot.
+///
+/// An expired certificate is more often due to a missed renewal, so it is an error unless systemd has started the daemon.
+/// The units do not restart a daemon after that error.
+pub(super) async fn when_certificate_is_valid<T>(
+    signals: &mut StopSignals,
+    load: impl Fn() -> Result<T, CommandError>,
+) -> Result<T, CommandError> {
+    let is_unit = std::env::var_os("NOTIFY_SOCKET").is_some();
+    let may_pass = |why: &str| says_not_valid_yet(why) || (is_unit && says_expired(why));
+    let mut backoff = Backoff::from_millis(500, 5000);
+    loop {
+        match load() {
+            Err(CommandError::Usage(why)) if may_pass(&why) => {
+                tracing::warn!(why, "certificate not valid at this time, waiting");
+                tokio::select! {
+                    () = backoff.wait() => {}
+                    () = signals.received() => return Err(CommandError::Usage(why)),
+                }
+            }
+            loaded => return loaded,
+        }
+    }
 }
 
 /// Prints the `ready` line, and notifies systemd if it started the server.

@@ -16,7 +16,7 @@ use serde::{Deserialize, Deserializer};
 use super::rejoin::LostBookie;
 use super::{
     StopSignals, http_config, name_or_names, one_or_many, or_list, or_path, print_ready, required,
-    serve_http,
+    serve_http, when_certificate_is_valid,
 };
 use crate::commands::{addresses, rack};
 use crate::config::{load_identity, read};
@@ -191,10 +191,10 @@ impl BookieSettings {
         let http = http_config(self.http.as_ref(), &self.http_host, self.http_records)?;
         // The outer option is the flag, and the inner one is its optional value.
         let rejoin_empty = self.rejoin_empty.clone();
-        let config = self.config()?;
+        let mut signals = StopSignals::new()?;
+        let config = self.config(&mut signals).await?;
 
         // The HTTP server starts before the bookie, because it installs the metrics recorder.
-        let mut signals = StopSignals::new()?;
         let mut http = serve_http(http, config.advertise.iter().chain([&config.listen])).await?;
 
         let metastore = config.metastore.clone();
@@ -231,7 +231,7 @@ impl BookieSettings {
     }
 
     /// Validates the settings, and loads the bookie's certificate.
-    fn config(self) -> Result<Config, CommandError> {
+    async fn config(self, signals: &mut StopSignals) -> Result<Config, CommandError> {
         let certs = required(self.certs, "certs")?;
         for dir in &self.dir {
             check_dir(dir)?;
@@ -244,6 +244,7 @@ impl BookieSettings {
         // An empty list becomes `None`, so that `required` reports the setting as missing.
         let metastore = if metastore.is_empty() { None } else { Some(metastore) };
         let dirs = if self.dir.is_empty() { None } else { Some(self.dir) };
+        let load = || load_identity(&certs, Role::Bookie, self.identity.as_deref());
         Ok(Config {
             // `LostBookie::apply` sets this later, because it may have to ask the metastore.
             rejoin_empty: None,
@@ -254,7 +255,7 @@ impl BookieSettings {
             listen: required(self.listen, "listen")?,
             advertise: addresses("--advertise", self.advertise)?,
             metastore: required(metastore, "metastore")?,
-            identity: load_identity(&certs, Role::Bookie, self.identity.as_deref())?,
+            identity: when_certificate_is_valid(signals, load).await?,
             rack: rack(self.rack.as_deref())?,
             net: Net::Os,
             disks: if self.buffered_io { Disks::buffered() } else { Disks::Os },

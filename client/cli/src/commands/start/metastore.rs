@@ -20,6 +20,7 @@ use super::backups::{self, Schedule};
 use super::bookie::bytes_or_percent;
 use super::{
     StopSignals, http_config, name_or_names, or_list, or_path, print_ready, required, serve_http,
+    when_certificate_is_valid,
 };
 use crate::commands::metastore::backup::Readers;
 use crate::commands::{addresses, rack};
@@ -146,10 +147,10 @@ impl MetastoreSettings {
         };
         let http = http_config(self.http.as_ref(), &self.http_host, self.http_records)?;
         let schedule = self.schedule()?;
-        let config = self.config()?;
+        let mut signals = StopSignals::new()?;
+        let config = self.config(&mut signals).await?;
 
         // The HTTP server starts before the member, because it installs the metrics recorder.
-        let mut signals = StopSignals::new()?;
         let mut http = serve_http(http, config.advertise.iter().chain([&config.listen])).await?;
 
         let advertise = config.advertise.clone();
@@ -225,16 +226,17 @@ impl MetastoreSettings {
     }
 
     /// Validates the settings, and loads the member's certificate.
-    fn config(self) -> Result<Config, CommandError> {
+    async fn config(self, signals: &mut StopSignals) -> Result<Config, CommandError> {
         let certs = required(self.certs, "certs")?;
         // `addresses` validates a list, so the single optional address passes through it as one.
         let advertise = addresses("--advertise", self.advertise.into_iter().collect())?;
+        let load = || load_identity(&certs, Role::Metastore, self.identity.as_deref());
         Ok(Config {
             dir: required(self.dir, "dir")?,
             listen: required(self.listen, "listen")?,
             advertise: advertise.into_iter().next(),
             join: addresses("--join", self.join)?,
-            identity: load_identity(&certs, Role::Metastore, self.identity.as_deref())?,
+            identity: when_certificate_is_valid(signals, load).await?,
             net: Net::Os,
             disks: Disks::Os,
             log_limits: LogLimits::default(),
