@@ -2,11 +2,14 @@
 
 use std::fs;
 use std::net::UdpSocket;
+use std::time::Duration;
 
+use inkfast_wire::{CertificateAuthority, Identity, Role};
 use tempfile::TempDir;
 
 use crate::harness::{
-    Cluster, Daemon, MetastoreCluster, Signal, StartingDaemon, create_certs, lines, run_server,
+    Cluster, Daemon, MetastoreCluster, Process, Signal, StartingDaemon, create_certs, lines,
+    run_server, wait_until,
 };
 
 const WAITING: &str = "metastore unavailable, waiting";
@@ -38,6 +41,26 @@ fn bookies_wait_for_a_majority_of_metastores() {
     cluster.bookies[0] = bookie.wait_ready();
     cluster.members[1].restart();
     cluster.wait_all_healthy();
+}
+
+#[test]
+fn a_unit_waits_until_its_certificate_is_valid() {
+    let home = TempDir::new().unwrap();
+    create_certs(home.path(), "certs");
+    let certs = home.path().join("certs");
+    let authority = || CertificateAuthority::open(&certs).unwrap();
+    authority().with_validity(Duration::from_secs(2)).renew(Role::Metastore, None).unwrap();
+    wait_until("the certificate has expired", || {
+        Identity::load(&certs, Role::Metastore, None).is_err()
+    });
+
+    let args = ["start", "metastore", "--dir", "m", "--certs", "certs", "--listen", "127.0.0.1:0"];
+    let start = |script| Process::start_by(script, home.path(), None, &args);
+    start(r#"exec env -u NOTIFY_SOCKET "$0" "$@""#).wait().expect_failure(2);
+    let mut unit = start(r#"NOTIFY_SOCKET=$PWD/notify exec "$0" "$@""#);
+    unit.wait_for_log("certificate not valid at this time");
+    authority().renew(Role::Metastore, None).unwrap();
+    unit.wait_for_line("ready metastore ");
 }
 
 #[test]

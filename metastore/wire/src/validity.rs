@@ -107,6 +107,7 @@ mod tests {
         let expected = "is not valid before 2026-12-31, and this machine's clock shows 1970-01-01: check \
                         the clock";
         assert_eq!(early.as_deref(), Some(expected));
+        assert!(says_not_valid_yet(&format!("the certificate {expected}")));
         assert_eq!(explain(CertificateError::UnknownIssuer), None);
     }
 

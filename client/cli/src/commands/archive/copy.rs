@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use super::UrlArg;
 use crate::commands::checkup::fail_with;
-use crate::commands::start::{StopSignals, print_ready};
+use crate::commands::start::{StopSignals, print_ready, when_certificate_is_valid};
 use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::http::{Hosts, HttpConfig, HttpServer, RecordAccess};
@@ -101,7 +101,14 @@ impl CopyArgs {
         warn_of_wildcards(&self.patterns);
 
         // Only a client owns cursors, so the command never falls back to the admin's certificate.
-        let config = config::required(User::Client, config)?;
+        let load = || config::required(User::Client, config);
+        let mut signals = None;
+        let config = match load() {
+            Err(_) if self.every.is_some() => {
+                when_certificate_is_valid(signals.insert(StopSignals::new()?), load).await?
+            }
+            loaded => loaded?,
+        };
         let http = match self.http {
             Some(address) => {
                 let http_config =
@@ -122,7 +129,7 @@ impl CopyArgs {
         let archiver = Archiver::new(client, archive.clone(), self.patterns, self.rate)?;
         let Some(interval) = self.every else { return run_once(&archiver, &self.output).await };
 
-        let mut signals = StopSignals::new()?;
+        let mut signals = signals.map_or_else(StopSignals::new, Ok)?;
         let address =
             http.as_ref().map(|http| format!(" http={}", http.address())).unwrap_or_default();
         if let Some(http) = &http {
