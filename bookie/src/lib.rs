@@ -117,12 +117,12 @@
 //!   when there is enough free space. If the disk fills up nevertheless, writes wait.
 //! * Entries are deleted only if the metastore confirms that their ledger was deleted, or was moved
 //!   to other bookies.
-//! * After a failed write or fsync, a store accepts no writes until the bookie is restarted, but
-//!   still serves reads. The same applies if its directory is removed or replaced. An error before
+//! * After a failed write or fsync, a store accepts no writes until its disk works and its journal is replayed,
+//!   but still serves reads. If its directory is removed or replaced, it needs a restart. An error before
 //!   the write, such as running out of file descriptors, only delays it. The retries stop after a
 //!   minute unless the error is a shortage of resources.
 //! * The whole journal is verified about once a week, if the scrub rate allows it.
-//! * A client that is slow, or does not read its responses, delays only itself.
+//! * A client that is slow, or does not read its responses, delays only itself, and other reads of entries over 1 MiB.
 //! * Empty directories become a new bookie unless another bookie is running at the same address, or
 //!   [`Options::checks_place`] refuses them.
 //! * If several processes have copies of the same directories, only one serves requests. The others
