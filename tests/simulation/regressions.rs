@@ -23,6 +23,7 @@ mod monitor;
 mod moves;
 mod open_ends;
 mod overload;
+mod passing_faults;
 mod placement;
 mod readiness;
 mod reads;

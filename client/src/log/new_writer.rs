@@ -182,9 +182,9 @@ impl NewWriter {
             None
         };
 
-        // These steps come first, so that the previous writer is not fenced by a takeover that cannot replace it. The
-        // metastore issues an id only while it has room for the ledger.
+        // This check comes first, so that the previous writer is not fenced by a takeover that cannot replace it.
         log.client.check_ensemble(self.options.rule()).await?;
+        // The id is such a check too: the metastore issues one only while it has room for the ledger.
         self.reserved = Some(log.client.catalog().next_ledger_id().await?);
         let terms = Terms { goal: Goal::Closed, turn: Some(&mut self.turn), premise };
         let closed = match recover(log, ledger, terms).await {

@@ -220,6 +220,35 @@ fn late_consumers_of_scattered_records_catch_up() {
 }
 
 #[test]
+fn a_read_from_slow_volumes_is_not_hedged() {
+    simulate("regressions::shared_volumes::a_read_from_slow_volumes_is_not_hedged", || {
+        const RECORDS: usize = 384;
+        let (mut scenario, [client]) = start(3);
+        let log = log_on_all_bookies(&scenario, client, "orders");
+        let takeover = log.take_over();
+        scenario.finish(scenario.begin(client, async move {
+            let writer = takeover.await.unwrap();
+            for _ in 0..RECORDS {
+                writer.append(vec![7; FLOOD_RECORD_BYTES]).await.unwrap().await.unwrap();
+            }
+            writer.close().await.unwrap();
+        }));
+        scenario.run_for(2);
+
+        // One request takes these volumes longer than the hedging delay.
+        let slow = VolumeLimits { bytes_per_second: 9_000_000, ..VOLUME };
+        for bookie in scenario.cluster.shape.bookies() {
+            scenario.cluster.machine(bookie).disks.set_limits(slow);
+        }
+        let since = elapsed();
+        let read = async move { log.read(..).map_ok(drop).try_collect::<Vec<_>>().await };
+        assert_eq!(scenario.finish(scenario.begin(client, read)).unwrap().len(), RECORDS);
+        let ideal = slow.service_time(RECORDS * FLOOD_RECORD_BYTES / 3);
+        assert!(elapsed() - since < ideal.mul_f64(1.25), "{:?} for {ideal:?}", elapsed() - since);
+    });
+}
+
+#[test]
 fn one_flood_adds_a_bounded_delay() {
     simulate("regressions::shared_volumes::one_flood_adds_a_bounded_delay", || {
         append_beside_floods(1);
