@@ -47,6 +47,12 @@ struct Fault {
     rest: Backoff,
 }
 
+pub(super) enum NotReopened {
+    IndexCorrupt,
+    /// The journal has lost data, as described. Only a start can decide on such a directory.
+    Incomplete(String),
+}
+
 impl Reopener {
     pub(super) fn new(
         disk: Arc<dyn Disk>,
@@ -57,9 +63,8 @@ impl Reopener {
         Self { disk, journal, executor, status, last_fault: None }
     }
 
-    /// Opens the failed store again, as soon as that succeeds. Its journal and its checkpoint must have ended. An error
-    /// says why only a restart can decide on the directory.
-    pub(super) async fn reopen(&mut self, index: Index) -> Result<OpenedStore, String> {
+    /// Opens the failed store again, as soon as that succeeds. Its journal and its checkpoint must have ended.
+    pub(super) async fn reopen(&mut self, index: Index) -> Result<OpenedStore, NotReopened> {
         let now = Instant::now();
         let mut fault = match self.last_fault.take() {
             Some(fault) if now - fault.reopened_at < FAULT_TIME => fault,
@@ -72,8 +77,8 @@ impl Reopener {
         let opened = loop {
             match self.attempt(index.clone()).await {
                 Ok(opened) => break opened,
-                Err(error @ StoreError::Index(IndexError::Corrupt(_))) => {
-                    return Err(error.to_string());
+                Err(StoreError::Index(IndexError::Corrupt(_))) => {
+                    return Err(NotReopened::IndexCorrupt);
                 }
                 Err(error) => tracing::warn!(%error, "cannot reopen the store, retrying"),
             }
@@ -82,7 +87,8 @@ impl Reopener {
         };
 
         let acknowledged = self.status.durable_batch.load(Ordering::Relaxed);
-        check_complete(acknowledged, opened.durable.position.sequence)?;
+        check_complete(acknowledged, opened.durable.position.sequence)
+            .map_err(NotReopened::Incomplete)?;
         self.last_fault = Some(Fault { reopened_at: Instant::now(), ..fault });
         Ok(opened)
     }
@@ -108,7 +114,7 @@ impl Reopener {
 ///
 /// Suppose that batch 70 was acknowledged, and the write of 71 failed. The replay may end with either. If it ends with
 /// 69, the storage has lost data in its outage, and the store would report confirmed entries as absent.
-fn check_complete(acknowledged: u64, replayed: u64) -> Result<(), String> {
+pub(super) fn check_complete(acknowledged: u64, replayed: u64) -> Result<(), String> {
     if replayed < acknowledged {
         return Err(format!(
             "the journal ends with batch {replayed}, but the disk had acknowledged batch {acknowledged}: it has lost \

@@ -2,6 +2,7 @@
 //! is corrupt, it is reopened with an empty index, which is then rebuilt from the journal.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use inkfast_disk::{Disk, Executor};
 use tokio::sync::{mpsc, watch};
@@ -9,10 +10,10 @@ use uuid::Uuid;
 
 use super::NewLedgerId;
 use super::commands::{Command, Prognosis, REOPENING, StatusSender};
-use super::reopening::{ATTEMPT_BACKOFF, Reopener};
+use super::reopening::{ATTEMPT_BACKOFF, Reopener, check_complete};
 use super::replay::{self, OpenedStore};
 use super::task::{Exit, StoreTask};
-use crate::index::{Index, IndexError};
+use crate::index::{self, Index, IndexError};
 use crate::journal::Reader;
 
 /// A disk that has corrupted this many indexes is broken.
@@ -37,7 +38,7 @@ impl Supervisor {
         let mut reopener =
             Reopener::new(Arc::clone(&self.disk), self.journal, self.executor, self.status.clone());
         let mut corrupt_indexes = 0;
-        loop {
+        let prognosis = loop {
             opened = match self.run_task(opened, &mut commands, &mut reopener).await {
                 Exit::Stopped => return,
                 Exit::Reopened(reopened) => {
@@ -50,25 +51,39 @@ impl Supervisor {
                     self.index.send_replace(None);
                     corrupt_indexes += 1;
                     if corrupt_indexes == CORRUPT_INDEXES_MAX {
-                        break;
+                        tracing::error!("index repeatedly corrupted; replace the disk");
+                        break Prognosis::KeepsFailing;
                     }
                     // We refuse commands while we reopen, so that callers do not wait.
                     tracing::error!("{REOPENING}");
-                    tokio::select! {
+                    let reopened = tokio::select! {
                         reopened = self.reopen_with_empty_index() => reopened,
                         // All handles are dropped.
                         () = refuse_all(&mut commands) => return,
+                    };
+                    if let Err(why) = self.check_no_silent_loss(&reopened) {
+                        tracing::error!(why, "store not reopened; restart the bookie");
+                        break Prognosis::NeedsRestart;
                     }
+                    reopened
                 }
             };
             for corruption in &opened.report.corruptions {
                 tracing::error!(%corruption, "journal corrupt");
             }
-        }
+        };
 
-        tracing::error!("index repeatedly corrupted; replace the disk");
-        *self.status.prognosis.lock() = Prognosis::KeepsFailing;
+        *self.status.prognosis.lock() = prognosis;
         refuse_all(&mut commands).await;
+    }
+
+    /// Checks a store that was opened with an empty index. If its replay has found corruption, it calls nothing absent.
+    fn check_no_silent_loss(&self, opened: &OpenedStore) -> Result<(), String> {
+        if opened.durable.omission.is_some_and(|omission| omission.corrupt) {
+            return Ok(());
+        }
+        let acknowledged = self.status.durable_batch.load(Ordering::Relaxed);
+        check_complete(acknowledged, opened.durable.position.sequence)
     }
 
     /// Opens the store with an empty index, and retries until that succeeds.
@@ -77,6 +92,10 @@ impl Supervisor {
         let journal = self.journal;
         let index_bytes = self.index_bytes;
         let open = move || {
+            if disk.exists(index::FILE).map_err(IndexError::Io)? {
+                // This fails if the file belongs to another directory, which has taken the place of ours.
+                disk.file_id(index::FILE).map_err(IndexError::Io)?;
+            }
             Index::remove(&*disk).map_err(IndexError::Io)?;
             replay::open(Arc::clone(&disk), journal, index_bytes)
         };

@@ -27,7 +27,7 @@ use super::maintenance::commands::{Maintenance, MaintenanceCommand};
 use super::maintenance::rebuild::{Rebuild, SegmentPart};
 use super::pending_write::PendingWrite;
 use super::progress::{Followers, Progress};
-use super::reopening::Reopener;
+use super::reopening::{NotReopened, Reopener};
 use super::replay::OpenedStore;
 use super::share_size::{NextBatch, ShareSize};
 use crate::index::{Index, IndexError, IndexOmission};
@@ -153,7 +153,11 @@ impl StoreTask {
                 },
                 reopened = &mut reopening, if may_reopen => match reopened {
                     Ok(reopened) => return self.hand_over(reopened).await,
-                    Err(why) => self.fail_until_restart(&why),
+                    Err(NotReopened::Incomplete(why)) => self.fail_until_restart(&why),
+                    Err(NotReopened::IndexCorrupt) => {
+                        self.finish_comparisons().await;
+                        return Exit::IndexCorrupt;
+                    }
                 },
                 ended = self.index.checkpoint_ended() => self.on_checkpoint_ended(ended),
                 (ledger, queue) = self.comparisons.next() => self.on_queue(ledger, queue).await,
