@@ -146,6 +146,10 @@ async fn copy_live_records(
     let reader = store.reader.clone();
     store.executor.run(move || reader.drop_from_page_cache(segment, info.bytes)).await;
     if let Err(refusal) = copied {
+        // The failure of the whole store says nothing about this segment.
+        if *store.read_only().borrow() {
+            return Err(refusal);
+        }
         tracing::warn!(%segment, %refusal, "cannot compact a journal segment");
         stuck.insert(segment);
         return Ok(());

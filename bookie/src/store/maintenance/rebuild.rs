@@ -28,7 +28,7 @@ use crate::store::ledgers::Ledgers;
 
 /// How much of a segment is read at once. Adds wait while the records of one part are applied.
 const PART_BYTES: u32 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
-/// The backoff after a segment could not be opened, or the index could not be read.
+/// The backoff after a segment or the index could not be read.
 const BACKOFF: Backoff = Backoff::from_millis(250, 1000);
 /// How long a segment is retried before it counts as lost. There is no limit while file descriptors
 /// or other resources are short.
@@ -49,6 +49,8 @@ struct PartRange {
     from: u32,
     /// Where the segment ends, not the part.
     segment_end: u32,
+    /// Whether the previous part was corrupt. A failed read is then not retried, so a bad region costs one timeout.
+    follows_corruption: bool,
 }
 
 /// The records of a part of a segment.
@@ -73,7 +75,8 @@ impl Rebuild {
         let Some(omission) = index.omission() else { return };
         let Some(oldest_read) = omission.unread_before else { return };
         if let Some((segment, segment_end)) = index.segment_before(oldest_read) {
-            return self.begin(PartRange { segment, from: 0, segment_end }, Duration::ZERO);
+            let range = PartRange { segment, from: 0, segment_end, follows_corruption: false };
+            return self.begin(range, Duration::ZERO);
         }
 
         tracing::info!(journal_is_corrupt = omission.corrupt, "index rebuilt");
@@ -131,7 +134,7 @@ impl Rebuild {
         let omission = IndexOmission { corrupt: omission.corrupt || corrupt, ..omission };
         if let Some(from) = next_offset {
             index.set_omission(Some(omission));
-            self.begin(PartRange { from, ..range }, Duration::ZERO);
+            self.begin(PartRange { from, follows_corruption: corrupt, ..range }, Duration::ZERO);
         } else {
             // This segment is complete, so only older ones remain unread.
             index.set_omission(Some(IndexOmission {
@@ -143,8 +146,8 @@ impl Rebuild {
         changed_ledgers
     }
 
-    /// Begins to read a part, after a delay. If its segment cannot be opened despite retries, the rest of the segment
-    /// counts as corrupt.
+    /// Begins to read a part, after a delay. It counts as corrupt if it cannot be read despite retries, and so does
+    /// the rest of a segment that cannot be opened.
     fn begin(&mut self, range: PartRange, delay: Duration) {
         let reader = self.reader.clone();
         let executor = self.executor;
@@ -154,15 +157,17 @@ impl Rebuild {
             let began = Instant::now();
             loop {
                 let reader = reader.clone();
-                match executor.run(move || SegmentPart::read(&reader, range)).await {
+                let has_expired = began.elapsed() >= RETRY_TIMEOUT;
+                let will_retry = !has_expired && !range.follows_corruption;
+                match executor.run(move || SegmentPart::read(&reader, range, will_retry)).await {
                     Ok(part) => return part,
                     // A shortage, such as of file descriptors, says nothing about the segment, so it has no timeout.
-                    Err(error) if began.elapsed() >= RETRY_TIMEOUT && !error.is_shortage() => {
+                    Err(error) if has_expired && !error.is_shortage() => {
                         tracing::error!(segment = %range.segment, %error, "journal segment lost");
                         break;
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "index rebuild cannot open a segment, retrying");
+                        tracing::warn!(%error, "index rebuild cannot read a segment, retrying");
                         backoff.wait().await;
                     }
                 }
@@ -174,10 +179,11 @@ impl Rebuild {
 
 impl SegmentPart {
     /// Reads and decodes the records of a part. An invalid record is logged, and marks the part as corrupt. Blocks.
-    fn read(reader: &Reader, range: PartRange) -> Result<Self, JournalError> {
-        let PartRange { segment, from, segment_end } = range;
+    fn read(reader: &Reader, range: PartRange, will_retry: bool) -> Result<Self, JournalError> {
+        let PartRange { segment, from, segment_end, .. } = range;
         let mut part = Self { range, records: Vec::new(), corrupt: false, next: None };
-        part.next = scrub::scan(reader, segment, from..segment_end, PART_BYTES, &mut |item| {
+        let offsets = from..segment_end;
+        part.next = scrub::scan(reader, segment, offsets, PART_BYTES, will_retry, &mut |item| {
             // A valid record returns early. Only lost records get past the match.
             let (offset, why) = match item {
                 ScanItem::Record(location, kind, payload) => match record::decode(kind, payload) {

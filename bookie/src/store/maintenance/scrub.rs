@@ -103,7 +103,7 @@ impl Store {
 }
 
 /// Scans a part of a segment, as [`Reader::scan`] does, and reports unreadable parts as damage.
-/// Fails if the file cannot be opened. Blocks.
+/// Fails if the file cannot be opened, and at any I/O error if the caller `will_retry`. Blocks.
 ///
 /// Returns the offset of the next part, or `None` at the end.
 pub(super) fn scan(
@@ -111,12 +111,14 @@ pub(super) fn scan(
     segment: SegmentNumber,
     offsets: Range<u32>,
     part_bytes: u32,
+    will_retry: bool,
     visit: &mut dyn FnMut(ScanItem<'_>),
 ) -> Result<Option<u32>, JournalError> {
     let Range { start: from, end } = offsets;
     let error = match reader.scan(segment, offsets, part_bytes, visit) {
         Ok(next_offset) => return Ok(next_offset),
         Err(ReadError::Log(error @ JournalError::Io { doing: "open", .. })) => return Err(error),
+        Err(ReadError::Log(error @ JournalError::Io { .. })) if will_retry => return Err(error),
         Err(error) => error,
     };
 
@@ -253,7 +255,9 @@ impl Scrub {
             let step_bytes = admission.bytes();
             let scan_step = move || {
                 let mut visit = |item: ScanItem<'_>| corruption.check(item);
-                let scanned = scan(&reader, segment, offset..end, step_bytes, &mut visit);
+                let will_retry = false;
+                let scanned =
+                    scan(&reader, segment, offset..end, step_bytes, will_retry, &mut visit);
                 (scanned, corruption)
             };
             let scanned;

@@ -240,3 +240,21 @@ async fn dead_segments_of_a_damaged_journal_are_dropped_except_for_damaged_ones(
     assert!(world.bounded_omission().await.corrupt, "the damage is forgotten");
     world.assert_unknown(9, 0).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_rebuild_gives_up_only_on_lasting_read_errors() {
+    for (seconds, is_lost) in [(10, false), (100, true)] {
+        let world = World::with_ledgers(400).await;
+        let segment = world.location(7, 0).await.segment.to_string();
+        let disk = world.abort().await;
+        Index::remove(&*disk).unwrap();
+        let world = World::open(disk).await;
+        world.disk.fail_reads(&segment, true);
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
+        world.disk.fail_reads(&segment, false);
+
+        let mut omission = world.store.omission();
+        let ended = omission.wait_for(|it| it.is_none_or(|it| it.unread_before.is_none()));
+        assert_eq!(timeout(TIMEOUT, ended).await.unwrap().unwrap().is_some(), is_lost);
+    }
+}
