@@ -54,6 +54,10 @@ fn term_ms(number: &str, unit_ms: u64) -> Option<u64> {
         return None;
     }
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    // In many countries, `1.000d` means a thousand days. Programs print three decimals only for seconds.
+    if fraction.len() == 3 && unit_ms > 1000 {
+        return None;
+    }
     let digits: u32 = format!("{whole}{fraction}").parse().ok()?;
     let divisor = 10_u64.checked_pow(fraction.len().try_into().ok()?)?;
     let product = unit_ms.checked_mul(digits.into())?;
@@ -119,6 +123,7 @@ mod tests {
             "+1",
             "1.5",
             "1,5s",
+            "1.000d",
             "0.1ms",
             "1h30",
             "1m2d",

@@ -220,7 +220,7 @@ impl TrimArgs {
     }
 }
 
-/// Refuses a position beyond the log's end that also reads as a time, such as 20270101. It would delete all records.
+/// Refuses a number that is the position of no record, and also reads as a time, such as 20270101.
 async fn refuse_time_in_digits(
     log: &Log,
     metadata: &LogMetadata,
@@ -228,21 +228,23 @@ async fn refuse_time_in_digits(
 ) -> Result<(), CommandError> {
     let last_segment_start = metadata.last().first;
     let Some(time) = time_in_digits(position, SystemTime::now()) else { return Ok(()) };
-    if position <= last_segment_start {
-        return Ok(());
-    }
-
-    let end = match log.end().await {
-        Ok(end) => end,
+    let place = if position <= last_segment_start {
+        let gaps = log.info_of_metadata().await?.positions.gaps;
+        if !gaps.iter().any(|gap| gap.start < position && position < gap.end) {
+            return Ok(());
+        }
+        "in a gap"
+    } else {
         // A trim needs neither the bookies nor the permission to read. Without them, only a position close to the last
         // segment counts as one of the log's.
-        Err(_) => last_segment_start + last_segment_start / 100,
+        let end = log.end().await.unwrap_or(last_segment_start + last_segment_start / 100);
+        if position <= end {
+            return Ok(());
+        }
+        "beyond the end"
     };
-    if position <= end {
-        return Ok(());
-    }
     Err(CommandError::Failed(format!(
-        "--before {position} is beyond the end of log {} and looks like a time, so nothing was deleted: pass \
+        "--before {position} is {place} of log {} and looks like a time, so nothing was deleted: pass \
          `--before {}` for that time, or `--before {last_segment_start}` to delete all but the last segment",
         log.name(),
         exact_date(time)
