@@ -115,6 +115,12 @@ impl Bookies {
         self.0.clocks.timestamp(&self.0.connections, ensemble, own_ms)
     }
 
+    /// Returns the present timestamp, for a caller that has not read the bookies' clocks.
+    pub async fn checked_time_ms(&self, ensemble: &[BookieId]) -> u64 {
+        self.read_clocks(ensemble).await;
+        self.timestamp(ensemble, crate::clock::unix_time_ms())
+    }
+
     /// Returns the connections to the bookies.
     pub fn connections(&self) -> &Connections {
         &self.0.connections

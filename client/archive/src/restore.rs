@@ -17,7 +17,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::stream::TryStreamExt;
-use inkfast::internal::{Branch, unix_time_ms};
+use inkfast::internal::Branch;
 use inkfast::{Client, Error, LedgerId, Log, LogWriter, Record};
 use inkfast_catalog::backup::SavedLog;
 use inkfast_catalog::logs::ChangeDetails;
@@ -294,7 +294,9 @@ impl Restore {
         position: u64,
     ) -> Result<LogTransaction, Error> {
         let new_ledger_id = self.client.catalog().next_ledger_id().await?;
-        let (log, ledgers) = log.continued_at(position, last_ledger, new_ledger_id, unix_time_ms());
+        let ensemble = &last_ledger.value.last_fragment().ensemble;
+        let now_ms = self.client.bookies().checked_time_ms(ensemble).await;
+        let (log, ledgers) = log.continued_at(position, last_ledger, new_ledger_id, now_ms);
         Ok(LogTransaction { version: Some(current.version), log: Some(log), ledgers })
     }
 

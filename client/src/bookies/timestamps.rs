@@ -10,7 +10,7 @@ use inkfast_protocol::BookieId;
 use inkfast_protocol::messages::{GetLoad, Load, kind};
 use inkfast_wire::Frame;
 use inkfast_wire::sync::Mutex;
-use tokio::time::{Duration, Instant, sleep, timeout};
+use tokio::time::{Duration, Instant, timeout};
 
 use super::Connections;
 use crate::clock::{to_unix_ms, unix_time_ms};
@@ -20,6 +20,9 @@ use crate::warnings::{Cause, warn_once};
 const SKEW_MAX_MS: u64 = 60_000;
 /// A new ledger gets a new reading of the bookies' clocks if the last one is older than this.
 const READING_AGE_MAX: Duration = Duration::from_secs(60);
+/// The same while this machine's clock disagrees. It may be the reading that is wrong, because this machine was
+/// suspended, or the bookies' clocks were set.
+const DISPUTED_READING_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// What a client knows about the clocks of the bookies. Clones share it.
 #[derive(Clone, Default)]
@@ -40,7 +43,7 @@ impl BookieClocks {
     /// Reads the clocks of these bookies, unless some were read recently.
     pub(super) async fn refresh(&self, connections: &Connections, bookies: &[BookieId]) {
         let mut attempted_at = self.attempted_at.lock().await;
-        if attempted_at.is_none_or(|at| at.elapsed() > READING_AGE_MAX) {
+        if self.is_due(*attempted_at) {
             self.read(connections, bookies).await;
             *attempted_at = Some(Instant::now());
         }
@@ -53,29 +56,41 @@ impl BookieClocks {
         bookies: &[BookieId],
         own_ms: u64,
     ) -> u64 {
-        let Some(bookies_ms) = self.correction(own_ms) else { return own_ms };
-
-        // It may also be the reading that is wrong, because this machine was suspended, or the bookies' clocks were set.
-        if let Ok(turn) = Arc::clone(&self.attempted_at).try_lock_owned() {
-            let clocks = self.clone();
-            let bookies = bookies.to_vec();
-            let runtime = connections.runtime();
-            let connections = connections.clone();
-            runtime.spawn(async move {
-                clocks.read(&connections, &bookies).await;
-                if let Some(bookies_ms) = clocks.correction(own_ms) {
-                    let ahead_seconds = (own_ms - bookies_ms) / 1000;
-                    warn_once!(
-                        connections, Cause::Clock, ahead_seconds,
-                        "this machine's clock is ahead of the bookies, so records get their time: check NTP"
-                    );
-                    // A clock that stays wrong must not cause a request for each append.
-                    sleep(connections.deadlines().read).await;
-                }
-                drop(turn);
-            });
+        let correction = self.correction(own_ms);
+        if correction.is_some() || self.latest.lock().is_none() {
+            self.refresh_in_background(connections, bookies);
         }
+
+        let Some(bookies_ms) = correction else { return own_ms };
+        let ahead_seconds = (own_ms - bookies_ms) / 1000;
+        warn_once!(
+            connections,
+            Cause::Clock,
+            ahead_seconds,
+            "this machine's clock is ahead of the bookies, so records get their time: check NTP"
+        );
         bookies_ms
+    }
+
+    fn refresh_in_background(&self, connections: &Connections, bookies: &[BookieId]) {
+        let Ok(mut attempted_at) = Arc::clone(&self.attempted_at).try_lock_owned() else { return };
+        if !self.is_due(*attempted_at) {
+            return;
+        }
+        let clocks = self.clone();
+        let bookies = bookies.to_vec();
+        let runtime = connections.runtime();
+        let connections = connections.clone();
+        runtime.spawn(async move {
+            clocks.read(&connections, &bookies).await;
+            *attempted_at = Some(Instant::now());
+        });
+    }
+
+    fn is_due(&self, attempted_at: Option<Instant>) -> bool {
+        let is_disputed = self.correction(unix_time_ms()).is_some();
+        let age_max = if is_disputed { DISPUTED_READING_AGE_MAX } else { READING_AGE_MAX };
+        attempted_at.is_none_or(|at| at.elapsed() > age_max)
     }
 
     /// Returns the bookies' present time if `own_ms` is far ahead of it.
@@ -88,10 +103,17 @@ impl BookieClocks {
 
     /// Asks bookies for their time, until two of them agree.
     async fn read(&self, connections: &Connections, bookies: &[BookieId]) {
+        let mut bookies = bookies.to_vec();
+        if let [only] = bookies[..] {
+            let running = connections.registry().candidates(&[]).into_iter();
+            bookies
+                .extend(running.map(|other| other.bookie).filter(|other| *other != only).take(2));
+        }
+
         let mut responses = FuturesUnordered::new();
         for bookie in bookies {
             let request = Frame::message(kind::GET_LOAD, &GetLoad {});
-            let call = connections.call::<Load>(*bookie, request, kind::LOAD);
+            let call = connections.call::<Load>(bookie, request, kind::LOAD);
             responses.push(timeout(connections.deadlines().read, call));
         }
 

@@ -12,7 +12,7 @@ use inkfast_protocol::{EntryId, LedgerState};
 use super::Log;
 use super::records::open_segment;
 use crate::bookies::warn_of_future_time;
-use crate::clock::{system_time, to_unix_ms, unix_time_ms};
+use crate::clock::{system_time, to_unix_ms};
 use crate::warnings::{Cause, warn_once};
 use crate::{Error, LedgerReader};
 
@@ -69,8 +69,7 @@ impl LastSegment {
                     log = %log.name, %error, "failed to read the time of the last record"
                 );
                 let ensemble = &ledger.value.last_fragment().ensemble;
-                log.client.bookies().read_clocks(ensemble).await;
-                self.created_at_ms.max(log.client.bookies().timestamp(ensemble, unix_time_ms()))
+                self.created_at_ms.max(log.client.bookies().checked_time_ms(ensemble).await)
             }
         }
     }
