@@ -27,7 +27,7 @@ use add_stream::AddStream;
 use backlog::Backlog;
 use connections::Lane;
 use precedence::Precedence;
-use timestamps::BookieClocks;
+pub(crate) use timestamps::BookieClocks;
 
 pub use add_stream::AddEvent;
 pub(crate) use add_stream::AddSession;
@@ -119,6 +119,10 @@ impl Bookies {
     pub async fn checked_time_ms(&self, ensemble: &[BookieId]) -> u64 {
         self.read_clocks(ensemble).await;
         self.timestamp(ensemble, crate::clock::unix_time_ms())
+    }
+
+    pub(crate) fn clocks(&self) -> &BookieClocks {
+        &self.0.clocks
     }
 
     /// Returns the connections to the bookies.

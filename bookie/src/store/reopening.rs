@@ -1,7 +1,7 @@
 //! Reopens a store after an I/O error, once its disk works again.
 //!
 //! The failed write is never retried. The journal is replayed past the page cache, as at a start, and the result
-//! replaces everything that the store has in memory. Until then, the failed store serves reads.
+//! replaces everything that the store has in memory. Until then, the failed store serves what it can read.
 //!
 //! For example, a SAN fails all writes for 10 s. The store rests for about 3 s, and then tests its disk every few
 //! seconds. If it fails again soon after it was reopened, its rest doubles, so a faulty disk stays out of service.

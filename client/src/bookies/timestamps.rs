@@ -1,8 +1,12 @@
 //! The timestamps of entries: this machine's time, unless that is far ahead of the bookies' clocks.
 //!
 //! Times never decrease within a log. So one timestamp that is a year ahead would be that of all records for a year.
+//!
+//! When this machine's clock jumps ahead, it may well be right: the machine was suspended, or all clocks were set. A
+//! backdated record would be trimmed too early, so appends then wait for a new reading of the bookies' clocks.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -20,16 +24,17 @@ use crate::warnings::{Cause, warn_once};
 const SKEW_MAX_MS: u64 = 60_000;
 /// A new ledger gets a new reading of the bookies' clocks if the last one is older than this.
 const READING_AGE_MAX: Duration = Duration::from_secs(60);
-/// The same while this machine's clock disagrees. It may be the reading that is wrong, because this machine was
-/// suspended, or the bookies' clocks were set.
+/// The same while this machine's clock disagrees. It may be the bookies whose clocks are about to be set.
 const DISPUTED_READING_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// What a client knows about the clocks of the bookies. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct BookieClocks {
+pub(crate) struct BookieClocks {
     latest: Arc<Mutex<Option<Reading>>>,
     /// Whoever reads the clocks holds this lock, which has the time of the last attempt.
     attempted_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
+    /// This machine's clock had not jumped when it showed this time. Most appends of a busy writer check no more.
+    steady_at_ms: Arc<AtomicU64>,
 }
 
 /// The bookies' time at one instant.
@@ -37,6 +42,15 @@ pub(super) struct BookieClocks {
 struct Reading {
     time_ms: u64,
     at: Instant,
+    /// How far this machine's clock was ahead.
+    lead_ms: u64,
+}
+
+impl Reading {
+    fn now_ms(self) -> u64 {
+        let elapsed_ms = u64::try_from(self.at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.time_ms.saturating_add(elapsed_ms)
+    }
 }
 
 impl BookieClocks {
@@ -72,7 +86,27 @@ impl BookieClocks {
         bookies_ms
     }
 
-    fn refresh_in_background(&self, connections: &Connections, bookies: &[BookieId]) {
+    /// Returns whether this machine's clock has jumped far ahead since the bookies' clocks were read.
+    pub(crate) fn has_jumped(&self) -> bool {
+        let own_ms = unix_time_ms();
+        if self.steady_at_ms.load(Ordering::Relaxed) == own_ms {
+            return false;
+        }
+        let latest = *self.latest.lock();
+        let expected_ms = latest.map(|reading| reading.now_ms().saturating_add(reading.lead_ms));
+        let has_jumped = expected_ms.is_some_and(|expected_ms| is_far_ahead(own_ms, expected_ms));
+        if !has_jumped {
+            self.steady_at_ms.store(own_ms, Ordering::Relaxed);
+        }
+        has_jumped
+    }
+
+    /// Waits for the end of the current attempt to read the clocks, which the read deadline bounds.
+    pub(crate) async fn refreshed(&self) {
+        drop(self.attempted_at.lock().await);
+    }
+
+    pub(crate) fn refresh_in_background(&self, connections: &Connections, bookies: &[BookieId]) {
         let Ok(mut attempted_at) = Arc::clone(&self.attempted_at).try_lock_owned() else { return };
         if !self.is_due(*attempted_at) {
             return;
@@ -90,14 +124,12 @@ impl BookieClocks {
     fn is_due(&self, attempted_at: Option<Instant>) -> bool {
         let is_disputed = self.correction(unix_time_ms()).is_some();
         let age_max = if is_disputed { DISPUTED_READING_AGE_MAX } else { READING_AGE_MAX };
-        attempted_at.is_none_or(|at| at.elapsed() > age_max)
+        self.has_jumped() || attempted_at.is_none_or(|at| at.elapsed() > age_max)
     }
 
     /// Returns the bookies' present time if `own_ms` is far ahead of it.
     fn correction(&self, own_ms: u64) -> Option<u64> {
-        let Reading { time_ms, at } = (*self.latest.lock())?;
-        let elapsed_ms = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let bookies_ms = time_ms.saturating_add(elapsed_ms);
+        let bookies_ms = (*self.latest.lock())?.now_ms();
         is_far_ahead(own_ms, bookies_ms).then_some(bookies_ms)
     }
 
@@ -121,10 +153,15 @@ impl BookieClocks {
         while let Some(response) = responses.next().await {
             let Ok(Ok(Load { time_ms: Some(time_ms), .. })) = response else { continue };
             if is_seconded(time_ms, &times_ms) {
-                *self.latest.lock() = Some(Reading { time_ms, at: Instant::now() });
+                let lead_ms = unix_time_ms().saturating_sub(time_ms);
+                *self.latest.lock() = Some(Reading { time_ms, at: Instant::now(), lead_ms });
                 return;
             }
             times_ms.push(time_ms);
+        }
+        // Silence is no evidence against this machine's clock.
+        if self.has_jumped() {
+            *self.latest.lock() = None;
         }
     }
 }

@@ -25,7 +25,7 @@ use super::driver::group::Sending;
 use super::driver::{NewLedger, WriterDriver};
 use super::fence_watch::watch_fence;
 use super::{spans, tasks};
-use crate::bookies::{Bookies, Charge, Connections, InFlightBudget, InFlightPermit};
+use crate::bookies::{BookieClocks, Bookies, Charge, Connections, InFlightBudget, InFlightPermit};
 use crate::error::ledger_target;
 use crate::items::entry_range;
 use crate::{Error, Items, LedgerReader};
@@ -41,6 +41,7 @@ const BUDGET_UNIT_BYTES: usize = 1 << 10;
 pub struct LedgerWriter {
     driver: Arc<Mutex<WriterDriver>>,
     connections: Connections,
+    clocks: BookieClocks,
     budget: InFlightBudget,
     changed: Arc<Notify>,
     failed: Arc<Notify>,
@@ -113,6 +114,7 @@ impl LedgerWriter {
         Self {
             driver,
             connections,
+            clocks: bookies.clocks().clone(),
             budget,
             changed,
             failed,
@@ -244,12 +246,11 @@ impl LedgerWriter {
         sending: Sending,
     ) -> Result<PendingAppend, Error> {
         check_size(payload)?;
-        let charge = self.try_charge(payload.len());
-        let mut driver = self.driver.lock();
-        match charge {
-            Some(charge) => driver.append(payload, charge, spans::begin(payload.len()), sending),
-            None => Err(driver.failure().unwrap_or(Error::BudgetFull)),
-        }
+        let Some(charge) = self.try_charge(payload.len()) else {
+            self.verify_clock_jump();
+            return Err(self.driver.lock().failure().unwrap_or(Error::BudgetFull));
+        };
+        self.driver.lock().append(payload, charge, spans::begin(payload.len()), sending)
     }
 
     /// Waits until the budget has room for an entry of this size.
@@ -280,9 +281,19 @@ impl LedgerWriter {
         self.budget.try_charge(bytes)
     }
 
-    /// Returns whether no other append waits for the budget.
+    /// Returns whether no other append waits for the budget, and the time for a new entry is known.
     fn is_next(&self) -> bool {
-        self.waiting.load(Ordering::SeqCst) == 0
+        self.waiting.load(Ordering::SeqCst) == 0 && !self.clocks.has_jumped()
+    }
+
+    /// Begins to read the bookies' clocks if this machine's has jumped, and returns whether it has.
+    fn verify_clock_jump(&self) -> bool {
+        let has_jumped = self.clocks.has_jumped();
+        if has_jumped {
+            let ensemble = self.driver.lock().writer().metadata().last_fragment().ensemble.clone();
+            self.clocks.refresh_in_background(&self.connections, &ensemble);
+        }
+        has_jumped
     }
 
     /// Waits until the budget has room for an entry, and uses it before any later call does.
@@ -301,6 +312,9 @@ impl LedgerWriter {
         self.waiting.fetch_add(1, Ordering::SeqCst);
         let _waiting = Waiting(&self.waiting);
         let _turn = self.append_turn.lock().await;
+        if self.verify_clock_jump() {
+            self.clocks.refreshed().await;
+        }
 
         // A writer with entries in flight waits for its own confirmations, so a stalled one takes no more.
         let try_admit = |driver: &WriterDriver| {

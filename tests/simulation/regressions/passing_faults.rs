@@ -149,3 +149,19 @@ fn no_single_clock_moves_the_time_of_a_log() {
         assert!(times.iter().all(|time| period.contains(time)), "{times:?} in {period:?}");
     });
 }
+
+/// To the writer, this looks the same as the end of its machine's suspension.
+#[test]
+fn no_record_is_backdated_when_all_clocks_step() {
+    simulate("regressions::passing_faults::no_record_is_backdated_when_all_clocks_step", || {
+        let (mut scenario, [client]) = Scenario::start(3);
+        let writer = take_over(&mut scenario, client);
+        for machine in 0..=client {
+            scenario.cluster.machine(machine).wall_clock_ahead += DAY;
+        }
+        let began = scenario.finish(scenario.begin(client, async { SystemTime::now() }));
+        append(&mut scenario, client, &writer, 1);
+        let time = records(&mut scenario, client)[0].time;
+        assert!(time + Duration::from_secs(1) > began, "{time:?} is before {began:?}");
+    });
+}
