@@ -385,17 +385,23 @@ impl Tail {
         usize::try_from(entry.get() % self.stripes.len() as u64).unwrap_or(0)
     }
 
-    /// Returns the bookie that pushes a stripe, if another that has not failed could take over.
-    pub fn replaceable_source(&self, stripe: usize) -> Option<BookieId> {
+    /// Returns the bookie that pushes a stripe, if another is likely to take over: one that has not failed, or any, if
+    /// all that have failed are running again.
+    pub fn replaceable_source(
+        &self,
+        stripe: usize,
+        is_running: impl Fn(BookieId) -> bool,
+    ) -> Option<BookieId> {
         let Stripe { next, source: StripeSource::Stream { bookie, .. }, tried, .. } =
             &self.stripes[stripe]
         else {
             return None;
         };
-        let is_spare = |other: BookieId| {
-            other != *bookie && !tried.contains(&other) && !self.unresponsive.contains(&other)
-        };
-        self.write_set(*next).any(is_spare).then_some(*bookie)
+        let others =
+            || self.write_set(*next).filter(|other| other != bookie && !tried.contains(other));
+        let has_spare = others().any(|other| !self.unresponsive.contains(&other));
+        let have_all_returned = others().next().is_some() && others().all(is_running);
+        (has_spare || have_all_returned).then_some(*bookie)
     }
 
     /// Returns the stripe and the bookie of a stream, or `None` if the stream was replaced.

@@ -123,6 +123,11 @@ impl Registry {
         self.0.rack.get().map(String::as_str)
     }
 
+    /// Returns whether a bookie is registered, and not known to be silent.
+    pub(crate) fn is_responsive(&self, bookie: BookieId) -> bool {
+        self.0.state.lock().is_responsive(bookie)
+    }
+
     /// Returns whether a bookie is in this client's rack; none if the client has no rack.
     pub(crate) fn is_near(&self, bookie: BookieId) -> Option<bool> {
         let rack = self.rack()?;

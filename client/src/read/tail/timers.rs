@@ -102,7 +102,8 @@ impl TailDriver {
         let is_link_slow = awaited.partial_at > awaited.since
             || connections
                 .was_congested_since(now.checked_sub(SLOW_LINK_MEMORY).unwrap_or(awaited.since));
-        let source = self.tail.replaceable_source(awaited.stripe);
+        let is_running = |bookie| connections.registry().is_responsive(bookie);
+        let source = self.tail.replaceable_source(awaited.stripe, is_running);
         // The transit time is zero until the bookie is connected.
         let transit_time =
             source.map_or(Duration::ZERO, |bookie| connections.read_transit_time(bookie));
