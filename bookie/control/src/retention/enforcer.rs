@@ -46,6 +46,8 @@ pub(super) struct Enforcer {
     roster: RosterWatch,
     changes: Subscription<LogChanges>,
     sweep_at: Instant,
+    /// How long the last sweep has taken.
+    sweep_time: Duration,
     full_at: Instant,
     /// The logs to visit in the next round.
     due: BTreeSet<String>,
@@ -83,6 +85,7 @@ impl Enforcer {
             client,
             roster,
             sweep_at: Instant::now(),
+            sweep_time: Duration::ZERO,
             full_at: Instant::now(),
             due: BTreeSet::new(),
             unfinished: BTreeSet::new(),
@@ -137,8 +140,9 @@ impl Enforcer {
             self.tasks.spawn(cleanup.run(self.client.clone(), log));
         }
         if is_sweep {
-            // Slow sweeps run less often: one that took 1 s is repeated after 20 s.
-            let interval = begun_at.elapsed() * SWEEP_SHARE;
+            // Slow sweeps run less often: at 1 s each, every 20 s. A single slow one may only have met a stall.
+            let previous_time = mem::replace(&mut self.sweep_time, begun_at.elapsed());
+            let interval = self.sweep_time.min(previous_time) * SWEEP_SHARE;
             self.sweep_at = begun_at + interval.clamp(SWEEP_INTERVAL_MIN, SWEEP_INTERVAL_MAX);
         }
         Ok(())
