@@ -219,7 +219,7 @@ impl OpenDirectory {
             let advice = match self.store.prognosis() {
                 Prognosis::Reopens => {
                     "its disk has returned an error; fix the storage and keep its data, because the bookie resumes \
-                     automatically"
+                     automatically, later if the error has recurred"
                 }
                 Prognosis::KeepsFailing => {
                     "its disk keeps failing; see the bookie's log, and replace the disk unless other bookies fail too"

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 
 use inkfast_disk::{Disk, Executor};
 use inkfast_wire::Backoff;
-use tokio::time::{Duration, Instant};
+use tokio::time::{Duration, Instant, sleep};
 use uuid::Uuid;
 
 use super::StoreError;
@@ -22,6 +22,9 @@ use crate::index::{self, Index, IndexError};
 
 /// The time between a failure and the first test of the disk.
 const REST: Backoff = Backoff::from_millis(4000, 15 * 60 * 1000);
+/// The rest grows only if the store fails within this time of its reopening. Otherwise, shared storage that fails for a
+/// moment every minute would keep all bookies out.
+const PROBATION: Duration = Duration::from_secs(30);
 /// The backoff between attempts to open a store.
 pub(super) const ATTEMPT_BACKOFF: Backoff = Backoff::from_millis(500, 5000);
 /// A fault has passed when the store has worked for this long. It counts as lasting when it is this old.
@@ -71,7 +74,15 @@ impl Reopener {
             _ => Fault { began_at: now, reopened_at: now, rest: REST },
         };
         self.publish_prognosis(&fault);
-        fault.rest.wait().await;
+        if now - fault.reopened_at >= PROBATION {
+            fault.rest.reset();
+        }
+        let rest = fault.rest.next_delay();
+        tracing::warn!(
+            ?rest,
+            "waiting before the store is reopened; a restart of the bookie ends the wait"
+        );
+        sleep(rest).await;
 
         let mut backoff = ATTEMPT_BACKOFF;
         let opened = loop {

@@ -76,7 +76,7 @@ async fn repeated_failures_keep_a_store_out_until_they_have_passed() {
         rest = reopened(&world).await;
     }
     assert!(rest > HOUR / 10, "{rest:?}");
-    sleep(HOUR).await;
+    sleep(HOUR / 60).await;
     fail_journal(&world, 10).await;
     assert!(reopened(&world).await < Duration::from_secs(5));
 }
