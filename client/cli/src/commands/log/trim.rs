@@ -1,7 +1,7 @@
 //! `inkfast log trim`.
 
 use std::collections::BTreeMap;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use inkfast::{Client, Error, Log};
 use inkfast_catalog::access::Right;
@@ -92,8 +92,9 @@ impl TrimArgs {
         let metadata =
             client.catalog().log(name).await?.filter(|metadata| !metadata.value.deleting);
         let metadata = metadata.ok_or_else(|| Error::LogNotFound(name.clone()))?.value;
-        if let Before::Position(position) = self.before {
-            refuse_time_in_digits(&log, &metadata, position).await?;
+        match self.before {
+            Before::Position(position) => refuse_time_in_digits(&log, &metadata, position).await?,
+            Before::Time(time) => refuse_future_of_bookies(client, &metadata, time).await?,
         }
         let archived = match archived_before(client, name, metadata.id).await? {
             Some(before) => {
@@ -249,6 +250,27 @@ async fn refuse_time_in_digits(
         log.name(),
         exact_date(time)
     )))
+}
+
+/// Refuses a time that is in the past only by this machine's clock. Bookies that do not respond prevent no trim.
+async fn refuse_future_of_bookies(
+    client: &Client,
+    metadata: &LogMetadata,
+    time: SystemTime,
+) -> Result<(), CommandError> {
+    let read_time = async {
+        let ledger = client.catalog().ledger(metadata.last().ledger).await?.value;
+        let now_ms = client.bookies().checked_time_ms(&ledger.last_fragment().ensemble).await;
+        // The time is rounded up, so that it is not before `--before 0s`.
+        Ok::<_, Error>(SystemTime::UNIX_EPOCH + Duration::from_millis(now_ms.saturating_add(1)))
+    };
+    match for_advice(read_time).await {
+        Some(now) if time > now => Err(CommandError::Failed(format!(
+            "--before is in the future by the bookies' clocks, which show {}, so nothing was deleted: check NTP",
+            exact_date(now)
+        ))),
+        _ => Ok(()),
+    }
 }
 
 fn describe_cursor(cursor: &str, position: u64) -> String {
