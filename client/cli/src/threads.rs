@@ -39,7 +39,8 @@ pub(crate) fn exit_at_limit() {
             return report_panic(info);
         };
         output::note(format_args!(
-            "error: cannot start a thread: {cause}; raise the limit of processes (ulimit -u, TasksMax or pids.max)"
+            "error: cannot start a thread: {cause}; raise the limit of processes (ulimit -u, TasksMax or pids.max), \
+             or lower a server's --worker-threads"
         ));
         output::daemon::flush();
         process::exit(1);
