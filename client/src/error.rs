@@ -183,6 +183,8 @@ pub enum Error {
     Network(NetworkError),
     /// The [budget](crate::Budgets::unconfirmed_bytes) for unconfirmed appends is full, or other appends are
     /// waiting for it. Await a confirmation, or use a call that waits.
+    ///
+    /// The budget also counts as full while the client verifies a jump of its clock by more than a minute.
     #[error("the budget for unconfirmed appends is full; wait for a confirmation")]
     BudgetFull,
     /// The client lacks a permission, or is blocked. The message has the command with which an admin can allow

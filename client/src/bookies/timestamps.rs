@@ -14,6 +14,8 @@ use inkfast_protocol::BookieId;
 use inkfast_protocol::messages::{GetLoad, Load, kind};
 use inkfast_wire::Frame;
 use inkfast_wire::sync::Mutex;
+use tokio::sync::OwnedMutexGuard;
+use tokio::task::JoinHandle;
 use tokio::time::{Duration, Instant, timeout};
 
 use super::Connections;
@@ -26,6 +28,8 @@ const SKEW_MAX_MS: u64 = 60_000;
 const READING_AGE_MAX: Duration = Duration::from_secs(60);
 /// The same while this machine's clock disagrees. It may be the bookies whose clocks are about to be set.
 const DISPUTED_READING_AGE_MAX: Duration = Duration::from_secs(1);
+/// Each attempt lasts for at most the read deadline.
+const ATTEMPTS_AFTER_JUMP: usize = 5;
 
 /// What a client knows about the clocks of the bookies. Clones share it.
 #[derive(Clone, Default)]
@@ -55,11 +59,11 @@ impl Reading {
 
 impl BookieClocks {
     /// Reads the clocks of these bookies, unless some were read recently.
-    pub(super) async fn refresh(&self, connections: &Connections, bookies: &[BookieId]) {
-        let mut attempted_at = self.attempted_at.lock().await;
-        if self.is_due(*attempted_at) {
-            self.read(connections, bookies).await;
-            *attempted_at = Some(Instant::now());
+    pub(crate) async fn refresh(&self, connections: &Connections, bookies: &[BookieId]) {
+        let is_current = self.attempted_at.try_lock().is_ok_and(|at| !self.is_due(*at));
+        if !is_current {
+            // The task fails only if the client has ended, which the caller's next step reports.
+            let _ = self.spawn_refresh(connections, bookies, None).await;
         }
     }
 
@@ -92,33 +96,64 @@ impl BookieClocks {
         if self.steady_at_ms.load(Ordering::Relaxed) == own_ms {
             return false;
         }
-        let latest = *self.latest.lock();
-        let expected_ms = latest.map(|reading| reading.now_ms().saturating_add(reading.lead_ms));
-        let has_jumped = expected_ms.is_some_and(|expected_ms| is_far_ahead(own_ms, expected_ms));
+        let mut has_jumped = false;
+        if let Some(reading) = &mut *self.latest.lock() {
+            let lead_ms = own_ms.saturating_sub(reading.now_ms());
+            // A lead that has been corrected must not hide the next jump.
+            reading.lead_ms = reading.lead_ms.min(lead_ms);
+            has_jumped = is_far_ahead(lead_ms, reading.lead_ms);
+        }
         if !has_jumped {
             self.steady_at_ms.store(own_ms, Ordering::Relaxed);
         }
         has_jumped
     }
 
-    /// Waits for the end of the current attempt to read the clocks, which the read deadline bounds.
-    pub(crate) async fn refreshed(&self) {
-        drop(self.attempted_at.lock().await);
+    /// Begins a [`refresh`](Self::refresh), unless one is running.
+    pub(crate) fn refresh_in_background(&self, connections: &Connections, bookies: &[BookieId]) {
+        if let Ok(turn) = Arc::clone(&self.attempted_at).try_lock_owned()
+            && self.is_due(*turn)
+        {
+            self.spawn_refresh(connections, bookies, Some(turn));
+        }
     }
 
-    pub(crate) fn refresh_in_background(&self, connections: &Connections, bookies: &[BookieId]) {
-        let Ok(mut attempted_at) = Arc::clone(&self.attempted_at).try_lock_owned() else { return };
-        if !self.is_due(*attempted_at) {
-            return;
-        }
+    /// Only a task holds the lock, because a caller that is no longer polled would block all others.
+    fn spawn_refresh(
+        &self,
+        connections: &Connections,
+        bookies: &[BookieId],
+        turn: Option<OwnedMutexGuard<Option<Instant>>>,
+    ) -> JoinHandle<()> {
         let clocks = self.clone();
         let bookies = bookies.to_vec();
         let runtime = connections.runtime();
         let connections = connections.clone();
         runtime.spawn(async move {
-            clocks.read(&connections, &bookies).await;
-            *attempted_at = Some(Instant::now());
-        });
+            let mut attempted_at = match turn {
+                Some(turn) => turn,
+                None => Arc::clone(&clocks.attempted_at).lock_owned().await,
+            };
+            if clocks.is_due(*attempted_at) {
+                clocks.read_or_forget(&connections, &bookies).await;
+                *attempted_at = Some(Instant::now());
+            }
+        })
+    }
+
+    /// Reads the clocks. After a jump, the old reading is dropped even if that fails: silence is no evidence against
+    /// this machine's clock.
+    async fn read_or_forget(&self, connections: &Connections, bookies: &[BookieId]) {
+        for _ in 0..ATTEMPTS_AFTER_JUMP {
+            self.read(connections, bookies).await;
+            if !self.has_jumped() {
+                return;
+            }
+        }
+        *self.latest.lock() = None;
+        tracing::warn!(
+            "this machine's clock has jumped ahead, and no two bookies can verify it: check NTP"
+        );
     }
 
     fn is_due(&self, attempted_at: Option<Instant>) -> bool {
@@ -142,6 +177,7 @@ impl BookieClocks {
                 .extend(running.map(|other| other.bookie).filter(|other| *other != only).take(2));
         }
 
+        let asked_at_ms = unix_time_ms();
         let mut responses = FuturesUnordered::new();
         for bookie in bookies {
             let request = Frame::message(kind::GET_LOAD, &GetLoad {});
@@ -153,15 +189,11 @@ impl BookieClocks {
         while let Some(response) = responses.next().await {
             let Ok(Ok(Load { time_ms: Some(time_ms), .. })) = response else { continue };
             if is_seconded(time_ms, &times_ms) {
-                let lead_ms = unix_time_ms().saturating_sub(time_ms);
+                let lead_ms = asked_at_ms.saturating_sub(time_ms);
                 *self.latest.lock() = Some(Reading { time_ms, at: Instant::now(), lead_ms });
                 return;
             }
             times_ms.push(time_ms);
-        }
-        // Silence is no evidence against this machine's clock.
-        if self.has_jumped() {
-            *self.latest.lock() = None;
         }
     }
 }

@@ -12,7 +12,7 @@ use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::WriteError;
-use inkfast_protocol::{Entry, EntryId, LedgerId, MetadataVersion, PAYLOAD_BYTES_MAX};
+use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId, MetadataVersion, PAYLOAD_BYTES_MAX};
 use inkfast_wire::sync::Mutex;
 use tokio::sync::{Notify, RwLock};
 use tokio::task::AbortHandle;
@@ -26,6 +26,7 @@ use super::driver::{NewLedger, WriterDriver};
 use super::fence_watch::watch_fence;
 use super::{spans, tasks};
 use crate::bookies::{BookieClocks, Bookies, Charge, Connections, InFlightBudget, InFlightPermit};
+use crate::clock::unix_time_ms;
 use crate::error::ledger_target;
 use crate::items::entry_range;
 use crate::{Error, Items, LedgerReader};
@@ -247,7 +248,9 @@ impl LedgerWriter {
     ) -> Result<PendingAppend, Error> {
         check_size(payload)?;
         let Some(charge) = self.try_charge(payload.len()) else {
-            self.verify_clock_jump();
+            if self.clocks.has_jumped() {
+                self.clocks.refresh_in_background(&self.connections, &self.last_ensemble());
+            }
             return Err(self.driver.lock().failure().unwrap_or(Error::BudgetFull));
         };
         self.driver.lock().append(payload, charge, spans::begin(payload.len()), sending)
@@ -256,7 +259,9 @@ impl LedgerWriter {
     /// Waits until the budget has room for an entry of this size.
     pub(crate) async fn reserve(&self, bytes: usize) -> Result<InFlightPermit, Error> {
         consume_budget().await;
-        self.with_permit(bytes, Ok).await
+        let permit = self.with_permit(bytes, Ok).await?;
+        self.verify_clock().await;
+        Ok(permit)
     }
 
     /// Appends an entry for which the budget has room.
@@ -266,12 +271,13 @@ impl LedgerWriter {
         permit: InFlightPermit,
     ) -> Result<PendingAppend, Error> {
         check_size(payload)?;
-        self.driver.lock().append(
-            payload,
-            permit.into(),
-            spans::begin(payload.len()),
-            Sending::Prompt,
-        )
+        let span = spans::begin(payload.len());
+        let mut driver = self.driver.lock();
+        if self.clocks.has_jumped() {
+            // This call cannot wait for the bookies. A time that is too late at least lets no trim delete the entry early.
+            return driver.append_at(unix_time_ms(), payload, permit.into(), span, Sending::Prompt);
+        }
+        driver.append(payload, permit.into(), span, Sending::Prompt)
     }
 
     fn try_charge(&self, bytes: usize) -> Option<Charge> {
@@ -286,14 +292,15 @@ impl LedgerWriter {
         self.waiting.load(Ordering::SeqCst) == 0 && !self.clocks.has_jumped()
     }
 
-    /// Begins to read the bookies' clocks if this machine's has jumped, and returns whether it has.
-    fn verify_clock_jump(&self) -> bool {
-        let has_jumped = self.clocks.has_jumped();
-        if has_jumped {
-            let ensemble = self.driver.lock().writer().metadata().last_fragment().ensemble.clone();
-            self.clocks.refresh_in_background(&self.connections, &ensemble);
+    /// Reads the bookies' clocks if this machine's has jumped.
+    async fn verify_clock(&self) {
+        if self.clocks.has_jumped() {
+            Box::pin(self.clocks.refresh(&self.connections, &self.last_ensemble())).await;
         }
-        has_jumped
+    }
+
+    fn last_ensemble(&self) -> Vec<BookieId> {
+        self.driver.lock().writer().metadata().last_fragment().ensemble.clone()
     }
 
     /// Waits until the budget has room for an entry, and uses it before any later call does.
@@ -312,9 +319,7 @@ impl LedgerWriter {
         self.waiting.fetch_add(1, Ordering::SeqCst);
         let _waiting = Waiting(&self.waiting);
         let _turn = self.append_turn.lock().await;
-        if self.verify_clock_jump() {
-            self.clocks.refreshed().await;
-        }
+        self.verify_clock().await;
 
         // A writer with entries in flight waits for its own confirmations, so a stalled one takes no more.
         let try_admit = |driver: &WriterDriver| {

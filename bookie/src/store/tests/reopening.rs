@@ -79,6 +79,11 @@ async fn repeated_failures_keep_a_store_out_until_they_have_passed() {
     sleep(HOUR / 60).await;
     fail_journal(&world, 10).await;
     assert!(reopened(&world).await < Duration::from_secs(5));
+    assert_eq!(world.store.prognosis(), Prognosis::KeepsFailing);
+    sleep(HOUR).await;
+    fail_journal(&world, 11).await;
+    reopened(&world).await;
+    assert_eq!(world.store.prognosis(), Prognosis::Reopens);
 }
 
 #[tokio::test(start_paused = true)]
