@@ -106,8 +106,10 @@ async fn an_entry_holds_its_memory_while_quic_buffers_it() {
 async fn a_client_gets_notices_while_other_connections_hold_the_memory() {
     let bookie = BookieService::new(directories(1).await, LedgerAccess::default());
     let mut held = Vec::new();
-    for _ in 0..4 {
-        held.push(bookie.for_connection().reads.memory.reserve(false, |_| (1, 16 << 20)).await);
+    let reserve =
+        async || bookie.for_connection().reads.memory.reserve(false, |_| (1, ENTRY_BYTES)).await;
+    while let Some(reservation) = unconstrained(reserve()).now_or_never() {
+        held.push(reservation);
     }
     let pair = Pair::new(bookie).await;
     let Stream { mut sender, mut receiver } = pair.connection.open_stream().await.unwrap();

@@ -247,6 +247,7 @@ async fn a_rebuild_gives_up_only_on_lasting_read_errors() {
         let world = World::with_ledgers(400).await;
         let segment = world.location(7, 0).await.segment.to_string();
         let disk = world.abort().await;
+        disk.crash(Unsynced::Lost);
         Index::remove(&*disk).unwrap();
         let world = World::open(disk).await;
         world.disk.fail_reads(&segment, true);
