@@ -7,7 +7,7 @@ use inkfast_protocol::reader::UnreadableEntry;
 use inkfast_protocol::recovery::RecoveryError;
 use inkfast_protocol::writer::WriteError;
 use inkfast_protocol::{EntryId, LedgerId, MetadataError, PAYLOAD_BYTES_MAX};
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 use uuid::Uuid;
 
 use crate::bookies::denial;

@@ -21,7 +21,7 @@ use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::READ_ENTRIES_MAX;
 use inkfast_protocol::replica::{Span, is_verified};
 use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use inkfast_disk::{Disk, Disks};
 use inkfast_protocol::BookieId;
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 use uuid::Uuid;
 
 use super::identity::{self, BookieIdentity, DirectoryIdentity};

@@ -25,7 +25,7 @@ use inkfast_protocol::log::{
     LogMetadata, LogTransaction, Restoring, VersionedLedger, VersionedLog,
 };
 use inkfast_protocol::writer::CasOutcome;
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 use tokio::time::timeout;
 
 use crate::Archive;

@@ -9,7 +9,7 @@ use std::fmt;
 use inkfast_metastore::{KeyValue, Version};
 use inkfast_protocol::LedgerMetadata;
 use inkfast_protocol::log::check_name;
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 use prost::Message;
 
 pub use crate::proto::{ClientAccess, Grant};

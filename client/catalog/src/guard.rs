@@ -20,7 +20,7 @@ use inkfast_metastore::state::StateError;
 use inkfast_metastore::{Condition, KeyValue, Transaction, Write};
 use inkfast_protocol::log::LogMetadata;
 use inkfast_protocol::{LedgerId, LedgerMetadata};
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 use inkfast_wire::{PeerName, Role};
 
 pub use crate::access::blocked;

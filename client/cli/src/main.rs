@@ -60,7 +60,7 @@ mod tips;
 const SERVER_LEVELS: &str = "info,openraft=error,openraft::raft=off";
 /// The default log levels of the other commands, which report most problems themselves.
 const COMMAND_LEVELS: &str =
-    "error,inkfast_wire::text_file=warn,inkfast::bookies::timestamps=warn,inkfast_archive=warn";
+    "error,inkfast_wire::pem_text=warn,inkfast::bookies::timestamps=warn,inkfast_archive=warn";
 
 fn main() -> ExitCode {
     let status = run();

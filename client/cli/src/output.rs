@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::pin::pin;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use inkfast_wire::shell::is_unprintable;
+use inkfast_text::shell::is_unprintable;
 use serde::Serialize;
 use time::OffsetDateTime;
 use tokio::time::{Duration, sleep};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU8;
 use std::path::{Path, PathBuf};
 
-use inkfast_wire::text_file::read_text;
+use inkfast_text::file::read_text;
 use inkfast_wire::{Identity, LossLimit, check_no_key};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};

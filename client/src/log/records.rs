@@ -7,7 +7,7 @@ use futures::future::{FutureExt, TryFutureExt, ok};
 use inkfast_catalog::METASTORE_BACKOFF;
 use inkfast_protocol::log::{LogMetadata, Segment, VersionedLog, check_name};
 use inkfast_protocol::{EntryId, LedgerId, MetadataVersion, RunSlice};
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 use tokio::time::sleep;
 
 use super::Log;

@@ -7,7 +7,7 @@
 
 use futures::StreamExt;
 use inkfast_protocol::{EntryId, Places};
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 use tokio::time::{Duration, sleep};
 
 use super::reader::LedgerReader;

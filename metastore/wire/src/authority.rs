@@ -18,7 +18,7 @@ use crate::{
     IdentityError, PeerName, Role, Signer, StoredCertificate,
     credentials::{PEM_ADVICE, read, read_certificates},
     names::{check_label, file_stem, role_name},
-    text_file::normalise_pem,
+    pem_text::normalise_pem,
 };
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);

@@ -2,6 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
+use inkfast_text::file::read_bytes;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::{
     RootCertStore,
@@ -16,8 +17,8 @@ use crate::{
     algorithms::{SUPPORTED_KEYS, explain_unsupported_key},
     chain::Chain,
     names::check_no_key,
+    pem_text::normalise_pem,
     quic_config::server_config,
-    text_file::{normalise_pem, read_bytes},
 };
 
 /// The protocol's name in TLS. Peers that speak another protocol fail in the TLS handshake.

@@ -2,12 +2,13 @@
 
 use std::{ffi::OsString, fmt, fs, path::Path, sync::Arc};
 
+use inkfast_text::shell;
+
 use crate::{
     CertificateState,
     credentials::{Credentials, Part, VerifiedChain},
     names::{IdentityError, PeerName, Role, check_label},
     renewal::{CredentialFiles, CurrentCredentials},
-    shell,
 };
 
 /// Authenticates this process to its peers, and verifies their certificates.

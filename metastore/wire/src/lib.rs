@@ -171,6 +171,7 @@ mod identity;
 mod loopback;
 mod names;
 mod net;
+mod pem_text;
 #[rustfmt::skip]
 #[expect(unreachable_pub, reason = "it is generated")]
 mod proto;
@@ -182,13 +183,11 @@ mod renewal;
 mod resolver;
 mod send_turns;
 mod serve;
-pub mod shell;
 mod silence;
 mod source_ports;
 mod stored_certificate;
 mod stream;
 pub mod sync;
-pub mod text_file;
 mod validity;
 mod window;
 
@@ -210,6 +209,7 @@ pub use identity::Identity;
 pub use loopback::loopback_warning;
 pub use names::{IdentityError, PeerName, Role, check_label, check_no_key};
 pub use net::{Net, SocketFactory, socket_buffer_bytes};
+pub use pem_text::normalise_pem;
 pub use remote::{Remote, Target};
 pub use send_turns::SendTurns;
 pub use serve::{Service, serve, serve_with};

@@ -2,12 +2,12 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use inkfast_text::shell;
 use tokio::time::Instant;
 
 use crate::{
     Net,
     resolver::{Resolver, host_name},
-    shell,
 };
 
 /// How long a start waits for advertised names. `/etc/hosts` responds at once.

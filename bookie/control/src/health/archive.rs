@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use inkfast::{Client, Error, Role};
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 use tokio::time::timeout;
 
 use super::finding::Finding;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast_catalog::roster::Roster;
 use inkfast_protocol::{BookieId, Group};
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 
 use super::finding::Finding;
 use crate::bookies::Bookies;

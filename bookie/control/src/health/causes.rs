@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast_catalog::rack_label;
+use inkfast_text::shell::CommandLine;
 use inkfast_wire::CertificateState;
-use inkfast_wire::shell::CommandLine;
 
 use super::blocked::Blocked;
 use super::finding::Finding;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use inkfast_protocol::{BookieId, EntryId, Fragment, LedgerId, Places};
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 
 use super::finding::Finding;
 use crate::audit::ReportedLedger;

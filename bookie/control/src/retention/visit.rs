@@ -11,7 +11,7 @@ use inkfast_catalog::rolls::RollRequest;
 use inkfast_catalog::roster::Roster;
 use inkfast_metastore::Version;
 use inkfast_protocol::{LedgerId, MetadataVersion};
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 
 use super::decision::{Action, LogState, decide};
 use crate::writers::{self, Writer};

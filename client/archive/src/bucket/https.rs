@@ -19,8 +19,9 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector as TcpConnector;
 use hyper_util::rt::TokioExecutor;
+use inkfast_text::file::read_bytes;
+use inkfast_wire::normalise_pem;
 use inkfast_wire::sync::Mutex;
-use inkfast_wire::text_file::{normalise_pem, read_bytes};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 use inkfast_wire::{CertificateAuthority, Role, StoredCertificate};
 
 use super::checkup::fail_with;

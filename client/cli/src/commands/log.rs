@@ -9,7 +9,7 @@ use inkfast_archive::Archive;
 use inkfast_archive::internal::{folder, folder_id};
 use inkfast_catalog::access::Right;
 use inkfast_protocol::log::Positions;
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 use tokio::time::timeout;
 
 use super::archive::ArchiveOption;

@@ -5,7 +5,7 @@ use std::io::{self, BufWriter, StdoutLock, Write};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::{FutureExt, Stream, StreamExt};
 use inkfast::{Log, LogInfo, Record, Records};
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 use serde::Serialize;
 
 use crate::error::CommandError;

@@ -19,7 +19,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use inkfast_wire::{Connection, Endpoint, Error, Frame, Remote, Role, Target, shell};
+use inkfast_text::shell;
+use inkfast_wire::{Connection, Endpoint, Error, Frame, Remote, Role, Target};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use uuid::Uuid;

@@ -9,7 +9,7 @@ use inkfast::config::parse_duration;
 use inkfast::{Client, Config};
 use inkfast_archive::internal::{Archiver, Copied, Pass, Pattern};
 use inkfast_disk::parse_bytes;
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use parking_lot::Mutex;
 use serde::Serialize;

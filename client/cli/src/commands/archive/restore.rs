@@ -9,7 +9,7 @@ use inkfast::internal::Origin;
 use inkfast::{Client, Error};
 use inkfast_archive::Archive;
 use inkfast_archive::internal::{Lineage, Restore, RestorePlan, UsedIds};
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 use serde::Serialize;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};

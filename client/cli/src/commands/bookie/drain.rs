@@ -9,7 +9,7 @@ use inkfast_catalog::repair::decommissioned;
 use inkfast_catalog::{Catalog, Registration};
 use inkfast_control::audit::audited_bookies;
 use inkfast_control::repair;
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 use tokio::time::{Instant, sleep};
 
 use super::checks::{Force, cancelled, check_drain, is_up};

@@ -12,7 +12,7 @@ use inkfast_catalog::Catalog;
 use inkfast_control::bookies::Bookies;
 use inkfast_control::health::Readiness;
 use inkfast_testing::{Cluster, Options};
-use inkfast_wire::shell::{self, CommandLine};
+use inkfast_text::shell::{self, CommandLine};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 

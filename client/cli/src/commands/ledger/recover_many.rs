@@ -7,7 +7,7 @@ use inkfast::{Client, EntryId, Error, LedgerId, LedgerMetadata, LedgerState};
 use inkfast_catalog::access::Right;
 use inkfast_control::text::counted;
 use inkfast_control::writers::{GRACE, Writer};
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 use serde::Serialize;
 use tokio::time::sleep;
 

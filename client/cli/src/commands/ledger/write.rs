@@ -8,7 +8,7 @@ use std::time::Duration;
 use inkfast::placement::lack_of_spare;
 use inkfast::{Bytes, Client, EntryId, LedgerWriter};
 use inkfast_protocol::metadata::{check_custom_key, check_custom_size};
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 
 use crate::commands::advice::for_advice;
 use crate::commands::key_values::parse_key_value;

@@ -9,7 +9,7 @@ use inkfast::{Client, ClientName, Error, Log, Retention, RetentionStatus};
 use inkfast_catalog::access::Right;
 use inkfast_catalog::cursors::is_archive_cursor;
 use inkfast_disk::parse_bytes;
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 use serde::Serialize;
 
 use super::policy::{PolicyView, duration, size};

@@ -9,7 +9,8 @@ use inkfast_bookie::{Bookie, Config, MinFree, Options};
 use inkfast_control::health::Readiness;
 use inkfast_disk::{Disks, parse_bytes};
 use inkfast_metastore::limits::LEASE_TTL_MAX;
-use inkfast_wire::{LossLimit, Net, Role, shell};
+use inkfast_text::shell;
+use inkfast_wire::{LossLimit, Net, Role};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 

@@ -8,7 +8,7 @@ use std::thread;
 use futures::future::OptionFuture;
 use inkfast_control::health::Readiness;
 use inkfast_testing::{Cluster, Options};
-use inkfast_wire::shell;
+use inkfast_text::shell;
 use tokio::sync::mpsc::{Receiver, channel};
 
 use super::{StopSignals, print_ready};

@@ -6,7 +6,7 @@ use std::path::Path;
 use inkfast::Error;
 use inkfast_archive::internal::{Outcome, RestoreAll, Selection, Summary, folder_id};
 use inkfast_control::text::REVIEW;
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 use serde::Serialize;
 
 use super::{RestoreArgs, show};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use inkfast::internal::LogIdentity;
 use inkfast_archive::internal::{DeletedLog, Namesakes, folder_id};
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 
 use super::RestoreArgs;
 use crate::commands::metastore::sources::newest_backups_with;

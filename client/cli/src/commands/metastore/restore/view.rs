@@ -6,7 +6,7 @@ use std::path::Path;
 use inkfast_catalog::guard::{describe_acl, describe_limits};
 use inkfast_control::recovery::{InForce, LOST_AND_FOUND, Prepared, Report};
 use inkfast_control::text::REVIEW;
-use inkfast_wire::shell::CommandLine;
+use inkfast_text::shell::CommandLine;
 
 use crate::error::CommandError;
 use crate::output::{note, print_line};
