@@ -2,7 +2,7 @@
 //! are read-only.
 //!
 //! [`listener`] handles connections, [`routes`] maps requests to responses, [`cluster`] reads the state of the
-//! cluster, [`monitor`] samples it for the [`console`], and [`metrics`] holds the process's recorder.
+//! cluster, [`console`] shows the samples of the [monitor](crate::monitor), and [`metrics`] holds the process's recorder.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -15,22 +15,19 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use crate::error::CommandError;
+use crate::monitor::Sampling;
 
 use cluster::Cluster;
 pub(crate) use hosts::Hosts;
-pub(crate) use monitor::Sampling;
 pub(crate) use routes::RecordAccess;
 use routes::Routes;
 
 mod cluster;
-mod cluster_gauges;
 mod console;
-mod deadline;
 mod gauges;
 mod hosts;
 mod listener;
 mod metrics;
-mod monitor;
 mod routes;
 
 /// Where a server listens, and what it serves.

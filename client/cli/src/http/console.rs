@@ -55,7 +55,7 @@ use inkfast::{Client, Error, ErrorKind};
 use inkfast_control::survey::Survey;
 use serde::Serialize;
 
-use super::monitor::Monitor;
+use crate::monitor::Monitor;
 
 pub(super) use files::{SECURITY_POLICY, file};
 

@@ -20,7 +20,8 @@ use super::workload::{WORKLOADS, Workload};
 use crate::commands::archive::copy::run_passes;
 use crate::commands::start::StopSignals;
 use crate::error::CommandError;
-use crate::http::{Hosts, HttpConfig, HttpServer, RecordAccess, Sampling};
+use crate::http::{Hosts, HttpConfig, HttpServer, RecordAccess};
+use crate::monitor::Sampling;
 use crate::output::print_line;
 
 const RACKS: [&str; 3] = ["rack-a", "rack-b", "rack-c"];

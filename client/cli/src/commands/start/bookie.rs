@@ -22,7 +22,7 @@ use super::{
 use crate::commands::{addresses, rack};
 use crate::config::{load_identity, read};
 use crate::error::CommandError;
-use crate::http::Sampling;
+use crate::monitor::Sampling;
 
 /// A shorter lease would often expire while the bookie is running.
 const LEASE_MIN: Duration = Duration::from_secs(1);

@@ -13,7 +13,8 @@ use tokio::sync::mpsc::{Receiver, channel};
 
 use super::{StopSignals, print_ready};
 use crate::error::CommandError;
-use crate::http::{Hosts, HttpConfig, HttpServer, RecordAccess, Sampling};
+use crate::http::{Hosts, HttpConfig, HttpServer, RecordAccess};
+use crate::monitor::Sampling;
 use crate::output::print_line;
 
 #[derive(clap::Args)]

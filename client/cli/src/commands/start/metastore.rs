@@ -26,7 +26,7 @@ use crate::commands::metastore::backup::Readers;
 use crate::commands::{addresses, rack};
 use crate::config::{load_identity, read};
 use crate::error::CommandError;
-use crate::http::Sampling;
+use crate::monitor::Sampling;
 
 /// The settings of a metastore member: flags, and the keys of its configuration file.
 #[derive(clap::Args, Default, Deserialize)]

@@ -8,8 +8,8 @@ use inkfast::{BookieId, Client, LedgerId};
 use serde::Serialize;
 
 use super::{Json, PAGE, Parameters, QueryError, json, survey};
-use crate::http::monitor::Monitor;
-use crate::http::monitor::loads::{self, BookieLoad, Sample};
+use crate::monitor::Monitor;
+use crate::monitor::loads::{self, BookieLoad, Sample};
 
 #[derive(Serialize)]
 struct BookieDetails<'a> {

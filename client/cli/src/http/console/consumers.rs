@@ -9,7 +9,7 @@ use serde::Serialize;
 use tokio::task::spawn_blocking;
 
 use super::{Json, PAGE, Parameters, QueryError, json, survey};
-use crate::http::monitor::Monitor;
+use crate::monitor::Monitor;
 
 #[derive(Serialize)]
 struct CursorsPage<'a> {

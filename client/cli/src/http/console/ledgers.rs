@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 use super::{Json, PAGE, Parameters, QueryError, invalid, json, survey};
 use crate::commands::ledger::view::{LedgerView, WriterView};
 use crate::commands::log::view::END_TIMEOUT;
-use crate::http::monitor::Monitor;
+use crate::monitor::Monitor;
 
 #[derive(Serialize)]
 struct LedgersView<'a> {

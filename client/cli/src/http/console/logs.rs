@@ -18,7 +18,7 @@ use crate::commands::log::order::StatsOrder;
 use crate::commands::log::takeovers::TakeoversView;
 use crate::commands::log::view::{END_TIMEOUT, LogView, read_logs};
 use crate::commands::records::RecordView;
-use crate::http::monitor::Monitor;
+use crate::monitor::Monitor;
 use crate::output::to_unix_ms;
 
 /// How many segments of a log are shown, the newest ones.

@@ -12,10 +12,10 @@ use serde::Serialize;
 use super::{Json, Parameters, json};
 use crate::commands::bookie::view::BookieView;
 use crate::commands::metastore::StatusView;
-use crate::http::monitor::Monitor;
-use crate::http::monitor::events::Events;
-use crate::http::monitor::loads::Rates;
-use crate::http::monitor::tasks::TaskView;
+use crate::monitor::Monitor;
+use crate::monitor::events::Events;
+use crate::monitor::loads::Rates;
+use crate::monitor::tasks::TaskView;
 use crate::output::{to_ms, to_unix_ms};
 
 #[derive(Serialize)]

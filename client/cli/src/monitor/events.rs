@@ -16,7 +16,7 @@ const TAKEOVERS_MAX: usize = 5;
 
 /// The newest first.
 #[derive(Default, Serialize)]
-pub(in crate::http) struct Events(VecDeque<Event>);
+pub(crate) struct Events(VecDeque<Event>);
 
 #[derive(Serialize)]
 struct Event {

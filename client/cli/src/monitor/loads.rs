@@ -14,34 +14,34 @@ use uuid::Uuid;
 /// How long a bookie may take to report its load, and the metastore to list the bookies.
 const DEADLINE: Duration = Duration::from_secs(1);
 
-pub(in crate::http) type MemberLoads = BTreeMap<Uuid, f64>;
+pub(crate) type MemberLoads = BTreeMap<Uuid, f64>;
 
 #[derive(Default)]
-pub(in crate::http) struct Loads {
+pub(crate) struct Loads {
     /// The bookies that have responded.
-    pub(in crate::http) bookies: BTreeMap<BookieId, BookieLoad>,
+    pub(crate) bookies: BTreeMap<BookieId, BookieLoad>,
     /// The write latency over all of them.
-    pub(in crate::http) latency: Latency,
+    pub(crate) latency: Latency,
     /// The registered bookies that have not responded. A survey takes longer to find them.
-    pub(in crate::http) unresponsive: BTreeSet<BookieId>,
+    pub(crate) unresponsive: BTreeSet<BookieId>,
 }
 
 #[derive(Clone, Serialize)]
-pub(in crate::http) struct BookieLoad {
+pub(crate) struct BookieLoad {
     #[serde(flatten)]
-    pub(in crate::http) rates: Rates,
+    pub(crate) rates: Rates,
     directories: Vec<Directory>,
     clients: Vec<String>,
 }
 
 /// The load between two samples. Null after a start.
 #[derive(Clone, Copy, Default, Serialize)]
-pub(in crate::http) struct Rates {
-    pub(in crate::http) entries_per_second: Option<f64>,
-    pub(in crate::http) bytes_per_second: Option<f64>,
-    pub(in crate::http) read_bytes_per_second: Option<f64>,
-    pub(in crate::http) write_latency: Latency,
-    pub(in crate::http) journal_latency: Latency,
+pub(crate) struct Rates {
+    pub(crate) entries_per_second: Option<f64>,
+    pub(crate) bytes_per_second: Option<f64>,
+    pub(crate) read_bytes_per_second: Option<f64>,
+    pub(crate) write_latency: Latency,
+    pub(crate) journal_latency: Latency,
     response_ms: f64,
 }
 
@@ -56,15 +56,15 @@ struct Directory {
 
 /// Null without a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub(in crate::http) struct Latency {
-    pub(in crate::http) p50_ms: Option<f64>,
-    pub(in crate::http) p99_ms: Option<f64>,
+pub(crate) struct Latency {
+    pub(crate) p50_ms: Option<f64>,
+    pub(crate) p99_ms: Option<f64>,
 }
 
 /// A bookie's counters.
-pub(in crate::http) struct Sample {
-    pub(in crate::http) load: Load,
-    pub(in crate::http) response_time: Duration,
+pub(crate) struct Sample {
+    pub(crate) load: Load,
+    pub(crate) response_time: Duration,
     at: Instant,
 }
 
@@ -80,7 +80,7 @@ pub(super) struct LoadReader {
 struct Histogram(Vec<u64>);
 
 /// Asks a bookie for its counters. Returns `None` if it does not respond.
-pub(in crate::http) async fn sample(client: &Client, bookie: BookieId) -> Option<Sample> {
+pub(crate) async fn sample(client: &Client, bookie: BookieId) -> Option<Sample> {
     let since = Instant::now();
     let load = timeout(DEADLINE, client.bookie_load(bookie)).await.ok()?.ok()?;
     Some(Sample { load, response_time: since.elapsed(), at: Instant::now() })

@@ -24,7 +24,7 @@ const ESTIMATE_PROGRESS_MIN: f64 = 0.05;
 const ESTIMATE_TIME_MIN: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
-pub(in crate::http) struct Tasks {
+pub(crate) struct Tasks {
     all: BTreeMap<Kind, Task>,
     absences: Absences,
 }
@@ -55,7 +55,7 @@ struct Task {
 }
 
 #[derive(Serialize)]
-pub(in crate::http) struct TaskView {
+pub(crate) struct TaskView {
     kind: &'static str,
     /// The bookie that is being drained.
     bookie: Option<String>,
@@ -107,7 +107,7 @@ impl Tasks {
         }
     }
 
-    pub(in crate::http) fn views(&self) -> Vec<TaskView> {
+    pub(crate) fn views(&self) -> Vec<TaskView> {
         let view = |(kind, task): (&Kind, &Task)| {
             let (kind, bookie) = match kind {
                 Kind::Repair => ("repair", None),

@@ -15,11 +15,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::cluster_gauges::{ClusterGauges, Outcome};
-use super::deadline::within;
+use crate::deadline::within;
 use crate::output::to_unix_ms;
 
 use events::Events;
+use gauges::{ClusterGauges, Outcome};
 use history::History;
 use loads::{LoadReader, Loads};
 use pace::{BACKGROUND_INTERVAL, Pace, times};
@@ -28,12 +28,13 @@ use tasks::Tasks;
 
 pub(crate) use pace::Sampling;
 
-pub(super) mod events;
-pub(super) mod history;
-pub(super) mod loads;
+pub(crate) mod events;
+mod gauges;
+pub(crate) mod history;
+pub(crate) mod loads;
 mod pace;
 mod schedule;
-pub(super) mod tasks;
+pub(crate) mod tasks;
 mod waits;
 
 /// The shortest interval between samples.
@@ -50,7 +51,7 @@ const FIRST_SURVEY_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the members may take to respond after a check has failed.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) struct Monitor {
+pub(crate) struct Monitor {
     pace: Pace,
     schedule: Mutex<Schedule>,
     gauges: Mutex<ClusterGauges>,
@@ -61,38 +62,38 @@ pub(super) struct Monitor {
 
 /// The samples.
 #[derive(Default)]
-pub(super) struct State {
-    pub(super) survey: Option<Arc<Survey>>,
+pub(crate) struct State {
+    pub(crate) survey: Option<Arc<Survey>>,
     /// The result of that survey, or of a later recheck.
-    pub(super) checked: Option<Checked>,
+    pub(crate) checked: Option<Checked>,
     /// Why the check after that one has failed.
-    pub(super) failure: Option<Failure>,
+    pub(crate) failure: Option<Failure>,
     /// When the latest check with a result or a failure began.
     check_began: Option<Instant>,
     /// The Raft entries that each member has applied per second, by its id.
-    pub(super) member_loads: loads::MemberLoads,
+    pub(crate) member_loads: loads::MemberLoads,
     /// The rack that each member has last reported, by its id. Only the member itself knows it.
-    pub(super) member_racks: BTreeMap<String, Option<String>>,
-    pub(super) loads: Loads,
-    pub(super) history: History,
-    pub(super) events: Events,
-    pub(super) tasks: Tasks,
+    pub(crate) member_racks: BTreeMap<String, Option<String>>,
+    pub(crate) loads: Loads,
+    pub(crate) history: History,
+    pub(crate) events: Events,
+    pub(crate) tasks: Tasks,
 }
 
-pub(super) struct Checked {
-    pub(super) health: Arc<Health>,
-    pub(super) time_ms: u64,
+pub(crate) struct Checked {
+    pub(crate) health: Arc<Health>,
+    pub(crate) time_ms: u64,
     at: Instant,
 }
 
-pub(super) struct Failure {
-    pub(super) error: String,
+pub(crate) struct Failure {
+    pub(crate) error: String,
     /// The members, if any has responded.
-    pub(super) members: Option<Members>,
+    pub(crate) members: Option<Members>,
 }
 
 impl Monitor {
-    pub(super) fn new(sampling: Sampling) -> Self {
+    pub(crate) fn new(sampling: Sampling) -> Self {
         Self {
             pace: Pace::new(sampling),
             schedule: Mutex::default(),
@@ -103,24 +104,24 @@ impl Monitor {
     }
 
     /// Notes that a page is open, and waits a moment if there is nothing to show yet.
-    pub(super) async fn visit(&self) {
+    pub(crate) async fn visit(&self) {
         self.pace.on_visit();
         let mut has_result = self.has_result.subscribe();
         // After the timeout, the response says that there is no survey yet.
         let _ = timeout(FIRST_SURVEY_TIMEOUT, has_result.wait_for(|has_result| *has_result)).await;
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
 
     /// Returns whether samples are also taken while no page is open.
-    pub(super) fn is_continuous(&self) -> bool {
+    pub(crate) fn is_continuous(&self) -> bool {
         self.pace.is_continuous()
     }
 
     /// Returns the interval between surveys while a page is open.
-    pub(super) fn survey_interval(&self, survey: Option<&Survey>) -> Duration {
+    pub(crate) fn survey_interval(&self, survey: Option<&Survey>) -> Duration {
         let scan_interval = self.schedule.lock().interval().unwrap_or_default();
         self.round_interval(survey).max(scan_interval)
     }
@@ -134,7 +135,7 @@ impl Monitor {
     }
 
     /// Sets the metrics of the whole cluster, if the daemon exports them.
-    pub(super) fn publish_gauges(&self) {
+    pub(crate) fn publish_gauges(&self) {
         if self.is_continuous() {
             let scan_interval = self.schedule.lock().interval().unwrap_or(BACKGROUND_INTERVAL);
             self.gauges.lock().publish(scan_interval);
@@ -142,7 +143,7 @@ impl Monitor {
     }
 
     /// Samples until it is dropped.
-    pub(super) async fn run(&self, client: &Client, store: &RemoteMetastore) {
+    pub(crate) async fn run(&self, client: &Client, store: &RemoteMetastore) {
         tokio::join!(
             self.take_surveys(client, store),
             self.recheck_daemons(client, store),
@@ -278,7 +279,7 @@ impl Monitor {
 
 impl State {
     /// Returns the result of the latest check that has succeeded.
-    pub(super) fn health(&self) -> Option<&Arc<Health>> {
+    pub(crate) fn health(&self) -> Option<&Arc<Health>> {
         self.checked.as_ref().map(|checked| &checked.health)
     }
 

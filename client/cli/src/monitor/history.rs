@@ -12,13 +12,13 @@ use super::loads::{Loads, Rates};
 const AGE_MAX_MS: u64 = 3_600_000;
 
 /// The series of a chart by their names, each with Unix times in milliseconds and values. Null means unknown.
-pub(in crate::http) type Series = BTreeMap<&'static str, Vec<Point>>;
+pub(crate) type Series = BTreeMap<&'static str, Vec<Point>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub(in crate::http) struct Point(u64, Option<f32>);
+pub(crate) struct Point(u64, Option<f32>);
 
 #[derive(Default)]
-pub(in crate::http) struct History {
+pub(crate) struct History {
     surveys: Ring<3>,
     latencies: Ring<2>,
     bookies: BTreeMap<BookieId, Ring<7>>,
@@ -76,7 +76,7 @@ impl History {
     }
 
     /// Returns the points of the cluster after a time.
-    pub(in crate::http) fn of_cluster(&self, since_ms: u64) -> Series {
+    pub(crate) fn of_cluster(&self, since_ms: u64) -> Series {
         let names = ["records_per_second", "bytes_per_second", "under_replicated_bytes"];
         let mut series = self.surveys.series(names, since_ms);
         series.extend(self.latencies.series(["write_p50_ms", "write_p99_ms"], since_ms));
@@ -84,7 +84,7 @@ impl History {
     }
 
     /// Returns the points of a bookie after a time.
-    pub(in crate::http) fn of_bookie(&self, bookie: BookieId, since_ms: u64) -> Series {
+    pub(crate) fn of_bookie(&self, bookie: BookieId, since_ms: u64) -> Series {
         let names = [
             "entries_per_second",
             "bytes_per_second",
