@@ -22,17 +22,17 @@ use events::Events;
 use gauges::{ClusterGauges, Outcome};
 use history::History;
 use loads::{LoadReader, Loads};
-use pace::{BACKGROUND_INTERVAL, Pace, times};
+use round_timer::{BACKGROUND_INTERVAL, RoundTimer, times};
 use schedule::Schedule;
 use tasks::Tasks;
 
-pub(crate) use pace::Sampling;
+pub(crate) use round_timer::Sampling;
 
 pub(crate) mod events;
 mod gauges;
 pub(crate) mod history;
 pub(crate) mod loads;
-mod pace;
+mod round_timer;
 mod schedule;
 pub(crate) mod tasks;
 mod waits;
@@ -52,7 +52,7 @@ const FIRST_SURVEY_TIMEOUT: Duration = Duration::from_secs(8);
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Monitor {
-    pace: Pace,
+    timer: RoundTimer,
     schedule: Mutex<Schedule>,
     gauges: Mutex<ClusterGauges>,
     state: Mutex<State>,
@@ -95,7 +95,7 @@ pub(crate) struct Failure {
 impl Monitor {
     pub(crate) fn new(sampling: Sampling) -> Self {
         Self {
-            pace: Pace::new(sampling),
+            timer: RoundTimer::new(sampling),
             schedule: Mutex::default(),
             gauges: Mutex::new(ClusterGauges::new()),
             state: Mutex::default(),
@@ -105,7 +105,7 @@ impl Monitor {
 
     /// Notes that a page is open, and waits a moment if there is nothing to show yet.
     pub(crate) async fn visit(&self) {
-        self.pace.on_visit();
+        self.timer.on_visit();
         let mut has_result = self.has_result.subscribe();
         // After the timeout, the response says that there is no survey yet.
         let _ = timeout(FIRST_SURVEY_TIMEOUT, has_result.wait_for(|has_result| *has_result)).await;
@@ -117,7 +117,7 @@ impl Monitor {
 
     /// Returns whether samples are also taken while no page is open.
     pub(crate) fn is_continuous(&self) -> bool {
-        self.pace.is_continuous()
+        self.timer.is_continuous()
     }
 
     /// Returns the interval between surveys while a page is open.
@@ -131,7 +131,7 @@ impl Monitor {
         let (bookies, ledgers) =
             survey.map_or((0, 0), |it| (it.health.bookies.iter().len(), it.ledgers.count()));
         let cost = times(SURVEY_COST_PER_BOOKIE, bookies) + times(SURVEY_COST_PER_LEDGER, ledgers);
-        self.pace.limit(cost.max(INTERVAL_MIN))
+        self.timer.limit(cost.max(INTERVAL_MIN))
     }
 
     /// Sets the metrics of the whole cluster, if the daemon exports them.
@@ -153,7 +153,7 @@ impl Monitor {
 
     async fn take_surveys(&self, client: &Client, store: &RemoteMetastore) {
         loop {
-            let began = self.pace.next_round().await;
+            let began = self.timer.next_round().await;
             if self.schedule.lock().is_scan_due() {
                 self.schedule.lock().on_scan_begun(began);
                 let surveyed = self.survey(client, store, began).await;
@@ -168,7 +168,7 @@ impl Monitor {
             }
 
             self.end_round(began).await;
-            if self.pace.is_idle() {
+            if self.timer.is_idle() {
                 self.has_result.send_replace(false);
                 *self.schedule.lock() = Schedule::default();
                 self.state().on_idle();
@@ -192,7 +192,7 @@ impl Monitor {
 
     async fn recheck_daemons(&self, client: &Client, store: &RemoteMetastore) {
         loop {
-            let began = self.pace.next_round().await;
+            let began = self.timer.next_round().await;
             if self.schedule.lock().needs_rechecks() {
                 self.recheck(client, store, began).await;
             }
@@ -257,19 +257,19 @@ impl Monitor {
 
     async fn end_round(&self, began: Instant) {
         let interval = self.round_interval(self.state().survey.as_deref());
-        self.pace.pause(began, interval).await;
+        self.timer.pause(began, interval).await;
     }
 
     /// Runs apart from the surveys, which wait for bookies that are down.
     async fn take_loads(&self, client: &Client) {
         let mut reader = LoadReader::default();
         loop {
-            let began = self.pace.next_round().await;
+            let began = self.timer.next_round().await;
             let loads = reader.read(client).await;
             let cost = times(LOAD_COST_PER_BOOKIE, loads.bookies.len());
             self.state().on_loads(loads);
-            self.pace.pause(began, self.pace.limit(cost.max(INTERVAL_MIN))).await;
-            if self.pace.is_idle() {
+            self.timer.pause(began, self.timer.limit(cost.max(INTERVAL_MIN))).await;
+            if self.timer.is_idle() {
                 reader = LoadReader::default();
                 self.state().on_loads(Loads::default());
             }

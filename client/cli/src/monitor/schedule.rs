@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::pace::{BACKGROUND_INTERVAL, times};
+use super::round_timer::{BACKGROUND_INTERVAL, times};
 
 /// What each key adds to the interval between scans. A key takes about 100 bytes, so scans average 0.35 MB/s.
 const INTERVAL_PER_KEY: Duration = Duration::from_micros(300);

@@ -1,4 +1,6 @@
 //! Decides when samples are taken.
+//!
+//! A *round* takes one sample, and lasts until the next one begins. A *visit* is a request from an open page of the console.
 
 use std::time::Duration;
 
@@ -25,12 +27,12 @@ pub(crate) enum Sampling {
     Frequent,
 }
 
-pub(super) struct Pace {
+pub(super) struct RoundTimer {
     sampling: Sampling,
     visited_at: watch::Sender<Option<Instant>>,
 }
 
-impl Pace {
+impl RoundTimer {
     pub(super) fn new(sampling: Sampling) -> Self {
         Self { sampling, visited_at: watch::Sender::new(None) }
     }
@@ -98,17 +100,17 @@ mod tests {
 
     /// Counts the rounds in ten minutes, while some pages send a request every second.
     async fn rounds(sampling: Sampling, interval_s: u64, pages: usize) -> usize {
-        let (pace, mut rounds) = (Pace::new(sampling), 0);
+        let (timer, mut rounds) = (RoundTimer::new(sampling), 0);
         let sample = async {
             loop {
-                let began = pace.next_round().await;
+                let began = timer.next_round().await;
                 rounds += 1;
-                pace.pause(began, pace.limit(Duration::from_secs(interval_s))).await;
+                timer.pause(began, timer.limit(Duration::from_secs(interval_s))).await;
             }
         };
         let visit = async {
             loop {
-                (0..pages).for_each(|_| pace.on_visit());
+                (0..pages).for_each(|_| timer.on_visit());
                 sleep(Duration::from_secs(1)).await;
             }
         };
