@@ -10,7 +10,6 @@ pub(crate) mod advised_losses_are_real;
 mod confirmations_are_in_order;
 mod confirmed_entries_are_kept;
 pub(crate) mod consumers_catch_up;
-mod critical_alerts;
 mod deleted_stays_deleted;
 pub(crate) mod denials_are_intended;
 mod errors_are_true;

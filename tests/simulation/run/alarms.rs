@@ -23,7 +23,7 @@ use crate::world::elapsed;
 
 mod commands;
 
-/// This is longer than the delay of any critical alert, so a condition that stays is reported as an alarm.
+/// The limit of each wait, including the wait for a healthy status after an event.
 const STEP_TIMEOUT: Duration = Duration::from_secs(400);
 /// The longest time for which a process stays down. Its lease may or may not expire meanwhile.
 const DOWNTIME_MAX_MS: u64 = 14_000;
@@ -258,7 +258,7 @@ impl Trial {
         self.watch("the next append", |_| oracle.has_progress(writer, began));
     }
 
-    /// Waits for a sample that has all running servers, and with which no alert is pending.
+    /// Waits for a healthy sample that has all running servers.
     fn settle(&mut self) {
         let (alarms, began) = (Arc::clone(&self.alarms), elapsed());
         self.watch("the return to health", |cluster| {
@@ -275,11 +275,10 @@ impl Trial {
         self.watch("a pause", |_| elapsed() >= end);
     }
 
-    /// Runs the cluster and evaluates the alerts until a condition holds.
+    /// Runs the cluster and checks its health until a condition holds.
     fn watch(&mut self, what: &str, condition: impl Fn(&Cluster) -> bool) {
         self.run.wait(what, STEP_TIMEOUT, |cluster| {
-            let is_down = |(starts, is_running): (u64, bool)| starts > 0 && !is_running;
-            self.alarms.lock().check_alerts(cluster.processes().into_iter().any(is_down));
+            self.alarms.lock().check_health();
             condition(cluster)
         });
     }

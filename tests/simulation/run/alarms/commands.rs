@@ -18,7 +18,7 @@ use crate::invariants::no_false_alarms::TRANSIENT_MAX;
 use crate::workloads::RETRY_PAUSE;
 use crate::workloads::alarms::{LOGS, PATTERN};
 
-/// Replicas move slowly, so that a rebalance and a drain last longer than a transient condition may.
+/// Replicas move slowly, so that a rebalance and a drain last longer than the status may be unhealthy.
 const MOVE_BYTES_PER_SECOND: u64 = 10 << 10;
 
 /// Returns how many ledgers have moved.
