@@ -11,6 +11,8 @@ import tempfile
 import time
 from pathlib import Path
 
+from launcher.processes import DEADLINE, Failure, Supervisor, for_each, until, within
+
 from . import network
 from .access import Access
 from .archive import Archiver
@@ -22,7 +24,7 @@ from .health import HealthWatch
 from .imports import Imports
 from .ledgers import REPLICATION, StripedLedgers
 from .operators import LONG_RUN, ClientOperator, ServerOperator, scale_of
-from .processes import DEADLINE, Failure, Supervisor, for_each, report, until, within
+from .progress import report
 from .resources import ResourceWatch, require_no_panics
 from .s3 import S3
 from .service import Service

@@ -6,8 +6,9 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Literal
 
+from launcher.processes import Failure, for_each, require
+
 from .cluster import Cluster, Daemon
-from .processes import Failure, for_each, require
 
 # The keys are names or patterns of logs.
 Permissions = dict[str, list[Literal["read", "write", "delete"]]]

@@ -7,9 +7,11 @@ import re
 import shutil
 import time
 
+from launcher.processes import Process, first_of, require
+
 from .clients import ROOT
 from .cluster import Cluster, Daemon
-from .processes import Process, first_of, report, require
+from .progress import report
 
 RULES = ROOT / "scripts/monitoring/alerts.yml"
 # Only these metrics are kept.

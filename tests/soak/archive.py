@@ -3,10 +3,11 @@
 import asyncio
 import json
 
+from launcher.processes import Process, for_each, require, within
+
 from .access import Identity
 from .checker import History
 from .cluster import Cluster
-from .processes import Process, for_each, require, within
 from .workloads import note_json
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from .processes import Failure, require
+from launcher.processes import Failure, require
 
 # A restore may undo the last changes of the metadata. The manual's 200 ms do not hold on a busy machine.
 MIRROR_LAG = 10

@@ -8,9 +8,10 @@ from enum import IntEnum
 from pathlib import Path
 from typing import Literal
 
+from launcher.processes import Failure, Process, require, within
+
 from .access import Identity, Permissions
 from .cluster import Cluster
-from .processes import Failure, Process, require, within
 
 Language = Literal["rust", "java", "python"]
 LANGUAGES: tuple[Language, ...] = ("rust", "java", "python")

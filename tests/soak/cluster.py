@@ -13,8 +13,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
 
+from launcher.processes import DEADLINE, Failure, Process, Supervisor, require, within
+
 from . import network
-from .processes import DEADLINE, Failure, Process, Supervisor, report, require, within
+from .progress import report
 
 RACKS = ("r1", "r2", "r3")
 # A bookie that cannot reach the metastore's leader loses its registration after this many seconds.

@@ -2,12 +2,14 @@
 
 import asyncio
 
+from launcher.processes import for_each, require, until, within
+
 from .access import Access
 from .checker import History
 from .clients import Context
 from .cluster import WAIT
 from .imports import Imports
-from .processes import for_each, report, require, until, within
+from .progress import report
 from .service import Service
 from .workloads import Consumer, Workloads, note_takeover, read_range
 

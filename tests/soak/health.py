@@ -6,9 +6,11 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 
+from launcher.processes import require, until
+
 from . import alerts
 from .cluster import Cluster
-from .processes import report, require, until
+from .progress import report
 
 # The time between two runs of `status`, in seconds.
 STATUS_INTERVAL = 0.2

@@ -3,10 +3,12 @@
 import asyncio
 import time
 
+from launcher.processes import DEADLINE, Process, require, within
+
 from . import network
 from .checker import History, Record
 from .clients import Client, Context
-from .processes import DEADLINE, Process, report, require, within
+from .progress import report
 from .workloads import note_takeover
 
 # The size of a line, without its numbers.

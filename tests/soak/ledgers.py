@@ -2,8 +2,9 @@
 
 import asyncio
 
+from launcher.processes import Process, is_set_within, require, within
+
 from .clients import Command, Context
-from .processes import Process, is_set_within, require, within
 
 NAMESPACE = "wal"
 REPLICATION = ("--ensemble", 6, "--survive-rack-loss")

@@ -8,7 +8,9 @@ from collections.abc import Iterable
 from ipaddress import IPv4Address
 from pathlib import Path
 
-from .processes import report, require
+from launcher.processes import require
+
+from .progress import report
 
 # A link leads from one IP address to another. Each daemon sends from an address of its own: see `host.c`.
 Link = tuple[str, str]

@@ -9,6 +9,8 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 
+from launcher.processes import DEADLINE, Process, first_of, require, until, within
+
 from . import network
 from .access import Access
 from .archive import Archiver
@@ -17,7 +19,7 @@ from .clients import Client
 from .cluster import LEASE, RACKS, WAIT, Cluster, Daemon, spell
 from .health import HealthWatch
 from .imports import Imports
-from .processes import DEADLINE, Process, first_of, report, require, until, within
+from .progress import report
 from .service import Service
 from .workloads import Workloads, note_json, note_takeover
 

@@ -8,9 +8,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from launcher.processes import Process, require
+
 from .checker import History
 from .cluster import Cluster, Daemon
-from .processes import Process, report, require
+from .progress import report
 
 INTERVAL = 2
 MIB = 1 << 20

@@ -4,7 +4,9 @@ import asyncio
 import json
 from pathlib import Path
 
-from .processes import Failure, Process, Supervisor, report, require, within
+from launcher.processes import Failure, Process, Supervisor, require, within
+
+from .progress import report
 
 TEST = "archive::servers::serve_for_the_soak_test"
 URL = "s3://logs/soak"

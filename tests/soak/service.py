@@ -4,9 +4,10 @@ import asyncio
 import itertools
 import time
 
+from launcher.processes import Failure, is_set_within
+
 from .checker import History
 from .clients import Code, Context, Driver, Response, parse_response
-from .processes import Failure, is_set_within
 from .workloads import Consumer, Writer, note_words
 
 # Tenants keep their records for about this many seconds, by a policy or by snapshots.

@@ -5,11 +5,13 @@ import json
 import re
 import time
 
+from launcher.processes import Failure, Process, is_set_within, require, until, within
+
 from .access import Identity, Permissions
 from .checker import Cursor, History, Record
 from .clients import LANGUAGES, Client, Code, Command, Context, Driver, Language
 from .cluster import Cluster
-from .processes import Failure, Process, is_set_within, report, require, until, within
+from .progress import report
 
 # The mean time between two bursts of a busy writer, in seconds.
 PERIOD = 0.4

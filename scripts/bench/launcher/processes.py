@@ -13,7 +13,6 @@ T = TypeVar("T")
 
 # The limit of every wait, in seconds. It detects hangs, and is far above what a busy machine needs.
 DEADLINE = 300
-STARTED = time.monotonic()
 
 
 class Failure(Exception):
@@ -23,11 +22,6 @@ class Failure(Exception):
 def require(condition: object, message: str) -> None:
     if not condition:
         raise Failure(message)
-
-
-def report(message: str) -> None:
-    """Prints a line with the time in UTC, which the daemons' logs use too."""
-    print(f"{time.strftime('%H:%M:%S', time.gmtime())} {time.monotonic() - STARTED:5.0f} s  {message}", flush=True)
 
 
 async def first_of(futures: Collection[asyncio.Future[T]], seconds: float) -> asyncio.Future[T] | None:
