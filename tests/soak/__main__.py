@@ -18,7 +18,7 @@ from .access import Access
 from .archive import Archiver
 from .checker import History
 from .clients import ROOT, Context
-from .cluster import WAIT, Cluster
+from .cluster import WAIT, SoakCluster
 from .disaster import Disaster
 from .health import HealthWatch
 from .imports import Imports
@@ -53,7 +53,7 @@ class Soak:
         processes = Path(shutil.copy(arguments.processes, home / "processes"))
         self.seconds: int = arguments.seconds
         self.supervisor = Supervisor(home / "logs")
-        self.cluster = Cluster(self.supervisor, home, inkfast, arguments.old and arguments.old.resolve())
+        self.cluster = SoakCluster(self.supervisor, home, inkfast, arguments.old and arguments.old.resolve())
         self.context = Context(self.cluster, arguments.seed, library, rust_driver, asyncio.Event())
         self.workloads = Workloads(self.context, arguments.rate << 10, scale_of(self.seconds))
         self.service = Service(self.context, max(2, arguments.tenants))
@@ -77,13 +77,9 @@ class Soak:
         self.resources = ResourceWatch(self.cluster, self.logs)
 
     async def run(self) -> None:
-        for number in (signal.SIGINT, signal.SIGTERM):
-            asyncio.get_running_loop().add_signal_handler(number, self.supervisor.end, Failure("interrupted"))
-        self.supervisor.spawn(self._phases())
         try:
-            await self.supervisor.outcome
+            await self.supervisor.run(self._phases())
         finally:
-            await self.supervisor.close()
             self._summarise()
         require_no_panics(self.supervisor.logs)
         self.s3.require_no_refusals()
@@ -161,7 +157,6 @@ class Soak:
         with self.health.event("run_again"):
             await self.disaster.run_again()
         await self.health.verify()
-        self.supervisor.end()
 
     async def _ordinary_events(self) -> None:
         """Performs ordinary events before any fault can excuse an alarm."""

@@ -6,9 +6,10 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Literal
 
+from launcher.cluster import Daemon
 from launcher.processes import Failure, for_each, require
 
-from .cluster import Cluster, Daemon
+from .cluster import SoakCluster
 
 # The keys are names or patterns of logs.
 Permissions = dict[str, list[Literal["read", "write", "delete"]]]
@@ -41,7 +42,7 @@ class Identity:
 class Access:
     """Secures the cluster, and reads the audit log of each server."""
 
-    def __init__(self, cluster: Cluster, programs: list[Identity]) -> None:
+    def __init__(self, cluster: SoakCluster, programs: list[Identity]) -> None:
         self.cluster = cluster
         self.identities: dict[str, Identity] = {}
         for identity in (Identity(FIRST_LOG_OWNER, {FIRST_LOG: ["write"]}), *programs):

@@ -7,10 +7,11 @@ import re
 import shutil
 import time
 
+from launcher.cluster import Daemon
 from launcher.processes import Process, first_of, require
 
 from .clients import ROOT
-from .cluster import Cluster, Daemon
+from .cluster import SoakCluster
 from .progress import report
 
 RULES = ROOT / "scripts/monitoring/alerts.yml"
@@ -57,7 +58,7 @@ class Recording:
 
 
 class Scraper:
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SoakCluster) -> None:
         self.cluster = cluster
         self._ports: dict[Process, int] = {}
 
@@ -99,7 +100,7 @@ class Scraper:
         return body if " 200 OK" in head else ""
 
 
-async def require_no_critical_alerts(cluster: Cluster, recordings: list[Recording]) -> None:
+async def require_no_critical_alerts(cluster: SoakCluster, recordings: list[Recording]) -> None:
     # A short run ends before the alerts about missing metrics can fire.
     series = {series for recording in recordings for scrape in recording.scrapes for series in scrape}
     require(any(it.startswith("inkfast_cluster_unhealthy{") for it in series), "no scrape has the cluster's health")

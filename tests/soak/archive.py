@@ -7,12 +7,12 @@ from launcher.processes import Process, for_each, require, within
 
 from .access import Identity
 from .checker import History
-from .cluster import Cluster
+from .cluster import SoakCluster
 from .workloads import note_json
 
 
 class Archiver:
-    def __init__(self, cluster: Cluster, interval: int) -> None:
+    def __init__(self, cluster: SoakCluster, interval: int) -> None:
         self.cluster, self.interval = cluster, interval
         self.url = str(cluster.home / "archive")
         self.identity = Identity("archiver", {"*": ["read"]})

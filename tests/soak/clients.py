@@ -11,7 +11,7 @@ from typing import Literal
 from launcher.processes import Failure, Process, require, within
 
 from .access import Identity, Permissions
-from .cluster import Cluster
+from .cluster import SoakCluster
 
 Language = Literal["rust", "java", "python"]
 LANGUAGES: tuple[Language, ...] = ("rust", "java", "python")
@@ -51,7 +51,7 @@ class Killed(Exception):
 class Context:
     """What all clients share."""
 
-    cluster: Cluster
+    cluster: SoakCluster
     seed: int
     library: Path
     rust_driver: Path

@@ -1,7 +1,6 @@
 """A cluster of daemons in three racks, and the `inkfast` command of its operator."""
 
 import asyncio
-import json
 import os
 import re
 import shutil
@@ -9,11 +8,10 @@ import signal
 import socket
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Literal
 
-from launcher.processes import DEADLINE, Failure, Process, Supervisor, require, within
+from launcher.cluster import Cluster, Daemon, Kind
+from launcher.processes import DEADLINE, Failure, Supervisor, require, within
 
 from . import network
 from .progress import report
@@ -25,46 +23,13 @@ LEASE = 5
 WAIT = ("--wait", f"{DEADLINE - 60}s")
 
 
-@dataclass(eq=False)
-class Daemon:
-    kind: Literal["metastore", "bookie"]
-    name: str
-    rack: str
-    directory: Path
-    host: str = field(default_factory=network.new_host)
-    # The port is 0 until the first start.
-    port: int = 0
-    process: Process | None = None
-    # Holds the port while the daemon is down, so that the system gives it to no other program.
-    placeholder: socket.socket | None = None
+class SoakCluster(Cluster):
+    """Each daemon has an IP address of its own, and only the certificates that its machine would have."""
 
-    @property
-    def running(self) -> Process:
-        assert self.process, f"{self.name} is down"
-        return self.process
-
-    @property
-    def host_name(self) -> str:
-        """Only the names of members resolve."""
-        return f"{self.name}.soak.test"
-
-    @property
-    def address(self) -> str:
-        """Returns the advertised address. That of a member stays the same when its IP address changes."""
-        if self.kind == "metastore":
-            return f"{self.host_name}:{self.port}"
-        return f"{self.host}:{self.port}"
-
-
-class Cluster:
     def __init__(self, supervisor: Supervisor, home: Path, inkfast: Path, old: Path | None) -> None:
-        self.supervisor, self.home, self.inkfast = supervisor, home, inkfast
-        # The command with which daemons and command-line clients start.
+        super().__init__(supervisor, home, inkfast)
+        # The command-line clients start with this command too.
         self.installed = old or inkfast
-        self.members = [Daemon("metastore", f"m{n}", rack, home / f"m{n}") for n, rack in enumerate(RACKS, 1)]
-        self.bookies: list[Daemon] = []
-        self.retired: list[Daemon] = []
-        self.certs = home / "certs"
         self.backups = home / "backups"
         # The IP address of each host name: see `host.c`.
         self.names = home / "names"
@@ -75,10 +40,10 @@ class Cluster:
         self.identities: list[str] = []
         # The libraries that each kind of daemon preloads.
         self.libraries: dict[str, list[str]] = {"metastore": [], "bookie": []}
-
-    @property
-    def daemons(self) -> list[Daemon]:
-        return self.members + self.bookies
+        # These hold the ports of the daemons that are down, so that the system gives them to no other program.
+        self._placeholders: dict[Daemon, socket.socket] = {}
+        for rack in RACKS:
+            self.add("metastore", rack)
 
     @property
     def is_upgraded(self) -> bool:
@@ -89,9 +54,6 @@ class Cluster:
         if not (version := re.search(r"(\d+)\.(\d+)\.(\d+)", output)):
             raise Failure(f"{self.installed} --version printed {output!r}")
         return tuple(int(number) for number in version.groups())
-
-    def config(self, identity: str) -> Path:
-        return self.home / f"{identity}.toml"
 
     async def deploy(self, identities: list[str]) -> None:
         """Follows bookie/docs/deploy.md, with two bookies in each rack, and a third in the last one."""
@@ -113,7 +75,7 @@ class Cluster:
         library = self.home / f"{source.stem}.so"
         command: list[object] = ["cc", "-Wall", "-Wextra", "-shared", "-fPIC", "-o", library, source, "-ldl"]
         compiler = await self.supervisor.start("cc", command, {})
-        require(await compiler.wait() == 0, compiler.describe_exit())
+        await compiler.finish()
         for kind in kinds:
             self.libraries[kind].append(str(library))
         return library
@@ -128,13 +90,9 @@ class Cluster:
         await self._create()
 
     async def _create(self) -> None:
-        await self.start(self.members[0], joins=False)
-        for member in self.members[1:]:
-            await self.start(member)
-        metastore = f"metastore = {json.dumps([member.address for member in self.members])}\n"
-        self.config("admin").write_text(f'{metastore}certs = "certs"\n')
+        await self.bootstrap()
         for identity in self.identities:
-            self.config(identity).write_text(f'{metastore}certs = "certs-clients"\nidentity = "{identity}"\n')
+            self.write_config(identity, self.home / "certs-clients")
         await asyncio.gather(*(self.add_bookie(rack) for rack in (*RACKS, *RACKS, RACKS[-1])))
         await self.run("status", *WAIT)
 
@@ -148,89 +106,73 @@ class Cluster:
                 if file.name.startswith(prefixes):
                     shutil.copy(file, target)
 
+    def add(self, kind: Kind, rack: str = "") -> Daemon:
+        daemon = super().add(kind, rack)
+        daemon.certs = self.home / f"certs-{rack}"
+        daemon.host = network.new_host()
+        if kind == "metastore":
+            # The address of a member stays the same when its IP address changes.
+            daemon.host_name = f"{daemon.name}.soak.test"
+        return daemon
+
     async def add_bookie(self, rack: str, *options: str) -> None:
-        name = f"b{len(self.bookies) + len(self.retired) + 1}"
-        self.bookies.append(bookie := Daemon("bookie", name, rack, self.home / name))
-        await self.start(bookie, *options)
+        await self.start(self.add("bookie", rack), *options)
 
     async def add_member(self, rack: str) -> Daemon:
-        name = f"m{len(self.members) + len(self.retired) + 1}"
-        self.members.append(member := Daemon("metastore", name, rack, self.home / name))
+        member = self.add("metastore", rack)
         await self.start(member)
         return member
 
     def retire(self, daemon: Daemon) -> None:
-        peers = self.bookies if daemon.kind == "bookie" else self.members
-        peers.remove(daemon)
+        self.peers(daemon.kind).remove(daemon)
         self.retired.append(daemon)
         shutil.rmtree(daemon.directory)
 
-    def _options(self, daemon: Daemon, joins: bool) -> list[object]:
-        options: list[object] = ["--dir", daemon.directory, "--certs", self.home / f"certs-{daemon.rack}"]
-        options += ["--listen", f"{daemon.host}:{daemon.port}", "--http", "127.0.0.1:0"]
+    def _options(self, daemon: Daemon) -> list[object]:
+        options: list[object] = ["--http", "127.0.0.1:0"]
         # On two cores, the default is a single worker, which would hide races between threads.
         if self.is_upgraded and daemon.rack == RACKS[1]:
             options += ["--worker-threads", 3]
-        others = ",".join(it.address for it in self.members if it is not daemon and it.port)
         if daemon.kind == "bookie":
             # The smallest memory budget fills early, after which growth is a leak.
-            return [
-                *options,
-                "--metastore",
-                others,
-                "--rack",
-                daemon.rack,
-                "--memory",
-                32 << 20,
-                "--lease",
-                f"{LEASE}s",
-            ]
-        options += ["--advertise", daemon.address]
-        if self.is_upgraded:
+            options += ["--rack", daemon.rack, "--memory", 32 << 20, "--lease", f"{LEASE}s"]
+        elif self.is_upgraded:
             options += ["--rack", daemon.rack, "--backup-dir", self.backups / daemon.name]
             options += ["--backup-interval", "10s", "--backup-keep", 3]
-        return [*options, "--join", others] if joins else options
+        return options
 
-    async def start(self, daemon: Daemon, *options: str, joins: bool = True) -> None:
-        if daemon.placeholder:
-            daemon.placeholder.close()
-        if daemon.kind == "metastore":
-            daemon.port = self.member_port_holder.getsockname()[1]
-            if not (name := self.names / daemon.host_name).is_symlink():
-                name.symlink_to(daemon.host)
-        command = [self.installed, "start", daemon.kind, *self._options(daemon, joins), *options]
-        variables: dict[str, object] = {"LD_PRELOAD": ":".join(self.libraries[daemon.kind]), "SOAK_HOST": daemon.host}
+    def _variables(self, daemon: Daemon) -> dict[str, str]:
+        variables = {"LD_PRELOAD": ":".join(self.libraries[daemon.kind]), "SOAK_HOST": daemon.host}
         if "RUST_LOG" in os.environ:
             # The caller's levels must not hide the audit log or the HTTP address.
             variables["RUST_LOG"] = f"{os.environ['RUST_LOG']},inkfast_audit=info,inkfast::http=info"
-        daemon.process = process = await self.supervisor.start(daemon.name, command, variables)
-        line = await within(f"the start of {daemon.name}", process.receive())
-        if not (ready := re.match(r"ready \w+ \S+:(\d+)", line or "")):
-            raise Failure(f"{daemon.name} printed {line!r} instead of `ready`: {process.last_words()}")
-        daemon.port = int(ready[1])
+        return variables
+
+    async def start(self, daemon: Daemon, *options: object, joins: bool = True) -> None:
+        if placeholder := self._placeholders.pop(daemon, None):
+            placeholder.close()
+        if daemon.kind == "metastore":
+            daemon.port = self.member_port_holder.getsockname()[1]
+        if daemon.host_name and not (name := self.names / daemon.host_name).is_symlink():
+            name.symlink_to(daemon.host)
+        daemon.variables = self._variables(daemon)
+        await super().start(daemon, *self._options(daemon), *options, joins=joins)
         # The placeholder leaves the port free while a daemon starts, which is when others open sockets too.
         network.reserve(it.port for it in self.daemons if it.port)
-        self.supervisor.spawn(self._watch(process))
-
-    async def _watch(self, process: Process) -> None:
-        await process.child.wait()
-        require(process.was_stopped, f"unprompted: {process.describe_exit()}")
 
     async def stop(self, daemon: Daemon, number: signal.Signals = signal.SIGKILL) -> None:
-        process, daemon.process = daemon.running, None
-        status = await process.stop(number)
-        require(status == (0 if number == signal.SIGTERM else -number), f"{number.name}: {process.describe_exit()}")
-        daemon.placeholder = socket.socket(type=socket.SOCK_DGRAM)
-        daemon.placeholder.bind((daemon.host, daemon.port))
+        await super().stop(daemon, number)
+        self._placeholders[daemon] = socket.socket(type=socket.SOCK_DGRAM)
+        self._placeholders[daemon].bind((daemon.host, daemon.port))
 
     def move(self, daemon: Daemon, host: str, port: int) -> None:
         """Gives a stopped daemon another address. As with a container, its name does not resolve until it starts."""
-        assert daemon.placeholder and not daemon.process, f"{daemon.name} is not stopped"
+        assert daemon in self._placeholders and not daemon.process, f"{daemon.name} is not stopped"
         report(f"  {daemon.name} moves from {daemon.host}:{daemon.port} to {host}:{port}")
-        daemon.placeholder.close()
+        self._placeholders.pop(daemon).close()
         daemon.host = host
         daemon.port = port
-        if daemon.kind == "metastore":
+        if daemon.host_name:
             (self.names / daemon.host_name).unlink()
 
     async def attempt(
@@ -244,8 +186,7 @@ class Cluster:
 
         `pause` says when the command is frozen, and for how long. `lines` are its input.
         """
-        variables = {"INKFAST_CONFIG": self.config("admin")} if words[0] != "certs" else {}
-        process = await self.supervisor.start(f"command-{words[0]}", [command or self.inkfast, *words], variables)
+        process = await self.begin(*words, command=command)
         for line in lines:
             process.send(line)
         process.stdin.close()
@@ -268,9 +209,6 @@ class Cluster:
             require(time.monotonic() < deadline, f"inkfast {spell(words)} keeps failing: {problem}")
             report(f"  repeating inkfast {spell(words)}: {problem[-300:]}")
             await asyncio.sleep(2)
-
-    async def query(self, *words: object) -> Any:
-        return json.loads(await self.run(*words, "-o", "json"))
 
     async def can_stop(self, *daemons: Daemon) -> None:
         await self.run("can-stop", *(daemon.address for daemon in daemons), *WAIT)

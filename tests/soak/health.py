@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from launcher.processes import require, until
 
 from . import alerts
-from .cluster import Cluster
+from .cluster import SoakCluster
 from .progress import report
 
 # The time between two runs of `status`, in seconds.
@@ -25,7 +25,7 @@ class HealthWatch:
     start of a fault until `status` succeeds after its end. Ordinary events and faults of clients leave it calm.
     """
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SoakCluster) -> None:
         self.cluster = cluster
         self._event = "no operation"
         self._is_in_fault = False

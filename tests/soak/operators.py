@@ -9,6 +9,7 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 
+from launcher.cluster import Daemon
 from launcher.processes import DEADLINE, Process, first_of, require, until, within
 
 from . import network
@@ -16,7 +17,7 @@ from .access import Access
 from .archive import Archiver
 from .checker import History
 from .clients import Client
-from .cluster import LEASE, RACKS, WAIT, Cluster, Daemon, spell
+from .cluster import LEASE, RACKS, WAIT, SoakCluster, spell
 from .health import HealthWatch
 from .imports import Imports
 from .progress import report
@@ -36,7 +37,7 @@ def scale_of(seconds: int) -> float:
 
 class Operator:
     def __init__(
-        self, cluster: Cluster, workloads: Workloads, service: Service, imports: Imports, seconds: int
+        self, cluster: SoakCluster, workloads: Workloads, service: Service, imports: Imports, seconds: int
     ) -> None:
         self.cluster, self.workloads, self.service = cluster, workloads, service
         self.imports = imports
@@ -96,7 +97,7 @@ class ServerOperator(Operator):
 
     def __init__(
         self,
-        cluster: Cluster,
+        cluster: SoakCluster,
         workloads: Workloads,
         service: Service,
         imports: Imports,
@@ -394,7 +395,7 @@ class ClientOperator(Operator):
 
     def __init__(
         self,
-        cluster: Cluster,
+        cluster: SoakCluster,
         workloads: Workloads,
         service: Service,
         imports: Imports,

@@ -8,10 +8,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from launcher.cluster import Daemon
 from launcher.processes import Process, require
 
 from .checker import History
-from .cluster import Cluster, Daemon
+from .cluster import SoakCluster
 from .progress import report
 
 INTERVAL = 2
@@ -69,7 +70,7 @@ def has_grown(samples: Sequence[int], slack: int) -> bool:
 
 
 class ResourceWatch:
-    def __init__(self, cluster: Cluster, logs: list[History]) -> None:
+    def __init__(self, cluster: SoakCluster, logs: list[History]) -> None:
         self.cluster, self.logs = cluster, logs
         self.samples: defaultdict[tuple[Process, str], list[int]] = defaultdict(list)
         self.peaks: dict[str, tuple[int, str]] = {}

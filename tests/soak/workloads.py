@@ -10,7 +10,7 @@ from launcher.processes import Failure, Process, is_set_within, require, until, 
 from .access import Identity, Permissions
 from .checker import Cursor, History, Record
 from .clients import LANGUAGES, Client, Code, Command, Context, Driver, Language
-from .cluster import Cluster
+from .cluster import SoakCluster
 from .progress import report
 
 # The mean time between two bursts of a busy writer, in seconds.
@@ -38,7 +38,7 @@ def note_words(log: History, reader: str, start: int, words: list[str]) -> None:
         log.read(reader, expected, int(position), text)
 
 
-async def read_range(cluster: Cluster, log: History, reader: str, positions: range, *options: object) -> None:
+async def read_range(cluster: SoakCluster, log: History, reader: str, positions: range, *options: object) -> None:
     """Requires that `inkfast log read` with these options prints the records at these positions."""
     lines = (await cluster.run("log", "read", log.name, "--json", *options)).splitlines()
     for position, line in enumerate(lines, positions.start):

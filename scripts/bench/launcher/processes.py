@@ -7,12 +7,15 @@ import signal
 import time
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import TypeVar
+from typing import Literal, TypeVar
 
 T = TypeVar("T")
+# Where the standard output of a process goes.
+Output = Literal["pipe", "log", "discard"]
 
-# The limit of every wait, in seconds. It detects hangs, and is far above what a busy machine needs.
+# The default limit of a wait, in seconds. It detects hangs, and is far above what a busy machine needs.
 DEADLINE = 300
+INPUT_CHUNK_BYTES = 1 << 20
 
 
 class Failure(Exception):
@@ -37,10 +40,10 @@ async def first_of(futures: Collection[asyncio.Future[T]], seconds: float) -> as
             future.cancel()
 
 
-async def within(what: str, awaitable: Awaitable[T]) -> T:
-    if done := await first_of([asyncio.ensure_future(awaitable)], DEADLINE):
+async def within(what: str, awaitable: Awaitable[T], seconds: float = DEADLINE) -> T:
+    if done := await first_of([asyncio.ensure_future(awaitable)], seconds):
         return done.result()
-    raise Failure(f"timed out after {DEADLINE} s: {what}")
+    raise Failure(f"timed out after {seconds} s: {what}")
 
 
 async def until(what: str, condition: Callable[[], object]) -> None:
@@ -70,10 +73,15 @@ async def is_set_within(event: asyncio.Event, seconds: float) -> bool:
 class Process:
     """A child process, whose standard error is appended to the file `log`."""
 
-    def __init__(self, name: str, child: asyncio.subprocess.Process, log: Path, log_offset: int) -> None:
-        assert child.stdin and child.stdout
-        self.name, self.child, self.log = name, child, log
-        self.stdin, self.stdout = child.stdin, child.stdout
+    def __init__(
+        self, name: str, command: list[str], child: asyncio.subprocess.Process, log: Path, log_offset: int
+    ) -> None:
+        assert child.stdin
+        self.name = name
+        self.command = command
+        self.child = child
+        self.stdin = child.stdin
+        self.log = log
         self.log_offset = log_offset
         self.was_stopped = False
         # A fixture is not part of the product, so its resources have no limit. It exits at the end of its input, after
@@ -83,6 +91,11 @@ class Process:
     @property
     def is_running(self) -> bool:
         return self.child.returncode is None
+
+    @property
+    def stdout(self) -> asyncio.StreamReader:
+        assert self.child.stdout, f"the output of {self.name} is not a pipe"
+        return self.child.stdout
 
     def send(self, line: str) -> None:
         if not self.stdin.is_closing():
@@ -96,6 +109,27 @@ class Process:
     async def output(self) -> str:
         """Returns the output up to its end."""
         return (await within(f"the output of {self.name}", self.stdout.read())).decode()
+
+    async def finish(self, stdin: bytes = b"", seconds: float = DEADLINE) -> bytes:
+        """Sends all input, and requires a successful exit. Returns the output, if that is a pipe."""
+        exchange = asyncio.gather(self._send_all(stdin), self._receive_all(), self.child.wait())
+        _, output, _ = await within(f"the exit of {self.name}", exchange, seconds)
+        require(self.child.returncode == 0, f"{self.describe_exit()} {output[-1500:].decode(errors='replace')}")
+        return output
+
+    async def _send_all(self, data: bytes) -> None:
+        """Writes in chunks, because asyncio would first copy all data, which a benchmark would then measure."""
+        # If the process exits early, its status and its log have the reason.
+        with contextlib.suppress(ConnectionError):
+            for start in range(0, len(data), INPUT_CHUNK_BYTES):
+                self.stdin.write(data[start : start + INPUT_CHUNK_BYTES])
+                await self.stdin.drain()
+        self.stdin.close()
+
+    async def _receive_all(self) -> bytes:
+        if self.child.stdout is None:
+            return b""
+        return await self.child.stdout.read()
 
     def kill(self, number: signal.Signals) -> None:
         # `send_signal` may reap the child, whose exit status is then lost to the event loop.
@@ -140,31 +174,49 @@ class Supervisor:
     """Owns all processes and tasks of a run."""
 
     def __init__(self, logs: Path) -> None:
-        logs.mkdir()
+        logs.mkdir(exist_ok=True)
         self.logs = logs
         # The environment of all processes.
         self.variables = {key: value for key, value in os.environ.items() if is_inherited(key)}
         self.processes: list[Process] = []
         self.tasks: set[asyncio.Task[None]] = set()
-        self.outcome: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._outcome: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    async def run(self, main: Coroutine[None, None, None]) -> None:
+        """Runs until `main` returns, a task fails or a signal arrives. Then it stops all tasks and processes."""
+
+        async def run_to_end() -> None:
+            await main
+            self._end()
+
+        for number in (signal.SIGINT, signal.SIGTERM):
+            asyncio.get_running_loop().add_signal_handler(number, self._end, Failure("interrupted"))
+        self.spawn(run_to_end())
+        try:
+            await self._outcome
+        finally:
+            await self._close()
 
     def log_of(self, name: str) -> Path:
         return self.logs / f"{name}.log"
 
-    async def start(self, name: str, command: Sequence[object], variables: Mapping[str, object]) -> Process:
+    async def start(
+        self, name: str, command: Sequence[object], variables: Mapping[str, object], output: Output = "pipe"
+    ) -> Process:
         log, words = self.log_of(name), [str(word) for word in command]
         with log.open("a") as errors:
             print(f"== {time.strftime('%H:%M:%S', time.gmtime())}", *words, file=errors, flush=True)
             offset = errors.tell()
+            targets = {"pipe": asyncio.subprocess.PIPE, "log": errors.fileno(), "discard": asyncio.subprocess.DEVNULL}
             child = await asyncio.create_subprocess_exec(
                 *words,
                 stdin=asyncio.subprocess.PIPE,
-                stdout=asyncio.subprocess.PIPE,
+                stdout=targets[output],
                 stderr=errors,
                 env=self.variables | {key: str(value) for key, value in variables.items()},
                 limit=64 << 20,
             )
-        process = Process(name, child, log, offset)
+        process = Process(name, words, child, log, offset)
         self.processes = [*(other for other in self.processes if other.is_running), process]
         return process
 
@@ -177,17 +229,17 @@ class Supervisor:
     def _on_done(self, task: asyncio.Task[None]) -> None:
         self.tasks.remove(task)
         if not task.cancelled() and (error := task.exception()):
-            self.end(error)
+            self._end(error)
 
-    def end(self, error: BaseException | None = None) -> None:
-        if self.outcome.done():
+    def _end(self, error: BaseException | None = None) -> None:
+        if self._outcome.done():
             return
         if error:
-            self.outcome.set_exception(error)
+            self._outcome.set_exception(error)
         else:
-            self.outcome.set_result(None)
+            self._outcome.set_result(None)
 
-    async def close(self) -> None:
+    async def _close(self) -> None:
         for task in asyncio.all_tasks() - {asyncio.current_task()}:
             task.cancel()
         for process in self.processes:
