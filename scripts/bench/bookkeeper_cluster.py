@@ -1,10 +1,12 @@
 """Apache BookKeeper: ZooKeeper and bookies, with a synced journal and without TLS. A log is a ledger."""
 
+import asyncio
 import os
-import time
+from pathlib import Path
 
+from launcher.processes import Process, Supervisor
 from loads import Appends, Quorums, System
-from processes import Process, Processes, build_client, free_ports
+from peers import ask, build_client, free_ports, run_tool, start_server, wait_for_port, write_properties
 
 JVM_OPTIONS = [
     *(f"--add-opens=java.base/{name}=ALL-UNNAMED" for name in ["java.io", "java.util.zip", "java.nio"]),
@@ -48,13 +50,15 @@ class BookKeeper(System):
         # The keys are ports.
         self.bookies = bookies
 
-    def append(self, load: Appends, seconds: int) -> tuple[float, float]:
-        rate, p99_us = self.client.ask("append", load.quorums, load.record_bytes, load.window, load.logs, seconds)
+    async def append(self, load: Appends, seconds: int) -> tuple[float, float]:
+        rate, p99_us = await ask(
+            self.client, "append", load.quorums, load.record_bytes, load.window, load.logs, seconds
+        )
         return rate, p99_us
 
-    def settle(self) -> None:
+    async def settle(self) -> None:
         # Within the flush interval, the bookies write their caches to their entry logs.
-        time.sleep(12)
+        await asyncio.sleep(12)
         os.sync()
 
 
@@ -62,39 +66,40 @@ def build() -> str:
     return build_client("bookkeeper")
 
 
-def start(processes: Processes, bookie_count: int = 3) -> BookKeeper:
+async def start(supervisor: Supervisor, home: Path, bookie_count: int = 3) -> BookKeeper:
     java = ["java", *JVM_OPTIONS, "-cp", build()]
     port, *bookie_ports = free_ports(1 + bookie_count)
     zookeeper = {
-        "dataDir": processes.home / "zookeeper",
+        "dataDir": home / "zookeeper",
         "clientPort": port,
         "clientPortAddress": "127.0.0.1",
         "admin.enableServer": "false",
         "tickTime": 2000,
     }
-    file = processes.write_properties("zoo.cfg", zookeeper)
-    processes.start("zookeeper", *java, "org.apache.zookeeper.server.ZooKeeperServerMain", file).wait_for_port(port)
+    file = write_properties(home / "zoo.cfg", zookeeper)
+    server = "org.apache.zookeeper.server.ZooKeeperServerMain"
+    await wait_for_port(await start_server(supervisor, "zookeeper", *java, server, file), port)
     metadata = f"zk+hierarchical://127.0.0.1:{port}/ledgers"
     bookies = {}
     for number, bookie_port in enumerate(bookie_ports):
         settings = {
             "metadataServiceUri": metadata,
             "bookiePort": bookie_port,
-            "journalDirectories": processes.home / f"journal-{number}",
-            "ledgerDirectories": processes.home / f"ledgers-{number}",
+            "journalDirectories": home / f"journal-{number}",
+            "ledgerDirectories": home / f"ledgers-{number}",
         }
-        file = processes.write_properties(f"bookie-{number}.conf", {**BOOKIE_SETTINGS, **settings})
+        file = write_properties(home / f"bookie-{number}.conf", {**BOOKIE_SETTINGS, **settings})
         if number == 0:
             shell = "org.apache.bookkeeper.bookie.BookieShell"
-            processes.start("init", *java, shell, "-conf", file, "initnewcluster").wait_for_success()
+            await run_tool(supervisor, "init", *java, shell, "-conf", file, "initnewcluster")
         server = "org.apache.bookkeeper.server.Main"
-        bookies[bookie_port] = processes.start(f"bookie-{number}", *java, server, "--conf", file)
+        bookies[bookie_port] = await start_server(supervisor, f"bookie-{number}", *java, server, "--conf", file)
     for bookie_port, bookie in bookies.items():
-        bookie.wait_for_port(bookie_port)
-    client = processes.start("bookkeeper-client", *java, "BookKeeperLoad", metadata, has_pipes=True)
+        await wait_for_port(bookie, bookie_port)
+    client = await supervisor.start("bookkeeper-client", [*java, "BookKeeperLoad", metadata], {})
     system = BookKeeper(client, bookies)
     # After this minute, the rate no longer grows.
     for record_bytes, window in [(1024, 1000), (128, 1000), (128, 8)] * 4:
-        system.append(Appends("", record_bytes, window, quorums=Quorums(ensemble=bookie_count)), 4)
-    system.settle()
+        await system.append(Appends("", record_bytes, window, quorums=Quorums(ensemble=bookie_count)), 4)
+    await system.settle()
     return system

@@ -12,29 +12,25 @@ import argparse
 import json
 import os
 import sys
-import tempfile
 from collections.abc import Callable
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 
 import bookkeeper_cluster
 import kafka_cluster
 import report
 from inkfast_cluster import InkfastCluster, find_inkfast
+from launcher.processes import Supervisor
 from loads import APPENDS, INKFAST, READS, Sample, System
-from processes import TARGET, Processes, note, run_script
+from script import TARGET, note, run_script, supervise_in_new_directory
 
-# Each of these starts a cluster, and returns the configurations that it can measure.
-PEERS: dict[str, Callable[[Processes], list[System]]] = {
-    "kafka": lambda processes: kafka_cluster.start(processes, has_tls=False),
-    "kafka-tls": lambda processes: kafka_cluster.start(processes, has_tls=True),
-    "bookkeeper": lambda processes: [bookkeeper_cluster.start(processes)],
-}
+PEERS = ["kafka", "kafka-tls", "bookkeeper"]
 
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--peers", nargs="+", choices=PEERS, default=list(PEERS), help="default: all")
+    parser.add_argument("--peers", nargs="+", choices=PEERS, default=PEERS, help="default: all")
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
     parser.add_argument("--seconds", type=int, default=3, help="the duration of each load of appends; default: 3")
     parser.add_argument("--chart", type=Path, default=TARGET / "comparison.svg", help="where to write the chart")
@@ -46,25 +42,42 @@ def parse_arguments() -> argparse.Namespace:
     return arguments
 
 
-def measure(peer: str, inkfast: Path, rounds: int, seconds: int, save: Callable[[Sample], None]) -> None:
+async def start_peer(peer: str, supervisor: Supervisor, home: Path) -> list[System]:
+    """Starts a cluster, and returns the configurations that it can measure."""
+    if peer == "bookkeeper":
+        return [await bookkeeper_cluster.start(supervisor, home)]
+    return await kafka_cluster.start(supervisor, home, has_tls=peer == "kafka-tls")
+
+
+async def measure(
+    peer: str,
+    inkfast: Path,
+    rounds: int,
+    seconds: int,
+    save: Callable[[Sample], None],
+    supervisor: Supervisor,
+    home: Path,
+) -> None:
     """Measures a peer and Inkfast in turn. Each is idle while the other one is measured."""
-    with tempfile.TemporaryDirectory(dir=TARGET) as home, Processes(Path(home)) as processes:
-        note(f"starting {peer}, and warming it up")
-        systems: list[System] = [*PEERS[peer](processes), InkfastCluster(processes, inkfast)]
-        for number in range(rounds):
-            for system in systems[:: -1 if number % 2 else 1]:
-                for load in APPENDS:
-                    if measured := system.append(load, seconds):
-                        save(Sample(peer, system.name, load.title, *measured))
-                system.settle()
-        readers = [system for system in systems if system.can_read]
-        for read in READS if len(readers) > 1 else []:
+    note(f"starting {peer}, and warming it up")
+    systems = await start_peer(peer, supervisor, home)
+    cluster = InkfastCluster(supervisor, home, inkfast)
+    await cluster.deploy(bookie_count=3)
+    systems.append(cluster)
+    for number in range(rounds):
+        for system in systems[:: -1 if number % 2 else 1]:
+            for load in APPENDS:
+                if measured := await system.append(load, seconds):
+                    save(Sample(peer, system.name, load.title, *measured))
+            await system.settle()
+    readers = [system for system in systems if system.can_read]
+    for read in READS if len(readers) > 1 else []:
+        for system in readers:
+            await system.fill(read)
+        os.sync()
+        for _ in range(rounds):
             for system in readers:
-                system.fill(read)
-            os.sync()
-            for _ in range(rounds):
-                for system in readers:
-                    save(Sample(peer, system.name, read.title, read.records / system.read(read), None))
+                save(Sample(peer, system.name, read.title, read.records / await system.read(read), None))
 
 
 def read_samples(results: Path) -> list[Sample]:
@@ -79,7 +92,6 @@ def read_samples(results: Path) -> list[Sample]:
 
 def main() -> None:
     arguments = parse_arguments()
-    TARGET.mkdir(parents=True, exist_ok=True)
     if arguments.build:
         kafka_cluster.build()
         bookkeeper_cluster.build()
@@ -94,7 +106,7 @@ def main() -> None:
                 print(json.dumps(asdict(sample)), file=file, flush=True)
 
             for peer in arguments.peers:
-                measure(peer, inkfast, arguments.rounds, arguments.seconds, save)
+                supervise_in_new_directory(partial(measure, peer, inkfast, arguments.rounds, arguments.seconds, save))
     samples = read_samples(results)
     if not any(sample.system == INKFAST for sample in samples):
         sys.exit(f"error: {results} has no measurement of Inkfast")

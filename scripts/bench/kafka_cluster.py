@@ -4,12 +4,13 @@ Kafka waits for all three replicas while they are in sync, whereas Inkfast and B
 acknowledges from memory. With fsync, a topic has flush.messages=1. With TLS, the clients and the replication use it.
 """
 
+import asyncio
 import os
-import time
 from pathlib import Path
 
+from launcher.processes import Process, Supervisor
 from loads import Appends, Read, System
-from processes import Process, Processes, build_client, free_ports
+from peers import ask, build_client, free_ports, run_tool, start_server, wait_for_port, write_properties
 
 # The best linger.ms and batch.size of those that were tried, by record size and window. Others get 0 and 16 KiB.
 BATCHES = {
@@ -37,73 +38,76 @@ class Kafka(System):
     def __init__(self, name: str, client: Process, has_fsync: bool, can_read: bool) -> None:
         self.name, self.client, self.has_fsync, self.can_read = name, client, has_fsync, can_read
 
-    def append(self, load: Appends, seconds: int) -> tuple[float, float] | None:
+    async def append(self, load: Appends, seconds: int) -> tuple[float, float] | None:
         # Kafka is not made for a thousand partitions with one record in flight each.
         if load.logs > 1:
             return None
         batches = BATCHES.get((load.record_bytes, load.window), (0, 16 << 10))
-        rate, p99_us = self.client.ask("append", load.record_bytes, load.window, seconds, *batches, self.has_fsync)
+        rate, p99_us = await ask(
+            self.client, "append", load.record_bytes, load.window, seconds, *batches, self.has_fsync
+        )
         return rate, p99_us
 
-    def settle(self) -> None:
+    async def settle(self) -> None:
         # The brokers delete the topics, and the kernel writes the rest back.
-        time.sleep(8)
+        await asyncio.sleep(8)
         os.sync()
 
-    def fill(self, load: Read) -> None:
-        self.client.ask("fill", load.record_bytes, load.records)
+    async def fill(self, load: Read) -> None:
+        await ask(self.client, "fill", load.record_bytes, load.records)
         for _ in range(10):
-            self.read(load)
+            await self.read(load)
 
-    def read(self, load: Read) -> float:
-        return self.client.ask("read", load.record_bytes, load.records)[0]
+    async def read(self, load: Read) -> float:
+        [seconds] = await ask(self.client, "read", load.record_bytes, load.records)
+        return seconds
 
 
 def build() -> str:
     return build_client("kafka")
 
 
-def start(processes: Processes, has_tls: bool) -> list[System]:
+async def start(supervisor: Supervisor, home: Path, has_tls: bool) -> list[System]:
     java = ["java", "-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:+AlwaysPreTouch"]
     java += ["-cp", build()]
     protocol, ports = "SSL" if has_tls else "PLAINTEXT", free_ports(4)
-    tls = create_certificate(processes) if has_tls else {}
+    tls = await create_certificate(supervisor, home) if has_tls else {}
     nodes = []
     for node, port in enumerate(ports):
         settings = {
             "node.id": node,
             "process.roles": "broker" if node else "controller",
-            "log.dirs": processes.home / f"kafka-{node}",
+            "log.dirs": home / f"kafka-{node}",
             "listeners": f"{protocol if node else 'CONTROLLER'}://127.0.0.1:{port}",
             "listener.security.protocol.map": f"CONTROLLER:PLAINTEXT,{protocol}:{protocol}",
             "inter.broker.listener.name": protocol,
             "controller.quorum.voters": f"0@127.0.0.1:{ports[0]}",
         }
-        file = processes.write_properties(f"kafka-{node}.properties", {**BROKER_SETTINGS, **settings, **tls})
+        file = write_properties(home / f"kafka-{node}.properties", {**BROKER_SETTINGS, **settings, **tls})
         tool = ["kafka.tools.StorageTool", "format", "--cluster-id", "aW5rZmFzdC1rYWZrYS1yaQ", "--config"]
-        processes.start(f"format-{node}", *java, *tool, file).wait_for_success()
-        nodes.append(processes.start(f"kafka-{node}", *java, "kafka.Kafka", file))
+        await run_tool(supervisor, f"format-{node}", *java, *tool, file)
+        nodes.append(await start_server(supervisor, f"kafka-{node}", *java, "kafka.Kafka", file))
     for process, port in zip(nodes, ports, strict=True):
-        process.wait_for_port(port)
+        await wait_for_port(process, port)
     servers = {"bootstrap.servers": ",".join(f"127.0.0.1:{port}" for port in ports[1:]), "security.protocol": protocol}
-    config = processes.write_properties("client.properties", {**servers, **tls})
-    client = processes.start("kafka-client", *java, "KafkaLoad", config, has_pipes=True)
+    config = write_properties(home / "client.properties", {**servers, **tls})
+    client = await supervisor.start("kafka-client", [*java, "KafkaLoad", config], {})
     default = Kafka("Kafka", client, has_fsync=False, can_read=True)
     # The JVMs get warm sooner without fsync, because they handle more requests.
     for load in WARM_UP:
-        default.append(load, 4)
-    default.settle()
+        await default.append(load, 4)
+    await default.settle()
     if has_tls:
         return [Kafka("Kafka with TLS and fsync", client, has_fsync=True, can_read=True)]
     return [default, Kafka("Kafka with fsync", client, has_fsync=True, can_read=False)]
 
 
-def create_certificate(processes: Processes) -> dict[str, str | Path]:
+async def create_certificate(supervisor: Supervisor, home: Path) -> dict[str, str | Path]:
     """Creates one self-signed certificate for all brokers and clients, and returns the settings that use it."""
-    certificate, key = processes.home / "certificate.pem", processes.home / "key.pem"
+    certificate, key = home / "certificate.pem", home / "key.pem"
     request = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
     names = ["-subj", "/CN=kafka", "-addext", "subjectAltName=IP:127.0.0.1"]
-    processes.start("openssl", *request, *names, "-keyout", key, "-out", certificate).wait_for_success()
+    await run_tool(supervisor, "openssl", *request, *names, "-keyout", key, "-out", certificate)
     key.write_text(key.read_text() + certificate.read_text())
     return {
         "ssl.keystore.type": "PEM",

@@ -66,18 +66,18 @@ class System:
     name: str
     can_read = False
 
-    def append(self, load: Appends, seconds: int) -> tuple[float, float] | None:
+    async def append(self, load: Appends, seconds: int) -> tuple[float, float] | None:
         """Returns the records per second, and their p99 latency in microseconds; none if the load does not apply."""
         raise NotImplementedError
 
-    def settle(self) -> None:
+    async def settle(self) -> None:
         """Lets the background work of the last loads end, so that it does not disturb the next system."""
         raise NotImplementedError
 
-    def fill(self, load: Read) -> None:
+    async def fill(self, load: Read) -> None:
         """Writes the log that the load reads."""
         raise NotImplementedError
 
-    def read(self, load: Read) -> float:
+    async def read(self, load: Read) -> float:
         """Returns the seconds that the load takes, including the time to connect."""
         raise NotImplementedError

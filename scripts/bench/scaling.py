@@ -6,17 +6,18 @@ about 3 minutes, and needs a C compiler. INKFAST is the path of the command; wit
 """
 
 import argparse
+import asyncio
 import statistics
 import subprocess
-import tempfile
 import time
 from collections import defaultdict
 from pathlib import Path
 
 from inkfast_cluster import InkfastCluster, find_inkfast
+from launcher.processes import Supervisor
 from loads import Quorums
-from processes import HERE, TARGET, Processes, note, run_script
 from report import CHART_WIDTH, COLOURS, svg, text
+from script import HERE, TARGET, note, run_script, supervise_in_new_directory
 
 ENSEMBLES = [3, 4, 5, 6, 9]
 ROUNDS = 3
@@ -31,17 +32,19 @@ PLOT_BOTTOM = 260
 Rates = dict[int, list[float]]
 
 
-def start(processes: Processes) -> InkfastCluster:
-    model = processes.home / "volume.so"
+async def start(supervisor: Supervisor, home: Path, inkfast: Path) -> InkfastCluster:
+    model = home / "volume.so"
     subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-pthread", HERE / "volume.c", "-o", model], check=True)
-    cluster = InkfastCluster(processes, find_inkfast(), bookies=0)
-    variables = [f"LD_PRELOAD={model}", f"VOLUME_SLOWDOWN={SLOWDOWN}"]
-    for number in range(max(ENSEMBLES) + 1):
-        cluster.start_bookie(f"bookie-{number}", ["--memory=32MiB", "--scrub-rate=0"], variables)
+    cluster = InkfastCluster(supervisor, home, inkfast)
+    await cluster.deploy(bookie_count=0)
+    for _ in range(max(ENSEMBLES) + 1):
+        bookie = cluster.add("bookie")
+        bookie.variables = {"LD_PRELOAD": model, "VOLUME_SLOWDOWN": SLOWDOWN}
+        await cluster.start(bookie, "--memory=32MiB", "--scrub-rate=0")
     return cluster
 
 
-def measure(cluster: InkfastCluster) -> tuple[Rates, Rates]:
+async def measure(cluster: InkfastCluster) -> tuple[Rates, Rates]:
     """Returns the rates of appends, and those of catch-up reads."""
     appends: Rates = defaultdict(list)
     reads: Rates = defaultdict(list)
@@ -50,15 +53,15 @@ def measure(cluster: InkfastCluster) -> tuple[Rates, Rates]:
         count = ENTRIES_PER_BOOKIE * ensemble // quorums.write
         megabytes = count * ENTRY_BYTES / 1e6
         began = time.monotonic()
-        ledger = cluster.write_ledger(quorums, ENTRY_BYTES, count)
+        ledger = await cluster.write_ledger(quorums, ENTRY_BYTES, count)
         appends[ensemble].append(megabytes / (time.monotonic() - began))
 
         # This evicts the ledger from the bookies' caches of 4 MiB. The pause ends their throttling of reads.
         everywhere = len(cluster.bookies)
-        cluster.write_ledger(Quorums(everywhere, everywhere, everywhere), ENTRY_BYTES, 5 << 10)
-        time.sleep(1)
+        await cluster.write_ledger(Quorums(everywhere, everywhere, everywhere), ENTRY_BYTES, 5 << 10)
+        await asyncio.sleep(1)
         began = time.monotonic()
-        cluster.run("ledger", "read", ledger, stdout=subprocess.DEVNULL)
+        await cluster.run_without_output("ledger", "read", ledger)
         reads[ensemble].append(megabytes / (time.monotonic() - began))
         note(f"{quorums}: appends {appends[ensemble][-1]:.1f} MB/s, read {reads[ensemble][-1]:.1f} MB/s")
     return appends, reads
@@ -98,11 +101,14 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--chart", type=Path, default=TARGET / "scaling.svg", help="where to write the chart")
     arguments = parser.parse_args()
-    TARGET.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=TARGET) as home, Processes(Path(home)) as processes:
-        appends, reads = measure(start(processes))
-    parts = plot("Appends", appends, 30, COLOURS[0]) + plot("Reads", reads, 30 + CHART_WIDTH // 2, COLOURS[2])
-    arguments.chart.write_text(svg(PLOT_BOTTOM + 50, parts))
+    inkfast = find_inkfast()
+
+    async def measure_and_draw(supervisor: Supervisor, home: Path) -> None:
+        appends, reads = await measure(await start(supervisor, home, inkfast))
+        parts = plot("Appends", appends, 30, COLOURS[0]) + plot("Reads", reads, 30 + CHART_WIDTH // 2, COLOURS[2])
+        arguments.chart.write_text(svg(PLOT_BOTTOM + 50, parts))
+
+    supervise_in_new_directory(measure_and_draw)
     note(f"the chart is in {arguments.chart}")
 
 

@@ -6,22 +6,24 @@ with 16 GiB of memory, Java 17 and Maven. INKFAST is the path of the command; wi
 """
 
 import argparse
+import asyncio
 import json
 import os
 import signal
 import statistics
-import subprocess
-import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import bookkeeper_cluster
+from bookkeeper_cluster import BookKeeper
 from inkfast_cluster import InkfastCluster, find_inkfast, quorum_options
+from launcher.processes import DEADLINE, Process, Supervisor
 from loads import Appends, Quorums
-from processes import TARGET, TIMEOUT, Process, Processes, note, run_script
+from peers import ask, next_response, start_server, wait_for_port
 from report import figure, rounded
+from script import note, run_script, supervise_in_new_directory
 
 BOOKIES = 6
 SHAPES = [Quorums(3, 2, 2), Quorums(5, 3, 2)]
@@ -38,90 +40,92 @@ BOOKKEEPER_DEFAULT_ADD_TIMEOUT = "5"
 class InkfastLedgers:
     """Each read and each recovery is a new process, so its time includes the connections."""
 
-    def __init__(self, processes: Processes) -> None:
-        self.cluster = InkfastCluster(processes, find_inkfast(), BOOKIES)
+    def __init__(self, cluster: InkfastCluster) -> None:
+        self.cluster = cluster
 
-    def fill(self, quorums: Quorums) -> int:
-        return self.cluster.write_ledger(quorums, ENTRY_BYTES, READ_ENTRIES)
+    async def fill(self, quorums: Quorums) -> int:
+        return await self.cluster.write_ledger(quorums, ENTRY_BYTES, READ_ENTRIES)
 
-    def read(self, ledger: int) -> None:
-        self.cluster.run("ledger", "read", ledger, stdout=subprocess.DEVNULL)
+    async def read(self, ledger: int) -> None:
+        await self.cluster.run_without_output("ledger", "read", ledger)
 
-    def crash_writer(self, quorums: Quorums) -> int:
-        writer, ledger = self._start_writer(quorums, window=1000, seconds=TIMEOUT)
-        writer.kill()
+    async def crash_writer(self, quorums: Quorums) -> int:
+        writer, ledger = await self._start_writer(quorums, window=1000, seconds=DEADLINE)
+        await writer.stop()
         return ledger
 
-    def recover(self, ledger: int) -> None:
-        self.cluster.run("ledger", "recover", ledger)
+    async def recover(self, ledger: int) -> None:
+        await self.cluster.run("ledger", "recover", ledger)
 
-    def stall_ms(self, quorums: Quorums, fault: signal.Signals) -> float:
-        writer, ledger = self._start_writer(quorums, window=1, seconds=STALL_SECONDS)
-        shown = json.loads(self.cluster.run("ledger", "show", ledger, "-o", "json"))
+    async def stall_ms(self, quorums: Quorums, fault: signal.Signals) -> float:
+        writer, ledger = await self._start_writer(quorums, window=1, seconds=STALL_SECONDS)
+        shown = await self.cluster.query("ledger", "show", ledger)
         address = shown["addresses"][shown["fragments"][-1]["bookies"][0]]
-        bookie = self.cluster.bookies[address]
-        bookie.child.send_signal(fault)
-        output, _ = writer.child.communicate(timeout=TIMEOUT)
-        writer.wait_for_success()
+        [bookie] = [bookie for bookie in self.cluster.bookies if bookie.address == address]
         if fault == signal.SIGSTOP:
-            bookie.child.send_signal(signal.SIGCONT)
+            bookie.running.kill(signal.SIGSTOP)
+            output = await writer.finish()
+            bookie.running.kill(signal.SIGCONT)
         else:
-            self.cluster.bookies.pop(address).kill()
-            self.cluster.start_bookie(bookie.log.stem)
+            await self.cluster.stop(bookie, fault)
+            output = await writer.finish()
+            # Another process may have got the old port meanwhile.
+            bookie.port = 0
+            await self.cluster.start(bookie)
         return float(json.loads(output)["latency_us"]["max"]) / 1000
 
-    def _start_writer(self, quorums: Quorums, window: int, seconds: int) -> tuple[Process, int]:
-        cluster = self.cluster
+    async def _start_writer(self, quorums: Quorums, window: int, seconds: int) -> tuple[Process, int]:
         load = [*quorum_options(quorums), f"--entry-bytes={ENTRY_BYTES}", f"--window={window}", f"--seconds={seconds}"]
-        bench = [f"--config={cluster.config}", "bench", "append", "--no-baseline", "--output=json", *load]
-        writer = cluster.processes.start("writer", cluster.command, *bench, has_pipes=True)
-        time.sleep(FAULT_DELAY)
-        [listed] = json.loads(cluster.run("ledger", "list", "--state", "open", "-o", "json"))
+        writer = await self.cluster.begin("bench", "append", "--no-baseline", "--output=json", *load)
+        await asyncio.sleep(FAULT_DELAY)
+        [listed] = await self.cluster.query("ledger", "list", "--state", "open")
         return writer, listed["ledger"]
+
+
+async def start_bookkeeper_writer(supervisor: Supervisor, cluster: BookKeeper) -> Process:
+    return await supervisor.start("bookkeeper-writer", [*cluster.client.command, BOOKKEEPER_DEFAULT_ADD_TIMEOUT], {})
 
 
 class BookKeeperLedgers:
     """One client, which is warm and connected, reads and recovers."""
 
-    def __init__(self, processes: Processes) -> None:
-        self.processes = processes
-        self.cluster = bookkeeper_cluster.start(processes, BOOKIES)
-        self.writer = self._start_client()
+    def __init__(self, supervisor: Supervisor, cluster: BookKeeper, writer: Process) -> None:
+        self.supervisor = supervisor
+        self.cluster = cluster
+        self.writer = writer
 
-    def fill(self, quorums: Quorums) -> int:
-        return int(self.cluster.client.ask("fill", quorums, ENTRY_BYTES, READ_ENTRIES)[0])
+    async def fill(self, quorums: Quorums) -> int:
+        response = await ask(self.cluster.client, "fill", quorums, ENTRY_BYTES, READ_ENTRIES)
+        return int(response[0])
 
-    def read(self, ledger: int) -> None:
-        if self.cluster.client.ask("read", ledger) != [READ_ENTRIES]:
+    async def read(self, ledger: int) -> None:
+        if await ask(self.cluster.client, "read", ledger) != [READ_ENTRIES]:
             raise RuntimeError("BookKeeper has returned fewer entries than were written")
 
-    def crash_writer(self, quorums: Quorums) -> int:
-        writer = self._start_client()
-        ledger, _ = writer.ask("write", quorums, ENTRY_BYTES, 1000, TIMEOUT)
-        time.sleep(FAULT_DELAY)
-        writer.kill()
+    async def crash_writer(self, quorums: Quorums) -> int:
+        writer = await start_bookkeeper_writer(self.supervisor, self.cluster)
+        ledger, _ = await ask(writer, "write", quorums, ENTRY_BYTES, 1000, DEADLINE)
+        await asyncio.sleep(FAULT_DELAY)
+        await writer.stop()
         return int(ledger)
 
-    def recover(self, ledger: int) -> None:
-        self.cluster.client.ask("recover", ledger)
+    async def recover(self, ledger: int) -> None:
+        await ask(self.cluster.client, "recover", ledger)
 
-    def stall_ms(self, quorums: Quorums, fault: signal.Signals) -> float:
-        port = int(self.writer.ask("write", quorums, ENTRY_BYTES, 1, STALL_SECONDS)[1])
-        time.sleep(FAULT_DELAY)
+    async def stall_ms(self, quorums: Quorums, fault: signal.Signals) -> float:
+        response = await ask(self.writer, "write", quorums, ENTRY_BYTES, 1, STALL_SECONDS)
+        port = int(response[1])
+        await asyncio.sleep(FAULT_DELAY)
         bookie = self.cluster.bookies[port]
-        bookie.child.send_signal(fault)
-        longest_us = float(self.writer.next_line())
+        bookie.kill(fault)
+        [longest_us] = await next_response(self.writer)
         if fault == signal.SIGSTOP:
-            bookie.child.send_signal(signal.SIGCONT)
+            bookie.kill(signal.SIGCONT)
         else:
-            bookie.kill()
-            self.cluster.bookies[port] = self.processes.start(bookie.log.stem, *bookie.command)
-            self.cluster.bookies[port].wait_for_port(port)
+            await bookie.wait()
+            self.cluster.bookies[port] = await start_server(self.supervisor, bookie.name, *bookie.command)
+            await wait_for_port(self.cluster.bookies[port], port)
         return longest_us / 1000
-
-    def _start_client(self) -> Process:
-        command = self.cluster.client.command
-        return self.processes.start("bookkeeper-writer", *command, BOOKKEEPER_DEFAULT_ADD_TIMEOUT, has_pipes=True)
 
 
 Ledgers = InkfastLedgers | BookKeeperLedgers
@@ -147,43 +151,44 @@ class Table:
         print(flush=True)
 
 
-def seconds_for(action: Callable[[int], None], ledger: int) -> float:
+async def seconds_for(action: Callable[[int], Awaitable[None]], ledger: int) -> float:
     start = time.monotonic()
-    action(ledger)
+    await action(ledger)
     return time.monotonic() - start
 
 
-def measure_rates(systems: list[Ledgers], rounds: int, seconds: int) -> None:
+async def measure_rates(systems: list[Ledgers], rounds: int, seconds: int) -> None:
     table = Table("Entries/s", systems)
     for system in systems * rounds:
         for size, entry_bytes, window in APPENDS:
             for quorums in SHAPES:
                 load = Appends(f"Appends of {size}, {window:,} in flight", entry_bytes, window, quorums=quorums)
-                rate, _ = system.cluster.append(load, seconds)
+                rate, _ = await system.cluster.append(load, seconds)
                 table.add(load.title, quorums, system, rate)
-        system.cluster.settle()
+        await system.cluster.settle()
     for quorums in SHAPES:
-        ledgers = {system: system.fill(quorums) for system in systems}
+        ledgers = {system: await system.fill(quorums) for system in systems}
         # The first read warms the JVMs up.
         for system in systems:
-            system.read(ledgers[system])
+            await system.read(ledgers[system])
         os.sync()
         for system in systems * rounds:
-            rate = READ_ENTRIES / seconds_for(system.read, ledgers[system])
+            rate = READ_ENTRIES / await seconds_for(system.read, ledgers[system])
             table.add("Catch-up read, 1 KiB", quorums, system, rate)
     table.print()
 
 
-def measure_failures(systems: list[Ledgers], rounds: int) -> None:
+async def measure_failures(systems: list[Ledgers], rounds: int) -> None:
     table = Table("Milliseconds", systems)
     for quorums in SHAPES:
         for system in systems * rounds:
-            seconds = seconds_for(system.recover, system.crash_writer(quorums))
+            seconds = await seconds_for(system.recover, await system.crash_writer(quorums))
             table.add("Recovery of a busy writer's ledger", quorums, system, 1000 * seconds)
     for event, fault in [("freezes", signal.SIGSTOP), ("is killed", signal.SIGKILL)]:
         for quorums in SHAPES:
             for system in systems * rounds:
-                table.add(f"Longest append when a bookie {event}", quorums, system, system.stall_ms(quorums, fault))
+                stall_ms = await system.stall_ms(quorums, fault)
+                table.add(f"Longest append when a bookie {event}", quorums, system, stall_ms)
     table.print()
 
 
@@ -194,11 +199,18 @@ def main() -> None:
     arguments = parser.parse_args()
     if arguments.rounds < 1 or arguments.seconds < 1:
         parser.error("--rounds and --seconds must be at least 1")
-    TARGET.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=TARGET) as home, Processes(Path(home)) as processes:
-        systems: list[Ledgers] = [InkfastLedgers(processes), BookKeeperLedgers(processes)]
-        measure_rates(systems, arguments.rounds, arguments.seconds)
-        measure_failures(systems, arguments.rounds)
+    inkfast = find_inkfast()
+
+    async def measure(supervisor: Supervisor, home: Path) -> None:
+        ours = InkfastCluster(supervisor, home, inkfast)
+        await ours.deploy(BOOKIES)
+        theirs = await bookkeeper_cluster.start(supervisor, home, BOOKIES)
+        writer = await start_bookkeeper_writer(supervisor, theirs)
+        systems: list[Ledgers] = [InkfastLedgers(ours), BookKeeperLedgers(supervisor, theirs, writer)]
+        await measure_rates(systems, arguments.rounds, arguments.seconds)
+        await measure_failures(systems, arguments.rounds)
+
+    supervise_in_new_directory(measure)
 
 
 if __name__ == "__main__":

@@ -124,7 +124,7 @@ class SoakCluster(Cluster):
         return member
 
     def retire(self, daemon: Daemon) -> None:
-        self.peers(daemon.kind).remove(daemon)
+        self.daemons_of(daemon.kind).remove(daemon)
         self.retired.append(daemon)
         shutil.rmtree(daemon.directory)
 

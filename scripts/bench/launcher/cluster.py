@@ -43,7 +43,7 @@ class Daemon:
 class Cluster:
     """Keeps all files in `home`. A daemon that exits without `stop` fails the run.
 
-    The daemons have the default settings. For other ones, a subclass extends `add` and `start`.
+    The daemons have the default settings. For others, pass options to `start`, or extend it and `add` in a subclass.
     """
 
     # How many seconds a command or the start of a daemon may take.
@@ -64,7 +64,7 @@ class Cluster:
     def daemons(self) -> list[Daemon]:
         return self.members + self.bookies
 
-    def peers(self, kind: Kind) -> list[Daemon]:
+    def daemons_of(self, kind: Kind) -> list[Daemon]:
         return self.members if kind == "metastore" else self.bookies
 
     def config(self, identity: str) -> Path:
@@ -81,10 +81,10 @@ class Cluster:
 
     def add(self, kind: Kind, rack: str = "") -> Daemon:
         """Adds a daemon with a name such as m1 or b1, and does not start it."""
-        peers = self.peers(kind)
-        name = f"{kind[0]}{len(peers) + len(self.retired) + 1}"
+        others = self.daemons_of(kind)
+        name = f"{kind[0]}{len(others) + len(self.retired) + 1}"
         daemon = Daemon(kind, name, self.home / name, self.certs, rack)
-        peers.append(daemon)
+        others.append(daemon)
         return daemon
 
     async def bootstrap(self) -> None:

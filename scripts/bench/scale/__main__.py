@@ -10,20 +10,21 @@ or a network namespace. The two sizes of interest are:
 """
 
 import argparse
+import asyncio
 import os
 import shutil
-import signal
-import subprocess
 import sys
 import tempfile
+from functools import partial
 from pathlib import Path
 
-from processes import TARGET, Processes, note
+from launcher.processes import Supervisor
+from script import TARGET, note, run_script, supervise
 
 import inkfast
 
 from . import tenants
-from .cluster import Cluster
+from .cluster import ScaleCluster
 from .meter import HEADER, Meter
 from .ports import Ports
 from .service import Service
@@ -52,27 +53,26 @@ def parse_arguments() -> argparse.Namespace:
     return arguments
 
 
-def measure(arguments: argparse.Namespace, home: Path) -> None:
-    logs = Path(tempfile.mkdtemp(prefix="logs-", dir=home))
-    note(f"starting the cluster, whose processes log to {logs}")
-    with Ports() as ports, Processes(logs) as processes, Meter() as meter:
-        cluster = Cluster(processes, meter, Path(os.environ["INKFAST"]), home, ports)
-        cluster.deploy(arguments.bookies)
-        with Service(cluster.grant("service", "service")) as service:
+async def measure(arguments: argparse.Namespace, supervisor: Supervisor, home: Path) -> None:
+    with Ports() as ports, Meter(supervisor) as meter:
+        cluster = ScaleCluster(supervisor, home, Path(os.environ["INKFAST"]), ports)
+        await cluster.deploy(arguments.bookies)
+        with Service(await cluster.grant("service", "service")) as service:
             log_count = arguments.ledgers // tenants.SEGMENTS_PER_LOG
             written_log_count = min(log_count, arguments.written // tenants.SEGMENTS_PER_LOG)
-            config = cluster.grant("tenants", "tenant-*")
+            config = await cluster.grant("tenants", "tenant-*")
             bench = Bench(cluster, config, log_count, written_log_count, arguments.seconds)
-            service.wait_for_append()
+            await service.wait_for_append()
             print(HEADER, flush=True)
             for name in arguments.steps:
                 meter.reset()
                 service.longest_pause = 0.0
-                result = STEPS[name](bench)
-                service.wait_for_append()
+                result = await STEPS[name](bench)
+                await service.wait_for_append()
                 print(meter.row(name, service.longest_pause, result), flush=True)
-        note(f"verified {service.verify():,} records of the writer and the standby")
-        count = tenants.verify(config, range(written_log_count), tenants.SEGMENTS_PER_LOG)
+        count = await asyncio.to_thread(service.verify)
+        note(f"verified {count:,} records of the writer and the standby")
+        count = await tenants.verify(config, range(written_log_count), tenants.SEGMENTS_PER_LOG)
         note(f"verified {count:,} records of the other logs")
 
 
@@ -80,19 +80,18 @@ def main() -> None:
     arguments = parse_arguments()
     if arguments.dir:
         arguments.dir.mkdir(parents=True, exist_ok=True)
-        measure(arguments, arguments.dir.resolve())
-        return
-    TARGET.mkdir(parents=True, exist_ok=True)
-    home = Path(tempfile.mkdtemp(prefix="scale-", dir=TARGET))
-    measure(arguments, home)
+        home = arguments.dir.resolve()
+    else:
+        home = Path(tempfile.mkdtemp(prefix="scale-", dir=TARGET))
+    logs = Path(tempfile.mkdtemp(prefix="logs-", dir=home))
+    try:
+        supervise(partial(measure, arguments), home, logs)
+    except inkfast.Error as error:
+        sys.exit(f"error: {error}")
     # After a failure, the directory remains for the diagnosis.
-    shutil.rmtree(home)
+    if not arguments.dir:
+        shutil.rmtree(home)
 
 
 if __name__ == "__main__":
-    # The exception ends the servers.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    try:
-        main()
-    except (OSError, RuntimeError, subprocess.SubprocessError, inkfast.Error) as error:
-        sys.exit(f"error: {error}")
+    run_script(main)

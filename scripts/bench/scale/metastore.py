@@ -1,5 +1,6 @@
 """A minimal admin client of the metastore. The field numbers are those of metastore/src/messages.proto."""
 
+import asyncio
 import importlib
 import io
 import os
@@ -9,9 +10,10 @@ import struct
 import time
 from pathlib import Path
 
-from processes import TIMEOUT, note
+from launcher.processes import DEADLINE
+from script import note
 
-from .cluster import Cluster
+from .cluster import ScaleCluster
 
 PROTOCOL_VERSION = 3
 WRITES_PER_TRANSACTION = 1000
@@ -87,10 +89,10 @@ class Connection:
         return self._read(length - 1)
 
     def _read(self, count: int) -> bytes:
-        deadline = time.monotonic() + TIMEOUT
+        deadline = time.monotonic() + DEADLINE
         while len(self._received) < count:
             if time.monotonic() > deadline:
-                raise RuntimeError(f"the metastore has not responded for {TIMEOUT} s")
+                raise RuntimeError(f"the metastore has not responded for {DEADLINE} s")
             self._exchange_datagrams()
         data = self._received[:count]
         self._received = self._received[count:]
@@ -114,35 +116,36 @@ class Connection:
 
 
 class Metastore:
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ScaleCluster) -> None:
         self._cluster = cluster
         self._connection: Connection | None = None
 
-    def allocate_ledgers(self, count: int) -> range:
-        allocated = self._call([nested(5, nested(1, b"ledgers") + integer(2, count))], expected_field=4)
+    async def allocate_ledgers(self, count: int) -> range:
+        allocated = await self._call([nested(5, nested(1, b"ledgers") + integer(2, count))], expected_field=4)
         # The range's length and the tag of its start come first. The start is present, because ledger 0 exists.
         allocated.read(2)
         start = read_varint(allocated)
         return range(start, start + count)
 
-    def put(self, values: dict[str, bytes]) -> None:
+    async def put(self, values: dict[str, bytes]) -> None:
         """Writes keys in concurrent transactions, and waits for all of them."""
         writes = [nested(2, nested(1, key.encode()) + nested(2, nested(1, values[key]))) for key in sorted(values)]
         transactions = []
         for start in range(0, len(writes), WRITES_PER_TRANSACTION):
             transactions.append(nested(4, b"".join(writes[start : start + WRITES_PER_TRANSACTION])))
-        self._call(transactions, expected_field=3)
+        await self._call(transactions, expected_field=3)
 
-    def _call(self, bodies: list[bytes], expected_field: int) -> io.BytesIO:
+    async def _call(self, bodies: list[bytes], expected_field: int) -> io.BytesIO:
         """Repeats the requests, with the same ids, if the leader changes."""
         requests = [body + nested(15, os.urandom(16)) for body in bodies]
         for _ in range(TRIES_MAX):
             try:
                 if self._connection is None:
-                    self._connection = Connection(self._cluster.leader().address, self._cluster.certs)
-                return self._connection.call(requests, expected_field)
+                    leader = await self._cluster.leader()
+                    self._connection = await asyncio.to_thread(Connection, leader.address, self._cluster.certs)
+                return await asyncio.to_thread(self._connection.call, requests, expected_field)
             except ConnectionError as error:
                 note(f"connecting to the leader again: {error}")
                 self._connection = None
-                time.sleep(3)
+                await asyncio.sleep(3)
         raise RuntimeError(f"a request to the metastore has failed {TRIES_MAX} times")

@@ -3,11 +3,10 @@
 import os
 import threading
 import time
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
-from processes import Process
+from launcher.processes import Process, Supervisor
 
 Kind = Literal["metastore", "bookie", "command"]
 KINDS: tuple[Kind, ...] = ("metastore", "bookie", "command")
@@ -18,11 +17,14 @@ HEADER = (
 )
 
 
-@dataclass
-class Metered:
-    kind: Kind
-    process: Process
-    cpu_seconds: float = 0.0
+def kind_of(process: Process) -> Kind:
+    match process.command:
+        case [_, "start", "metastore", *_]:
+            return "metastore"
+        case [_, "start", "bookie", *_]:
+            return "bookie"
+        case _:
+            return "command"
 
 
 def loopback_bytes() -> int:
@@ -34,8 +36,12 @@ def loopback_bytes() -> int:
 
 
 class Meter:
-    def __init__(self) -> None:
-        self._metered: list[Metered] = []
+    """Samples in a thread, because the tenants' client keeps the event loop busy."""
+
+    def __init__(self, supervisor: Supervisor) -> None:
+        self._supervisor = supervisor
+        # The CPU time of each process at its latest sample.
+        self._sampled_seconds: dict[Process, float] = {}
         self._lock = threading.Lock()
         self._stopped = threading.Event()
         self.reset()
@@ -46,10 +52,6 @@ class Meter:
 
     def __exit__(self, *_: object) -> None:
         self._stopped.set()
-
-    def add(self, kind: Kind, process: Process) -> None:
-        with self._lock:
-            self._metered.append(Metered(kind, process))
 
     def reset(self) -> None:
         with self._lock:
@@ -73,16 +75,18 @@ class Meter:
 
     def _sample(self) -> None:
         with self._lock:
-            for metered in list(self._metered):
+            for process in self._supervisor.processes:
+                if not process.is_running:
+                    continue
                 try:
-                    stat = Path(f"/proc/{metered.process.child.pid}/stat").read_text()
+                    stat = Path(f"/proc/{process.child.pid}/stat").read_text()
                 except (FileNotFoundError, ProcessLookupError):
-                    self._metered.remove(metered)
                     continue
                 # The numbers are those of proc(5): 14 is utime, 15 is stime, and 24 is rss.
                 fields = dict(enumerate(stat.rpartition(")")[2].split(), start=3))
                 cpu_seconds = (int(fields[14]) + int(fields[15])) / os.sysconf("SC_CLK_TCK")
                 resident_bytes = int(fields[24]) * os.sysconf("SC_PAGE_SIZE")
-                self._cpu_seconds[metered.kind] += cpu_seconds - metered.cpu_seconds
-                self._peak_bytes[metered.kind] = max(self._peak_bytes[metered.kind], resident_bytes)
-                metered.cpu_seconds = cpu_seconds
+                kind = kind_of(process)
+                self._cpu_seconds[kind] += cpu_seconds - self._sampled_seconds.get(process, 0.0)
+                self._peak_bytes[kind] = max(self._peak_bytes[kind], resident_bytes)
+                self._sampled_seconds[process] = cpu_seconds

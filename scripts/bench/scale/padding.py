@@ -34,13 +34,13 @@ def log_metadata(ledgers: range, now_ms: int) -> bytes:
     return versions + log_id + epoch + segments
 
 
-def create_logs(metastore: Metastore, numbers: range, racks: list[list[str]]) -> None:
+async def create_logs(metastore: Metastore, numbers: range, racks: list[list[str]]) -> None:
     """`racks` has the ids of the bookies in each of the three racks."""
     bookie_fields = {bookie: nested(17, UUID(bookie).bytes) for rack in racks for bookie in rack}
     now_ms = int(time.time() * 1000)
     for start in range(0, len(numbers), LOGS_PER_BATCH):
         batch = numbers[start : start + LOGS_PER_BATCH]
-        allocated = metastore.allocate_ledgers(len(batch) * EMPTY_SEGMENTS)
+        allocated = await metastore.allocate_ledgers(len(batch) * EMPTY_SEGMENTS)
         ledger_keys = {}
         later_keys = {}
         for index, number in enumerate(batch):
@@ -56,5 +56,5 @@ def create_logs(metastore: Metastore, numbers: range, racks: list[list[str]]) ->
                 ledger_keys[f"namespaces/default/{ledger:016}"] = b""
             later_keys[f"logs/{log_name(number)}:"] = log_metadata(ledgers, now_ms)
         # A replica counts as verified if its key is newer than the ledger.
-        metastore.put(ledger_keys)
-        metastore.put(later_keys)
+        await metastore.put(ledger_keys)
+        await metastore.put(later_keys)

@@ -1,15 +1,16 @@
-"""The addresses of the daemons, whose ports the system picks."""
+"""The ports of the daemons, which the system picks."""
 
 import contextlib
 import errno
 import socket
 from pathlib import Path
 
+HOST = "127.0.0.2"
 TRIES_MAX = 100
 
 
 class Ports(contextlib.ExitStack):
-    """Holds each port on 127.0.0.1 until the end, while its daemon listens on 127.0.0.2.
+    """Holds each port on 127.0.0.1 until the end, while its daemon listens on `HOST`.
 
     The system then gives the port to no client, even while the daemon is down.
     """
@@ -18,12 +19,12 @@ class Ports(contextlib.ExitStack):
         super().__init__()
         self._reserved: dict[Path, int] = {}
 
-    def address(self, file: Path) -> str:
+    def reserve(self, file: Path) -> int:
         """Reserves a port for UDP and TCP. `file` keeps its number for the next run with the same cluster."""
         if file not in self._reserved:
             self._reserved[file] = self._reserve(int(file.read_text())) if file.exists() else self._reserve_any()
             file.write_text(str(self._reserved[file]))
-        return f"127.0.0.2:{self._reserved[file]}"
+        return self._reserved[file]
 
     def _reserve_any(self) -> int:
         for _ in range(TRIES_MAX):

@@ -6,7 +6,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from processes import note
+from script import note
 
 import inkfast
 
@@ -62,17 +62,17 @@ class Service:
                     self._confirmed_at = now
                     self._confirmed.append((position, record))
 
-    def wait_for_append(self) -> None:
+    async def wait_for_append(self) -> None:
         count = len(self._confirmed)
 
-        def has_appended() -> bool:
+        async def has_appended() -> bool:
             for candidate in self._candidates:
                 if candidate.done():
                     # This raises the error that has ended the candidate.
                     candidate.result()
             return len(self._confirmed) > count
 
-        wait_until("an append", has_appended)
+        await wait_until("an append", has_appended)
 
     def verify(self) -> int:
         """Checks that each confirmed record is at its position, and returns their number."""

@@ -5,12 +5,13 @@ import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from processes import TIMEOUT, note
+from launcher.processes import DEADLINE
+from script import note
 
 import inkfast
 import inkfast.aio
 
-from .cluster import DEADLINE
+from .cluster import LONG_DEADLINE
 
 SEGMENTS_PER_LOG = 100
 RECORD_BYTES = 1024
@@ -28,7 +29,7 @@ def record_at(log: inkfast.aio.Log, position: int) -> bytes:
     return f"{log.name} {position}".encode().ljust(RECORD_BYTES)
 
 
-def sum_over_logs(config: Path, numbers: range, visit: Callable[[inkfast.aio.Log], Awaitable[int]]) -> int:
+async def sum_over_logs(config: Path, numbers: range, visit: Callable[[inkfast.aio.Log], Awaitable[int]]) -> int:
     """Visits the logs with these numbers concurrently, and adds up the results."""
     remaining = iter(numbers)
 
@@ -38,15 +39,12 @@ def sum_over_logs(config: Path, numbers: range, visit: Callable[[inkfast.aio.Log
             total += await visit(client.log(log_name(number)))
         return total
 
-    async def run() -> int:
-        # This client saturates the machine, so it must not take a slow server for a failed one.
-        async with await inkfast.aio.connect(config, add_deadline=60, metastore_deadline=TIMEOUT) as client:
-            return sum(await asyncio.gather(*(work(client) for _ in range(LOGS_IN_FLIGHT))))
-
-    return asyncio.run(run())
+    # This client saturates the machine, so it must not take a slow server for a failed one.
+    async with await inkfast.aio.connect(config, add_deadline=60, metastore_deadline=DEADLINE) as client:
+        return sum(await asyncio.gather(*(work(client) for _ in range(LOGS_IN_FLIGHT))))
 
 
-def fill(config: Path, numbers: range, record_count: int) -> int:
+async def fill(config: Path, numbers: range, record_count: int) -> int:
     """Adds segments until each of these logs has this many records. Returns how many it has added."""
 
     async def fill_log(log: inkfast.aio.Log) -> int:
@@ -55,7 +53,7 @@ def fill(config: Path, numbers: range, record_count: int) -> int:
         except inkfast.NotFound:
             start = 0
         end = start
-        deadline = time.monotonic() + DEADLINE
+        deadline = time.monotonic() + LONG_DEADLINE
         while end < record_count:
             try:
                 async with await log.take_over() as writer:
@@ -70,10 +68,10 @@ def fill(config: Path, numbers: range, record_count: int) -> int:
                 await asyncio.sleep(1)
         return end - start
 
-    return sum_over_logs(config, numbers, fill_log)
+    return await sum_over_logs(config, numbers, fill_log)
 
 
-def count_existing(config: Path, numbers: range) -> int:
+async def count_existing(config: Path, numbers: range) -> int:
     async def count(log: inkfast.aio.Log) -> int:
         try:
             await log.first()
@@ -81,19 +79,19 @@ def count_existing(config: Path, numbers: range) -> int:
             return 0
         return 1
 
-    return sum_over_logs(config, numbers, count)
+    return await sum_over_logs(config, numbers, count)
 
 
-def expiring_segments(config: Path, log_count: int) -> int:
+async def expiring_segments(config: Path, log_count: int) -> int:
     """Returns how many segments the first tenant has, apart from the last one of each log."""
 
     async def count(log: inkfast.aio.Log) -> int:
         return (await log.info()).segments - 1
 
-    return sum_over_logs(config, range(0, log_count, TENANTS), count)
+    return await sum_over_logs(config, range(0, log_count, TENANTS), count)
 
 
-def verify(config: Path, numbers: range, record_count: int) -> int:
+async def verify(config: Path, numbers: range, record_count: int) -> int:
     """Checks that these logs have all records that have not expired, and returns their number."""
 
     async def verify_log(log: inkfast.aio.Log) -> int:
@@ -103,4 +101,4 @@ def verify(config: Path, numbers: range, record_count: int) -> int:
             raise RuntimeError(f"log {log.name} has other records than were written")
         return len(expected)
 
-    return sum_over_logs(config, numbers, verify_log)
+    return await sum_over_logs(config, numbers, verify_log)
