@@ -20,10 +20,10 @@ use uuid::Uuid;
 use self::shared_blocks::SharedBlocks;
 use super::buffer::{AlignedBuffer, HugeBuffer};
 use super::error::JournalError;
+use super::file::Segment;
 use super::position::{JournalPosition, RecordLocation, SegmentNumber};
 use super::read_throttle::{LONG_READS_MAX, ReadKind, ReadThrottle};
 use super::record::{self, HEADER_BYTES, RecordHeader};
-use super::segment::Segment;
 use super::tail_cache::TailCache;
 
 mod shared_blocks;

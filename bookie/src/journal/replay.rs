@@ -14,14 +14,14 @@ use uuid::Uuid;
 use super::buffer::AlignedBuffer;
 use super::corruption::{JournalCorruption, ReplayReport, TornTail};
 use super::error::JournalError;
+use super::file::{self, Segment, SegmentWithList};
+use super::file_header::SegmentEnds;
 use super::limits::APPEND_BYTES_MAX;
 use super::position::{JournalPosition, RecordLocation, SegmentNumber};
 use super::record::{FLAG_LAST, KIND_DROPPED, RecordHeader};
 use super::scan::{ScannedRecord, SegmentScan};
-use super::segment::{self, Segment, SegmentWithList};
-use super::segment_header::SegmentEnds;
-use super::segment_writer::{JournalSettings, SegmentWriter};
 use super::spares;
+use super::writer::{JournalSettings, SegmentWriter};
 
 /// The starting point of a replay. Earlier records are already in the index.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub fn newest_readable_segment(
     disk: &dyn Disk,
     journal: Uuid,
 ) -> Result<Option<ReplayStart>, JournalError> {
-    for &number in segment::list(disk)?.iter().rev() {
+    for &number in file::list(disk)?.iter().rev() {
         let Some(opened) = Segment::open_with_list(disk, journal, number)? else { continue };
         let SegmentWithList { segment, earlier } = opened;
         let mut scan = SegmentScan::new(&segment, None)?;
@@ -70,7 +70,7 @@ pub fn open(
     start: Option<&ReplayStart>,
     visit: &mut VisitRecord<'_>,
 ) -> Result<(SegmentWriter, ReplayReport), JournalError> {
-    let present = segment::list(&*disk)?;
+    let present = file::list(&*disk)?;
     let &last = present.last().ok_or(JournalError::NoSegment)?;
     let first_replayed = start.map_or(SegmentNumber::FIRST, |start| start.position.segment);
 
@@ -317,7 +317,7 @@ impl Replay<'_, '_> {
         let file = disk.open(&number.to_string()).map_err(JournalError::io("open", number))?;
         let end = match known_end {
             Some(end) => end,
-            None => segment::file_bytes(&*file, number)?,
+            None => file::file_bytes(&*file, number)?,
         };
         // We report the segment even if it is empty, which `note_corruption` would skip.
         self.report.corruptions.push(JournalCorruption::Range {

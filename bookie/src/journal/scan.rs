@@ -9,10 +9,10 @@ use inkfast_disk::BLOCK_BYTES;
 
 use super::buffer::AlignedBuffer;
 use super::error::JournalError;
+use super::file::{self, Segment};
 use super::position::{RecordLocation, SegmentNumber};
 use super::reader::{ReadError, Reader};
 use super::record::{self, ALIGNMENT, RecordHeader};
-use super::segment::{self, Segment};
 
 /// The bytes that are read with one access.
 const WINDOW_BYTES: usize = 1 << 20;
@@ -107,7 +107,7 @@ pub(super) struct SegmentScan<'a> {
 impl<'a> SegmentScan<'a> {
     /// Creates a scan up to the known end of the records, or else to the end of the file.
     pub(super) fn new(segment: &'a Segment, known_end: Option<u32>) -> Result<Self, JournalError> {
-        let len = segment::file_bytes(&*segment.file, segment.number)?;
+        let len = file::file_bytes(&*segment.file, segment.number)?;
         let len = known_end.map_or(len, |end| end.min(len));
         let window = AlignedBuffer::zeros(0);
         Ok(Self { segment, len, read_ahead_until: len, window, window_range: 0..0 })

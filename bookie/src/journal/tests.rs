@@ -9,15 +9,15 @@ use smallvec::smallvec;
 use uuid::Uuid;
 
 use super::record::BatchId;
-use super::segment_writer::CommitOutcome;
+use super::writer::CommitOutcome;
 use super::*;
 
 mod corruption;
+mod files;
 mod power_loss;
 mod queue;
 mod reader;
 mod scan;
-mod segments;
 mod torn_tail;
 mod zero_fill;
 

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::append::{Append, DurableBatch};
 use super::queue::{Appender, Completions, Queue};
-use super::segment_writer::{CommitOutcome, SegmentWriter};
+use super::writer::{CommitOutcome, SegmentWriter};
 
 /// How long a batch is retried. There is no limit while disk space, file descriptors or memory are
 /// short.

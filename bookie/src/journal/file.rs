@@ -8,10 +8,10 @@ use uuid::Uuid;
 
 use super::buffer::AlignedBuffer;
 use super::error::JournalError;
+use super::file_header::{FORMATS, ParsedHeader, SegmentEnds, SegmentHeader};
 use super::limits::SEGMENT_BYTES_MAX;
 use super::position::SegmentNumber;
 use super::record::{self, ChecksumSeed};
-use super::segment_header::{FORMATS, ParsedHeader, SegmentEnds, SegmentHeader};
 use super::spares;
 
 /// An open segment with a valid header.

@@ -16,11 +16,11 @@ use uuid::Uuid;
 use super::append::{Append, DurableAppend, DurableBatch};
 use super::batch_memory::{BatchBuffer, BatchMemory};
 use super::error::JournalError;
+use super::file::{PrepareError, Segment};
+use super::file_header::SegmentEnds;
 use super::limits::SEGMENT_BYTES_MAX;
 use super::position::{JournalPosition, RecordLocation, SegmentNumber};
 use super::record::{self, BatchId, FLAG_LAST, KIND_DROPPED, RecordHeader};
-use super::segment::{PrepareError, Segment};
-use super::segment_header::SegmentEnds;
 use super::spares;
 use super::zero_fill::ZeroFill;
 
