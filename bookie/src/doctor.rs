@@ -30,7 +30,7 @@ mod tests;
 
 pub use listing::{ListedRecord, RecordContent, dump, entries_on, records};
 use offline_directory::{INDEX_CACHE_BYTES, OfflineDirectory};
-pub use report::{IndexReport, Problem, Report, SegmentReport};
+pub use report::{IndexReport, JournalFileReport, Problem, Report};
 
 /// The result of [`rebuild_index`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ pub async fn rebuild_index(dir: &Path) -> Result<RebuildReport, Error> {
                    rebuild would lose information";
         return Err(Error::directory(dir, why));
     }
-    if report.segments.is_empty() {
+    if report.journal_files.is_empty() {
         return Err(Error::directory(dir, "there is no journal to rebuild the index from"));
     }
 

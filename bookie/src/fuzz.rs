@@ -21,18 +21,22 @@ use uuid::Uuid;
 use crate::directories::identity::{self, BookieIdentity, DirectoryIdentity};
 use crate::index::{self, Checkpoint, Index, IndexError};
 use crate::journal::{
-    self, JournalPosition, JournalSettings, Reader, RecordLocation, ScanItem, SegmentNumber,
+    self, JournalFileNumber, JournalPosition, JournalSettings, Reader, RecordLocation, ScanItem,
 };
 use crate::record;
 
 const JOURNAL: Uuid = Uuid::from_u128(9);
-const SEGMENT: SegmentNumber = SegmentNumber::FIRST;
+const JOURNAL_FILE: JournalFileNumber = JournalFileNumber::FIRST;
 
 /// Takes bytes, and returns the values that were read from them, formatted.
 type Target = fn(&[u8]) -> BTreeSet<String>;
 
-const TARGETS: [(&str, Target); 4] =
-    [("segment", segment), ("index", index), ("payload", payload), ("identity", identity)];
+const TARGETS: [(&str, Target); 4] = [
+    ("journal_file", journal_file),
+    ("index", index),
+    ("payload", payload),
+    ("identity", identity),
+];
 
 fn disk_with(name: &str, bytes: &[u8]) -> Arc<MemoryDisk> {
     let disk = MemoryDisk::new();
@@ -47,9 +51,9 @@ fn bytes_of(disk: &MemoryDisk, name: &str) -> Vec<u8> {
     bytes
 }
 
-/// Scans and opens a journal whose only segment has these bytes.
-fn segment(bytes: &[u8]) -> BTreeSet<String> {
-    let disk = disk_with(&SEGMENT.to_string(), bytes);
+/// Scans and opens a journal whose only file has these bytes.
+fn journal_file(bytes: &[u8]) -> BTreeSet<String> {
+    let disk = disk_with(&JOURNAL_FILE.to_string(), bytes);
     let mut read = BTreeSet::new();
     let mut note = |location: RecordLocation, kind: u8, payload: &[u8]| {
         read.insert(format!("{location:?} {kind} {payload:?}"));
@@ -63,9 +67,9 @@ fn segment(bytes: &[u8]) -> BTreeSet<String> {
                 note(location, kind, payload);
             }
         };
-        from = reader.scan(SEGMENT, offset..end, 1 << 20, &mut visit).unwrap_or(None);
+        from = reader.scan(JOURNAL_FILE, offset..end, 1 << 20, &mut visit).unwrap_or(None);
     }
-    let settings = JournalSettings { journal: JOURNAL, segment_bytes_max: 1 << 20 };
+    let settings = JournalSettings { journal: JOURNAL, file_bytes_max: 1 << 20 };
     let opened = journal::open(disk, settings, None, &mut |location, kind, payload| {
         note(location, kind, payload);
         Ok(())
@@ -81,7 +85,7 @@ fn index(bytes: &[u8]) -> BTreeSet<String> {
         let index = Index::open(&*disk, JOURNAL, 1 << 20)?;
         let mut read = BTreeSet::new();
         read.insert(format!("{:?} {:?}", index.replay_start()?, index.omission()?));
-        read.insert(format!("{:?}", index.segments()?));
+        read.insert(format!("{:?}", index.journal_files()?));
         read.insert(format!("{:?}", index.ledgers(None, 1000)?));
         index.for_each_location(None, 1000, &mut |ledger, entry, location| {
             read.insert(format!("{ledger} {entry} {location:?}"));
@@ -114,10 +118,10 @@ fn an_entry(id: u64) -> Entry {
     Entry::encode(header, format!("payload {id}").as_bytes())
 }
 
-fn a_segment() -> Vec<u8> {
+fn a_journal_file() -> Vec<u8> {
     let disk = Arc::new(MemoryDisk::new());
     journal::create(&*disk, JOURNAL).unwrap();
-    let settings = JournalSettings { journal: JOURNAL, segment_bytes_max: 1 << 20 };
+    let settings = JournalSettings { journal: JOURNAL, file_bytes_max: 1 << 20 };
     let (tail, _) = journal::open(disk.clone(), settings, None, &mut |_, _, _| Ok(())).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
@@ -131,7 +135,7 @@ fn a_segment() -> Vec<u8> {
             assert!(completions.next().await.unwrap().is_some());
         }
     });
-    bytes_of(&disk, &SEGMENT.to_string())
+    bytes_of(&disk, &JOURNAL_FILE.to_string())
 }
 
 fn an_index() -> Vec<u8> {
@@ -139,12 +143,12 @@ fn an_index() -> Vec<u8> {
     let ledger = LedgerId::new(7).unwrap();
     let location = |id: u64| {
         let offset = u32::try_from(id).unwrap() * 64 + 4096;
-        (EntryId::new(id), RecordLocation { segment: SEGMENT, offset, payload_bytes: 40 }.into())
+        (EntryId::new(id), RecordLocation { file: JOURNAL_FILE, offset, payload_bytes: 40 }.into())
     };
     let checkpoint = Checkpoint {
-        position: JournalPosition { segment: SEGMENT, offset: 1 << 20, sequence: 3 },
-        segments: [(SEGMENT, 1 << 20)].into(),
-        verified: [(SEGMENT, 77)].into(),
+        position: JournalPosition { file: JOURNAL_FILE, offset: 1 << 20, sequence: 3 },
+        journal_files: [(JOURNAL_FILE, 1 << 20)].into(),
+        verified: [(JOURNAL_FILE, 77)].into(),
         omission: None,
         corrupt: BTreeSet::new(),
         ledgers: [(ledger, index::StoredLedger { fenced: true, ..Default::default() })].into(),
@@ -222,7 +226,7 @@ fn run_changed(
 
 #[test]
 fn the_unchanged_examples_are_read_completely() {
-    assert_eq!(segment(&a_segment()).len(), 12);
+    assert_eq!(journal_file(&a_journal_file()).len(), 12);
     assert_eq!(index(&an_index()).len(), 603);
     assert_eq!(payload(&a_payload()).len(), 1);
     assert_eq!(identity(&an_identity()).len(), 1);
@@ -239,16 +243,16 @@ proptest! {
 
     #[test]
     fn random_bytes_after_a_valid_header_are_no_records(bytes in vec(any::<u8>(), 0..20_000)) {
-        let mut whole = a_segment();
+        let mut whole = a_journal_file();
         whole.truncate(BLOCK_BYTES);
         whole.extend(bytes);
-        prop_assert_eq!(segment(&whole).len(), 0);
+        prop_assert_eq!(journal_file(&whole).len(), 0);
     }
 
     #[test]
-    fn a_changed_segment_shows_only_written_records(changes in changes()) {
-        let (_, read) = run_changed(segment, a_segment(), changes);
-        prop_assert!(read.is_subset(&segment(&a_segment())));
+    fn a_changed_journal_file_shows_only_written_records(changes in changes()) {
+        let (_, read) = run_changed(journal_file, a_journal_file(), changes);
+        prop_assert!(read.is_subset(&journal_file(&a_journal_file())));
     }
 
     #[test]

@@ -23,7 +23,7 @@ use inkfast_protocol::{EntryId, LedgerId};
 use redb::ReadableTable;
 use uuid::Uuid;
 
-use crate::journal::{ReplayStart, SegmentNumber};
+use crate::journal::{JournalFileNumber, ReplayStart};
 
 mod checkpoint;
 mod database;
@@ -38,7 +38,7 @@ mod rows;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use checkpoint::{Checkpoint, SegmentInfo, StoredLedger};
+pub(crate) use checkpoint::{Checkpoint, JournalFileInfo, StoredLedger};
 use database::IndexDatabase;
 pub(crate) use error::IndexError;
 use live_bytes::LiveBytesDelta;
@@ -47,7 +47,7 @@ use location_rows::LOCATIONS;
 pub(crate) use lookups::Lookups;
 pub(crate) use omission::IndexOmission;
 use pages::Pages;
-use rows::{LEDGERS, META, SEGMENTS};
+use rows::{JOURNAL_FILES, LEDGERS, META};
 
 pub(crate) const FILE: &str = "index.redb";
 /// The name of a new index until it is complete.
@@ -96,7 +96,7 @@ impl Index {
         database.write(has_runs, |tables| {
             // Opening a table creates it.
             tables.open_table(META)?;
-            tables.open_table(SEGMENTS)?;
+            tables.open_table(JOURNAL_FILES)?;
             tables.open_table(LEDGERS)?;
             tables.open_table(LOCATIONS)?;
             Ok(())
@@ -114,14 +114,14 @@ impl Index {
     }
 
     /// Brings the index forward. When this returns, the whole checkpoint is durable; after an
-    /// error, either all of it or nothing. Returns the new rows of the segments.
+    /// error, either all of it or nothing. Returns the new rows of the journal files.
     ///
     /// Refuses a position before the present one. Memory is bounded by the length of the
     /// checkpoint.
     pub(crate) fn commit(
         &self,
         checkpoint: &Checkpoint,
-    ) -> Result<BTreeMap<SegmentNumber, SegmentInfo>, IndexError> {
+    ) -> Result<BTreeMap<JournalFileNumber, JournalFileInfo>, IndexError> {
         // A packed location is that of a run. Storing one raises the file's format version.
         let mut locations = checkpoint.entries.values().flatten();
         let has_runs = locations.any(|(_, location)| location.is_packed());
@@ -138,11 +138,11 @@ impl Index {
             rows::set_position(&mut meta, checkpoint.position)?;
             omission::set_omission(&mut meta, checkpoint.omission)?;
 
-            // We write the rows of ledgers and entries before those of segments, because they determine how the live
-            // bytes of each segment change.
+            // We write the rows of ledgers and entries before those of journal files, because they determine how the
+            // live bytes of each file change.
             let mut delta = LiveBytesDelta::default();
-            for segment in &checkpoint.corrupt {
-                delta.pin_corrupt(*segment);
+            for number in &checkpoint.corrupt {
+                delta.pin_corrupt(*number);
             }
             let mut ledgers = tables.open_table(LEDGERS)?;
             for (id, ledger) in &checkpoint.ledgers {
@@ -165,7 +165,7 @@ impl Index {
                     location_rows::insert(&mut location_table, *ledger, entries, &mut delta)?;
                 }
             }
-            rows::set_segments(&mut tables.open_table(SEGMENTS)?, checkpoint, &delta)
+            rows::set_journal_files(&mut tables.open_table(JOURNAL_FILES)?, checkpoint, &delta)
         })
     }
 
@@ -177,10 +177,10 @@ impl Index {
     /// Returns the position up to which the index knows the journal; none before the first checkpoint.
     pub(crate) fn replay_start(&self) -> Result<Option<ReplayStart>, IndexError> {
         self.0.read(|tables| {
-            let segments = rows::segments(&tables.open_table(SEGMENTS)?)?;
-            let segments = segments.into_iter().map(|(it, info)| (it, info.bytes)).collect();
+            let journal_files = rows::journal_files(&tables.open_table(JOURNAL_FILES)?)?;
+            let files = journal_files.into_iter().map(|(it, info)| (it, info.bytes)).collect();
             let position = rows::position(&tables.open_table(META)?)?;
-            Ok(position.map(|position| ReplayStart { position, segments }))
+            Ok(position.map(|position| ReplayStart { position, files }))
         })
     }
 
@@ -189,9 +189,11 @@ impl Index {
         self.0.read(|tables| omission::omission(&tables.open_table(META)?))
     }
 
-    /// Returns the segments that existed at the index's position.
-    pub(crate) fn segments(&self) -> Result<BTreeMap<SegmentNumber, SegmentInfo>, IndexError> {
-        self.0.read(|tables| rows::segments(&tables.open_table(SEGMENTS)?))
+    /// Returns the journal files that existed at the index's position.
+    pub(crate) fn journal_files(
+        &self,
+    ) -> Result<BTreeMap<JournalFileNumber, JournalFileInfo>, IndexError> {
+        self.0.read(|tables| rows::journal_files(&tables.open_table(JOURNAL_FILES)?))
     }
 
     /// Returns false if a ledger is newer than all in the index. Unlike a lookup, this never waits for the disk.

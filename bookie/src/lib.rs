@@ -32,10 +32,10 @@
 //! more for the largest records.
 //!
 //! # Files
-//! * `log-<number>` is a journal segment, of up to 256 MiB. Small entries that a writer appends together are stored as
+//! * `log-<number>` is a journal file, of up to 256 MiB. Small entries that a writer appends together are stored as
 //!   one *run* with one checksum, so a read reads the whole run, and corruption affects all its entries. A run of
 //!   a striped ledger has at most Qw entries.
-//! * `spare-*` is one of up to two freed segments, which are kept because overwriting is faster.
+//! * `spare-*` is one of up to two dropped journal files, which are kept because overwriting is faster.
 //! * `bookie` and `bookie.copy` hold the bookie's identity. Either is sufficient.
 //! * `.mirror`, in one of the directories, is a copy of the metadata. The bookie rewrites it at each start, and when it
 //!   has tripled in size. `.mirror.at-<revision>` is a mirror that was set aside, until the next recovery.
@@ -82,17 +82,16 @@
 //! 1. Garbage collection in `cluster` learns from the metastore which ledgers were deleted. The
 //!    ledger's store writes a *tombstone*, and from then on neither returns nor accepts its
 //!    entries.
-//! 2. The index counts the live bytes of each journal segment. *Compaction* selects segments that
+//! 2. The index counts the live bytes of each journal file. *Compaction* selects those that
 //!    are less than half live, and copies their live records to the end of the journal, sorted by
 //!    ledger and at a limited rate.
-//! 3. A segment without live records is dropped after the next checkpoint, and its file is reused
-//!    for a new segment.
+//! 3. A journal file without live records is dropped after the next checkpoint, and is reused under a new number.
 //!
 //! Tombstones are never removed, because an add may arrive late.
 //!
-//! While free disk space is low, the files of dropped segments are deleted instead of reused.
-//! Compaction then selects every segment that is more than a quarter dead, even the active one, if
-//! its live records fit into the free space. Small disks use small segments, so they usually fit.
+//! While free disk space is low, dropped journal files are deleted instead of reused.
+//! Compaction then selects every journal file that is more than a quarter dead, even the active one, if
+//! its live records fit into the free space. Small disks use small files, so they usually fit.
 //!
 //! # Re-replication
 //! Bookies repair under-replicated ledgers without a coordinator:
@@ -136,8 +135,8 @@
 //! metastore. [`doctor`] examines the directory of a stopped bookie.
 //!
 //! # Limitations
-//! * A corrupt segment that a replay or a rebuild has found is kept permanently, so that the next rebuild finds the
-//!   corruption again. One that only the scrub has found is compacted as usual.
+//! * A corrupt journal file that a replay or a rebuild has found is kept permanently, so that the next rebuild finds
+//!   the corruption again. One that only the scrub has found is compacted as usual.
 //! * Ledgers never move between directories. A lost directory cannot be removed from a bookie, only
 //!   replaced by an empty one with [`Config::rejoin_empty`].
 //! * On macOS, journal space is not preallocated, so only the minimum of free space keeps writes from failing on a full

@@ -22,7 +22,7 @@ pub struct Identity {
     #[prost(bytes = "vec", repeated, tag = "7")]
     pub logs: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
-/// The header of a segment of the journal.
+/// The header of a journal file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Header {
     /// The id of the journal.
@@ -30,7 +30,7 @@ pub struct Header {
     pub log: ::prost::alloc::vec::Vec<u8>,
     #[prost(uint32, tag = "2")]
     pub number: u32,
-    /// The segments before this one: the difference of each number to the number before it.
+    /// The journal files before this one: the difference of each number to the number before it.
     #[prost(uint32, repeated, tag = "3")]
     pub earlier: ::prost::alloc::vec::Vec<u32>,
     /// The ends of their records, as offsets.
@@ -57,10 +57,10 @@ pub struct SegmentRow {
     /// The bytes of entries that are still needed.
     #[prost(uint32, tag = "2")]
     pub live_bytes: u32,
-    /// When the segment was last read and verified, in milliseconds since 1970.
+    /// When the journal file was last read and verified, in milliseconds since 1970.
     #[prost(uint64, optional, tag = "3")]
     pub verified_at_ms: ::core::option::Option<u64>,
-    /// The other reasons to keep the segment, such as the fence of a ledger.
+    /// The other reasons to keep the journal file, such as the fence of a ledger.
     #[prost(uint32, tag = "4")]
     pub pins: u32,
 }
@@ -82,7 +82,7 @@ pub struct LedgerRow {
     pub first: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "7")]
     pub last: ::core::option::Option<u64>,
-    /// The segments with the latest records of this state.
+    /// The journal files with the latest records of this state.
     #[prost(uint32, repeated, tag = "8")]
     pub state_segments: ::prost::alloc::vec::Vec<u32>,
     /// Whether entries were removed because other bookies have them.
@@ -95,7 +95,7 @@ pub struct GapRow {
     /// Ledgers from this id on are complete. Until it is known, every ledger may lack entries.
     #[prost(uint64, optional, tag = "1")]
     pub complete_from: ::core::option::Option<u64>,
-    /// The segments before this one are not in the index yet, because it is being rebuilt.
+    /// The journal files before this one are not in the index yet, because it is being rebuilt.
     #[prost(uint32, optional, tag = "2")]
     pub unread_before: ::core::option::Option<u32>,
     /// Whether a part of the log is damaged that was not in the index.

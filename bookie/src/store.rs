@@ -31,7 +31,7 @@ use crate::metrics::DirectoryMetrics;
 use commands::{Command, PresenceLookup, REOPENING, StatusLookup, StatusSender};
 use inventory::Prefixes;
 use limbo::Limbo;
-use maintenance::scrub::CorruptSegments;
+use maintenance::scrub::CorruptJournalFiles;
 use share_size::FIRST_SHARE_BYTES;
 use supervisor::Supervisor;
 
@@ -105,7 +105,7 @@ pub(crate) struct Store {
     limbo: Arc<Limbo>,
     durable_batch: Arc<AtomicU64>,
     /// The damage that the scrub has found.
-    corruption: Arc<CorruptSegments>,
+    corruption: Arc<CorruptJournalFiles>,
     prefixes: Arc<Prefixes>,
     /// About how many bytes were moved to other bookies since compaction last reclaimed them.
     moved_bytes: Arc<AtomicU64>,

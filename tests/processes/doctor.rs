@@ -66,15 +66,15 @@ fn a_killed_bookie_is_sound_and_its_files_do_not_change() {
 }
 
 #[test]
-fn a_flipped_bit_and_a_missing_segment_are_found() {
+fn a_flipped_bit_and_a_missing_journal_file_are_found() {
     let (cluster, ledger) = cluster_with_killed_bookie();
     let dir = cluster.bookie_dir(0);
-    let segment = dir.join("log-0000000000000001");
-    let mut bytes = fs::read(&segment).unwrap();
+    let journal_file = dir.join("log-0000000000000001");
+    let mut bytes = fs::read(&journal_file).unwrap();
     let line = b"line 77\n";
     let at = bytes.windows(line.len()).position(|window| window == line).unwrap();
     bytes[at] ^= 4;
-    fs::write(&segment, &bytes).unwrap();
+    fs::write(&journal_file, &bytes).unwrap();
     let before = contents(&dir);
     let outcome = doctor(&cluster, &[]);
     let shown = String::from_utf8(outcome.stdout.clone()).unwrap();
@@ -91,22 +91,22 @@ fn a_flipped_bit_and_a_missing_segment_are_found() {
     assert!(error.contains("the index is kept"), "{error}");
     assert!(contents(&dir) == before, "the doctor changed a file");
 
-    fs::remove_file(&segment).unwrap();
+    fs::remove_file(&journal_file).unwrap();
     let outcome = doctor(&cluster, &[]);
     assert_eq!(outcome.status, Some(1));
     let shown = String::from_utf8(outcome.stdout).unwrap();
-    assert!(shown.contains("no segment file"), "{shown}");
+    assert!(shown.contains("the journal has no files"), "{shown}");
 }
 
 #[test]
 fn a_bookie_with_a_damaged_log_takes_new_ledgers() {
     let (mut cluster, ledger) = cluster_with_killed_bookie();
-    let segment = cluster.bookie_dir(0).join("log-0000000000000001");
-    let mut bytes = fs::read(&segment).unwrap();
+    let journal_file = cluster.bookie_dir(0).join("log-0000000000000001");
+    let mut bytes = fs::read(&journal_file).unwrap();
     let line = b"line 77\n";
     let at = bytes.windows(line.len()).position(|window| window == line).unwrap();
     bytes[at] ^= 4;
-    fs::write(&segment, &bytes).unwrap();
+    fs::write(&journal_file, &bytes).unwrap();
     // Without the index, the bookie does not know which entries the journal has lost.
     fs::remove_file(cluster.bookie_dir(0).join("index.redb")).unwrap();
     cluster.bookies[0].restart();

@@ -24,8 +24,8 @@ mod resources;
 const LARGE_BYTES: usize = 64 << 10;
 /// A payload repeats after this many bytes. It is a prime, so that no two blocks of an entry are equal.
 const PATTERN_BYTES: usize = 251;
-/// A little less than a segment of the log.
-const SEGMENT_BYTES: u64 = 255 << 20;
+/// A little less than a full journal file.
+const JOURNAL_FILE_BYTES: u64 = 255 << 20;
 
 /// Returns the client library for a cluster, and a connected client.
 fn library(cluster: &Cluster) -> (Library, Client) {
@@ -120,12 +120,12 @@ fn disk_bytes(dir: &Path) -> u64 {
     files(dir).map(|(_, bytes)| bytes).sum()
 }
 
-/// Returns the disk space of the log's segments, without the spare ones.
+/// Returns the disk space of the journal files, without the spare ones.
 fn log_bytes(dir: &Path) -> u64 {
     files(dir).filter(|(name, _)| name.starts_with("log-")).map(|(_, bytes)| bytes).sum()
 }
 
-/// Returns the sorted names of the log's segments, without the spare ones.
+/// Returns the sorted names of the journal files, without the spare ones.
 fn log_names(dir: &Path) -> Vec<String> {
     let names = files(dir).map(|(name, _)| name).filter(|name| name.starts_with("log-"));
     let mut names: Vec<_> = names.collect();
@@ -143,7 +143,7 @@ fn files(dir: &Path) -> impl Iterator<Item = (String, u64)> {
     })
 }
 
-/// Waits until the log's segments take no more space than this.
+/// Waits until the journal files take no more space than this.
 fn wait_for_garbage_collection(dir: &Path, bytes_max: u64) {
     wait_until("the log is small enough", || log_bytes(dir) <= bytes_max);
 }

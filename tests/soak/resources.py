@@ -113,7 +113,7 @@ class ResourceWatch:
     def _disk_limit(self, daemon: Daemon) -> int:
         if daemon.kind == "metastore":
             return 128 * MIB
-        # bookie/src/lib.rs: journal segments of 256 MiB are at least half live. One more is being written, one is
+        # bookie/src/lib.rs: journal files of 256 MiB are at least half live. One more is being written, one is
         # being compacted, and two are spares.
         return 2 * sum(log.retained_bytes() for log in self.logs) + 4 * 256 * MIB
 

@@ -246,7 +246,7 @@ impl Collector {
             let live = self.live_ledgers(store, ledgers.clone()).await;
             if !live.is_empty() {
                 try_join_all(live.iter().map(|ledger| store.delete(*ledger))).await?;
-                // The checkpoint lets the store drop the journal segments that have no live records left.
+                // The checkpoint lets the store drop the journal files that have no live records left.
                 store.checkpoint().await?;
                 tracing::info!(ledgers = live.len(), "garbage-collected deleted ledgers");
             }

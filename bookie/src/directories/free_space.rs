@@ -174,8 +174,10 @@ fn free_spares(disk: &dyn Disk, min_free: Option<MinFree>) -> io::Result<Space> 
     match journal::discard_spares(disk) {
         // No file was removed, so the measurement still holds.
         Ok(0) => return Ok(space),
-        Ok(removed) => tracing::info!(removed, "free disk space low: removed spare segments"),
-        Err(error) => tracing::warn!(%error, "free disk space low: cannot remove spare segments"),
+        Ok(removed) => tracing::info!(removed, "free disk space low: removed spare journal files"),
+        Err(error) => {
+            tracing::warn!(%error, "free disk space low: cannot remove spare journal files")
+        }
     }
     // We measure again even after an error, because some files may have been removed before it.
     disk.space()

@@ -19,7 +19,7 @@ use inkfast_protocol::BookieId;
 use prost::Message;
 use uuid::Uuid;
 
-use crate::journal::SegmentNumber;
+use crate::journal::JournalFileNumber;
 use crate::proto;
 use crate::{Error, index, journal};
 
@@ -207,7 +207,7 @@ pub(crate) fn foreign_files(disk: &dyn Disk) -> io::Result<Vec<String>> {
 }
 
 fn is_of_journal(name: &str) -> bool {
-    SegmentNumber::parse(name).is_some() || journal::is_spare(name)
+    JournalFileNumber::parse(name).is_some() || journal::is_spare(name)
 }
 
 /// Returns whether the system may have put the file into an empty directory.

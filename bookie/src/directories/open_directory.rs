@@ -296,7 +296,7 @@ async fn settle(store: &Store, report: &ReplayReport, directory: &Directory) {
     if let Some(torn_tail) = &report.torn_tail {
         tracing::info!(
             %dir,
-            segment = %torn_tail.segment,
+            file = %torn_tail.file,
             offset = torn_tail.offset,
             bytes = torn_tail.bytes,
             "journal truncated after its last complete batch"
@@ -313,8 +313,8 @@ async fn settle(store: &Store, report: &ReplayReport, directory: &Directory) {
         omission.wait_for(|omission| omission.is_none_or(|omission| !omission.concerns_all()));
     let _ = timeout(RESPONSE_TIMEOUT, bounded).await;
     if !report.corruptions.is_empty() {
-        // We seal the active segment, so that the next start does not replay the same corruption.
-        let _ = timeout(RESPONSE_TIMEOUT, store.leave_segment()).await;
+        // We seal the active journal file, so that the next start does not replay the same corruption.
+        let _ = timeout(RESPONSE_TIMEOUT, store.leave_journal_file()).await;
     }
     if let Some(omission) = *store.omission().borrow() {
         tracing::warn!(%dir, %omission, "index incomplete: refusing the writers of older ledgers");

@@ -1,11 +1,11 @@
 //! Reads a whole journal and its index, and compares them.
 //!
 //! The comparison needs little memory, however many entries there are. Each entry of the journal is
-//! looked up in the index; for each segment, the lengths of the entries that the index locates
+//! looked up in the index; for each journal file, the lengths of the entries that the index locates
 //! correctly are added up. The index then has the same sum, unless it locates entries that are not
-//! there. Only for segments where the sums differ, the missing entries are searched for.
+//! there. Only for files where the sums differ, the missing entries are searched for.
 //!
-//! Here a *segment* is a file of the journal, and a *record* an item in it: entries, a fence, a writer or a tombstone.
+//! A *record* is an item in a journal file: entries, a fence, a writer or a tombstone.
 //! The index covers the journal up to the position `indexed`. A start replays the records from there on.
 
 use std::collections::BTreeMap;
@@ -16,18 +16,18 @@ use inkfast_protocol::gate::Record;
 use inkfast_protocol::{EntryId, LedgerId};
 
 use super::offline_directory::OfflineDirectory;
-use super::report::{IndexReport, Problem, Report, SegmentReport};
-use crate::index::{EntryLocation, Index, IndexError, IndexOmission, SegmentInfo};
+use super::report::{IndexReport, JournalFileReport, Problem, Report};
+use crate::index::{EntryLocation, Index, IndexError, IndexOmission, JournalFileInfo};
 use crate::journal::{
-    self, JournalCorruption, JournalError, JournalPosition, JournalSettings, Reader,
-    RecordLocation, ReplayReport, SEGMENT_BYTES_MAX, ScanItem, SegmentNumber,
+    self, JOURNAL_FILE_BYTES_MAX, JournalCorruption, JournalError, JournalFileNumber,
+    JournalPosition, JournalSettings, Reader, RecordLocation, ReplayReport, ScanItem,
 };
 use crate::record;
 
 /// Entries that are looked up in the index together.
 const LOOKUPS_MAX: usize = if cfg!(test) { 10 } else { 10_000 };
-/// Segments whose entries are in memory at once during the search for missing entries.
-const SEGMENTS_AT_ONCE: usize = 16;
+/// Journal files whose entries are in memory at once during the search for missing entries.
+const JOURNAL_FILES_AT_ONCE: usize = 16;
 /// Ledgers that are read from the index at once.
 const LEDGERS_AT_ONCE: usize = 256;
 const SCAN_BYTES: u32 = 4 << 20;
@@ -40,7 +40,7 @@ pub(super) fn examine(directory: &OfflineDirectory) -> Report {
         report: Report::new(&directory.label),
         index: None,
         indexed: JournalPosition::BEGINNING,
-        indexed_segments: BTreeMap::new(),
+        indexed_files: BTreeMap::new(),
         lookups: Vec::new(),
         located_bytes: BTreeMap::new(),
         unindexed: Problem::new("the journal has entries that are missing from the index"),
@@ -76,12 +76,12 @@ struct Examination {
     index: Option<Index>,
     /// The position up to which the index knows the journal.
     indexed: JournalPosition,
-    /// The segments that the index knows.
-    indexed_segments: BTreeMap<SegmentNumber, SegmentInfo>,
+    /// The journal files that the index knows.
+    indexed_files: BTreeMap<JournalFileNumber, JournalFileInfo>,
     /// Entries of the journal that wait to be looked up in the index.
     lookups: Vec<(LedgerId, EntryId, RecordLocation)>,
     /// The bytes of the entries that the index locates correctly.
-    located_bytes: BTreeMap<SegmentNumber, u64>,
+    located_bytes: BTreeMap<JournalFileNumber, u64>,
     /// The entries that the index does not find.
     unindexed: Problem,
 }
@@ -95,9 +95,9 @@ impl Examination {
             return self.add_problem(Problem::new(description));
         };
         let read = opened.and_then(|index| {
-            Ok((index.replay_start()?, index.segments()?, index.omission()?, index))
+            Ok((index.replay_start()?, index.journal_files()?, index.omission()?, index))
         });
-        let (replay_start, segments, omission, index) = match read {
+        let (replay_start, journal_files, omission, index) = match read {
             Ok(read) => read,
             Err(error) => return self.on_index_failed(&error),
         };
@@ -117,7 +117,7 @@ impl Examination {
             let description = "the index records an earlier loss of journal records";
             self.add_problem(Problem::of_journal(description));
         }
-        self.indexed_segments = segments;
+        self.indexed_files = journal_files;
         self.index = Some(index);
     }
 
@@ -127,7 +127,7 @@ impl Examination {
     fn read_journal(&mut self, directory: &OfflineDirectory) -> Option<ReplayReport> {
         let settings = JournalSettings {
             journal: directory.label.journal,
-            segment_bytes_max: SEGMENT_BYTES_MAX,
+            file_bytes_max: JOURNAL_FILE_BYTES_MAX,
         };
         let mut visit = |location: RecordLocation, kind: u8, payload: &[u8]| {
             self.on_record(location, kind, payload);
@@ -145,16 +145,16 @@ impl Examination {
             }
         };
 
-        for (&number, &bytes) in writer.segments() {
-            let indexed = self.indexed_segments.get(&number);
-            let report = SegmentReport {
+        for (&number, &bytes) in writer.files() {
+            let indexed = self.indexed_files.get(&number);
+            let report = JournalFileReport {
                 bytes,
                 live_bytes: indexed.map(|info| info.live_bytes),
                 verified_at_ms: indexed.and_then(|info| info.verified_at_ms),
-                // `add_corruption` and `check_end` clear this for damaged segments.
+                // `add_corruption` and `check_end` clear this for damaged journal files.
                 is_whole: true,
             };
-            self.report.segments.insert(number, report);
+            self.report.journal_files.insert(number, report);
         }
         self.check_end(writer.position());
         Some(replayed)
@@ -163,7 +163,7 @@ impl Examination {
     /// Counts a record of the journal. If it precedes the index's position, also checks that the index has it.
     fn on_record(&mut self, location: RecordLocation, kind: u8, payload: &[u8]) {
         let is_beyond_index =
-            (location.segment, location.offset) >= (self.indexed.segment, self.indexed.offset);
+            (location.file, location.offset) >= (self.indexed.file, self.indexed.offset);
         self.report.unindexed += u64::from(is_beyond_index);
 
         match record::decode(kind, payload) {
@@ -180,8 +180,8 @@ impl Examination {
             Ok((ledger, state)) if !is_beyond_index => self.look_up_state(ledger, &state),
             Ok(_) => {}
             Err(why) => {
-                let RecordLocation { segment, offset, .. } = location;
-                let description = format!("{segment} at offset {offset}: {why}");
+                let RecordLocation { file, offset, .. } = location;
+                let description = format!("{file} at offset {offset}: {why}");
                 self.add_problem(Problem::of_journal(description));
             }
         }
@@ -212,7 +212,7 @@ impl Examination {
             for ((_, entry, location), indexed) in ledger_lookups.iter().zip(indexed_locations) {
                 match indexed {
                     Some(found) if found.record == *location => {
-                        *self.located_bytes.entry(location.segment).or_default() +=
+                        *self.located_bytes.entry(location.file).or_default() +=
                             u64::from(found.live_bytes(*entry));
                     }
                     // The index has the entry elsewhere in the journal, so this copy is obsolete.
@@ -247,33 +247,33 @@ impl Examination {
 
     /// Reports the end of the journal as lost if the index knows records after it.
     fn check_end(&mut self, journal_end: JournalPosition) {
-        // Whole segments are lost if the index knows some after the journal's last one.
-        let last_segment = self.report.segments.last_key_value().map(|(number, _)| *number);
+        // Whole journal files are lost if the index knows some after the journal's last one.
+        let last_file = self.report.journal_files.last_key_value().map(|(number, _)| *number);
         let is_after_last =
-            |number: SegmentNumber| last_segment.is_none_or(|last_segment| number > last_segment);
-        let missing = self.indexed_segments.iter().filter(|(number, _)| is_after_last(**number));
+            |number: JournalFileNumber| last_file.is_none_or(|last_file| number > last_file);
+        let missing = self.indexed_files.iter().filter(|(number, _)| is_after_last(**number));
         let missing: Vec<_> = missing.map(|(number, info)| (*number, *info)).collect();
         for (number, info) in missing {
-            let report = SegmentReport {
+            let report = JournalFileReport {
                 bytes: info.bytes,
                 live_bytes: Some(info.live_bytes),
                 verified_at_ms: info.verified_at_ms,
                 is_whole: false,
             };
-            self.report.segments.insert(number, report);
+            self.report.journal_files.insert(number, report);
             let description = format!("{number} is missing, but the index refers to records in it");
             self.add_problem(Problem::of_journal(description));
         }
 
-        // The last segment was truncated if the index covers more of it than exists.
-        if self.indexed.segment == journal_end.segment && self.indexed.offset > journal_end.offset {
-            let JournalPosition { segment, offset, .. } = journal_end;
+        // The last journal file was truncated if the index covers more of it than exists.
+        if self.indexed.file == journal_end.file && self.indexed.offset > journal_end.offset {
+            let JournalPosition { file, offset, .. } = journal_end;
             let description = format!(
-                "{segment} ends at offset {offset}, but the index refers to records up to offset \
+                "{file} ends at offset {offset}, but the index refers to records up to offset \
                  {}: the rest is lost",
                 self.indexed.offset
             );
-            self.mark_corrupt(segment);
+            self.mark_corrupt(file);
             self.add_problem(Problem::of_journal(description));
         }
     }
@@ -289,21 +289,21 @@ impl Examination {
         }
         let Some(index) = self.index.clone() else { return };
 
-        let mut indexed_bytes = BTreeMap::<SegmentNumber, u64>::new();
+        let mut indexed_bytes = BTreeMap::<JournalFileNumber, u64>::new();
         let summed = for_each_location(&index, &mut |_, entry, location| {
-            *indexed_bytes.entry(location.record.segment).or_default() +=
+            *indexed_bytes.entry(location.record.file).or_default() +=
                 u64::from(location.live_bytes(entry));
         });
         if let Err(error) = summed {
             return self.on_index_failed(&error);
         }
 
-        // `located_bytes` counts only the indexed entries that the replay has found. If the two sums of a segment
+        // `located_bytes` counts only the indexed entries that the replay has found. If the two sums of a journal file
         // differ, the index locates entries there that the journal does not have.
         indexed_bytes.retain(|number, bytes| self.located_bytes.get(number) != Some(bytes));
         let incomplete: Vec<_> = indexed_bytes.into_keys().collect();
-        for segments in incomplete.chunks(SEGMENTS_AT_ONCE) {
-            match find_lost_entries(directory, &index, segments) {
+        for journal_files in incomplete.chunks(JOURNAL_FILES_AT_ONCE) {
+            match find_lost_entries(directory, &index, journal_files) {
                 Ok(problems) => {
                     for problem in problems {
                         self.add_problem(problem);
@@ -328,27 +328,27 @@ impl Examination {
         self.index = None;
     }
 
-    /// Reports a corruption that the replay has found, and flags the segments that it affects.
+    /// Reports a corruption that the replay has found, and flags the journal files that it affects.
     fn add_corruption(&mut self, corruption: JournalCorruption) {
         let mut description = corruption.to_string();
         match corruption {
-            JournalCorruption::Range { segment, offset, .. } => {
-                self.mark_corrupt(segment);
-                if (segment, offset) >= (self.indexed.segment, self.indexed.offset) {
+            JournalCorruption::Range { file, offset, .. } => {
+                self.mark_corrupt(file);
+                if (file, offset) >= (self.indexed.file, self.indexed.offset) {
                     description.push_str("; these records are not indexed yet");
                 }
             }
             JournalCorruption::Missing { first, last } => {
-                for (_, segment) in self.report.segments.range_mut(first..=last) {
-                    segment.is_whole = false;
+                for (_, file) in self.report.journal_files.range_mut(first..=last) {
+                    file.is_whole = false;
                 }
             }
         }
         self.add_problem(Problem::of_journal(description));
     }
 
-    fn mark_corrupt(&mut self, segment: SegmentNumber) {
-        self.report.segments.entry(segment).or_default().is_whole = false;
+    fn mark_corrupt(&mut self, file: JournalFileNumber) {
+        self.report.journal_files.entry(file).or_default().is_whole = false;
     }
 
     /// Adds a problem to the report, up to the limit.
@@ -359,20 +359,20 @@ impl Examination {
     }
 }
 
-/// Finds the entries that the index locates in these segments and that the journal does not have there.
-/// Returns a problem for each segment that has lost entries.
+/// Finds the entries that the index locates in these journal files and that the journal does not have there.
+/// Returns a problem for each file that has lost entries.
 fn find_lost_entries(
     directory: &OfflineDirectory,
     index: &Index,
-    segments: &[SegmentNumber],
+    journal_files: &[JournalFileNumber],
 ) -> Result<Vec<Problem>, IndexError> {
     let reader = Reader::new(directory.disk(), directory.label.journal, Executor::Inline, 0);
-    let indexed_segments = index.segments()?;
+    let indexed_files = index.journal_files()?;
 
     // We first collect the entry ids of each readable record, and then check the index's locations against them.
     let mut in_journal = BTreeMap::new();
-    for number in segments {
-        let segment_bytes = indexed_segments.get(number).map_or(0, |info| info.bytes);
+    for number in journal_files {
+        let full_file_bytes = indexed_files.get(number).map_or(0, |info| info.bytes);
         let mut visit = |item: ScanItem<'_>| {
             if let ScanItem::Record(location, kind, payload) = item
                 && let Ok((ledger, Record::Entries(batch))) = record::decode(kind, payload)
@@ -380,22 +380,23 @@ fn find_lost_entries(
                 in_journal.insert((location, ledger), batch.first()..=batch.last());
             }
         };
-        let mut next_offset = if segment_bytes > 0 { Some(0) } else { None };
+        let mut next_offset = if full_file_bytes > 0 { Some(0) } else { None };
         while let Some(offset) = next_offset {
-            // A read error ends the scan, so the remaining entries of the segment are reported as lost.
-            next_offset =
-                reader.scan(*number, offset..segment_bytes, SCAN_BYTES, &mut visit).unwrap_or(None);
+            // A read error ends the scan, so the remaining entries of the journal file are reported as lost.
+            next_offset = reader
+                .scan(*number, offset..full_file_bytes, SCAN_BYTES, &mut visit)
+                .unwrap_or(None);
         }
     }
 
     let mut problems = BTreeMap::new();
     for_each_location(index, &mut |ledger, entry, location| {
-        let segment = location.record.segment;
+        let file = location.record.file;
         let ids = in_journal.get(&(location.record, ledger));
         let is_stored = ids.is_some_and(|ids| ids.contains(&entry));
-        if segments.contains(&segment) && !is_stored {
-            let problem = || Problem::of_journal(format!("entries in {segment} are lost"));
-            problems.entry(segment).or_insert_with(problem).add(ledger, entry);
+        if journal_files.contains(&file) && !is_stored {
+            let problem = || Problem::of_journal(format!("entries in {file} are lost"));
+            problems.entry(file).or_insert_with(problem).add(ledger, entry);
         }
     })?;
     Ok(problems.into_values().collect())

@@ -11,7 +11,7 @@ use inkfast_protocol::{BookieId, EntryId, LedgerId};
 
 use super::offline_directory::OfflineDirectory;
 use crate::Error;
-use crate::journal::{self, Extent, Reader, RecordLocation, ScanItem, SegmentNumber};
+use crate::journal::{self, Extent, JournalFileNumber, Reader, RecordLocation, ScanItem};
 use crate::record;
 
 /// The length of one step of a scan.
@@ -20,9 +20,9 @@ const STEP_BYTES: u32 = 1 << 20;
 /// A journal record, or a corrupt range. A record with several entries is listed once for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListedRecord {
-    /// The segment that contains the record.
-    pub segment: SegmentNumber,
-    /// The offset in the segment.
+    /// The journal file that contains the record.
+    pub file: JournalFileNumber,
+    /// The offset in the journal file.
     pub offset: u32,
     /// The length of the record's payload, or of the corrupt range.
     pub bytes: u32,
@@ -41,7 +41,7 @@ pub enum RecordContent {
     Writer(LedgerId),
     /// The deletion of a ledger.
     Tombstone(LedgerId),
-    /// A segment was dropped.
+    /// A journal file was dropped.
     Dropped,
     /// A record of an unknown kind, or with an invalid payload.
     Unknown(u8),
@@ -62,20 +62,20 @@ impl RecordContent {
     }
 }
 
-/// Visits the records of a directory's journal in order, until `visit` returns `Break`. `segment`
+/// Visits the records of a directory's journal in order, until `visit` returns `Break`. `file`
 /// and `ledger` are optional filters. Blocks.
 ///
-/// Bytes after the last record of the last segment are skipped. Fails if the directory is in use,
-/// or if the segment does not exist.
+/// Bytes after the last record of the last journal file are skipped. Fails if the directory is in use,
+/// or if the file does not exist.
 pub fn records(
     dir: &Path,
-    segment: Option<u32>,
+    file: Option<u32>,
     ledger: Option<LedgerId>,
     visit: &mut dyn FnMut(ListedRecord) -> ControlFlow<()>,
 ) -> Result<(), Error> {
     let directory = OfflineDirectory::open(dir)?;
-    scan(&directory, dir, segment.map(SegmentNumber), &mut |segment_number, item| {
-        for listed in ListedRecord::all(segment_number, &item) {
+    scan(&directory, dir, file.map(JournalFileNumber), &mut |file_number, item| {
+        for listed in ListedRecord::all(file_number, &item) {
             if ledger.is_none() || listed.content.ledger() == ledger {
                 visit(listed)?;
             }
@@ -131,7 +131,7 @@ pub fn dump(dir: &Path, ledger: LedgerId, entry: EntryId) -> Result<Option<Bytes
         let range = location.offset..location.offset + location.stored_bytes();
         let mut visit = |item: ScanItem<'_>| payload = payload_of(&item);
         // A step of 1 byte scans a single record. We ignore an error, because the full scan may find another copy.
-        let _ = reader.scan(location.segment, range, 1, &mut visit);
+        let _ = reader.scan(location.file, range, 1, &mut visit);
     }
 
     if payload.is_none() {
@@ -145,15 +145,15 @@ pub fn dump(dir: &Path, ledger: LedgerId, entry: EntryId) -> Result<Option<Bytes
 
 impl ListedRecord {
     /// Lists an item of a scan: once for each entry if it has entries, and otherwise once.
-    fn all(segment: SegmentNumber, item: &ScanItem<'_>) -> Vec<Self> {
+    fn all(file: JournalFileNumber, item: &ScanItem<'_>) -> Vec<Self> {
         let (location, kind, payload) = match *item {
             ScanItem::Record(location, kind, payload) => (location, kind, payload),
             ScanItem::Corruption { offset, bytes } => {
-                return vec![Self { segment, offset, bytes, content: RecordContent::Corruption }];
+                return vec![Self { file, offset, bytes, content: RecordContent::Corruption }];
             }
         };
         let RecordLocation { offset, payload_bytes: bytes, .. } = location;
-        let listed_as = |content| Self { segment, offset, bytes, content };
+        let listed_as = |content| Self { file, offset, bytes, content };
         let content = match record::decode(kind, payload) {
             Ok((ledger, Record::Entries(batch))) => {
                 return batch.ids().map(|id| listed_as(RecordContent::Entry(ledger, id))).collect();
@@ -169,21 +169,21 @@ impl ListedRecord {
     }
 }
 
-/// Scans the journal, or only one segment, until `visit` returns `Break`. `dir` is for error messages.
+/// Scans the journal, or only one of its files, until `visit` returns `Break`. `dir` is for error messages.
 fn scan(
     directory: &OfflineDirectory,
     dir: &Path,
-    only_segment: Option<SegmentNumber>,
-    visit: &mut dyn FnMut(SegmentNumber, ScanItem<'_>) -> ControlFlow<()>,
+    only_file: Option<JournalFileNumber>,
+    visit: &mut dyn FnMut(JournalFileNumber, ScanItem<'_>) -> ControlFlow<()>,
 ) -> Result<(), Error> {
     let refused = |error: String| Error::directory(dir, error);
     let journal = directory.label.journal;
     let mut extents =
         journal::extents(&*directory.disk, journal).map_err(|error| refused(error.to_string()))?;
-    if let Some(only_segment) = only_segment {
-        extents.retain(|number, _| *number == only_segment);
+    if let Some(only_file) = only_file {
+        extents.retain(|number, _| *number == only_file);
         if extents.is_empty() {
-            return Err(refused(format!("segment {only_segment} does not exist")));
+            return Err(refused(format!("journal file {only_file} does not exist")));
         }
     }
 
@@ -195,8 +195,8 @@ fn scan(
         let mut next_offset = Some(0);
         while let Some(offset) = next_offset {
             let mut visit_until_break = |item: ScanItem<'_>| {
-                // If the end of the records is unknown, as in the newest segment, invalid bytes at the end of the file
-                // are a torn tail or its former contents. We do not list them as corruption.
+                // If the end of the records is unknown, as in the newest journal file, invalid bytes at the end of the
+                // file are a torn tail or its former contents. We do not list them as corruption.
                 let is_after_records = matches!(item, ScanItem::Corruption { offset, bytes }
                     if !is_known && offset + bytes >= end);
                 if flow.is_continue() && !is_after_records {

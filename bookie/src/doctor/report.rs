@@ -6,7 +6,7 @@ use inkfast_protocol::{BookieId, EntryId, LedgerId};
 use uuid::Uuid;
 
 use crate::directories::identity::{BookieIdentity, DirectoryIdentity};
-use crate::journal::{JournalPosition, SegmentNumber, TornTail};
+use crate::journal::{JournalFileNumber, JournalPosition, TornTail};
 
 /// The most entries that one problem lists.
 const LISTED_ENTRIES_MAX: usize = 100;
@@ -24,12 +24,12 @@ pub struct Report {
     pub journal: Uuid,
     /// The journals in the bookie's other directories.
     pub other_journals: Vec<Uuid>,
-    /// The segments of the journal, including missing ones.
-    pub segments: BTreeMap<SegmentNumber, SegmentReport>,
+    /// The files of the journal, including missing ones.
+    pub journal_files: BTreeMap<JournalFileNumber, JournalFileReport>,
     /// The number of spare files.
     pub spares: usize,
     /// The number of valid entries in the journal. An entry that compaction has moved counts twice
-    /// until its old segment is dropped.
+    /// until its old journal file is dropped.
     pub entries: u64,
     /// The number of records that the next start will add to the index.
     pub unindexed: u64,
@@ -45,16 +45,16 @@ pub struct Report {
     pub problems: Vec<Problem>,
 }
 
-/// The state of a segment.
+/// The state of a journal file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SegmentReport {
+pub struct JournalFileReport {
     /// The offset at which the records end, as far as it is known.
     pub bytes: u32,
-    /// The size of the indexed entries in the segment, or `None` if the index is unreadable.
+    /// The size of the indexed entries in the journal file, or `None` if the index is unreadable.
     pub live_bytes: Option<u32>,
-    /// When a running bookie last verified the segment, in Unix milliseconds.
+    /// When a running bookie last verified the journal file, in Unix milliseconds.
     pub verified_at_ms: Option<u64>,
-    /// Whether the segment is complete and intact.
+    /// Whether the journal file is complete and intact.
     pub is_whole: bool,
 }
 
@@ -99,7 +99,7 @@ impl Report {
                 .copied()
                 .filter(|journal| *journal != identity.journal)
                 .collect(),
-            segments: BTreeMap::new(),
+            journal_files: BTreeMap::new(),
             spares: 0,
             entries: 0,
             unindexed: 0,

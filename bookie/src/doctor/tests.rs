@@ -73,9 +73,9 @@ fn ledger(id: u64) -> LedgerId {
 
 fn contents(disk: &MemoryDisk) -> BTreeMap<String, Vec<u8>> {
     let read = |name: String| {
-        let file = disk.open(&name).unwrap();
-        let mut bytes = vec![0; usize::try_from(file.len_bytes().unwrap()).unwrap()];
-        file.read_at(0, &mut bytes).unwrap();
+        let handle = disk.open(&name).unwrap();
+        let mut bytes = vec![0; usize::try_from(handle.len_bytes().unwrap()).unwrap()];
+        handle.read_at(0, &mut bytes).unwrap();
         (name, bytes)
     };
     disk.list().unwrap().into_iter().map(read).collect()
@@ -124,8 +124,8 @@ async fn a_sound_directory_has_no_problems_even_after_a_kill() {
         assert_eq!(report.entries, ENTRIES);
         assert!(matches!(report.index, IndexReport::Sound(Some(_))), "{:?}", report.index);
         assert_eq!(report.unindexed > 0, killed, "{}", report.unindexed);
-        assert!(report.segments.len() > 2);
-        assert!(report.segments.values().all(|segment| segment.is_whole));
+        assert!(report.journal_files.len() > 2);
+        assert!(report.journal_files.values().all(|file| file.is_whole));
     }
 }
 
@@ -136,36 +136,36 @@ async fn flipped_bits_are_reported_with_their_entries() {
     let bad = [(1, 0), (1, 45), (2, 49), (2, 82)];
     for key in bad {
         let location = locations[&key];
-        disk.flip_bit(&location.segment.to_string(), location.offset as usize + 300, 2);
+        disk.flip_bit(&location.file.to_string(), location.offset as usize + 300, 2);
     }
     let report = examine(&disk);
     assert_eq!(lost_entries(&report), bad.into(), "{}", descriptions(&report));
     for key in bad {
-        let RecordLocation { segment, offset, .. } = locations[&key];
-        assert!(!report.segments[&segment].is_whole);
-        let named = format!("{segment} is corrupt: ");
+        let RecordLocation { file, offset, .. } = locations[&key];
+        assert!(!report.journal_files[&file].is_whole);
+        let named = format!("{file} is corrupt: ");
         let at = format!("bytes at offset {offset}");
         assert!(descriptions(&report).contains(&named) && descriptions(&report).contains(&at));
     }
 }
 
 #[tokio::test]
-async fn missing_segments_are_reported_including_the_last() {
+async fn missing_journal_files_are_reported_including_the_last() {
     let disk = directory(false).await;
     let locations = locations(&disk);
-    let segments: Vec<_> = examine(&disk).segments.into_keys().collect();
-    for number in segments {
+    let journal_files: Vec<_> = examine(&disk).journal_files.into_keys().collect();
+    for number in journal_files {
         let disk = disk.copy();
         disk.remove(&number.to_string()).unwrap();
         let report = examine(&disk);
-        let lost = locations.iter().filter(|(_, location)| location.segment == number);
+        let lost = locations.iter().filter(|(_, location)| location.file == number);
         assert_eq!(
             lost_entries(&report),
             lost.map(|(key, _)| *key).collect(),
             "{}",
             descriptions(&report)
         );
-        assert!(!report.segments[&number].is_whole, "{number}");
+        assert!(!report.journal_files[&number].is_whole, "{number}");
         assert!(descriptions(&report).contains(&number.to_string()), "{}", descriptions(&report));
     }
 }
@@ -174,8 +174,8 @@ async fn missing_segments_are_reported_including_the_last() {
 async fn a_journal_that_ends_before_the_position_of_the_index_is_damaged() {
     let disk = directory(false).await;
     let report = examine(&disk);
-    let (&last, segment) = report.segments.last_key_value().unwrap();
-    disk.open(&last.to_string()).unwrap().set_len(u64::from(segment.bytes) - 4096).unwrap();
+    let (&last, file) = report.journal_files.last_key_value().unwrap();
+    disk.open(&last.to_string()).unwrap().set_len(u64::from(file.bytes) - 4096).unwrap();
     let report = examine(&disk);
     assert!(descriptions(&report).contains("is lost"), "{}", descriptions(&report));
 }
@@ -214,7 +214,7 @@ async fn examine_emptied(moved: bool) -> Report {
     stored.moved = moved;
     let checkpoint = Checkpoint {
         position: known.position,
-        segments: known.segments,
+        journal_files: known.files,
         verified: BTreeMap::new(),
         omission: None,
         corrupt: BTreeSet::new(),
@@ -244,9 +244,9 @@ async fn entries_that_the_index_lacks_are_reported() {
 }
 
 #[tokio::test]
-async fn an_unreadable_segment_is_reported_and_the_rest_is_examined() {
+async fn an_unreadable_journal_file_is_reported_and_the_rest_is_examined() {
     let disk = directory(false).await;
-    let number = *examine(&disk).segments.first_key_value().unwrap().0;
+    let number = *examine(&disk).journal_files.first_key_value().unwrap().0;
     disk.fail_reads(&number.to_string(), true);
     let directory = OfflineDirectory::new(Arc::new(disk.clone()), Path::new("d")).unwrap();
     let report = examination::examine(&directory);
@@ -255,24 +255,24 @@ async fn an_unreadable_segment_is_reported_and_the_rest_is_examined() {
         "{}",
         descriptions(&report)
     );
-    assert!(!report.segments[&number].is_whole);
+    assert!(!report.journal_files[&number].is_whole);
     assert!(report.entries > 0);
-    let lost = locations(&disk).values().filter(|location| location.segment == number).count();
+    let lost = locations(&disk).values().filter(|location| location.file == number).count();
     assert_eq!(lost_entries(&report).len(), lost);
 }
 
 #[tokio::test]
 async fn a_journal_of_a_newer_format_is_refused_and_not_called_lost() {
     let disk = directory(false).await;
-    let last = examine(&disk).segments.into_keys().next_back().unwrap();
-    let file = disk.open(&last.to_string()).unwrap();
+    let last = examine(&disk).journal_files.into_keys().next_back().unwrap();
+    let handle = disk.open(&last.to_string()).unwrap();
     let mut header = [0; 4096];
-    file.read_at(0, &mut header).unwrap();
+    handle.read_at(0, &mut header).unwrap();
     header[12] = 9;
     let end = 20 + u32::from_le_bytes(header[16..20].try_into().unwrap()) as usize;
     let checksum = crc32c::crc32c(&header[12..end]);
     header[8..12].copy_from_slice(&checksum.to_le_bytes());
-    file.write_at(0, &header).unwrap();
+    handle.write_at(0, &header).unwrap();
     let report = examine(&disk);
     assert!(report.refused);
     assert_eq!(lost_entries(&report), BTreeSet::new(), "{}", descriptions(&report));

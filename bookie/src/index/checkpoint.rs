@@ -7,21 +7,21 @@ use inkfast_protocol::{EntryId, LedgerId, Refusal, WriterId};
 
 use super::location::EntryLocation;
 use super::omission::IndexOmission;
-use crate::journal::{JournalPosition, SegmentNumber};
+use crate::journal::{JournalFileNumber, JournalPosition};
 
 /// The changes that bring the index forward to a position in the journal.
 #[derive(Clone, Debug)]
 pub(crate) struct Checkpoint {
     /// The position up to which the index will know the journal. It never goes back.
     pub(crate) position: JournalPosition,
-    /// All segments that exist at the position, each with the offset at which its records end.
-    pub(crate) segments: BTreeMap<SegmentNumber, u32>,
-    /// Segments that were read and found sound, with the time in Unix milliseconds.
-    pub(crate) verified: BTreeMap<SegmentNumber, u64>,
+    /// All journal files that exist at the position, each with the offset at which its records end.
+    pub(crate) journal_files: BTreeMap<JournalFileNumber, u32>,
+    /// Journal files that were read and found sound, with the time in Unix milliseconds.
+    pub(crate) verified: BTreeMap<JournalFileNumber, u64>,
     /// The records before the position that the index will lack.
     pub(crate) omission: Option<IndexOmission>,
-    /// The segments in which damage was found since the last checkpoint that the index lacks.
-    pub(crate) corrupt: BTreeSet<SegmentNumber>,
+    /// The journal files in which damage was found since the last checkpoint that the index lacks.
+    pub(crate) corrupt: BTreeSet<JournalFileNumber>,
     /// The new state of all ledgers whose state has changed.
     pub(crate) ledgers: BTreeMap<LedgerId, StoredLedger>,
     /// The locations of entries that are new or were moved, ascending and without duplicates.
@@ -30,22 +30,22 @@ pub(crate) struct Checkpoint {
     pub(crate) emptied: BTreeSet<LedgerId>,
 }
 
-/// The index's row of a segment.
+/// The index's row of a journal file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SegmentInfo {
+pub(crate) struct JournalFileInfo {
     /// The offset at which the records end.
     pub(crate) bytes: u32,
-    /// The bytes of the entries that the index locates in the segment.
+    /// The bytes of the entries that the index locates in the journal file.
     pub(crate) live_bytes: u32,
-    /// Other reasons to keep the segment: one for each ledger whose state (writer, fence, deletion)
+    /// Other reasons to keep the journal file: one for each ledger whose state (writer, fence, deletion)
     /// has a record there, and one each time that damage was found there which the index lacks.
     pub(crate) pins: u32,
-    /// When the segment was last read to its end at that time and found sound, in Unix milliseconds.
+    /// When the journal file was last read to its end at that time and found sound, in Unix milliseconds.
     pub(crate) verified_at_ms: Option<u64>,
 }
 
-impl SegmentInfo {
-    /// Returns whether the segment can be dropped.
+impl JournalFileInfo {
+    /// Returns whether the journal file can be dropped.
     pub(crate) const fn is_dead(&self) -> bool {
         self.live_bytes == 0 && self.pins == 0
     }
@@ -66,9 +66,9 @@ pub(crate) struct StoredLedger {
     pub(crate) first: Option<EntryId>,
     /// The highest entry on this bookie.
     pub(crate) last: Option<EntryId>,
-    /// The segments with the latest records of the ledger's state. They cannot be dropped before
+    /// The journal files with the latest records of the ledger's state. They cannot be dropped before
     /// these records are written again.
-    pub(crate) state_segments: BTreeSet<SegmentNumber>,
+    pub(crate) state_files: BTreeSet<JournalFileNumber>,
 }
 
 impl StoredLedger {

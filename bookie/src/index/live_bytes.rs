@@ -1,23 +1,23 @@
-//! Counts how a checkpoint changes the live bytes of each segment.
+//! Counts how a checkpoint changes the live bytes of each journal file.
 //!
-//! A journal segment is kept while it has *live bytes*, which belong to indexed entries, or *pins*. It gets a pin for
+//! A journal file is kept while it has *live bytes*, which belong to indexed entries, or *pins*. It gets a pin for
 //! each ledger whose state (writer, fence, deletion) has a record there, and for corruption.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast_protocol::EntryId;
 
-use super::checkpoint::SegmentInfo;
+use super::checkpoint::JournalFileInfo;
 use super::error::IndexError;
 use super::location::EntryLocation;
-use crate::journal::SegmentNumber;
+use crate::journal::JournalFileNumber;
 
-/// The changes of [`SegmentInfo::live_bytes`] and [`SegmentInfo::pins`] in one checkpoint.
+/// The changes of [`JournalFileInfo::live_bytes`] and [`JournalFileInfo::pins`] in one checkpoint.
 #[derive(Default)]
-pub(super) struct LiveBytesDelta(BTreeMap<SegmentNumber, SegmentDelta>);
+pub(super) struct LiveBytesDelta(BTreeMap<JournalFileNumber, JournalFileDelta>);
 
 #[derive(Clone, Copy, Default)]
-struct SegmentDelta {
+struct JournalFileDelta {
     live_bytes: i64,
     pins: i64,
 }
@@ -31,40 +31,40 @@ impl LiveBytesDelta {
         } else {
             entries.iter().map(|(entry, _)| location.live_bytes(*entry)).sum()
         };
-        self.of(location.record.segment).live_bytes += i64::from(bytes);
+        self.of(location.record.file).live_bytes += i64::from(bytes);
     }
 
     /// Subtracts an entry that was moved or deleted.
     pub(super) fn subtract(&mut self, entry: EntryId, location: EntryLocation) {
-        self.of(location.record.segment).live_bytes -= i64::from(location.live_bytes(entry));
+        self.of(location.record.file).live_bytes -= i64::from(location.live_bytes(entry));
     }
 
-    /// Moves the pins of a ledger's state from its former segments to its new ones.
+    /// Moves the pins of a ledger's state from its former journal files to its new ones.
     pub(super) fn move_state(
         &mut self,
-        old_segments: &BTreeSet<SegmentNumber>,
-        new_segments: &BTreeSet<SegmentNumber>,
+        old_files: &BTreeSet<JournalFileNumber>,
+        new_files: &BTreeSet<JournalFileNumber>,
     ) {
-        for segment in old_segments.difference(new_segments) {
-            self.of(*segment).pins -= 1;
+        for file in old_files.difference(new_files) {
+            self.of(*file).pins -= 1;
         }
-        for segment in new_segments.difference(old_segments) {
-            self.of(*segment).pins += 1;
+        for file in new_files.difference(old_files) {
+            self.of(*file).pins += 1;
         }
     }
 
-    /// Pins a corrupt segment permanently, so that the next rebuild finds the corruption again.
-    pub(super) fn pin_corrupt(&mut self, segment: SegmentNumber) {
-        self.of(segment).pins += 1;
+    /// Pins a corrupt journal file permanently, so that the next rebuild finds the corruption again.
+    pub(super) fn pin_corrupt(&mut self, file: JournalFileNumber) {
+        self.of(file).pins += 1;
     }
 
-    /// Applies the changes to the row of a segment.
+    /// Applies the changes to the row of a journal file.
     ///
     /// Fails if a count would become negative or overflow.
     pub(super) fn apply(
         &self,
-        number: SegmentNumber,
-        info: &mut SegmentInfo,
+        number: JournalFileNumber,
+        info: &mut JournalFileInfo,
     ) -> Result<(), IndexError> {
         let delta = self.0.get(&number).copied().unwrap_or_default();
         let checked_add = |count: u32, delta: i64| {
@@ -77,7 +77,7 @@ impl LiveBytesDelta {
         Ok(())
     }
 
-    fn of(&mut self, segment: SegmentNumber) -> &mut SegmentDelta {
-        self.0.entry(segment).or_default()
+    fn of(&mut self, file: JournalFileNumber) -> &mut JournalFileDelta {
+        self.0.entry(file).or_default()
     }
 }

@@ -13,7 +13,7 @@ use super::database::{add_checksum, strip_checksum};
 use super::error::IndexError;
 use super::live_bytes::LiveBytesDelta;
 use super::location::{EntryLocation, index_of};
-use crate::journal::{RecordLocation, SegmentNumber};
+use crate::journal::{JournalFileNumber, RecordLocation};
 
 /// The ledger, and the last entry of the row.
 pub(super) type RowKey = (u64, u64);
@@ -219,17 +219,17 @@ fn key_bytes((ledger, last): RowKey) -> [u8; 16] {
     bytes
 }
 
-// The flags of an entry. None is set in the usual case: it is the next entry, in the same segment,
+// The flags of an entry. None is set in the usual case: it is the next entry, in the same journal file,
 // and as long as the previous one.
 const SKIPS: u8 = 1;
-const OTHER_SEGMENT: u8 = 2;
+const OTHER_JOURNAL_FILE: u8 = 2;
 const OTHER_LENGTH: u8 = 4;
 // These two need format version 2.
 const PACKED: u8 = 8;
 const SAME_RECORD: u8 = 16;
 
 /// Encodes each entry by its differences from the previous one: a byte of flags; the number of skipped entries, the
-/// difference of the segment numbers and of the lengths, and the number of entries in the record, each if its flag
+/// difference of the journal file numbers and of the lengths, and the number of entries in the record, each if its flag
 /// is set; and the distance from the end of the previous payload. Consecutive records take two bytes each, and the
 /// further entries of a run only their flags. The numbers are varints (LEB128).
 fn encode(entries: &[(EntryId, EntryLocation)]) -> Vec<u8> {
@@ -243,13 +243,13 @@ fn encode(entries: &[(EntryId, EntryLocation)]) -> Vec<u8> {
             continue;
         }
 
-        let RecordLocation { segment, offset, payload_bytes } = location.record;
+        let RecordLocation { file, offset, payload_bytes } = location.record;
 
         // Each value is 0 in the usual case, and then is not stored. So `PACKED` counts only the entries after a
         // record's first. `zigzag` turns a signed difference into a small unsigned number.
         let fields = [
             (SKIPS, skipped),
-            (OTHER_SEGMENT, zigzag(i64::from(segment.0) - previous.segment)),
+            (OTHER_JOURNAL_FILE, zigzag(i64::from(file.0) - previous.file)),
             (OTHER_LENGTH, zigzag(i64::from(payload_bytes) - previous.payload_bytes)),
             (PACKED, u64::from(location.entries) - 1),
         ];
@@ -288,18 +288,18 @@ fn decode(mut bytes: &[u8]) -> Option<Vec<(EntryId, EntryLocation)>> {
         let mut read_field =
             |flag| if flags & flag == 0 { Some(0) } else { decode_varint(&mut bytes).ok() };
         let skipped = read_field(SKIPS)?;
-        let segment_difference = unzigzag(read_field(OTHER_SEGMENT)?);
+        let file_difference = unzigzag(read_field(OTHER_JOURNAL_FILE)?);
         let length_difference = unzigzag(read_field(OTHER_LENGTH)?);
         let further_entries = u16::try_from(read_field(PACKED)?).ok()?;
         let distance = unzigzag(decode_varint(&mut bytes).ok()?);
 
-        let segment = previous.segment.checked_add(segment_difference)?;
+        let file = previous.file.checked_add(file_difference)?;
         let length = previous.payload_bytes.checked_add(length_difference)?;
         let record_entries = further_entries.checked_add(1)?;
         let offset = previous.end().checked_add(distance)?;
         let entry = EntryId::new(previous.next_entry.checked_add(skipped)?);
         let record = RecordLocation {
-            segment: SegmentNumber(segment.try_into().ok()?),
+            file: JournalFileNumber(file.try_into().ok()?),
             offset: offset.try_into().ok()?,
             payload_bytes: length.try_into().ok()?,
         };
@@ -316,7 +316,7 @@ fn decode(mut bytes: &[u8]) -> Option<Vec<(EntryId, EntryLocation)>> {
 struct PreviousEntry {
     next_entry: u64,
     location: Option<EntryLocation>,
-    segment: i64,
+    file: i64,
     offset: i64,
     payload_bytes: i64,
 }
@@ -326,7 +326,7 @@ impl PreviousEntry {
         Self {
             next_entry: entry.next().get(),
             location: Some(location),
-            segment: location.record.segment.0.into(),
+            file: location.record.file.0.into(),
             offset: location.record.offset.into(),
             payload_bytes: location.record.payload_bytes.into(),
         }
@@ -371,10 +371,10 @@ mod tests {
             let mut entry = 0;
             let entries = steps.iter().map(|step| {
                 entry += step;
-                let segment = SegmentNumber::FIRST;
+                let file = JournalFileNumber::FIRST;
                 let offset = u32::try_from(entry * 64).unwrap_or(u32::MAX);
                 let payload_bytes = u32::try_from(*step).unwrap_or(u32::MAX);
-                (EntryId::new(entry), RecordLocation { segment, offset, payload_bytes }.into())
+                (EntryId::new(entry), RecordLocation { file, offset, payload_bytes }.into())
             });
             let entries: Vec<_> = entries.collect();
             let ledger = LedgerId::new(7).unwrap();

@@ -7,7 +7,7 @@ use redb::{ReadableTable, Table};
 
 use super::database::{decode_row, encode_row};
 use super::error::IndexError;
-use crate::journal::SegmentNumber;
+use crate::journal::JournalFileNumber;
 use crate::proto::GapRow;
 
 /// The key of the omission's row, which exists only while there is an omission.
@@ -20,8 +20,8 @@ pub(crate) struct IndexOmission {
     /// The first ledger that was created after the missing records were written: no record of this
     /// and later ledgers is missing. Until it is known, the omission concerns every ledger.
     pub(crate) complete_from: Option<LedgerId>,
-    /// During a rebuild, the segments before this one are still to be read.
-    pub(crate) unread_before: Option<SegmentNumber>,
+    /// During a rebuild, the journal files before this one are still to be read.
+    pub(crate) unread_before: Option<JournalFileNumber>,
     /// The journal is corrupt in a part that was not indexed.
     pub(crate) corrupt: bool,
 }
@@ -32,7 +32,7 @@ impl IndexOmission {
         self.complete_from.is_none()
     }
 
-    /// Returns whether the index is being rebuilt, and still lacks whole segments.
+    /// Returns whether the index is being rebuilt, and still lacks whole journal files.
     pub(crate) const fn is_rebuilding(self) -> bool {
         self.unread_before.is_some()
     }
@@ -75,7 +75,7 @@ pub(super) fn omission(
     let row: GapRow = decode_row(META_OMISSION.as_bytes(), row.value(), "the omission")?;
     Ok(Some(IndexOmission {
         complete_from: row.complete_from.and_then(LedgerId::new),
-        unread_before: row.unread_before.map(SegmentNumber),
+        unread_before: row.unread_before.map(JournalFileNumber),
         corrupt: row.damaged,
     }))
 }
@@ -91,7 +91,7 @@ pub(super) fn set_omission(
     };
     let row = GapRow {
         complete_from: complete_from.map(LedgerId::get),
-        unread_before: unread_before.map(|segment| segment.0),
+        unread_before: unread_before.map(|file| file.0),
         damaged: corrupt,
     };
     meta.insert(META_OMISSION, encode_row(META_OMISSION.as_bytes(), &row).as_slice())?;

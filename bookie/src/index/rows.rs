@@ -1,4 +1,4 @@
-//! The rows of the index's position, its segments and its ledgers.
+//! The rows of the index's position, its journal files and its ledgers.
 //!
 //! Each value is a protobuf message after a checksum, which also covers the row's key.
 
@@ -9,17 +9,17 @@ use inkfast_protocol::{EntryId, LedgerId, WriterId};
 use redb::{ReadableTable, Table, TableDefinition};
 use uuid::Uuid;
 
-use super::checkpoint::{Checkpoint, SegmentInfo, StoredLedger};
+use super::checkpoint::{Checkpoint, JournalFileInfo, StoredLedger};
 use super::database::{decode_row, encode_row};
 use super::error::IndexError;
 use super::live_bytes::LiveBytesDelta;
-use crate::journal::{JournalPosition, SegmentNumber};
+use crate::journal::{JournalFileNumber, JournalPosition};
 use crate::proto::{LedgerRow, PositionRow, SegmentRow};
 
 /// The table of single values: the position, and the omission if there is one.
 pub(super) const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 const META_POSITION: &str = "mark";
-pub(super) const SEGMENTS: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("segments");
+pub(super) const JOURNAL_FILES: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("segments");
 pub(super) const LEDGERS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("ledgers");
 
 pub(super) fn position(
@@ -27,55 +27,55 @@ pub(super) fn position(
 ) -> Result<Option<JournalPosition>, IndexError> {
     let Some(row) = meta.get(META_POSITION)? else { return Ok(None) };
     let row: PositionRow = decode_row(META_POSITION.as_bytes(), row.value(), "the position")?;
-    let segment = SegmentNumber(row.segment);
-    Ok(Some(JournalPosition { segment, offset: row.offset, sequence: row.sequence }))
+    let file = JournalFileNumber(row.segment);
+    Ok(Some(JournalPosition { file, offset: row.offset, sequence: row.sequence }))
 }
 
 pub(super) fn set_position(
     meta: &mut Table<'_, &'static str, &'static [u8]>,
     position: JournalPosition,
 ) -> Result<(), IndexError> {
-    let JournalPosition { segment, offset, sequence } = position;
-    let row = PositionRow { segment: segment.0, offset, sequence };
+    let JournalPosition { file, offset, sequence } = position;
+    let row = PositionRow { segment: file.0, offset, sequence };
     meta.insert(META_POSITION, encode_row(META_POSITION.as_bytes(), &row).as_slice())?;
     Ok(())
 }
 
-/// Reads the rows of all journal segments.
-pub(super) fn segments(
-    segments: &impl ReadableTable<u32, &'static [u8]>,
-) -> Result<BTreeMap<SegmentNumber, SegmentInfo>, IndexError> {
-    let rows = segments.iter()?.map(|row| {
+/// Reads the rows of all journal files.
+pub(super) fn journal_files(
+    table: &impl ReadableTable<u32, &'static [u8]>,
+) -> Result<BTreeMap<JournalFileNumber, JournalFileInfo>, IndexError> {
+    let rows = table.iter()?.map(|row| {
         let (key, row) = row?;
-        let number = SegmentNumber(key.value());
+        let number = JournalFileNumber(key.value());
         let row: SegmentRow = decode_row(&number.0.to_le_bytes(), row.value(), number)?;
         let SegmentRow { bytes, live_bytes, verified_at_ms, pins } = row;
-        Ok((number, SegmentInfo { bytes, live_bytes, pins, verified_at_ms }))
+        Ok((number, JournalFileInfo { bytes, live_bytes, pins, verified_at_ms }))
     });
     rows.collect()
 }
 
-/// Brings the rows of all segments to the state of a checkpoint, and returns them.
-pub(super) fn set_segments(
+/// Brings the rows of all journal files to the state of a checkpoint, and returns them.
+pub(super) fn set_journal_files(
     table: &mut Table<'_, u32, &'static [u8]>,
     checkpoint: &Checkpoint,
     delta: &LiveBytesDelta,
-) -> Result<BTreeMap<SegmentNumber, SegmentInfo>, IndexError> {
-    let old_rows = segments(table)?;
-    let Checkpoint { segments, verified, .. } = checkpoint;
-    // A checkpoint lists all segments that exist, so the others were dropped.
-    for number in old_rows.keys().filter(|number| !segments.contains_key(number)) {
+) -> Result<BTreeMap<JournalFileNumber, JournalFileInfo>, IndexError> {
+    let old_rows = journal_files(table)?;
+    let Checkpoint { journal_files, verified, .. } = checkpoint;
+    // A checkpoint lists all journal files that exist, so the others were dropped.
+    for number in old_rows.keys().filter(|number| !journal_files.contains_key(number)) {
         table.remove(number.0)?;
     }
 
     let mut new_rows = BTreeMap::new();
-    for (&number, &bytes) in segments {
+    for (&number, &bytes) in journal_files {
         let mut info = old_rows.get(&number).copied().unwrap_or_default();
         info.bytes = bytes;
         info.verified_at_ms = verified.get(&number).copied().or(info.verified_at_ms);
         delta.apply(number, &mut info)?;
         if old_rows.get(&number) != Some(&info) {
-            let SegmentInfo { bytes, live_bytes, pins, verified_at_ms } = info;
+            let JournalFileInfo { bytes, live_bytes, pins, verified_at_ms } = info;
             let row = SegmentRow { bytes, live_bytes, verified_at_ms, pins };
             table.insert(number.0, encode_row(&number.0.to_le_bytes(), &row).as_slice())?;
         }
@@ -84,9 +84,9 @@ pub(super) fn set_segments(
     Ok(new_rows)
 }
 
-/// Writes the row of a ledger, and moves its pins to the segments that have its state now.
+/// Writes the row of a ledger, and moves its pins to the journal files that have its state now.
 ///
-/// A pin keeps a journal segment from being dropped while it has the ledger's writer, fence or tombstone record.
+/// A pin keeps a journal file from being dropped while it has the ledger's writer, fence or tombstone record.
 pub(super) fn set_ledger(
     ledgers: &mut Table<'_, u64, &'static [u8]>,
     id: LedgerId,
@@ -99,8 +99,8 @@ pub(super) fn set_ledger(
         Some(old_row) => ledger(id.get(), old_row.value())?,
         None => (id, StoredLedger::default()),
     };
-    let old_segments = old_state.state_segments;
-    delta.move_state(&old_segments, &new_state.state_segments);
+    let old_files = old_state.state_files;
+    delta.move_state(&old_files, &new_state.state_files);
     Ok(())
 }
 
@@ -124,7 +124,7 @@ impl From<&StoredLedger> for LedgerRow {
             last_add_confirmed: ledger.last_add_confirmed.map(EntryId::get),
             first: ledger.first.map(EntryId::get),
             last: ledger.last.map(EntryId::get),
-            state_segments: ledger.state_segments.iter().map(|segment| segment.0).collect(),
+            state_segments: ledger.state_files.iter().map(|file| file.0).collect(),
         }
     }
 }
@@ -144,7 +144,7 @@ impl LedgerRow {
             last_add_confirmed: self.last_add_confirmed.map(EntryId::new),
             first: self.first.map(EntryId::new),
             last: self.last.map(EntryId::new),
-            state_segments: self.state_segments.into_iter().map(SegmentNumber).collect(),
+            state_files: self.state_segments.into_iter().map(JournalFileNumber).collect(),
         })
     }
 }

@@ -32,8 +32,8 @@ fn entries_of(ids: impl IntoIterator<Item = u64>) -> Vec<EntryId> {
 }
 
 fn position(batches: u32) -> JournalPosition {
-    let segment = SegmentNumber(1 + batches / 8);
-    JournalPosition { segment, offset: batches % 8 * 4096, sequence: batches.into() }
+    let file = JournalFileNumber(1 + batches / 8);
+    JournalPosition { file, offset: batches % 8 * 4096, sequence: batches.into() }
 }
 
 /// Returns the locations of entries that are written as one batch, with payloads of this length.
@@ -46,24 +46,24 @@ fn locations(
         let offset = batch % 8 * 4096 + number * (24 + payload_bytes).next_multiple_of(8);
         (
             EntryId::new(id),
-            RecordLocation { segment: position(batch).segment, offset, payload_bytes }.into(),
+            RecordLocation { file: position(batch).file, offset, payload_bytes }.into(),
         )
     };
     (0..).zip(ids).map(location).collect()
 }
 
-/// Returns all segments of a journal of at most 1000 batches. The end of the newest one depends on the
+/// Returns all files of a journal of at most 1000 batches. The end of the newest one depends on the
 /// batch.
-fn segments(batches: u32) -> BTreeMap<SegmentNumber, u32> {
-    let end = |number: u32| (number == position(batches).segment.0).then_some(batches);
-    (1..=126).map(|number| (SegmentNumber(number), end(number).unwrap_or(number))).collect()
+fn journal_files(batches: u32) -> BTreeMap<JournalFileNumber, u32> {
+    let end = |number: u32| (number == position(batches).file.0).then_some(batches);
+    (1..=126).map(|number| (JournalFileNumber(number), end(number).unwrap_or(number))).collect()
 }
 
 /// Creates a checkpoint that changes nothing but the position.
 fn checkpoint(batches: u32) -> Checkpoint {
     Checkpoint {
         position: position(batches),
-        segments: segments(batches),
+        journal_files: journal_files(batches),
         verified: BTreeMap::new(),
         omission: None,
         corrupt: BTreeSet::new(),
@@ -83,7 +83,7 @@ fn stored_ledger(seed: u32) -> StoredLedger {
         last_add_confirmed: seed.checked_sub(3).map(|last| EntryId::new(last.into())),
         first: seed.is_multiple_of(7).then_some(EntryId::FIRST),
         last: Some(EntryId::new(seed.into())),
-        state_segments: (1..=seed % 4).map(SegmentNumber).collect(),
+        state_files: (1..=seed % 4).map(JournalFileNumber).collect(),
     }
 }
 
@@ -92,10 +92,10 @@ fn stored_ledger(seed: u32) -> StoredLedger {
 struct Model {
     position: Option<JournalPosition>,
     omission: Option<IndexOmission>,
-    /// How often damage was found in a segment.
-    corrupt: BTreeMap<SegmentNumber, u32>,
-    segments: BTreeMap<SegmentNumber, u32>,
-    verified: BTreeMap<SegmentNumber, u64>,
+    /// How often damage was found in a journal file.
+    corrupt: BTreeMap<JournalFileNumber, u32>,
+    journal_files: BTreeMap<JournalFileNumber, u32>,
+    verified: BTreeMap<JournalFileNumber, u64>,
     ledgers: BTreeMap<LedgerId, StoredLedger>,
     entries: BTreeMap<LedgerId, BTreeMap<EntryId, EntryLocation>>,
 }
@@ -105,7 +105,7 @@ impl Model {
         self.position = Some(checkpoint.position);
         self.omission = checkpoint.omission;
         checkpoint.corrupt.iter().for_each(|number| *self.corrupt.entry(*number).or_default() += 1);
-        self.segments.clone_from(&checkpoint.segments);
+        self.journal_files.clone_from(&checkpoint.journal_files);
         self.verified.extend(&checkpoint.verified);
         self.ledgers.extend(checkpoint.ledgers.clone());
         for (ledger, entries) in &checkpoint.entries {
@@ -116,13 +116,13 @@ impl Model {
         }
     }
 
-    /// Returns the expected rows of the segments.
-    fn infos(&self) -> BTreeMap<SegmentNumber, SegmentInfo> {
-        let info = |(number, bytes): (&SegmentNumber, &u32)| {
+    /// Returns the expected rows of the journal files.
+    fn infos(&self) -> BTreeMap<JournalFileNumber, JournalFileInfo> {
+        let info = |(number, bytes): (&JournalFileNumber, &u32)| {
             let entries = self.entries.values().flat_map(BTreeMap::values);
-            let live = entries.filter(|location| location.record.segment == *number);
-            let states = self.ledgers.values().filter(|it| it.state_segments.contains(number));
-            let info = SegmentInfo {
+            let live = entries.filter(|location| location.record.file == *number);
+            let states = self.ledgers.values().filter(|it| it.state_files.contains(number));
+            let info = JournalFileInfo {
                 bytes: *bytes,
                 live_bytes: live.map(|location| location.record.stored_bytes()).sum(),
                 pins: u32::try_from(states.count()).unwrap()
@@ -131,17 +131,17 @@ impl Model {
             };
             (*number, info)
         };
-        self.segments.iter().map(info).collect()
+        self.journal_files.iter().map(info).collect()
     }
 
     /// Compares all contents of an index, and asks it for entries that it does not have.
     fn assert_equals(&self, index: &Index) -> Result<(), IndexError> {
-        let segments = self.segments.clone();
+        let journal_files = self.journal_files.clone();
         assert_eq!(
             index.replay_start()?,
-            self.position.map(|position| ReplayStart { position, segments })
+            self.position.map(|position| ReplayStart { position, files: journal_files })
         );
-        assert_eq!(index.segments()?, self.infos());
+        assert_eq!(index.journal_files()?, self.infos());
         assert_eq!(index.omission()?, self.omission);
         let all: Vec<_> = self.ledgers.clone().into_iter().collect();
         let mut found = Vec::new();
@@ -202,9 +202,9 @@ fn any_entries() -> impl Strategy<Value = Vec<(EntryId, EntryLocation)>> {
 
 fn any_omission() -> impl Strategy<Value = IndexOmission> {
     (any::<Option<u32>>(), any::<Option<u32>>(), any::<bool>()).prop_map(
-        |(ledger, segment, corrupt)| IndexOmission {
+        |(ledger, file, corrupt)| IndexOmission {
             complete_from: ledger.map(|id| self::ledger(id.into())),
-            unread_before: segment.map(SegmentNumber),
+            unread_before: file.map(JournalFileNumber),
             corrupt,
         },
     )
@@ -214,9 +214,10 @@ fn any_checkpoint() -> impl Strategy<Value = Checkpoint> {
     let id = || (0..8_u64).prop_map(ledger);
     let entries = prop::collection::btree_map(id(), any_entries(), 0..4);
     let ledgers = prop::collection::btree_map(id(), (0..60_u32).prop_map(stored_ledger), 0..4);
-    let verified = prop::collection::btree_map((1..20_u32).prop_map(SegmentNumber), 0..9_u64, 0..4);
+    let verified =
+        prop::collection::btree_map((1..20_u32).prop_map(JournalFileNumber), 0..9_u64, 0..4);
     let emptied = prop::collection::btree_set(id(), 0..2);
-    let corrupt = prop::collection::btree_set((1..20_u32).prop_map(SegmentNumber), 0..2);
+    let corrupt = prop::collection::btree_set((1..20_u32).prop_map(JournalFileNumber), 0..2);
     let omission = (prop::option::of(any_omission()), corrupt);
     (0..1000_u32, verified, omission, ledgers, entries, emptied).prop_map(
         |(batch, verified, (omission, corrupt), ledgers, entries, emptied)| Checkpoint {
@@ -267,8 +268,8 @@ proptest! {
         any in prop::collection::btree_map(0..=u64::MAX - 1, (any::<(u32, u32, u32)>(), 1..4_u16), 1..300),
     ) {
         let mut all = BTreeMap::new();
-        for (id, ((segment, offset, payload_bytes), entries)) in any {
-            let record = RecordLocation { segment: SegmentNumber(segment), offset, payload_bytes };
+        for (id, ((file, offset, payload_bytes), entries)) in any {
+            let record = RecordLocation { file: JournalFileNumber(file), offset, payload_bytes };
             let ids = (id..u64::MAX).take(entries.into()).map(EntryId::new);
             all.extend(ids.map(|id| (id, EntryLocation { record, entries })));
         }
@@ -381,15 +382,15 @@ fn a_removed_index_is_empty_when_it_is_opened_again() {
 }
 
 #[test]
-fn a_segment_without_live_bytes_and_pins_is_dead() {
+fn a_journal_file_without_live_bytes_and_pins_is_dead() {
     let index = open(&MemoryDisk::new()).unwrap();
     let dead = |checkpoint: Checkpoint| {
         let infos = index.commit(&checkpoint).unwrap();
         let dead = infos.into_iter().filter(|(number, info)| number.0 <= 3 && info.is_dead());
         dead.map(|(number, _)| number.0).collect::<Vec<_>>()
     };
-    let state = |segment| StoredLedger {
-        state_segments: [SegmentNumber(segment)].into(),
+    let state = |file| StoredLedger {
+        state_files: [JournalFileNumber(file)].into(),
         ..StoredLedger::default()
     };
     let [one, two] = [1, 2].map(ledger);
@@ -397,7 +398,7 @@ fn a_segment_without_live_bytes_and_pins_is_dead() {
     assert_eq!(dead(Checkpoint { entries, ..checkpoint(20) }), [3]);
     let ledgers = [(one, state(3)), (two, state(1))].into();
     assert_eq!(dead(Checkpoint { ledgers, ..checkpoint(20) }), []);
-    // Move all entries of the second segment but one to the third, then the last one.
+    // Move all entries of the second journal file but one to the third, then the last one.
     let entries = [(two, locations(1..300, 16, 9))].into();
     assert_eq!(dead(Checkpoint { entries, ..checkpoint(21) }), []);
     let entries = [(two, locations(0..1, 16, 9))].into();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
-use super::position::{JournalPosition, RecordLocation, SegmentNumber};
+use super::position::{JournalFileNumber, JournalPosition, RecordLocation};
 use super::record::{self, KIND_DROPPED};
 
 /// Records that are written together.
@@ -25,21 +25,21 @@ pub struct Append<T> {
 }
 
 impl<T> Append<T> {
-    /// Creates an append that drops a segment, which must have no live records. Once the append is
+    /// Creates an append that drops a file, which must have no live records. Once the append is
     /// durable, the file is deleted or reused.
-    pub fn drop_segment(number: SegmentNumber, token: T) -> Self {
+    pub fn drop_file(number: JournalFileNumber, token: T) -> Self {
         let payload = Bytes::copy_from_slice(&number.0.to_le_bytes());
         Self { kind: KIND_DROPPED, payloads: smallvec![payload], token }
     }
 
-    /// Creates an append that seals the active segment, so that it can be dropped. Records pushed
-    /// afterwards go to later segments. Writes no record.
-    pub fn end_segment(token: T) -> Self {
+    /// Creates an append that seals the active file, so that it can be dropped. Records pushed
+    /// afterwards go to later files. Writes no record.
+    pub fn end_file(token: T) -> Self {
         Self { kind: KIND_DROPPED, payloads: SmallVec::new(), token }
     }
 
-    /// Returns whether this append was created by [`end_segment`](Self::end_segment).
-    pub(super) fn ends_segment(&self) -> bool {
+    /// Returns whether this append was created by [`end_file`](Self::end_file).
+    pub(super) fn ends_file(&self) -> bool {
         self.payloads.is_empty() && self.kind == KIND_DROPPED
     }
 

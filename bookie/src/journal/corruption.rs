@@ -1,6 +1,6 @@
 //! The corruption and torn writes that a replay finds.
 
-use super::position::SegmentNumber;
+use super::position::JournalFileNumber;
 
 /// The report of a replay.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -16,9 +16,9 @@ pub struct ReplayReport {
 /// A partially written batch at the end of the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TornTail {
-    /// The truncated segment.
-    pub segment: SegmentNumber,
-    /// The length of the segment after truncation.
+    /// The truncated file.
+    pub file: JournalFileNumber,
+    /// The length of the file after truncation.
     pub offset: u32,
     /// The number of bytes removed.
     pub bytes: u32,
@@ -27,33 +27,33 @@ pub struct TornTail {
 /// A part of the journal that was durable and is now unreadable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JournalCorruption {
-    /// Corrupt bytes within a segment.
-    #[error("{segment} is corrupt: {bytes} bytes at offset {offset}")]
+    /// Corrupt bytes within a file.
+    #[error("{file} is corrupt: {bytes} bytes at offset {offset}")]
     Range {
-        /// The segment.
-        segment: SegmentNumber,
+        /// The file.
+        file: JournalFileNumber,
         /// The offset of the first corrupt record.
         offset: u32,
         /// The distance to the next valid record, or to the end.
         bytes: u32,
     },
-    /// Missing segment files.
-    #[error("segment files are missing: {first} to {last}")]
+    /// Missing files.
+    #[error("journal files are missing: {first} to {last}")]
     Missing {
-        /// The first missing segment.
-        first: SegmentNumber,
-        /// The last missing segment.
-        last: SegmentNumber,
+        /// The first missing file.
+        first: JournalFileNumber,
+        /// The last missing file.
+        last: JournalFileNumber,
     },
 }
 
 impl JournalCorruption {
-    /// Returns the damaged segments.
-    pub(crate) fn segments(&self) -> impl Iterator<Item = SegmentNumber> + use<> {
+    /// Returns the damaged files.
+    pub(crate) fn files(&self) -> impl Iterator<Item = JournalFileNumber> + use<> {
         let numbers = match self {
-            Self::Range { segment, .. } => segment.0..=segment.0,
+            Self::Range { file, .. } => file.0..=file.0,
             Self::Missing { first, last } => first.0..=last.0,
         };
-        numbers.map(SegmentNumber)
+        numbers.map(JournalFileNumber)
     }
 }

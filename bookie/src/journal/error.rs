@@ -26,9 +26,9 @@ pub enum JournalError {
         /// The reason.
         why: String,
     },
-    /// The directory contains no segment.
-    #[error("the journal has no segment file (log-...): the data in this directory is lost")]
-    NoSegment,
+    /// The directory contains no journal file.
+    #[error("the journal has no files (log-...): the data in this directory is lost")]
+    NoFile,
     /// The write task exited unexpectedly.
     #[error("the journal writer stopped unexpectedly")]
     Stopped,

@@ -1,4 +1,4 @@
-//! The header of a segment file. Its format is described in the journal's documentation.
+//! The header of a journal file. Its format is described in the journal's documentation.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -8,8 +8,8 @@ use prost::Message;
 use uuid::Uuid;
 
 use super::buffer::AlignedBuffer;
-use super::limits::SEGMENT_HEADER_BYTES_MAX;
-use super::position::SegmentNumber;
+use super::limits::FILE_HEADER_BYTES_MAX;
+use super::position::JournalFileNumber;
 use super::record;
 use crate::proto;
 
@@ -21,33 +21,33 @@ const MAGIC: &[u8; 8] = b"inkf-log";
 /// The fields before the message.
 const FIXED_BYTES: usize = 20;
 
-/// Segments, each with the offset at which its records end.
-pub(super) type SegmentEnds = BTreeMap<SegmentNumber, u32>;
+/// Files, each with the offset at which its records end.
+pub(super) type JournalFileEnds = BTreeMap<JournalFileNumber, u32>;
 
-/// A segment's header.
+/// A file's header.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct SegmentHeader {
+pub(super) struct JournalFileHeader {
     pub(super) journal: Uuid,
-    pub(super) number: SegmentNumber,
-    /// The earlier segments that were not dropped when this one was created.
-    pub(super) earlier: SegmentEnds,
+    pub(super) number: JournalFileNumber,
+    /// The earlier files that were not dropped when this one was created.
+    pub(super) earlier: JournalFileEnds,
 }
 
 /// A header that is not corrupt.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ParsedHeader {
-    Valid(SegmentHeader),
+    Valid(JournalFileHeader),
     /// The header is sound and has this format version, which the program does not know.
     UnknownFormat(u32),
 }
 
-impl SegmentHeader {
-    /// Encodes the header, padded to whole blocks. Returns none if it lists too many segments.
+impl JournalFileHeader {
+    /// Encodes the header, padded to whole blocks. Returns none if it lists too many files.
     pub(super) fn encode(&self) -> Option<AlignedBuffer> {
-        // The number of each earlier segment is stored as its difference from the previous one: 5, 6, 9 as 5, 1, 3.
+        // The number of each earlier file is stored as its difference from the previous one: 5, 6, 9 as 5, 1, 3.
         let mut differences = Vec::with_capacity(self.earlier.len());
         let mut previous = 0;
-        for &SegmentNumber(number) in self.earlier.keys() {
+        for &JournalFileNumber(number) in self.earlier.keys() {
             differences.push(number - previous);
             previous = number;
         }
@@ -59,7 +59,7 @@ impl SegmentHeader {
             ends: self.earlier.values().copied().collect(),
         }
         .encode_to_vec();
-        if FIXED_BYTES + message.len() > SEGMENT_HEADER_BYTES_MAX {
+        if FIXED_BYTES + message.len() > FILE_HEADER_BYTES_MAX {
             return None;
         }
 
@@ -76,7 +76,7 @@ impl SegmentHeader {
         let (magic, rest) = bytes.split_first_chunk()?;
         let length = rest.get(8..12)?.try_into().ok().map(u32::from_le_bytes)?;
         let bytes = FIXED_BYTES + length as usize;
-        let is_header = magic == MAGIC && bytes <= SEGMENT_HEADER_BYTES_MAX;
+        let is_header = magic == MAGIC && bytes <= FILE_HEADER_BYTES_MAX;
         is_header.then(|| bytes.next_multiple_of(BLOCK_BYTES))
     }
 
@@ -102,16 +102,16 @@ impl SegmentHeader {
             return None;
         }
 
-        // Segment numbers are stored as differences: 5, 1, 3 means the segments 5, 6 and 9.
-        let mut earlier = SegmentEnds::new();
+        // File numbers are stored as differences: 5, 1, 3 means the files 5, 6 and 9.
+        let mut earlier = JournalFileEnds::new();
         let mut number = 0_u32;
         for (difference, end) in message.earlier.into_iter().zip(message.ends) {
             number = number.checked_add(difference)?;
-            earlier.insert(SegmentNumber(number), end);
+            earlier.insert(JournalFileNumber(number), end);
         }
         Some(ParsedHeader::Valid(Self {
             journal: Uuid::from_slice(&message.log).ok()?,
-            number: SegmentNumber(message.number),
+            number: JournalFileNumber(message.number),
             earlier,
         }))
     }
@@ -123,21 +123,25 @@ mod tests {
 
     use super::*;
 
-    fn header() -> SegmentHeader {
-        let earlier = [1, 2, 4].map(|number| (SegmentNumber(number), 4096 * number)).into();
-        SegmentHeader { journal: Uuid::from_u128(0x1234), number: SegmentNumber(5), earlier }
+    fn header() -> JournalFileHeader {
+        let earlier = [1, 2, 4].map(|number| (JournalFileNumber(number), 4096 * number)).into();
+        JournalFileHeader {
+            journal: Uuid::from_u128(0x1234),
+            number: JournalFileNumber(5),
+            earlier,
+        }
     }
 
     #[test]
     fn every_flipped_bit_is_detected() {
         let bytes = header().encode().unwrap().bytes().to_vec();
         assert_eq!(bytes.len(), BLOCK_BYTES);
-        assert_eq!(SegmentHeader::parse(&bytes), Some(ParsedHeader::Valid(header())));
+        assert_eq!(JournalFileHeader::parse(&bytes), Some(ParsedHeader::Valid(header())));
         let length = u32::from_le_bytes(bytes[16..20].try_into().unwrap()) as usize;
         for bit in 0..(FIXED_BYTES + length) * 8 {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(SegmentHeader::parse(&flipped), None, "bit {bit}");
+            assert_eq!(JournalFileHeader::parse(&flipped), None, "bit {bit}");
         }
     }
 
@@ -145,8 +149,8 @@ mod tests {
         #[test]
         fn random_bytes_are_parsed_without_panic(bytes: Vec<u8>) {
             let bytes = [&MAGIC[..], &bytes].concat();
-            prop_assert_eq!(SegmentHeader::parse(&bytes), None);
-            let _ = SegmentHeader::padded_bytes(&bytes);
+            prop_assert_eq!(JournalFileHeader::parse(&bytes), None);
+            let _ = JournalFileHeader::padded_bytes(&bytes);
         }
     }
 }

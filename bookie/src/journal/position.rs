@@ -1,22 +1,22 @@
-//! Addresses in a journal: segment numbers, record locations, and positions between batches.
+//! Addresses in a journal: file numbers, record locations, and positions between batches.
 
 use std::fmt;
 
-/// The number of a journal segment, starting at 1. Numbers are never reused.
+/// The number of a journal file, starting at 1. Numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SegmentNumber(pub(crate) u32);
+pub struct JournalFileNumber(pub(crate) u32);
 
-impl SegmentNumber {
+impl JournalFileNumber {
     pub(crate) const FIRST: Self = Self(1);
-    /// Far more segments than any disk holds.
+    /// Far more files than any disk holds.
     const MAX: Self = Self(u32::MAX / 2);
 
-    /// Decodes the payload of the record that drops a segment.
+    /// Decodes the payload of the record that drops a file.
     pub(super) fn decode(payload: &[u8]) -> Option<Self> {
         payload.try_into().ok().map(|bytes| Self(u32::from_le_bytes(bytes)))
     }
 
-    /// Parses the name of a segment's file; none if it is not exactly such a name.
+    /// Parses the name of a journal file; none if it is not exactly such a name.
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let number = Self(name.strip_prefix("log-")?.parse().ok()?);
         let is_name = (Self::FIRST..Self::MAX).contains(&number) && number.to_string() == name;
@@ -24,13 +24,13 @@ impl SegmentNumber {
     }
 
     pub(super) fn next(self) -> Self {
-        assert!(self <= Self::MAX, "segment numbers are exhausted");
+        assert!(self <= Self::MAX, "journal file numbers are exhausted");
         Self(self.0 + 1)
     }
 }
 
-/// Displays the name of the segment's file.
-impl fmt::Display for SegmentNumber {
+/// Displays the name of the file.
+impl fmt::Display for JournalFileNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "log-{:016}", self.0)
     }
@@ -39,9 +39,9 @@ impl fmt::Display for SegmentNumber {
 /// The location of a record in the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordLocation {
-    /// The segment that holds the record.
-    pub segment: SegmentNumber,
-    /// The offset of the record's header in the segment's file.
+    /// The file that holds the record.
+    pub file: JournalFileNumber,
+    /// The offset of the record's header in the file.
     pub offset: u32,
     /// The length of the payload.
     pub payload_bytes: u32,
@@ -50,8 +50,8 @@ pub struct RecordLocation {
 /// A position between two batches of a journal. Positions are ordered as the batches were written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JournalPosition {
-    /// The segment of the batch before this position.
-    pub segment: SegmentNumber,
+    /// The file of the batch before this position.
+    pub file: JournalFileNumber,
     /// The offset at which that batch ends.
     pub offset: u32,
     /// The sequence number of that batch.
@@ -61,5 +61,5 @@ pub struct JournalPosition {
 impl JournalPosition {
     /// The position before the first batch.
     pub(crate) const BEGINNING: Self =
-        Self { segment: SegmentNumber::FIRST, offset: 0, sequence: 0 };
+        Self { file: JournalFileNumber::FIRST, offset: 0, sequence: 0 };
 }

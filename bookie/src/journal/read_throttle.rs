@@ -149,7 +149,7 @@ impl ReadThrottle {
         }
     }
 
-    /// Notes that the compaction of a segment begins.
+    /// Notes that the compaction of a journal file begins.
     pub(crate) fn on_compaction(&self) {
         self.disk.lock().scan_debt_bytes = 0;
     }

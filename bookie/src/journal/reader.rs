@@ -20,8 +20,8 @@ use uuid::Uuid;
 use self::shared_blocks::SharedBlocks;
 use super::buffer::{AlignedBuffer, HugeBuffer};
 use super::error::JournalError;
-use super::file::Segment;
-use super::position::{JournalPosition, RecordLocation, SegmentNumber};
+use super::file::JournalFile;
+use super::position::{JournalFileNumber, JournalPosition, RecordLocation};
 use super::read_throttle::{LONG_READS_MAX, ReadKind, ReadThrottle};
 use super::record::{self, HEADER_BYTES, RecordHeader};
 use super::tail_cache::TailCache;
@@ -31,8 +31,8 @@ mod urgent;
 
 #[expect(clippy::cast_possible_truncation, reason = "the constant is small")]
 const BLOCK: u32 = BLOCK_BYTES as u32;
-/// Segments that are kept open for reading.
-const OPEN_SEGMENTS_MAX: usize = 256;
+/// Files that are kept open for reading.
+const OPEN_FILES_MAX: usize = 256;
 /// The most bytes that one access reads for several records.
 const ACCESS_BYTES_MAX: u32 = 1 << 20;
 /// The buffer for such an access, which begins and ends at a block.
@@ -47,7 +47,7 @@ const SKIPPED_BYTES_MAX: u32 = 4 << 10;
 /// Reads records at their locations. Clones share the open files and the cache.
 #[derive(Clone)]
 pub struct Reader {
-    segments: Arc<OpenSegments>,
+    files: Arc<OpenFiles>,
     tail_cache: Arc<RwLock<TailCache>>,
     executor: Executor,
     urgent_reads: Arc<Semaphore>,
@@ -61,15 +61,15 @@ pub enum ReadError {
     /// The record fails verification, even when read with the page cache bypassed.
     #[error("{file} is corrupt at offset {offset}")]
     Corrupt {
-        /// The segment's file.
+        /// The file's name.
         file: String,
-        /// The offset of the record, or 0 if the segment's header is corrupt.
+        /// The offset of the record, or 0 if the file's header is corrupt.
         offset: u32,
     },
-    /// The segment's file does not exist.
+    /// The file does not exist.
     #[error("{file} does not exist")]
     Missing {
-        /// The segment's file.
+        /// The file's name.
         file: String,
     },
     /// The file could not be read.
@@ -81,10 +81,10 @@ impl Reader {
     /// Creates a reader for the journal with this UUID. The latest batches are cached in up to
     /// `cache_bytes` of memory.
     pub fn new(disk: Arc<dyn Disk>, journal: Uuid, executor: Executor, cache_bytes: usize) -> Self {
-        let segments =
-            OpenSegments { disk, journal, open: Mutex::default(), free_buffers: Mutex::default() };
+        let files =
+            OpenFiles { disk, journal, open: Mutex::default(), free_buffers: Mutex::default() };
         Self {
-            segments: Arc::new(segments),
+            files: Arc::new(files),
             tail_cache: Arc::new(RwLock::new(TailCache::new(cache_bytes))),
             executor,
             urgent_reads: Arc::new(Semaphore::new(urgent::URGENT_READS_MAX)),
@@ -129,8 +129,8 @@ impl Reader {
         let access_count = accesses(&admitted, SKIPPED_BYTES_MAX).count();
 
         // The job owns the admission, so that a read still counts if its caller gives up while the disk works.
-        let segments = Arc::clone(&self.segments);
-        let job = move || (segments.read_many(&admitted, headroom, SKIPPED_BYTES_MAX), admission);
+        let files = Arc::clone(&self.files);
+        let job = move || (files.read_many(&admitted, headroom, SKIPPED_BYTES_MAX), admission);
         let (output, elapsed) = self.executor.run_timed(job).await;
         let (payloads, _admission) = output;
         // The throttle estimates the disk's latency from short accesses only.
@@ -159,26 +159,26 @@ impl Reader {
         self.tail_cache.write().push(position, bytes);
     }
 
-    /// Closes the file of a segment. Call it once the segment was dropped, to free its disk space.
-    pub fn close_segment(&self, number: SegmentNumber) {
-        self.segments.open.lock().remove(&number);
+    /// Closes a file. Call it once the file was dropped, to free its disk space.
+    pub fn close_file(&self, number: JournalFileNumber) {
+        self.files.open.lock().remove(&number);
     }
 
-    /// Closes the files of all segments. A read opens them again.
-    pub(crate) fn close_segments(&self) {
-        self.segments.open.lock().clear();
+    /// Closes all files. A read opens them again.
+    pub(crate) fn close_files(&self) {
+        self.files.open.lock().clear();
     }
 
-    /// Drops the first `bytes` of a segment from the page cache, if the system does so. Blocks.
-    pub(crate) fn drop_from_page_cache(&self, number: SegmentNumber, bytes: u32) {
-        if let Ok(segment) = self.segment(number) {
-            segment.file.forget(0, bytes.into());
+    /// Drops the first `bytes` of a file from the page cache, if the system does so. Blocks.
+    pub(crate) fn drop_from_page_cache(&self, number: JournalFileNumber, bytes: u32) {
+        if let Ok(file) = self.file(number) {
+            file.handle.forget(0, bytes.into());
         }
     }
 
-    /// Returns a segment, which stays open.
-    pub(super) fn segment(&self, number: SegmentNumber) -> Result<Arc<Segment>, ReadError> {
-        self.segments.get(number)
+    /// Returns a file, which stays open.
+    pub(super) fn file(&self, number: JournalFileNumber) -> Result<Arc<JournalFile>, ReadError> {
+        self.files.get(number)
     }
 
     /// Copies the payloads that are in memory, and calls `read_from_disk` for the others if there are any.
@@ -222,17 +222,17 @@ impl Reader {
     }
 }
 
-/// The segments that are open for reading.
-struct OpenSegments {
+/// The files that are open for reading.
+struct OpenFiles {
     disk: Arc<dyn Disk>,
     journal: Uuid,
-    open: Mutex<BTreeMap<SegmentNumber, Arc<Segment>>>,
+    open: Mutex<BTreeMap<JournalFileNumber, Arc<JournalFile>>>,
     /// Buffers of [`BUFFER_BYTES`] that are kept for reuse, because a new buffer has to be filled with zeros. There are
     /// at most [`LONG_READS_MAX`].
     free_buffers: Mutex<Vec<HugeBuffer>>,
 }
 
-/// Bytes that were read from a segment, from `start` on.
+/// Bytes that were read from a file, from `start` on.
 struct StoredBytes {
     start: u32,
     buffer: ReadBuffer,
@@ -260,7 +260,7 @@ impl ReadBuffer {
     }
 }
 
-impl OpenSegments {
+impl OpenFiles {
     /// Reads records from disk, and returns one result per location, in order. Records with at most `skipped_bytes_max`
     /// between them share an access. Blocks.
     fn read_many(
@@ -289,14 +289,14 @@ impl OpenSegments {
         let first = locations[0];
         let end = locations[locations.len() - 1].end();
         // We ignore errors here, because `read_again` reports those that persist for each record.
-        let shared_read = self.get(first.segment).ok().and_then(|segment| {
-            let stored = self.read_range(&segment, first.offset, end).ok()?;
-            Some((segment, stored))
+        let shared_read = self.get(first.file).ok().and_then(|file| {
+            let stored = self.read_range(&file, first.offset, end).ok()?;
+            Some((file, stored))
         });
 
         for location in locations {
-            let payload = shared_read.as_ref().and_then(|(segment, stored)| {
-                stored.payload(segment, *location).map(|payload| buffer.copy(payload))
+            let payload = shared_read.as_ref().and_then(|(file, stored)| {
+                stored.payload(file, *location).map(|payload| buffer.copy(payload))
             });
             let result = match payload {
                 Some(payload) => Ok(payload),
@@ -317,67 +317,67 @@ impl OpenSegments {
         location: RecordLocation,
         buffer: &mut PayloadBuffer,
     ) -> Result<BytesMut, ReadError> {
-        let segment = self.get(location.segment)?;
-        let stored = match self.read_direct(&segment, location.offset, location.end()) {
+        let file = self.get(location.file)?;
+        let stored = match self.read_direct(&file, location.offset, location.end()) {
             // The record was durable, so a file that ends before its end was truncated.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                return Err(corrupt(location.segment, location.offset));
+                return Err(corrupt(location.file, location.offset));
             }
-            result => result.map_err(JournalError::io("read", location.segment))?,
+            result => result.map_err(JournalError::io("read", location.file))?,
         };
 
         // There is no payload if the record's header or checksum is invalid.
-        let payload = stored.payload(&segment, location).map(|payload| buffer.copy(payload));
+        let payload = stored.payload(&file, location).map(|payload| buffer.copy(payload));
         self.recycle(stored.buffer);
-        payload.ok_or_else(|| corrupt(location.segment, location.offset))
+        payload.ok_or_else(|| corrupt(location.file, location.offset))
     }
 
-    /// Returns a segment, and opens it if necessary.
-    fn get(&self, number: SegmentNumber) -> Result<Arc<Segment>, ReadError> {
-        if let Some(segment) = self.open.lock().get(&number) {
-            return Ok(Arc::clone(segment));
+    /// Returns a file, and opens it if necessary.
+    fn get(&self, number: JournalFileNumber) -> Result<Arc<JournalFile>, ReadError> {
+        if let Some(file) = self.open.lock().get(&number) {
+            return Ok(Arc::clone(file));
         }
-        match Segment::open(&*self.disk, self.journal, number) {
-            Err(JournalError::Io { source, file, .. })
+        match JournalFile::open(&*self.disk, self.journal, number) {
+            Err(JournalError::Io { source, file: name, .. })
                 if source.kind() == io::ErrorKind::NotFound =>
             {
-                Err(ReadError::Missing { file })
+                Err(ReadError::Missing { file: name })
             }
-            // The segment was dropped while we were opening it, and its file was reused for another segment.
-            Err(JournalError::Refused { file, .. }) if self.is_missing(number) => {
-                Err(ReadError::Missing { file })
+            // The file was dropped while we were opening it, and was reused under another number.
+            Err(JournalError::Refused { file: name, .. }) if self.is_missing(number) => {
+                Err(ReadError::Missing { file: name })
             }
             Err(error) => Err(error.into()),
-            // The segment's header, at offset 0, is corrupt.
+            // The file's header, at offset 0, is corrupt.
             Ok(None) => Err(corrupt(number, 0)),
-            Ok(Some(segment)) => {
+            Ok(Some(file)) => {
                 // The kernel's read-ahead can be as large as 64 MiB, and would pass the throttle.
-                segment.file.disable_read_ahead();
-                let segment = Arc::new(segment);
+                file.handle.disable_read_ahead();
+                let file = Arc::new(file);
                 let mut open = self.open.lock();
-                if open.len() >= OPEN_SEGMENTS_MAX {
-                    // We evict the oldest segment, to bound the number of open files.
+                if open.len() >= OPEN_FILES_MAX {
+                    // We evict the oldest file, to bound the number of open handles.
                     open.pop_first();
                 }
-                open.insert(number, Arc::clone(&segment));
-                Ok(segment)
+                open.insert(number, Arc::clone(&file));
+                Ok(file)
             }
         }
     }
 
     /// Reads from `start` to `end`: a short range through the page cache, a long one past it.
-    fn read_range(&self, segment: &Segment, start: u32, end: u32) -> io::Result<StoredBytes> {
+    fn read_range(&self, file: &JournalFile, start: u32, end: u32) -> io::Result<StoredBytes> {
         if end - start >= DIRECT_BYTES_MIN {
-            return self.read_direct(segment, start, end);
+            return self.read_direct(file, start, end);
         }
         let mut buffer = ReadBuffer::Own(AlignedBuffer::zeros((end - start) as usize));
-        segment.file.read_at(start.into(), buffer.bytes_mut())?;
+        file.handle.read_at(start.into(), buffer.bytes_mut())?;
         Ok(StoredBytes { start, buffer })
     }
 
     /// Reads whole blocks past the page cache, which contain the range from `start` to `end`. The
     /// buffer may have other bytes after them.
-    fn read_direct(&self, segment: &Segment, start: u32, end: u32) -> io::Result<StoredBytes> {
+    fn read_direct(&self, file: &JournalFile, start: u32, end: u32) -> io::Result<StoredBytes> {
         let start = start - start % BLOCK;
         let aligned_bytes = (end - start).next_multiple_of(BLOCK) as usize;
         let mut buffer = if aligned_bytes <= BUFFER_BYTES {
@@ -391,7 +391,7 @@ impl OpenSegments {
         };
 
         let read_bytes =
-            segment.file.read_blocks(start.into(), &mut buffer.bytes_mut()[..aligned_bytes])?;
+            file.handle.read_blocks(start.into(), &mut buffer.bytes_mut()[..aligned_bytes])?;
         // The file may end within the last block, as long as it covers the requested range.
         if read_bytes < (end - start) as usize {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -408,7 +408,7 @@ impl OpenSegments {
         }
     }
 
-    fn is_missing(&self, number: SegmentNumber) -> bool {
+    fn is_missing(&self, number: JournalFileNumber) -> bool {
         let opened = self.disk.open(&number.to_string());
         opened.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     }
@@ -416,12 +416,12 @@ impl OpenSegments {
 
 impl StoredBytes {
     /// Returns the payload of a record; none if the bytes are not that record.
-    fn payload(&self, segment: &Segment, location: RecordLocation) -> Option<&[u8]> {
+    fn payload(&self, file: &JournalFile, location: RecordLocation) -> Option<&[u8]> {
         let stored = &self.buffer.bytes()[(location.offset - self.start) as usize..];
         let stored = stored.get(..location.stored_bytes() as usize)?;
         let header = RecordHeader::parse(stored, location.offset)?;
         let is_sound = header.payload_bytes == location.payload_bytes
-            && record::is_valid(segment.seed, location.offset, stored);
+            && record::is_valid(file.seed, location.offset, stored);
         is_sound.then(|| &stored[HEADER_BYTES..HEADER_BYTES + location.payload_bytes as usize])
     }
 }
@@ -470,7 +470,7 @@ fn count_adjacent(locations: &[RecordLocation], skipped_bytes_max: u32) -> usize
     let start = locations[0].offset;
     let is_near = |pair: &&[RecordLocation]| {
         let [previous, next] = pair else { return false };
-        if next.segment != previous.segment || next.offset < previous.end() {
+        if next.file != previous.file || next.offset < previous.end() {
             return false;
         }
         let skipped_bytes = next.offset - previous.end();
@@ -503,6 +503,6 @@ impl PayloadBuffer {
     }
 }
 
-fn corrupt(segment: SegmentNumber, offset: u32) -> ReadError {
-    ReadError::Corrupt { file: segment.to_string(), offset }
+fn corrupt(number: JournalFileNumber, offset: u32) -> ReadError {
+    ReadError::Corrupt { file: number.to_string(), offset }
 }

@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut};
 use inkfast_disk::BLOCK_BYTES;
 use uuid::Uuid;
 
-use super::position::{RecordLocation, SegmentNumber};
+use super::position::{JournalFileNumber, RecordLocation};
 
 /// The maximum size of a record's payload.
 pub const PAYLOAD_BYTES_MAX: usize = 17 << 20;
@@ -15,24 +15,24 @@ pub(super) const ALIGNMENT: usize = 8;
 /// Marks the last record of a batch.
 pub(super) const FLAG_LAST: u8 = 1;
 
-/// The kind of the records that drop a segment, whose number is the payload. It is the only kind
+/// The kind of the records that drop a file, whose number is the payload. It is the only kind
 /// that the journal itself reads.
 pub(crate) const KIND_DROPPED: u8 = u8::MAX;
 
-/// The checksum state after the journal's UUID and the segment's number, with which the checksums of
-/// the segment's records begin.
+/// The checksum state after the journal's UUID and the file's number, with which the checksums of
+/// the file's records begin.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ChecksumSeed(u32);
 
 impl ChecksumSeed {
-    pub(super) fn new(journal: Uuid, segment: SegmentNumber) -> Self {
+    pub(super) fn new(journal: Uuid, file: JournalFileNumber) -> Self {
         let seed = crc32c::crc32c(journal.as_bytes());
-        Self(crc32c::crc32c_append(seed, &segment.0.to_le_bytes()))
+        Self(crc32c::crc32c_append(seed, &file.0.to_le_bytes()))
     }
 
     /// Computes the checksum of a stored record.
     fn checksum(self, offset: u32, stored: &[u8]) -> u32 {
-        // The address is part of the checksum: a record that an earlier segment left in this file,
+        // The address is part of the checksum: a record that this file held under an earlier number,
         // or that the disk returns from a wrong offset, is invalid.
         let seed = crc32c::crc32c_append(self.0, &offset.to_le_bytes());
         crc32c::crc32c_append(seed, &stored[4..])
@@ -82,12 +82,12 @@ impl RecordHeader {
         let bytes = stored_bytes(self.payload_bytes as usize);
         let alignment = if self.flags & FLAG_LAST == 0 { ALIGNMENT } else { BLOCK_BYTES };
         let next = (offset as usize + bytes).next_multiple_of(alignment);
-        u32::try_from(next).expect("segments are limited")
+        u32::try_from(next).expect("journal files are limited")
     }
 }
 
 impl RecordLocation {
-    /// Returns how many bytes the record takes in its segment.
+    /// Returns how many bytes the record takes in its file.
     pub(crate) fn stored_bytes(self) -> u32 {
         let bytes = stored_bytes(self.payload_bytes as usize);
         u32::try_from(bytes).expect("payloads are limited")
@@ -122,7 +122,7 @@ pub(super) fn encode(
     header: RecordHeader,
     payload: &[u8],
 ) -> usize {
-    let offset_in_segment = header.batch.start + length(&batch[..start]);
+    let offset_in_file = header.batch.start + length(&batch[..start]);
     let end = start + stored_bytes(payload.len());
     let stored = &mut batch[start..end];
     // The first four bytes are for the checksum.
@@ -138,7 +138,7 @@ pub(super) fn encode(
     // The rest is padding. The checksum covers it, and the buffer may still hold an earlier batch.
     fields.fill(0);
 
-    let checksum = seed.checksum(offset_in_segment, stored);
+    let checksum = seed.checksum(offset_in_file, stored);
     stored[..4].copy_from_slice(&checksum.to_le_bytes());
     end
 }
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     fn seed() -> ChecksumSeed {
-        ChecksumSeed::new(Uuid::from_u128(7), SegmentNumber(3))
+        ChecksumSeed::new(Uuid::from_u128(7), JournalFileNumber(3))
     }
 
     proptest! {
@@ -184,8 +184,8 @@ mod tests {
             prop_assert!(is_valid(seed(), offset, stored));
             prop_assert!(!is_valid(seed(), offset + 8, stored));
             for other in [
-                ChecksumSeed::new(Uuid::from_u128(8), SegmentNumber(3)),
-                ChecksumSeed::new(Uuid::from_u128(7), SegmentNumber(4)),
+                ChecksumSeed::new(Uuid::from_u128(8), JournalFileNumber(3)),
+                ChecksumSeed::new(Uuid::from_u128(7), JournalFileNumber(4)),
             ] {
                 prop_assert!(!is_valid(other, offset, stored));
             }

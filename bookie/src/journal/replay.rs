@@ -1,8 +1,8 @@
 //! Opens a journal: replays its records, distinguishes a torn tail from corruption, and truncates
 //! the torn tail.
 //!
-//! A *torn tail* is what remains of a batch whose write a crash has interrupted. It was never acknowledged. A segment
-//! is *dropped* by a record that names it, and its file is removed or reused afterwards.
+//! A *torn tail* is what remains of a batch whose write a crash has interrupted. It was never acknowledged. A file
+//! is *dropped* by a record that names it, and is removed or reused afterwards.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,45 +14,45 @@ use uuid::Uuid;
 use super::buffer::AlignedBuffer;
 use super::corruption::{JournalCorruption, ReplayReport, TornTail};
 use super::error::JournalError;
-use super::file::{self, Segment, SegmentWithList};
-use super::file_header::SegmentEnds;
+use super::file::{self, JournalFile, JournalFileWithList};
+use super::file_header::JournalFileEnds;
 use super::limits::APPEND_BYTES_MAX;
-use super::position::{JournalPosition, RecordLocation, SegmentNumber};
+use super::position::{JournalFileNumber, JournalPosition, RecordLocation};
 use super::record::{FLAG_LAST, KIND_DROPPED, RecordHeader};
-use super::scan::{ScannedRecord, SegmentScan};
+use super::scan::{JournalFileScan, ScannedRecord};
 use super::spares;
-use super::writer::{JournalSettings, SegmentWriter};
+use super::writer::{JournalSettings, JournalWriter};
 
 /// The starting point of a replay. Earlier records are already in the index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplayStart {
     /// The position up to which all records are indexed.
     pub position: JournalPosition,
-    /// The segments that existed at that position, each with the offset at which its records end.
-    pub segments: SegmentEnds,
+    /// The files that existed at that position, each with the offset at which its records end.
+    pub files: JournalFileEnds,
 }
 
 /// A callback that receives the location, kind and payload of each replayed record. Returning an
 /// error aborts the replay.
 pub type VisitRecord<'a> = dyn FnMut(RecordLocation, u8, &[u8]) -> Result<(), String> + 'a;
 
-/// Returns the latest replay start that requires no index: the beginning of the newest segment
-/// whose header and first record are valid. Returns `None` if there is no such segment. Blocks.
-pub fn newest_readable_segment(
+/// Returns the latest replay start that requires no index: the beginning of the newest file
+/// whose header and first record are valid. Returns `None` if there is no such file. Blocks.
+pub fn newest_readable_file(
     disk: &dyn Disk,
     journal: Uuid,
 ) -> Result<Option<ReplayStart>, JournalError> {
     for &number in file::list(disk)?.iter().rev() {
-        let Some(opened) = Segment::open_with_list(disk, journal, number)? else { continue };
-        let SegmentWithList { segment, earlier } = opened;
-        let mut scan = SegmentScan::new(&segment, None)?;
-        if segment.start < scan.len
-            && let Some(first_record) = scan.record_at(segment.start)?
+        let Some(opened) = JournalFile::open_with_list(disk, journal, number)? else { continue };
+        let JournalFileWithList { file, earlier } = opened;
+        let mut scan = JournalFileScan::new(&file, None)?;
+        if file.start < scan.len
+            && let Some(first_record) = scan.record_at(file.start)?
         {
             // A position has the sequence number of the batch before it.
             let sequence = first_record.header.batch.sequence.saturating_sub(1);
-            let position = JournalPosition { segment: number, offset: segment.start, sequence };
-            return Ok(Some(ReplayStart { position, segments: earlier }));
+            let position = JournalPosition { file: number, offset: file.start, sequence };
+            return Ok(Some(ReplayStart { position, files: earlier }));
         }
     }
     Ok(None)
@@ -62,22 +62,22 @@ pub fn newest_readable_segment(
 /// after `start`. Blocks.
 ///
 /// The visited records are durable when this returns. Corruption is reported, and is not an error.
-/// Fails on an I/O error, or if a segment belongs to another journal or has a newer format. Nothing
+/// Fails on an I/O error, or if a file belongs to another journal or has a newer format. Nothing
 /// is modified before the replay reaches the end of the journal.
 pub fn open(
     disk: Arc<dyn Disk>,
     settings: JournalSettings,
     start: Option<&ReplayStart>,
     visit: &mut VisitRecord<'_>,
-) -> Result<(SegmentWriter, ReplayReport), JournalError> {
+) -> Result<(JournalWriter, ReplayReport), JournalError> {
     let present = file::list(&*disk)?;
-    let &last = present.last().ok_or(JournalError::NoSegment)?;
-    let first_replayed = start.map_or(SegmentNumber::FIRST, |start| start.position.segment);
+    let &last = present.last().ok_or(JournalError::NoFile)?;
+    let first_replayed = start.map_or(JournalFileNumber::FIRST, |start| start.position.file);
 
-    // The newest valid header has the ends of all earlier segments.
+    // The newest valid header has the ends of all earlier files.
     let mut newest = None;
     for number in present.range(first_replayed..).rev() {
-        newest = Segment::open_with_list(&*disk, settings.journal, *number)?;
+        newest = JournalFile::open_with_list(&*disk, settings.journal, *number)?;
         if newest.is_some() {
             break;
         }
@@ -86,116 +86,116 @@ pub fn open(
     let mut replay = Replay {
         visit,
         report: ReplayReport::default(),
-        segments: expected_segments(start, newest.as_ref(), last),
+        files: expected_files(start, newest.as_ref(), last),
         position: start.map_or(JournalPosition::BEGINNING, |start| start.position),
     };
 
-    // A segment without a file may have been dropped after the newest header was written.
+    // A missing file may have been dropped after the newest header was written.
     if let Some(newest) = &newest
-        && replay.segments.keys().any(|number| !present.contains(number))
+        && replay.files.keys().any(|number| !present.contains(number))
     {
-        replay.exclude_dropped(&newest.segment)?;
+        replay.exclude_dropped(&newest.file)?;
     }
 
-    // The number of a missing segment is not used again: its file may come back.
-    let next_number = replay.segments.last_key_value().map_or(last, |(highest, _)| *highest).next();
-    // This becomes the last segment, to which the writer may append, unless its header is corrupt. `settle` first cuts
+    // The number of a missing file is not used again: the file may come back.
+    let next_number = replay.files.last_key_value().map_or(last, |(highest, _)| *highest).next();
+    // This becomes the last file, to which the writer may append, unless its header is corrupt. `settle` first cuts
     // off its torn tail.
     let mut growing = None;
     for &number in present.range(first_replayed..) {
-        if !replay.segments.contains_key(&number) {
-            // The segment was dropped, but its file has not been removed yet.
+        if !replay.files.contains_key(&number) {
+            // The file was dropped, but has not been removed yet.
             continue;
         }
-        // The newest header says where this segment ends, if it was written after this segment.
-        let later_segment = newest.as_ref().filter(|newest| number < newest.segment.number);
-        let known_end = later_segment.and_then(|later| later.earlier.get(&number).copied());
-        let Some(segment) = Segment::open(&*disk, settings.journal, number)? else {
+        // The newest header says where this file ends, if it was written after this file.
+        let later_file = newest.as_ref().filter(|newest| number < newest.file.number);
+        let known_end = later_file.and_then(|later| later.earlier.get(&number).copied());
+        let Some(file) = JournalFile::open(&*disk, settings.journal, number)? else {
             replay.skip_headless(&*disk, number, known_end)?;
             continue;
         };
         let resume_at =
-            start.map(|start| start.position).filter(|position| position.segment == number);
+            start.map(|start| start.position).filter(|position| position.file == number);
         let resume_offset = resume_at.map(|position| position.offset);
-        let end = replay.replay_segment(&segment, resume_offset, known_end)?;
+        let end = replay.replay_file(&file, resume_offset, known_end)?;
         if number == last {
-            end.settle(&*disk, &segment)?;
-            growing = Some(segment);
+            end.settle(&*disk, &file)?;
+            growing = Some(file);
         }
     }
 
     replay.note_missing(&present);
-    replay.report.corruptions.sort_unstable_by_key(|corruption| corruption.segments().next());
-    remove_dropped(&*disk, &present, &replay.segments)?;
+    replay.report.corruptions.sort_unstable_by_key(|corruption| corruption.files().next());
+    remove_dropped(&*disk, &present, &replay.files)?;
 
-    let Replay { report, segments, position, .. } = replay;
-    let mut writer = SegmentWriter::new(disk, settings, segments, position, next_number);
-    // If segments are missing after the last one, the next batch starts a new segment.
-    if let Some(segment) = growing.filter(|segment| segment.number.next() == next_number) {
-        writer.append_to(segment);
+    let Replay { report, files, position, .. } = replay;
+    let mut writer = JournalWriter::new(disk, settings, files, position, next_number);
+    // If files are missing after the last one, the next batch starts a new file.
+    if let Some(file) = growing.filter(|file| file.number.next() == next_number) {
+        writer.append_to(file);
     }
     Ok((writer, report))
 }
 
-/// Returns the segments that have to exist, unless a record says that they were dropped. They are
-/// the segments that the newest valid header lists, and all numbers from there to the last file.
-/// Without a valid header, the list of `start` counts, which may be much older.
-fn expected_segments(
+/// Returns the files that have to exist, unless a record says that they were dropped. They are those that the newest
+/// valid header lists, and all numbers from there to the last file that is present. Without a valid header, the list of
+/// `start` counts, which may be much older.
+fn expected_files(
     start: Option<&ReplayStart>,
-    newest: Option<&SegmentWithList>,
-    last_file: SegmentNumber,
-) -> SegmentEnds {
-    let (listed_at, mut segments) = match (newest, start) {
-        (Some(newest), _) => (newest.segment.number, newest.earlier.clone()),
-        (None, Some(start)) => (start.position.segment, start.segments.clone()),
-        (None, None) => (SegmentNumber::FIRST, SegmentEnds::new()),
+    newest: Option<&JournalFileWithList>,
+    last_file: JournalFileNumber,
+) -> JournalFileEnds {
+    let (listed_at, mut files) = match (newest, start) {
+        (Some(newest), _) => (newest.file.number, newest.earlier.clone()),
+        (None, Some(start)) => (start.position.file, start.files.clone()),
+        (None, None) => (JournalFileNumber::FIRST, JournalFileEnds::new()),
     };
 
-    // The segment of `start` is expected even if the files end before it. An end of 0 means that it is not known yet.
-    for number in (listed_at.0..=last_file.0.max(listed_at.0)).map(SegmentNumber) {
-        segments.entry(number).or_insert(0);
+    // The file of `start` is expected even if it comes after `last_file`. An end of 0 means that it is not known yet.
+    for number in (listed_at.0..=last_file.0.max(listed_at.0)).map(JournalFileNumber) {
+        files.entry(number).or_insert(0);
     }
-    segments
+    files
 }
 
-/// Removes the files of dropped segments that are left because the process ended early.
+/// Removes the dropped files that are left because the process ended early.
 fn remove_dropped(
     disk: &dyn Disk,
-    present: &BTreeSet<SegmentNumber>,
-    kept_segments: &SegmentEnds,
+    present: &BTreeSet<JournalFileNumber>,
+    kept_files: &JournalFileEnds,
 ) -> Result<(), JournalError> {
-    for number in present.iter().filter(|number| !kept_segments.contains_key(number)) {
-        // This keeps the file as a spare for a later segment, or deletes it.
+    for number in present.iter().filter(|number| !kept_files.contains_key(number)) {
+        // This keeps the file as a spare, or deletes it.
         spares::put(disk, &number.to_string()).map_err(JournalError::io("remove", number))?;
     }
-    // Without this sync, a crash could give a spare file its old name back after it was reused for another segment.
+    // Without this sync, a crash could give a spare file its old name back after it was reused under another number.
     disk.sync_names().map_err(JournalError::io("sync", "the directory"))
 }
 
-/// Returns `indexed_end`, where the segment's records end according to the index, or an earlier offset if the file has
+/// Returns `indexed_end`, where the file's records end according to the index, or an earlier offset if it has
 /// only zeros in place of the last records.
 ///
 /// For example, a file is copied while it has records up to 200 KiB, and zeros ahead of them up to 700 KiB. The copy
 /// is put back when the index has reached 300 KiB. The file is long enough, but has lost records, and perhaps a fence
 /// after 300 KiB, which the index lacks too. The result is 200 KiB.
-fn written_end(segment: &Segment, indexed_end: u32) -> Result<u32, JournalError> {
-    if indexed_end <= segment.start {
+fn written_end(file: &JournalFile, indexed_end: u32) -> Result<u32, JournalError> {
+    if indexed_end <= file.start {
         return Ok(indexed_end);
     }
     let last_block_start = (indexed_end as usize - 1) / BLOCK_BYTES * BLOCK_BYTES;
     let mut last_block = AlignedBuffer::zeros(BLOCK_BYTES);
-    let read_bytes = segment
-        .file
+    let read_bytes = file
+        .handle
         .read_blocks(last_block_start as u64, last_block.bytes_mut())
-        .map_err(JournalError::io("read", segment.number))?;
+        .map_err(JournalError::io("read", file.number))?;
     if last_block.bytes()[..read_bytes].iter().any(|byte| *byte != 0) {
         return Ok(indexed_end);
     }
 
     // The zeros may also be the end of a payload. So we search as far back as the longest record could begin.
     let earliest = last_block_start.saturating_sub(APPEND_BYTES_MAX.next_multiple_of(BLOCK_BYTES));
-    let mut offset = u32::try_from(earliest).expect("segments are limited").max(segment.start);
-    let mut scan = SegmentScan::new(segment, Some(indexed_end))?;
+    let mut offset = u32::try_from(earliest).expect("journal files are limited").max(file.start);
+    let mut scan = JournalFileScan::new(file, Some(indexed_end))?;
     while offset < scan.len {
         if let Some(record) = scan.record_at(offset)? {
             offset = record.end;
@@ -211,29 +211,29 @@ fn written_end(segment: &Segment, indexed_end: u32) -> Result<u32, JournalError>
 struct Replay<'a, 'v> {
     visit: &'a mut VisitRecord<'v>,
     report: ReplayReport,
-    /// The segments that were not dropped, as far as is known, and where their records end.
-    segments: SegmentEnds,
+    /// The files that were not dropped, as far as is known, and where their records end.
+    files: JournalFileEnds,
     /// The position after the last record that was replayed.
     position: JournalPosition,
 }
 
 impl Replay<'_, '_> {
-    /// Excludes the segments that were dropped according to the records of the newest segment. This
-    /// comes before the replay, so that a dropped segment does not count as missing.
-    fn exclude_dropped(&mut self, newest: &Segment) -> Result<(), JournalError> {
-        let mut scan = SegmentScan::new(newest, None)?;
+    /// Excludes the files that were dropped according to the records of the newest file. This
+    /// comes before the replay, so that a dropped file does not count as missing.
+    fn exclude_dropped(&mut self, newest: &JournalFile) -> Result<(), JournalError> {
+        let mut scan = JournalFileScan::new(newest, None)?;
         let mut offset = newest.start;
 
         // Invalid bytes were once durable if the index covers them, or if a later batch follows. Then they are
         // corruption and not the end of the journal, so we continue after them.
         let indexed_end =
-            if self.position.segment == newest.number { self.position.offset } else { 0 };
+            if self.position.file == newest.number { self.position.offset } else { 0 };
         while offset < scan.len {
             offset = if let Some(record) = scan.record_at(offset)? {
                 if record.header.kind == KIND_DROPPED
-                    && let Some(dropped) = SegmentNumber::decode(record.payload)
+                    && let Some(dropped) = JournalFileNumber::decode(record.payload)
                 {
-                    self.segments.remove(&dropped);
+                    self.files.remove(&dropped);
                 }
                 record.end
             } else if offset < indexed_end || scan.later_batch_follows(offset)? {
@@ -246,20 +246,20 @@ impl Replay<'_, '_> {
         Ok(())
     }
 
-    /// Replays a segment from an offset on. `known_end` is the end of its records according to a
-    /// later segment's header.
+    /// Replays a file from an offset on. `known_end` is the end of its records according to a
+    /// later file's header.
     ///
     /// Without `resume_offset`, the replay begins at the first record.
-    fn replay_segment(
+    fn replay_file(
         &mut self,
-        segment: &Segment,
+        file: &JournalFile,
         resume_offset: Option<u32>,
         known_end: Option<u32>,
     ) -> Result<ReplayedEnd, JournalError> {
-        let number = segment.number;
-        let mut scan = SegmentScan::new(segment, known_end)?;
+        let number = file.number;
+        let mut scan = JournalFileScan::new(file, known_end)?;
         let mut end =
-            ReplayedEnd { offset: resume_offset.unwrap_or(segment.start), batch_start: None };
+            ReplayedEnd { offset: resume_offset.unwrap_or(file.start), batch_start: None };
         // If the index knows records after the end of the file, the file was truncated.
         self.note_corruption(number, scan.len, end.offset);
 
@@ -271,7 +271,7 @@ impl Replay<'_, '_> {
                 continue;
             }
             // Each batch is written only after the previous batch is durable. So a later batch or a
-            // later segment proves that the invalid record was durable, and may have been
+            // later file proves that the invalid record was durable, and may have been
             // acknowledged. Without such a proof the bytes are a torn batch, or former contents of
             // the file.
             let was_durable = known_end.is_some() || scan.later_batch_follows(end.offset)?;
@@ -279,7 +279,7 @@ impl Replay<'_, '_> {
                 let next_sequence = self.position.sequence + 1;
                 if scan.is_torn(end.offset, next_sequence)? {
                     let bytes = scan.len - end.offset;
-                    let torn_tail = TornTail { segment: number, offset: end.offset, bytes };
+                    let torn_tail = TornTail { file: number, offset: end.offset, bytes };
                     self.report.torn_tail = Some(torn_tail);
                 }
                 break;
@@ -291,7 +291,7 @@ impl Replay<'_, '_> {
 
         // If nothing follows the records that the index knows, the file may be older than the index.
         if known_end.is_none() && resume_offset == Some(end.offset) && end.offset <= scan.len {
-            self.note_corruption(number, written_end(segment, end.offset)?, end.offset);
+            self.note_corruption(number, written_end(file, end.offset)?, end.offset);
         }
 
         // If the file ends before the known end, the records in between are lost.
@@ -299,60 +299,60 @@ impl Replay<'_, '_> {
             self.note_corruption(number, end.offset, known_end);
             end.offset = end.offset.max(known_end);
         }
-        self.segments.entry(number).and_modify(|recorded_end| *recorded_end = end.offset);
-        self.position.segment = number;
+        self.files.entry(number).and_modify(|recorded_end| *recorded_end = end.offset);
+        self.position.file = number;
         self.position.offset = end.offset;
         Ok(end)
     }
 
-    /// Reports a segment with a damaged header as damaged: none of its records can be checked.
+    /// Reports a file with a damaged header as damaged: none of its records can be checked.
     ///
-    /// The replay continues after `known_end`, which comes from a later segment's header, or else after the whole file.
+    /// The replay continues after `known_end`, which comes from a later file's header, or else at the end of this file.
     fn skip_headless(
         &mut self,
         disk: &dyn Disk,
-        number: SegmentNumber,
+        number: JournalFileNumber,
         known_end: Option<u32>,
     ) -> Result<(), JournalError> {
-        let file = disk.open(&number.to_string()).map_err(JournalError::io("open", number))?;
+        let handle = disk.open(&number.to_string()).map_err(JournalError::io("open", number))?;
         let end = match known_end {
             Some(end) => end,
-            None => file::file_bytes(&*file, number)?,
+            None => file::file_bytes(&*handle, number)?,
         };
-        // We report the segment even if it is empty, which `note_corruption` would skip.
+        // We report the file even if it is empty, which `note_corruption` would skip.
         self.report.corruptions.push(JournalCorruption::Range {
-            segment: number,
+            file: number,
             offset: 0,
             bytes: end,
         });
-        self.segments.insert(number, end);
-        self.position.segment = number;
+        self.files.insert(number, end);
+        self.position.file = number;
         self.position.offset = end;
         Ok(())
     }
 
-    /// Passes a valid record to the visitor, or applies it here if it drops a segment. Refuses unknown flags.
+    /// Passes a valid record to the visitor, or applies it here if it drops a file. Refuses unknown flags.
     fn replay_record(
         &mut self,
-        segment: SegmentNumber,
+        file: JournalFileNumber,
         offset: u32,
         record: &ScannedRecord<'_>,
     ) -> Result<(), JournalError> {
         let RecordHeader { payload_bytes, kind, flags, batch } = record.header;
-        let location = RecordLocation { segment, offset, payload_bytes };
+        let location = RecordLocation { file, offset, payload_bytes };
         let has_unknown_flags = flags & !FLAG_LAST != 0;
         let applied = if has_unknown_flags {
             Err(format!("unknown flags {flags:#04x} of a newer format; start a newer release"))
         } else if kind == KIND_DROPPED
-            && let Some(dropped) = SegmentNumber::decode(record.payload)
+            && let Some(dropped) = JournalFileNumber::decode(record.payload)
         {
-            self.segments.remove(&dropped);
+            self.files.remove(&dropped);
             Ok(())
         } else {
             (self.visit)(location, kind, record.payload)
         };
         applied.map_err(|why| {
-            JournalError::refused(segment, format!("the record at offset {offset}: {why}"))
+            JournalError::refused(file, format!("the record at offset {offset}: {why}"))
         })?;
 
         // A batch counts as present only once we have seen its last record, because the rest of it may be corrupt.
@@ -363,16 +363,16 @@ impl Replay<'_, '_> {
     }
 
     /// Reports the bytes from `offset` to `end` as corrupt, unless that range is empty.
-    fn note_corruption(&mut self, segment: SegmentNumber, offset: u32, end: u32) {
+    fn note_corruption(&mut self, file: JournalFileNumber, offset: u32, end: u32) {
         if offset < end {
-            let corruption = JournalCorruption::Range { segment, offset, bytes: end - offset };
+            let corruption = JournalCorruption::Range { file, offset, bytes: end - offset };
             self.report.corruptions.push(corruption);
         }
     }
 
-    /// Reports the expected segments without a file, adjacent ones together.
-    fn note_missing(&mut self, present: &BTreeSet<SegmentNumber>) {
-        for &missing in self.segments.keys().filter(|number| !present.contains(number)) {
+    /// Reports the expected files that are missing, adjacent ones together.
+    fn note_missing(&mut self, present: &BTreeSet<JournalFileNumber>) {
+        for &missing in self.files.keys().filter(|number| !present.contains(number)) {
             match self.report.corruptions.last_mut() {
                 Some(JournalCorruption::Missing { last, .. }) if last.next() == missing => {
                     *last = missing
@@ -386,7 +386,7 @@ impl Replay<'_, '_> {
     }
 }
 
-/// The end of a segment's records after its replay.
+/// The end of a file's records after its replay.
 struct ReplayedEnd {
     offset: u32,
     /// The start of the last batch that was replayed.
@@ -394,30 +394,30 @@ struct ReplayedEnd {
 }
 
 impl ReplayedEnd {
-    /// Makes the replayed records of the journal's last segment durable, and cuts the file after them. The
+    /// Makes the replayed records of the journal's last file durable, and cuts it after them. The
     /// remains of a torn batch could otherwise pass for records that follow the next batch.
-    fn settle(&self, disk: &dyn Disk, segment: &Segment) -> Result<(), JournalError> {
+    fn settle(&self, disk: &dyn Disk, file: &JournalFile) -> Result<(), JournalError> {
         let rewrite_and_truncate = || {
             // The last batch is written again. If its sync failed in an earlier process, its pages
             // can look clean without being on disk, and a sync alone would skip them.
             if let Some(start) = self.batch_start {
                 // The file may end before the zero padding of the batch's last block, so we read only what it has.
-                let readable_end = segment.file.len_bytes()?.min(u64::from(self.offset));
+                let readable_end = file.handle.len_bytes()?.min(u64::from(self.offset));
                 let batch_bytes = readable_end.saturating_sub(u64::from(start));
-                let batch_bytes = usize::try_from(batch_bytes).expect("segments are limited");
+                let batch_bytes = usize::try_from(batch_bytes).expect("journal files are limited");
                 // Like the scan that verified the batch, we bypass the page cache, which may have older contents.
                 let mut blocks = AlignedBuffer::zeros(batch_bytes.next_multiple_of(BLOCK_BYTES));
-                if segment.file.read_blocks(u64::from(start), blocks.bytes_mut())? < batch_bytes {
+                if file.handle.read_blocks(u64::from(start), blocks.bytes_mut())? < batch_bytes {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
                 let buffer = AlignedBuffer::padded(&blocks.bytes()[..batch_bytes]);
-                segment.file.write_blocks(u64::from(start), buffer.bytes())?;
+                file.handle.write_blocks(u64::from(start), buffer.bytes())?;
             }
 
-            segment.file.set_len(u64::from(self.offset))?;
-            segment.file.sync_data()?;
+            file.handle.set_len(u64::from(self.offset))?;
+            file.handle.sync_data()?;
             disk.sync_names()
         };
-        rewrite_and_truncate().map_err(JournalError::io("truncate and sync", segment.number))
+        rewrite_and_truncate().map_err(JournalError::io("truncate and sync", file.number))
     }
 }

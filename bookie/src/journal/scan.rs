@@ -1,6 +1,6 @@
-//! Reads a segment record by record, and finds the corrupt ranges between valid records.
+//! Reads a file record by record, and finds the corrupt ranges between valid records.
 //!
-//! The *window* is the part of the segment's file that a scan currently holds in memory.
+//! The *window* is the part of the file that a scan currently holds in memory.
 
 use std::io;
 use std::ops::Range;
@@ -9,15 +9,15 @@ use inkfast_disk::BLOCK_BYTES;
 
 use super::buffer::AlignedBuffer;
 use super::error::JournalError;
-use super::file::{self, Segment};
-use super::position::{RecordLocation, SegmentNumber};
+use super::file::{self, JournalFile};
+use super::position::{JournalFileNumber, RecordLocation};
 use super::reader::{ReadError, Reader};
 use super::record::{self, ALIGNMENT, RecordHeader};
 
 /// The bytes that are read with one access.
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// A part of a scanned segment.
+/// A part of a scanned file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScanItem<'a> {
     /// A valid record: its location, kind and payload.
@@ -32,24 +32,24 @@ pub enum ScanItem<'a> {
 }
 
 impl Reader {
-    /// Scans about `step_bytes` of a durable segment, and at least one item. Returns the offset of
+    /// Scans about `step_bytes` of a durable file, and at least one item. Returns the offset of
     /// the next step, or `None` at the end. Blocks.
     ///
-    /// `range` extends from the offset of this step, initially 0, to the end of the segment's
+    /// `range` extends from the offset of this step, initially 0, to the end of the file's
     /// records. The scan bypasses the page cache, so that it verifies what is on disk.
     pub fn scan(
         &self,
-        number: SegmentNumber,
+        number: JournalFileNumber,
         range: Range<u32>,
         step_bytes: u32,
         visit: &mut dyn FnMut(ScanItem<'_>),
     ) -> Result<Option<u32>, ReadError> {
         let Range { start: step_start, end } = range;
         if step_start == 0 {
-            // We reopen the segment, so that its header is verified too.
-            self.close_segment(number);
+            // We reopen the file, so that its header is verified too.
+            self.close_file(number);
         }
-        let segment = match self.segment(number) {
+        let file = match self.file(number) {
             Err(ReadError::Corrupt { .. }) => {
                 // Without the header no record can be checked.
                 visit(ScanItem::Corruption { offset: step_start, bytes: end - step_start });
@@ -57,15 +57,15 @@ impl Reader {
             }
             opened => opened?,
         };
-        let mut scan = SegmentScan::new(&segment, Some(end))?;
-        // The first step begins at 0, but the records begin only after the segment's header.
-        let mut offset = step_start.max(segment.start);
+        let mut scan = JournalFileScan::new(&file, Some(end))?;
+        // The first step begins at 0, but the records begin only after the file's header.
+        let mut offset = step_start.max(file.start);
         let step_end = offset.saturating_add(step_bytes);
         scan.read_ahead_until = step_end;
         while offset < scan.len && offset < step_end {
             offset = if let Some(record) = scan.record_at(offset)? {
                 let RecordHeader { payload_bytes, kind, .. } = record.header;
-                let location = RecordLocation { segment: number, offset, payload_bytes };
+                let location = RecordLocation { file: number, offset, payload_bytes };
                 visit(ScanItem::Record(location, kind, record.payload));
                 record.end
             } else {
@@ -84,7 +84,7 @@ impl Reader {
     }
 }
 
-/// A valid record of a scanned segment.
+/// A valid record of a scanned file.
 pub(super) struct ScannedRecord<'a> {
     pub(super) header: RecordHeader,
     pub(super) payload: &'a [u8],
@@ -92,25 +92,25 @@ pub(super) struct ScannedRecord<'a> {
     pub(super) end: u32,
 }
 
-/// Finds records in one segment, reading it in windows.
-pub(super) struct SegmentScan<'a> {
-    segment: &'a Segment,
+/// Finds records in one file, reading it in windows.
+pub(super) struct JournalFileScan<'a> {
+    file: &'a JournalFile,
     /// The offset at which the scan ends.
     pub(super) len: u32,
     /// Windows end here, unless a record that begins before is longer.
     read_ahead_until: u32,
     window: AlignedBuffer,
-    /// The offsets of the segment that the window holds.
+    /// The offsets of the file that the window holds.
     window_range: Range<usize>,
 }
 
-impl<'a> SegmentScan<'a> {
+impl<'a> JournalFileScan<'a> {
     /// Creates a scan up to the known end of the records, or else to the end of the file.
-    pub(super) fn new(segment: &'a Segment, known_end: Option<u32>) -> Result<Self, JournalError> {
-        let len = file::file_bytes(&*segment.file, segment.number)?;
+    pub(super) fn new(file: &'a JournalFile, known_end: Option<u32>) -> Result<Self, JournalError> {
+        let len = file::file_bytes(&*file.handle, file.number)?;
         let len = known_end.map_or(len, |end| end.min(len));
         let window = AlignedBuffer::zeros(0);
-        Ok(Self { segment, len, read_ahead_until: len, window, window_range: 0..0 })
+        Ok(Self { file, len, read_ahead_until: len, window, window_range: 0..0 })
     }
 
     /// Returns the record at an offset; none if there is no valid one.
@@ -118,7 +118,7 @@ impl<'a> SegmentScan<'a> {
         &mut self,
         offset: u32,
     ) -> Result<Option<ScannedRecord<'_>>, JournalError> {
-        let seed = self.segment.seed;
+        let seed = self.file.seed;
         let Some(header) = self.header_at(offset)? else { return Ok(None) };
         let stored_bytes = record::stored_bytes(header.payload_bytes as usize);
         let stored = self.bytes(offset, stored_bytes)?;
@@ -134,7 +134,7 @@ impl<'a> SegmentScan<'a> {
     pub(super) fn next_record(&mut self, invalid_offset: u32) -> Result<Option<u32>, JournalError> {
         // Many bytes look like the header of a long record. Nearly all of those name an impossible start of their
         // batch, which saves reading the record for its checksum.
-        let first_batch_start = self.segment.start;
+        let first_batch_start = self.file.start;
         let is_possible_batch_start =
             |start: u32| start >= first_batch_start && (start as usize).is_multiple_of(BLOCK_BYTES);
         for offset in (invalid_offset..self.len).step_by(ALIGNMENT).skip(1) {
@@ -179,7 +179,7 @@ impl<'a> SegmentScan<'a> {
         Ok(bytes.and_then(|bytes| RecordHeader::parse(bytes, offset)))
     }
 
-    /// Returns bytes of the segment; none if the scan ends before them.
+    /// Returns bytes of the file; none if the scan ends before them.
     fn bytes(&mut self, offset: u32, count: usize) -> Result<Option<&[u8]>, JournalError> {
         if count > (self.len - offset) as usize {
             return Ok(None);
@@ -187,7 +187,7 @@ impl<'a> SegmentScan<'a> {
         let start = offset as usize;
         let end = start + count;
         if start < self.window_range.start || end > self.window_range.end {
-            self.read_window(start, end).map_err(JournalError::io("read", self.segment.number))?;
+            self.read_window(start, end).map_err(JournalError::io("read", self.file.number))?;
         }
         let start_in_window = start - self.window_range.start;
         Ok(Some(&self.window.bytes()[start_in_window..start_in_window + count]))
@@ -211,7 +211,7 @@ impl<'a> SegmentScan<'a> {
         // If the read fails, the window must count as empty.
         self.window_range = 0..0;
         let window = &mut self.window.bytes_mut()[..window_bytes];
-        let read_bytes = self.segment.file.read_blocks(window_start as u64, window)?;
+        let read_bytes = self.file.handle.read_blocks(window_start as u64, window)?;
         self.window_range = window_start..window_start + read_bytes;
         if self.window_range.end < window_end {
             return Err(io::ErrorKind::UnexpectedEof.into());

@@ -1,4 +1,4 @@
-//! Spares: files of dropped segments that become new segments. Writes to blocks that were written
+//! Spares: dropped journal files that are reused under new numbers. Writes to blocks that were written
 //! before are faster.
 //!
 //! The journal keeps no list of spares but the directory. So a spare can be removed at any moment when
@@ -9,27 +9,28 @@ use std::sync::Arc;
 
 use inkfast_disk::{Disk, DiskFile};
 
-use super::limits::{BATCH_BYTES_MAX, segment_bytes};
-use super::position::SegmentNumber;
+use super::limits::{BATCH_BYTES_MAX, full_file_bytes};
+use super::position::JournalFileNumber;
 
 /// The most spares to keep. Further ones are a surplus, which is freed step by step.
 const SPARES_MAX: usize = 2;
-/// The most bytes that one step frees. On a file system that discards freed blocks, the removal of a whole segment
+/// The most bytes that one step frees. On a file system that discards freed blocks, the removal of a whole file
 /// holds up all syncs for a fifth of a second. A step follows each batch, so it frees as much as a batch can take.
 pub(super) const STEP_BYTES: u64 = if cfg!(test) { 16 << 10 } else { BATCH_BYTES_MAX as u64 };
 const PREFIX: &str = "spare-";
-/// The name of a file while it becomes a segment.
+/// The name of a spare while it becomes a journal file.
 pub(super) const FRESH: &str = "spare-fresh";
 
-/// Returns whether a file of this name is a spare, or was about to become a segment.
+/// Returns whether a file of this name is a spare, or was about to become a journal file.
 pub(crate) fn is_spare(name: &str) -> bool {
-    name == FRESH || name.strip_prefix(PREFIX).is_some_and(|of| SegmentNumber::parse(of).is_some())
+    name == FRESH
+        || name.strip_prefix(PREFIX).is_some_and(|of| JournalFileNumber::parse(of).is_some())
 }
 
-/// Takes a spare for the next segment, or creates a file. Its name is [`FRESH`] until the caller
+/// Takes a spare for the next journal file, or creates an empty one. Its name is [`FRESH`] until the caller
 /// renames it, and until then every call returns this file.
 pub(super) fn take(disk: &dyn Disk) -> io::Result<Arc<dyn DiskFile>> {
-    // An earlier attempt to create a segment may have taken a file already.
+    // An earlier attempt to create a journal file may have taken a spare already.
     match disk.open(FRESH) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         opened => return opened,
@@ -68,26 +69,28 @@ pub(super) fn may_have_surplus(disk: &dyn Disk) -> bool {
 }
 
 /// Frees a part of the surplus. Returns whether there was any. Only the journal's writer may call it: a spare must not
-/// become a segment meanwhile.
+/// become a journal file meanwhile.
 pub(super) fn free_surplus(disk: &dyn Disk) -> io::Result<bool> {
     let names = list(disk)?;
     // We keep the first `SPARES_MAX` spares, so the next one is surplus.
     let Some(name) = names.get(SPARES_MAX) else { return Ok(false) };
     // Truncates the spare by one step. Returns false if nothing would remain, so that we remove it instead.
     let shorten = || {
-        let file = disk.open(name)?;
-        let remaining_bytes = file.len_bytes()?.saturating_sub(STEP_BYTES);
+        let handle = disk.open(name)?;
+        let remaining_bytes = handle.len_bytes()?.saturating_sub(STEP_BYTES);
         if remaining_bytes > 0 {
-            // We sync the rename first. Otherwise a power loss could turn the file back into a truncated segment.
+            // We sync the rename first. Otherwise a power loss could turn the spare back into a truncated journal file.
             disk.sync_names()?;
-            file.set_len(remaining_bytes)?;
+            handle.set_len(remaining_bytes)?;
         }
         Ok::<_, io::Error>(remaining_bytes > 0)
     };
     match shorten() {
         Ok(true) => return Ok(true),
         Ok(false) => {}
-        Err(error) => tracing::warn!(%name, %error, "cannot truncate a spare segment, removing it"),
+        Err(error) => {
+            tracing::warn!(%name, %error, "cannot truncate a spare journal file, removing it")
+        }
     }
 
     // A spare may be removed at any moment, so a missing file is not an error.
@@ -97,12 +100,12 @@ pub(super) fn free_surplus(disk: &dyn Disk) -> io::Result<bool> {
     }
 }
 
-/// Turns the file of a dropped segment into a spare. Removes it if it is longer than the segments of this disk, or
+/// Turns a dropped file into a spare. Removes it if it is longer than a full file of this disk, or
 /// if it is a surplus of only one step.
 pub(super) fn put(disk: &dyn Disk, name: &str) -> io::Result<()> {
     let should_become_spare = || {
         let bytes = disk.open(name)?.len_bytes()?;
-        if bytes > u64::from(segment_bytes(disk.space()?)) {
+        if bytes > u64::from(full_file_bytes(disk.space()?)) {
             return Ok(false);
         }
 

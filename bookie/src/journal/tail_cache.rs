@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use super::position::{JournalPosition, RecordLocation, SegmentNumber};
+use super::position::{JournalFileNumber, JournalPosition, RecordLocation};
 use super::record::{self, HEADER_BYTES};
 
 /// A cache of the latest durable batches, as they were written.
@@ -16,7 +16,7 @@ pub(super) struct TailCache {
 }
 
 struct CachedBatch {
-    segment: SegmentNumber,
+    file: JournalFileNumber,
     offset: u32,
     in_ring: Range<usize>,
 }
@@ -44,18 +44,17 @@ impl TailCache {
         self.evict(&in_ring);
         self.ring[in_ring.clone()].copy_from_slice(bytes);
         let offset = position.offset - record::length(bytes);
-        self.batches.push_back(CachedBatch { segment: position.segment, offset, in_ring });
+        self.batches.push_back(CachedBatch { file: position.file, offset, in_ring });
     }
 
     /// Returns the payload of a record if it is cached.
     pub(super) fn find(&self, location: RecordLocation) -> Option<&[u8]> {
-        let RecordLocation { segment, offset, payload_bytes } = location;
+        let RecordLocation { file, offset, payload_bytes } = location;
         // Only the last batch that begins at or before the record can contain it.
-        let begins_before =
-            |batch: &CachedBatch| (batch.segment, batch.offset) <= (segment, offset);
+        let begins_before = |batch: &CachedBatch| (batch.file, batch.offset) <= (file, offset);
         let index = self.batches.partition_point(begins_before).checked_sub(1)?;
         let batch = &self.batches[index];
-        if batch.segment != segment {
+        if batch.file != file {
             return None;
         }
 
@@ -85,11 +84,11 @@ mod tests {
             lengths in vec(prop_oneof![4 => 1..80_u32, 1 => 1..600_u32], 0..100),
         ) {
             let mut cache = TailCache::new(RING_BYTES);
-            let segment = SegmentNumber::FIRST;
-            let mut position = JournalPosition { segment, offset: 0, sequence: 0 };
+            let file = JournalFileNumber::FIRST;
+            let mut position = JournalPosition { file, offset: 0, sequence: 0 };
             let mut written = Vec::new();
             for (byte, payload_bytes) in (1..).zip(lengths) {
-                let location = RecordLocation { segment, offset: position.offset, payload_bytes };
+                let location = RecordLocation { file, offset: position.offset, payload_bytes };
                 let batch = vec![byte; HEADER_BYTES + payload_bytes as usize];
                 position.offset += record::length(&batch);
                 cache.push(position, &batch);

@@ -22,29 +22,29 @@ mod torn_tail;
 mod zero_fill;
 
 const JOURNAL: Uuid = Uuid::from_u128(0xa11);
-/// The offset of the first record of a segment in these tests.
+/// The offset of the first record of a file in these tests.
 const START: u32 = BLOCK;
 const BLOCK: u32 = 4096;
-/// The length of a segment that takes one small batch.
+/// The length of a file that takes one small batch.
 const SMALL: u32 = 2 * BLOCK;
-/// The length of a segment that takes several batches.
+/// The length of a file that takes several batches.
 const SEVERAL: u32 = 6 * BLOCK;
 
 /// Records that were written or replayed.
 type Records = Vec<(RecordLocation, Vec<u8>)>;
 
-fn settings(segment_bytes_max: u32) -> JournalSettings {
-    JournalSettings { journal: JOURNAL, segment_bytes_max }
+fn settings(file_bytes_max: u32) -> JournalSettings {
+    JournalSettings { journal: JOURNAL, file_bytes_max }
 }
 
 fn try_open(
     disk: &MemoryDisk,
-    segment_bytes_max: u32,
-) -> Result<(SegmentWriter, Records, ReplayReport), JournalError> {
+    file_bytes_max: u32,
+) -> Result<(JournalWriter, Records, ReplayReport), JournalError> {
     let mut shown = Vec::new();
     let (writer, replayed) = open(
         Arc::new(disk.clone()),
-        settings(segment_bytes_max),
+        settings(file_bytes_max),
         None,
         &mut |location, kind, payload| {
             assert_eq!(usize::from(kind), payload.len() % 256);
@@ -55,12 +55,12 @@ fn try_open(
     Ok((writer, shown, replayed))
 }
 
-fn reopen(disk: &MemoryDisk) -> (SegmentWriter, Records, ReplayReport) {
-    try_open(disk, SEGMENT_BYTES_MAX).unwrap()
+fn reopen(disk: &MemoryDisk) -> (JournalWriter, Records, ReplayReport) {
+    try_open(disk, JOURNAL_FILE_BYTES_MAX).unwrap()
 }
 
 /// Creates a journal on a new disk.
-fn new_journal() -> (MemoryDisk, SegmentWriter) {
+fn new_journal() -> (MemoryDisk, JournalWriter) {
     let disk = MemoryDisk::new();
     create(&disk, JOURNAL).unwrap();
     let (writer, shown, replayed) = reopen(&disk);
@@ -73,7 +73,7 @@ fn append<T>(payload: &[u8], token: T) -> Append<T> {
     Append { kind, payloads: smallvec![Bytes::copy_from_slice(payload)], token }
 }
 
-fn commit(writer: &mut SegmentWriter, payloads: &[Vec<u8>]) -> Result<Records, JournalError> {
+fn commit(writer: &mut JournalWriter, payloads: &[Vec<u8>]) -> Result<Records, JournalError> {
     let appends = payloads.iter().map(|payload| append(payload, payload.clone())).collect();
     let durable = written(writer.commit(appends))?;
     Ok(durable.appends.into_iter().map(|durable| (durable.locations[0], durable.token)).collect())
@@ -99,8 +99,8 @@ fn six_records() -> (MemoryDisk, Records) {
     (disk, all)
 }
 
-/// Creates a journal of three segments with one record each.
-fn three_segments() -> (MemoryDisk, Records) {
+/// Creates a journal of three files with one record each.
+fn three_files() -> (MemoryDisk, Records) {
     let disk = MemoryDisk::new();
     create(&disk, JOURNAL).unwrap();
     let (mut writer, ..) = try_open(&disk, SMALL).unwrap();
@@ -113,14 +113,14 @@ fn three_segments() -> (MemoryDisk, Records) {
 }
 
 fn read(disk: &MemoryDisk, name: &str) -> Vec<u8> {
-    let file = disk.open(name).unwrap();
-    let mut bytes = vec![0; usize::try_from(file.len_bytes().unwrap()).unwrap()];
-    file.read_at(0, &mut bytes).unwrap();
+    let handle = disk.open(name).unwrap();
+    let mut bytes = vec![0; usize::try_from(handle.len_bytes().unwrap()).unwrap()];
+    handle.read_at(0, &mut bytes).unwrap();
     bytes
 }
 
 fn name(number: u32) -> String {
-    SegmentNumber(number).to_string()
+    JournalFileNumber(number).to_string()
 }
 
 /// Returns the end of a batch after its last record.
@@ -128,8 +128,8 @@ fn batch_end(location: RecordLocation) -> u32 {
     location.end().next_multiple_of(BLOCK)
 }
 
-fn range(segment: u32, offset: u32, end: u32) -> JournalCorruption {
-    JournalCorruption::Range { segment: SegmentNumber(segment), offset, bytes: end - offset }
+fn range(file: u32, offset: u32, end: u32) -> JournalCorruption {
+    JournalCorruption::Range { file: JournalFileNumber(file), offset, bytes: end - offset }
 }
 
 #[tokio::test]
@@ -182,29 +182,30 @@ fn refusals_name_the_reason() {
     let (disk, _) = six_records();
     let error = create(&disk, JOURNAL).unwrap_err().to_string();
     assert!(error.contains("holds records"), "{error}");
-    let mut other = settings(SEGMENT_BYTES_MAX);
+    let mut other = settings(JOURNAL_FILE_BYTES_MAX);
     other.journal = Uuid::nil();
     let error = open(Arc::new(disk.clone()), other, None, &mut |_, _, _| Ok(())).err().unwrap();
     assert!(error.to_string().contains("belongs to the journal 0000"), "{error}");
     let mut refuse = |_: RecordLocation, _: u8, _: &[u8]| Err("an unknown kind".to_owned());
-    let error = open(Arc::new(disk), settings(SEGMENT_BYTES_MAX), None, &mut refuse).err().unwrap();
+    let error =
+        open(Arc::new(disk), settings(JOURNAL_FILE_BYTES_MAX), None, &mut refuse).err().unwrap();
     assert!(error.to_string().ends_with("record at offset 4096: an unknown kind"), "{error}");
-    let error = try_open(&MemoryDisk::new(), SEGMENT_BYTES_MAX).err().unwrap();
-    assert!(matches!(error, JournalError::NoSegment));
+    let error = try_open(&MemoryDisk::new(), JOURNAL_FILE_BYTES_MAX).err().unwrap();
+    assert!(matches!(error, JournalError::NoFile));
 }
 
 #[test]
 fn a_record_with_unknown_flags_is_refused() {
     let (disk, all) = six_records();
     let (location, payload) = &all[5];
-    let seed = record::ChecksumSeed::new(JOURNAL, SegmentNumber(1));
+    let seed = record::ChecksumSeed::new(JOURNAL, JournalFileNumber(1));
     let batch = BatchId { sequence: 3, start: location.offset };
     let payload_bytes = location.payload_bytes;
     let mut stored = vec![0; record::stored_bytes(payload.len())];
     let header = record::RecordHeader { payload_bytes, kind: 9, flags: 0x81, batch };
     record::encode(&mut stored, 0, seed, header, payload);
     disk.open(&name(1)).unwrap().write_at(u64::from(location.offset), &stored).unwrap();
-    let error = try_open(&disk, SEGMENT_BYTES_MAX).err().unwrap().to_string();
+    let error = try_open(&disk, JOURNAL_FILE_BYTES_MAX).err().unwrap().to_string();
     assert!(error.contains("flags 0x81 of a newer format"), "{error}");
 }
 

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::append::{Append, DurableBatch};
 use super::queue::{Appender, Completions, Queue};
-use super::writer::{CommitOutcome, SegmentWriter};
+use super::writer::{CommitOutcome, JournalWriter};
 
 /// How long a batch is retried. There is no limit while disk space, file descriptors or memory are
 /// short.
@@ -21,7 +21,7 @@ const COMPLETIONS_MAX: usize = 8;
 /// The most batches in one job of the executor: other jobs may need its thread.
 const JOB_BATCHES_MAX: u32 = 64;
 
-impl SegmentWriter {
+impl JournalWriter {
     /// Spawns the write task. The task exits when the appender has been dropped and everything is
     /// written, or when the journal fails.
     pub fn start<T: Send + 'static>(self, executor: Executor) -> (Appender<T>, Completions<T>) {
@@ -38,7 +38,7 @@ async fn write<T: Send + 'static>(
     // opened again, so the writer has to have closed its files by then.
     completions: mpsc::Sender<DurableBatch<T>>,
     queue: Arc<Queue<T>>,
-    mut writer: SegmentWriter,
+    mut writer: JournalWriter,
     executor: Executor,
 ) {
     let _guard = FailUnlessFinished(Arc::clone(&queue));
@@ -93,11 +93,11 @@ async fn write<T: Send + 'static>(
 /// Commits one or more batches in a job of the executor. Returns the writer, and the last outcome if it is not settled.
 async fn run_job<T: Send + 'static>(
     executor: Executor,
-    mut writer: SegmentWriter,
+    mut writer: JournalWriter,
     appends: Vec<Append<T>>,
     queue: &Arc<Queue<T>>,
     completions: &mpsc::Sender<DurableBatch<T>>,
-) -> (SegmentWriter, Option<CommitOutcome<T>>) {
+) -> (JournalWriter, Option<CommitOutcome<T>>) {
     // Simulated time passes only before and after a job. So a batch takes time only if it is a job of its own.
     if matches!(executor, Executor::Delayed(_)) {
         let job = move || {
@@ -121,7 +121,7 @@ async fn run_job<T: Send + 'static>(
 }
 
 /// Records the time of a commit in the metrics, and in the batch.
-fn record_time<T>(writer: &SegmentWriter, outcome: &mut CommitOutcome<T>, took: Duration) {
+fn record_time<T>(writer: &JournalWriter, outcome: &mut CommitOutcome<T>, took: Duration) {
     writer.write_seconds.record(took);
     if let CommitOutcome::Durable(batch) = outcome {
         batch.took = took;
@@ -132,7 +132,7 @@ fn record_time<T>(writer: &SegmentWriter, outcome: &mut CommitOutcome<T>, took: 
 /// disk never waits for a task to wake up. Returns the last outcome if it is not settled: a batch
 /// that the completions have no space for, or one that was not written.
 fn write_queued<T>(
-    writer: &mut SegmentWriter,
+    writer: &mut JournalWriter,
     mut appends: Vec<Append<T>>,
     queue: &Queue<T>,
     completions: &mpsc::Sender<DurableBatch<T>>,

@@ -1,6 +1,6 @@
-//! Writes batches to the newest segment, and starts the next segment when it is full.
+//! Writes batches to the newest journal file, and starts the next one when it is full.
 //!
-//! A *spare* is the file of a dropped segment, which is reused for a new one. The *surplus* is the spares beyond the
+//! A *spare* is a dropped file, which will be reused under a new number. The *surplus* is the spares beyond the
 //! number that the journal keeps.
 
 use std::io;
@@ -16,10 +16,10 @@ use uuid::Uuid;
 use super::append::{Append, DurableAppend, DurableBatch};
 use super::batch_memory::{BatchBuffer, BatchMemory};
 use super::error::JournalError;
-use super::file::{PrepareError, Segment};
-use super::file_header::SegmentEnds;
-use super::limits::SEGMENT_BYTES_MAX;
-use super::position::{JournalPosition, RecordLocation, SegmentNumber};
+use super::file::{JournalFile, PrepareError};
+use super::file_header::JournalFileEnds;
+use super::limits::JOURNAL_FILE_BYTES_MAX;
+use super::position::{JournalFileNumber, JournalPosition, RecordLocation};
 use super::record::{self, BatchId, FLAG_LAST, KIND_DROPPED, RecordHeader};
 use super::spares;
 use super::zero_fill::ZeroFill;
@@ -32,25 +32,25 @@ const RESERVED_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 16 << 20 };
 pub struct JournalSettings {
     /// The UUID that the journal was created with.
     pub journal: Uuid,
-    /// The length of a full segment, at most [`SEGMENT_BYTES_MAX`]. A batch that would make a
-    /// segment longer starts the next one.
-    pub segment_bytes_max: u32,
+    /// The length of a full file, at most [`JOURNAL_FILE_BYTES_MAX`]. A batch that would make a
+    /// file longer starts the next one.
+    pub file_bytes_max: u32,
 }
 
 /// The writing end of an opened journal. [`start`](Self::start) spawns the task that uses it.
-pub struct SegmentWriter {
+pub struct JournalWriter {
     disk: Arc<dyn Disk>,
     journal: Uuid,
-    segment_bytes_max: u32,
-    /// The segment that takes the next batch; none if the next batch starts a new one.
-    segment: Option<Segment>,
-    /// The number of the next new segment.
-    next: SegmentNumber,
-    /// The segments that were not dropped.
-    segments: SegmentEnds,
+    file_bytes_max: u32,
+    /// The file that takes the next batch; none if the next batch starts a new one.
+    file: Option<JournalFile>,
+    /// The number of the next new file.
+    next: JournalFileNumber,
+    /// The files that were not dropped.
+    files: JournalFileEnds,
     /// The end of the last batch.
     position: JournalPosition,
-    /// The offset in the segment up to which disk space is reserved.
+    /// The offset in the file up to which disk space is reserved.
     pub(super) reserved_end: u64,
     zero_fill: ZeroFill,
     memory: BatchMemory,
@@ -59,7 +59,7 @@ pub struct SegmentWriter {
     pub(crate) write_seconds: Histogram,
 }
 
-/// The outcome of [`SegmentWriter::commit`].
+/// The outcome of [`JournalWriter::commit`].
 pub(super) enum CommitOutcome<T> {
     Durable(DurableBatch<T>),
     /// Nothing was written, and the appends can be committed again.
@@ -68,23 +68,23 @@ pub(super) enum CommitOutcome<T> {
     Failed(JournalError),
 }
 
-impl SegmentWriter {
-    /// Creates a writer that continues after `position`, with the new segment `next`.
+impl JournalWriter {
+    /// Creates a writer that continues after `position`, with the new file `next`.
     pub(super) fn new(
         disk: Arc<dyn Disk>,
         settings: JournalSettings,
-        segments: SegmentEnds,
+        files: JournalFileEnds,
         position: JournalPosition,
-        next: SegmentNumber,
+        next: JournalFileNumber,
     ) -> Self {
         Self {
             may_have_surplus: spares::may_have_surplus(&*disk),
             disk,
             journal: settings.journal,
-            segment_bytes_max: settings.segment_bytes_max.min(SEGMENT_BYTES_MAX),
-            segment: None,
+            file_bytes_max: settings.file_bytes_max.min(JOURNAL_FILE_BYTES_MAX),
+            file: None,
             next,
-            segments,
+            files,
             position,
             reserved_end: 0,
             zero_fill: ZeroFill::default(),
@@ -93,15 +93,15 @@ impl SegmentWriter {
         }
     }
 
-    /// Lets the writer append to the last segment, whose file ends at the writer's position.
+    /// Lets the writer append to the last file, which ends at the writer's position.
     ///
     /// Every batch has to begin at a block. If a batch was torn within a block, its first records
-    /// stay and the segment ends there; the next batch starts a new one.
-    pub(super) fn append_to(&mut self, segment: Segment) {
+    /// stay and the file ends there; the next batch starts a new one.
+    pub(super) fn append_to(&mut self, file: JournalFile) {
         self.reserved_end = u64::from(self.position.offset);
         self.zero_fill.on_file(self.reserved_end);
         let is_aligned = (self.position.offset as usize).is_multiple_of(BLOCK_BYTES);
-        self.segment = is_aligned.then_some(segment);
+        self.file = is_aligned.then_some(file);
     }
 
     /// Returns the position after the last batch.
@@ -109,48 +109,48 @@ impl SegmentWriter {
         self.position
     }
 
-    /// Returns every segment that was not dropped, with the offset at which its records end.
-    /// Includes segments whose files are missing.
-    pub const fn segments(&self) -> &SegmentEnds {
-        &self.segments
+    /// Returns every file that was not dropped, with the offset at which its records end.
+    /// Includes files that are missing.
+    pub const fn files(&self) -> &JournalFileEnds {
+        &self.files
     }
 
     /// Writes appends as one batch, which is durable when this returns [`CommitOutcome::Durable`].
     pub(super) fn commit<T>(&mut self, appends: Vec<Append<T>>) -> CommitOutcome<T> {
         let mut batch_bytes = 0;
-        let mut ends_segment = false;
+        let mut ends_file = false;
         for append in &appends {
             batch_bytes += append.stored_bytes();
-            ends_segment |= append.ends_segment();
+            ends_file |= append.ends_file();
         }
         let batch_bytes = batch_bytes.next_multiple_of(BLOCK_BYTES);
 
-        if ends_segment {
-            // We let go of the segment, so that `prepare_segment` starts a new one. But we keep an empty segment,
+        if ends_file {
+            // We let go of the file, so that `prepare_file` starts a new one. But we keep an empty file,
             // because a failed attempt may have created it for this very append.
             let end = self.position.offset;
-            self.segment.take_if(|segment| end > segment.start);
+            self.file.take_if(|file| end > file.start);
         }
 
         // Appends without records only wait for the earlier batches, which are durable already.
-        if batch_bytes == 0 && !ends_segment {
+        if batch_bytes == 0 && !ends_file {
             return CommitOutcome::Durable(self.empty_batch(appends));
         }
 
         let buffer = match self.memory.take(batch_bytes) {
             Ok(buffer) => buffer,
             Err(error) => {
-                let error = JournalError::io("allocate memory for", self.position.segment)(error);
+                let error = JournalError::io("allocate memory for", self.position.file)(error);
                 return CommitOutcome::Unwritten(error, appends);
             }
         };
-        match self.prepare_segment(batch_bytes) {
-            // The appends only end a segment, so there is nothing to write.
-            Ok(segment) if batch_bytes == 0 => {
-                self.segment = Some(segment);
+        match self.prepare_file(batch_bytes) {
+            // The appends only end a file, so there is nothing to write.
+            Ok(file) if batch_bytes == 0 => {
+                self.file = Some(file);
                 CommitOutcome::Durable(self.empty_batch(appends))
             }
-            Ok(segment) => match self.write(segment, buffer, appends) {
+            Ok(file) => match self.write(file, buffer, appends) {
                 Ok(batch) => CommitOutcome::Durable(batch),
                 Err(error) => CommitOutcome::Failed(error),
             },
@@ -167,8 +167,8 @@ impl SegmentWriter {
     /// Frees a part of the spares that are not kept.
     pub(super) fn free_surplus(&mut self) {
         self.may_have_surplus = spares::free_surplus(&*self.disk).unwrap_or_else(|error| {
-            // The next dropped segment, or the next start, tries again.
-            tracing::warn!(%error, "cannot remove a dropped segment");
+            // The next dropped file, or the next start, tries again.
+            tracing::warn!(%error, "cannot remove a dropped journal file");
             false
         });
     }
@@ -180,61 +180,61 @@ impl SegmentWriter {
         DurableBatch { appends, position: self.position, bytes: Bytes::new(), took: Duration::ZERO }
     }
 
-    /// Returns the length of a full segment.
-    pub(crate) const fn segment_bytes_max(&self) -> u32 {
-        self.segment_bytes_max
+    /// Returns the length of a full file.
+    pub(crate) const fn file_bytes_max(&self) -> u32 {
+        self.file_bytes_max
     }
 
-    /// Returns the segment for a batch of this length, with disk space reserved for the batch.
+    /// Returns the file for a batch of this length, with disk space reserved for the batch.
     /// Every step that can fail without harm is done here, before the batch is written.
-    fn prepare_segment(&mut self, bytes: usize) -> Result<Segment, PrepareError> {
-        let free_bytes = self.segment_bytes_max.saturating_sub(self.position.offset) as usize;
+    fn prepare_file(&mut self, bytes: usize) -> Result<JournalFile, PrepareError> {
+        let free_bytes = self.file_bytes_max.saturating_sub(self.position.offset) as usize;
         let offset = self.position.offset;
-        // An empty segment takes any batch, or a very long one would never be written.
-        let fits = |segment: &Segment| bytes <= free_bytes || offset == segment.start;
-        let segment = match self.segment.take() {
-            Some(segment) if fits(&segment) => segment,
-            _ => self.start_segment()?,
+        // An empty file takes any batch, or a very long one would never be written.
+        let fits = |file: &JournalFile| bytes <= free_bytes || offset == file.start;
+        let file = match self.file.take() {
+            Some(file) if fits(&file) => file,
+            _ => self.start_file()?,
         };
 
-        // If the reservation fails, we put the segment back, so that a retry does not start another one.
-        if let Err(error) = self.reserve(&*segment.file, bytes) {
-            let error = JournalError::io("reserve space for", segment.number)(error);
-            self.segment = Some(segment);
+        // If the reservation fails, we put the file back, so that a retry does not start another one.
+        if let Err(error) = self.reserve(&*file.handle, bytes) {
+            let error = JournalError::io("reserve space for", file.number)(error);
+            self.file = Some(file);
             return Err(PrepareError::Retry(error));
         }
-        Ok(segment)
+        Ok(file)
     }
 
-    /// Creates the next segment, and moves the position to its beginning.
-    fn start_segment(&mut self) -> Result<Segment, PrepareError> {
-        let segment = Segment::create(&*self.disk, self.journal, self.next, &self.segments)?;
-        self.segments.insert(segment.number, segment.start);
-        self.next = segment.number.next();
-        self.position.segment = segment.number;
-        self.position.offset = segment.start;
+    /// Creates the next file, and moves the position to its beginning.
+    fn start_file(&mut self) -> Result<JournalFile, PrepareError> {
+        let file = JournalFile::create(&*self.disk, self.journal, self.next, &self.files)?;
+        self.files.insert(file.number, file.start);
+        self.next = file.number.next();
+        self.position.file = file.number;
+        self.position.offset = file.start;
         // A reused spare already has disk space for its whole length. If we cannot read the length, we count only the
         // header, which at worst reserves some space again.
-        self.reserved_end = segment.file.len_bytes().unwrap_or_else(|_| segment.start.into());
+        self.reserved_end = file.handle.len_bytes().unwrap_or_else(|_| file.start.into());
         self.zero_fill.on_file(self.reserved_end);
-        Ok(segment)
+        Ok(file)
     }
 
     /// Reserves disk space for a batch of this length, unless enough is reserved already.
-    fn reserve(&mut self, file: &dyn DiskFile, bytes: usize) -> io::Result<()> {
+    fn reserve(&mut self, handle: &dyn DiskFile, bytes: usize) -> io::Result<()> {
         let batch_end = u64::from(self.position.offset) + bytes as u64;
         if batch_end <= self.reserved_end {
             return Ok(());
         }
         // The sync after a reservation is slower, so space is reserved in large steps, but never
-        // more than a full segment needs. On a disk that is nearly full, the batch alone has to do.
+        // more than a full file needs. On a disk that is nearly full, the batch alone has to do.
         let needed = batch_end - self.reserved_end;
-        let left_in_segment = u64::from(self.segment_bytes_max).saturating_sub(self.reserved_end);
-        let step = needed.next_multiple_of(RESERVED_BYTES).min(left_in_segment).max(needed);
-        let reserved = match self.reserve_or_discard_spares(file, step) {
+        let left_in_file = u64::from(self.file_bytes_max).saturating_sub(self.reserved_end);
+        let step = needed.next_multiple_of(RESERVED_BYTES).min(left_in_file).max(needed);
+        let reserved = match self.reserve_or_discard_spares(handle, step) {
             Ok(()) => step,
             Err(_) => {
-                self.reserve_or_discard_spares(file, needed)?;
+                self.reserve_or_discard_spares(handle, needed)?;
                 needed
             }
         };
@@ -243,9 +243,9 @@ impl SegmentWriter {
     }
 
     /// Extends the reserved disk space. Removes spares if the disk is full.
-    fn reserve_or_discard_spares(&self, file: &dyn DiskFile, bytes: u64) -> io::Result<()> {
+    fn reserve_or_discard_spares(&self, handle: &dyn DiskFile, bytes: u64) -> io::Result<()> {
         loop {
-            match file.reserve(self.reserved_end, bytes) {
+            match handle.reserve(self.reserved_end, bytes) {
                 Err(error) if is_full(&error) => {
                     let had_spare = spares::discard(&*self.disk)?;
                     if !had_spare {
@@ -257,17 +257,17 @@ impl SegmentWriter {
         }
     }
 
-    /// Encodes appends as one batch, writes it durably, and then removes the segments that it drops.
+    /// Encodes appends as one batch, writes it durably, and then removes the files that it drops.
     fn write<T>(
         &mut self,
-        segment: Segment,
+        file: JournalFile,
         mut buffer: BatchBuffer,
         appends: Vec<Append<T>>,
     ) -> Result<DurableBatch<T>, JournalError> {
         let batch = BatchId { sequence: self.position.sequence + 1, start: self.position.offset };
         let mut filled_bytes = 0;
         let mut durable_appends = Vec::with_capacity(appends.len());
-        let mut dropped_segments = Vec::new();
+        let mut dropped_files = Vec::new();
         let mut records_left: usize = appends.iter().map(|append| append.payloads.len()).sum();
         for Append { kind, payloads, token } in appends {
             let mut locations = SmallVec::with_capacity(payloads.len());
@@ -277,17 +277,12 @@ impl SegmentWriter {
                 let offset = batch.start + record::length(&buffer.bytes()[..filled_bytes]);
                 let flags = if records_left == 0 { FLAG_LAST } else { 0 };
                 let header = RecordHeader { payload_bytes, kind, flags, batch };
-                filled_bytes = record::encode(
-                    buffer.bytes_mut(),
-                    filled_bytes,
-                    segment.seed,
-                    header,
-                    &payload,
-                );
+                filled_bytes =
+                    record::encode(buffer.bytes_mut(), filled_bytes, file.seed, header, &payload);
                 if kind == KIND_DROPPED {
-                    dropped_segments.extend(SegmentNumber::decode(&payload));
+                    dropped_files.extend(JournalFileNumber::decode(&payload));
                 }
-                locations.push(RecordLocation { segment: segment.number, offset, payload_bytes });
+                locations.push(RecordLocation { file: file.number, offset, payload_bytes });
             }
             durable_appends.push(DurableAppend { token, locations });
         }
@@ -299,18 +294,17 @@ impl SegmentWriter {
 
         // One write for the whole batch, durable when it returns. After an error, any part of it may
         // be on disk. A retry proves nothing: it can succeed although the first write is lost.
-        segment
-            .file
+        file.handle
             .write_blocks(u64::from(batch.start), buffer.followed_by_zeros(zero_bytes))
-            .map_err(JournalError::io("write to", segment.number))?;
+            .map_err(JournalError::io("write to", file.number))?;
 
         self.position =
-            JournalPosition { segment: segment.number, offset: end, sequence: batch.sequence };
-        self.segments.insert(segment.number, end);
-        self.segment = Some(segment);
-        // Only now: the record that drops a segment has to be durable before its file is reused.
-        for number in dropped_segments {
-            self.remove_segment(number);
+            JournalPosition { file: file.number, offset: end, sequence: batch.sequence };
+        self.files.insert(file.number, end);
+        self.file = Some(file);
+        // Only now: the record that drops a file has to be durable before the file is reused.
+        for number in dropped_files {
+            self.remove_file(number);
         }
 
         // The buffer can serve another batch once the receiver has dropped these bytes.
@@ -323,12 +317,12 @@ impl SegmentWriter {
         })
     }
 
-    fn remove_segment(&mut self, number: SegmentNumber) {
-        self.segments.remove(&number);
+    fn remove_file(&mut self, number: JournalFileNumber) {
+        self.files.remove(&number);
         self.may_have_surplus = true;
         if let Err(error) = spares::put(&*self.disk, &number.to_string()) {
             // The next start tries again.
-            tracing::warn!(segment = %number, %error, "cannot remove a dropped segment");
+            tracing::warn!(file = %number, %error, "cannot remove a dropped journal file");
         }
     }
 }

@@ -18,7 +18,7 @@ pub(super) const LOW_LOAD_BATCHES: u64 = 32;
 /// that it saves would have written.
 const ZERO_BYTES_MAX: u64 = LOW_LOAD_BATCHES * SMALL_BATCH_BYTES_MAX;
 
-/// Follows the load, and the length of the newest segment's file.
+/// Follows the load, and the length of the newest file.
 #[derive(Default)]
 pub(super) struct ZeroFill {
     small_batches_in_a_row: u64,

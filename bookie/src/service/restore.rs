@@ -206,8 +206,9 @@ mod tests {
             no_ledger_ids(),
         );
         let bookie = BookieService::new(opened.await.unwrap().directories, LedgerAccess::default());
-        let segment = disk.list().unwrap().into_iter().filter(|it| it.starts_with("log-")).max();
-        let hanging = disk.hang_syncs(&segment.unwrap());
+        let journal_file =
+            disk.list().unwrap().into_iter().filter(|it| it.starts_with("log-")).max();
+        let hanging = disk.hang_syncs(&journal_file.unwrap());
         let (ledger, entry) = (LedgerId::new(7).unwrap(), EntryId::FIRST);
         let header =
             EntryHeader { ledger, entry, last_add_confirmed: None, length: 0, written_at_ms: 0 };

@@ -3,7 +3,7 @@
 //! A ledger's *gate* is the state machine that decides on its adds, fences and deletion.
 //!
 //! A *checkpoint* writes the changes in memory to the index. A ledger's *state* records are its writer, its fence and
-//! its tombstone. `state_segments` lists the journal segments that are kept for them.
+//! its tombstone. `state_files` lists the journal files that are kept for them.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
@@ -19,7 +19,7 @@ use inkfast_protocol::{EntryId, LedgerId, Run, WriterId};
 
 use super::locations::Locations;
 use crate::index::{EntryLocation, StoredLedger};
-use crate::journal::{RecordLocation, SegmentNumber};
+use crate::journal::{JournalFileNumber, RecordLocation};
 
 /// The ledgers in memory.
 #[derive(Default)]
@@ -102,17 +102,17 @@ impl DurableLedger {
     /// of a record only updates the locations.
     pub(super) fn apply(&mut self, record: &Record, locations: &[RecordLocation]) {
         let Self { stored, recent, changed, emptied } = self;
-        let segments = locations.iter().map(|location| location.segment);
+        let journal_files = locations.iter().map(|location| location.file);
         match record {
             Record::Tombstone if !stored.deleted => {
                 // The tombstone replaces all other records.
                 *stored = StoredLedger { deleted: true, ..StoredLedger::default() };
-                stored.state_segments.extend(segments);
+                stored.state_files.extend(journal_files);
                 *recent = Locations::default();
                 *emptied = true;
             }
             // This is a further copy of the tombstone.
-            Record::Tombstone => stored.state_segments.extend(segments),
+            Record::Tombstone => stored.state_files.extend(journal_files),
             // A deleted ledger ignores all other records.
             _ if stored.deleted => return,
             Record::Writer { id, fragment } => {
@@ -126,11 +126,11 @@ impl DurableLedger {
                 if sets_writer {
                     stored.writer = Some((*id, fragment.clone()));
                 }
-                stored.state_segments.extend(segments);
+                stored.state_files.extend(journal_files);
             }
             Record::Fence => {
                 stored.fenced = true;
-                stored.state_segments.extend(segments);
+                stored.state_files.extend(journal_files);
             }
             // Entries can arrive out of order, so the bounds only ever widen. `None` is less than any entry.
             Record::Entries(batch) => {
@@ -369,21 +369,21 @@ impl Ledgers {
         }
     }
 
-    /// Notes that a ledger's writer, fence or tombstone was copied to `new_segments`. Only the ledger's last copy sets
-    /// `replaces`: it is the old segment, whose state records the ledger then no longer needs.
+    /// Notes that a ledger's writer, fence or tombstone was copied to `new_files`. Only the ledger's last copy sets
+    /// `replaces`: it is the old journal file, whose state records the ledger then no longer needs.
     pub(super) fn on_state_copied(
         &mut self,
         id: LedgerId,
-        new_segments: impl Iterator<Item = SegmentNumber>,
-        replaces: Option<SegmentNumber>,
+        new_files: impl Iterator<Item = JournalFileNumber>,
+        replaces: Option<JournalFileNumber>,
     ) {
         let Some(ledger) = self.get_mut(id) else { return };
         ledger.copies_in_flight -= 1;
 
         let DurableLedger { stored, changed, .. } = &mut ledger.durable;
-        stored.state_segments.extend(new_segments);
-        if let Some(old_segment) = replaces {
-            stored.state_segments.remove(&old_segment);
+        stored.state_files.extend(new_files);
+        if let Some(old_file) = replaces {
+            stored.state_files.remove(&old_file);
         }
         *changed = true;
     }

@@ -94,7 +94,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::journal::SegmentNumber;
+    use crate::journal::JournalFileNumber;
 
     proptest! {
         #[test]
@@ -103,8 +103,8 @@ mod tests {
             let mut map = BTreeMap::new();
             for (entry, offset) in inserts {
                 let entry = EntryId::new(entry.into());
-                let segment = SegmentNumber::FIRST;
-                let location = RecordLocation { segment, offset, payload_bytes: 0 }.into();
+                let file = JournalFileNumber::FIRST;
+                let location = RecordLocation { file, offset, payload_bytes: 0 }.into();
                 locations.insert(entry, location);
                 map.insert(entry, location);
             }

@@ -4,7 +4,7 @@ use inkfast_protocol::gate::Record;
 use inkfast_protocol::{LedgerId, Run};
 use tokio::sync::oneshot;
 
-use crate::journal::SegmentNumber;
+use crate::journal::JournalFileNumber;
 
 /// The purpose of an append. The journal returns it with the locations of the records once they are
 /// durable.
@@ -16,11 +16,11 @@ pub(crate) enum PendingWrite {
     /// A copy of a ledger's writer, fence or tombstone.
     StateCopy {
         ledger: LedgerId,
-        /// With the last copy: the segment in which these records are no longer needed.
-        replaces: Option<SegmentNumber>,
+        /// With the last copy: the journal file in which these records are no longer needed.
+        replaces: Option<JournalFileNumber>,
     },
-    /// The record that drops a segment.
-    Drop(SegmentNumber),
+    /// The record that drops a journal file.
+    Drop(JournalFileNumber),
     /// No record: everything that was appended before is durable.
     Barrier(oneshot::Sender<()>),
 }

@@ -197,7 +197,7 @@ impl Store {
     async fn note_corruption(&self, ledger: LedgerId, (entry, location): StoredEntry) {
         // A record that is not packed has only this entry.
         if !location.is_packed() {
-            return self.corruption.add(location.record.segment, (ledger, entry));
+            return self.corruption.add(location.record.file, (ledger, entry));
         }
 
         // We do not know where in its run the entry is. So we look a run's length to either side, for entries with the
@@ -208,7 +208,7 @@ impl Store {
             self.locate(ledger, around.collect()).await.unwrap_or_default()
         {
             if neighbor_location == Ok(location) {
-                self.corruption.add(location.record.segment, (ledger, neighbor));
+                self.corruption.add(location.record.file, (ledger, neighbor));
             }
         }
     }

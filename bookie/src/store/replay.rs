@@ -15,27 +15,27 @@ use super::ledgers::{DurableLedger, Ledgers};
 use super::maintenance::checkpoint::DurableJournal;
 use crate::index::{Index, IndexError, IndexOmission};
 use crate::journal::{
-    self, JournalCorruption, JournalPosition, JournalSettings, RecordLocation, ReplayReport,
-    ReplayStart, SEGMENT_BYTES_MAX, SegmentWriter,
+    self, JOURNAL_FILE_BYTES_MAX, JournalCorruption, JournalPosition, JournalSettings,
+    JournalWriter, RecordLocation, ReplayReport, ReplayStart,
 };
 use crate::record;
 
-/// The size at which a segment ends. It is small in tests, so that they meet many segments.
-const SEGMENT_BYTES: u32 = if cfg!(test) { 64 << 10 } else { SEGMENT_BYTES_MAX };
+/// The size at which a journal file ends. It is small in tests, so that they meet many files.
+const JOURNAL_FILE_BYTES: u32 = if cfg!(test) { 64 << 10 } else { JOURNAL_FILE_BYTES_MAX };
 
 /// A store that was opened, and has no task yet.
 pub(super) struct OpenedStore {
     pub(super) index: Index,
     pub(super) ledgers: Ledgers,
     pub(super) durable: DurableJournal,
-    pub(super) writer: SegmentWriter,
+    pub(super) writer: JournalWriter,
     pub(super) report: ReplayReport,
 }
 
 /// Opens the index and the journal of a directory, and replays the journal from the index's last
 /// checkpoint. Blocks.
 ///
-/// Replaces a damaged index by an empty one. For an empty index only the last segments are
+/// Replaces a damaged index by an empty one. For an empty index only the last journal files are
 /// replayed, so that the start is quick: the store's task rebuilds the rest.
 pub(super) fn open(
     disk: Arc<dyn Disk>,
@@ -66,7 +66,7 @@ pub(super) fn open_with_index(
         Some(start) => (Some(start), index.omission()?),
         // The index is empty. We replay only the end of the journal, and leave the rest to the rebuild.
         None => {
-            let start = journal::newest_readable_segment(&*disk, journal)?;
+            let start = journal::newest_readable_file(&*disk, journal)?;
             let omission = start.as_ref().and_then(omission_before);
             (start, omission)
         }
@@ -74,8 +74,8 @@ pub(super) fn open_with_index(
 
     let mut replay = Replay { index, ledgers: BTreeMap::new(), failed: None };
     let space = disk.space().map_err(IndexError::Io)?;
-    let segment_bytes_max = journal::segment_bytes(space).min(SEGMENT_BYTES);
-    let settings = JournalSettings { journal, segment_bytes_max };
+    let file_bytes_max = journal::full_file_bytes(space).min(JOURNAL_FILE_BYTES);
+    let settings = JournalSettings { journal, file_bytes_max };
     let mut visit = |location: RecordLocation, kind: u8, payload: &[u8]| {
         replay.on_record(location, kind, payload)
     };
@@ -88,10 +88,10 @@ pub(super) fn open_with_index(
     let (writer, report) = opened?;
 
     let replayed_from = start.map_or(JournalPosition::BEGINNING, |start| start.position);
-    // Corruption in segments before the replay's start needs no new omission: the index has their records, or its
+    // Corruption in journal files before the replay's start needs no new omission: the index has their records, or its
     // omission already covers them.
-    let corrupt = report.corruptions.iter().flat_map(JournalCorruption::segments);
-    let corrupt: BTreeSet<_> = corrupt.filter(|number| *number >= replayed_from.segment).collect();
+    let corrupt = report.corruptions.iter().flat_map(JournalCorruption::files);
+    let corrupt: BTreeSet<_> = corrupt.filter(|number| *number >= replayed_from.file).collect();
     let omission = if corrupt.is_empty() {
         omission
     } else {
@@ -104,7 +104,7 @@ pub(super) fn open_with_index(
     // The next checkpoint stores this position, which must not fall behind that of the last one.
     let position = replayed_from.max(writer.position());
     let durable =
-        DurableJournal { segments: writer.segments().clone(), position, omission, corrupt };
+        DurableJournal { journal_files: writer.files().clone(), position, omission, corrupt };
     let mut ledgers = Ledgers::default();
     for (id, ledger) in replay.ledgers {
         ledgers.insert(id, ledger);
@@ -114,14 +114,14 @@ pub(super) fn open_with_index(
 
 /// Returns the omission of an empty index if the journal is replayed from this position.
 fn omission_before(start: &ReplayStart) -> Option<IndexOmission> {
-    // If no segment precedes the start, the replay covers the whole journal.
-    if start.segments.is_empty() {
+    // If no journal file precedes the start, the replay covers the whole journal.
+    if start.files.is_empty() {
         return None;
     }
     Some(IndexOmission {
         // Until the store gets a new ledger id as a bound, any ledger may lack records.
         complete_from: None,
-        unread_before: Some(start.position.segment),
+        unread_before: Some(start.position.file),
         corrupt: false,
     })
 }

@@ -43,8 +43,8 @@ impl Supervisor {
                 Exit::Stopped => return,
                 Exit::Reopened(reopened) => {
                     tracing::info!("store reopened: accepting writes again");
-                    // The failed write may have dropped a segment.
-                    self.reader.close_segments();
+                    // The failed write may have dropped a journal file.
+                    self.reader.close_files();
                     *reopened
                 }
                 Exit::IndexCorrupt => {

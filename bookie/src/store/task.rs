@@ -24,7 +24,7 @@ use super::ledgers::{End, Ledger, Ledgers};
 use super::located::RangeSearch;
 use super::maintenance::checkpoint::{Checkpointed, RECENT_ENTRIES_MAX, StoreIndex};
 use super::maintenance::commands::{Maintenance, MaintenanceCommand};
-use super::maintenance::rebuild::{Rebuild, SegmentPart};
+use super::maintenance::rebuild::{JournalFilePart, Rebuild};
 use super::pending_write::PendingWrite;
 use super::progress::{Followers, Progress};
 use super::reopening::{NotReopened, Reopener};
@@ -88,14 +88,14 @@ impl StoreTask {
         status: StatusSender,
     ) -> (Self, Completions<PendingWrite>) {
         status.durable_batch.fetch_max(opened.durable.position.sequence, Ordering::Relaxed);
-        let segment_bytes_max = opened.writer.segment_bytes_max();
+        let file_bytes_max = opened.writer.file_bytes_max();
         let mut writer = opened.writer;
         writer.write_seconds = status.metrics.journal_write_seconds.clone();
         let (journal, completions) = writer.start(executor);
 
         let task = Self {
             ledgers: opened.ledgers,
-            index: StoreIndex::new(opened.index, opened.durable, segment_bytes_max, executor),
+            index: StoreIndex::new(opened.index, opened.durable, file_bytes_max, executor),
             journal,
             share_size: ShareSize::new(),
             requests: PendingRequests::default(),
@@ -122,7 +122,7 @@ impl StoreTask {
         mut new_ledger_id: BoxFuture<'static, LedgerId>,
         reopener: &mut Reopener,
     ) -> Exit {
-        self.rebuild.begin_next_segment(&mut self.index);
+        self.rebuild.begin_next_file(&mut self.index);
         self.publish_status();
         // The replay at the start may have left many entries in memory.
         self.checkpoint_if_due();
@@ -420,13 +420,13 @@ impl StoreTask {
                     self.ledgers.on_entries_copied(id, &entries, &locations);
                 }
                 PendingWrite::StateCopy { ledger, replaces } => {
-                    let segments = locations.iter().map(|location| location.segment);
-                    self.ledgers.on_state_copied(ledger, segments, replaces);
+                    let journal_files = locations.iter().map(|location| location.file);
+                    self.ledgers.on_state_copied(ledger, journal_files, replaces);
                 }
-                PendingWrite::Drop(segment) => {
-                    tracing::info!(%segment, "dropped a journal segment without live records");
-                    self.index.on_dropped(segment);
-                    self.reader.close_segment(segment);
+                PendingWrite::Drop(file) => {
+                    tracing::info!(%file, "dropped a journal file without live records");
+                    self.index.on_dropped(file);
+                    self.reader.close_file(file);
                 }
                 PendingWrite::Barrier(done) => respond(done, ()),
             }
@@ -437,9 +437,9 @@ impl StoreTask {
         }
         let has_reached_entry_limit = self.index.on_durable(position, entry_count);
         if has_reached_entry_limit {
-            // Nobody waits for the end of the segment.
+            // Nobody waits for the end of the journal file.
             let (done, _) = oneshot::channel();
-            self.journal.push(Append::end_segment(PendingWrite::Barrier(done)));
+            self.journal.push(Append::end_file(PendingWrite::Barrier(done)));
         }
         self.status.durable_batch.store(position.sequence, Ordering::Relaxed);
         self.checkpoint_if_due();
@@ -476,7 +476,7 @@ impl StoreTask {
         }
     }
 
-    /// Frees the memory and the segments that a checkpoint has made unnecessary. Fails the store after an error.
+    /// Frees the memory and the journal files that a checkpoint has made unnecessary. Fails the store after an error.
     fn on_checkpoint_ended(&mut self, ended: Result<Checkpointed, IndexError>) {
         let checkpointed = match ended {
             Ok(checkpointed) => checkpointed,
@@ -494,14 +494,14 @@ impl StoreTask {
         self.ledgers.on_checkpointed();
         self.maintenance.on_checkpointed();
 
-        // During a rebuild a segment may seem dead only because its records were not found yet.
+        // During a rebuild a journal file may seem dead only because its records were not found yet.
         if self.failed.is_none() && !self.index.is_rebuilding() {
-            self.maintenance.drop_dead_segments(&checkpointed, &self.journal);
+            self.maintenance.drop_dead_files(&checkpointed, &self.journal);
         }
         self.checkpoint_if_due();
     }
 
-    async fn on_rebuilt(&mut self, part: SegmentPart) {
+    async fn on_rebuilt(&mut self, part: JournalFilePart) {
         let changed = self.rebuild.apply(part, &mut self.ledgers, &mut self.index).await;
         for id in changed {
             self.followers.notify(id, &self.ledgers);

@@ -160,8 +160,8 @@ impl World {
         self.store.locate(self::ledger(ledger), ids).await.unwrap().remove(0).1.unwrap().record
     }
 
-    /// Returns the names of the segment files.
-    fn segment_files(&self) -> Vec<String> {
+    /// Returns the names of the journal files.
+    fn journal_file_names(&self) -> Vec<String> {
         let names = self.disk.list().unwrap();
         names.into_iter().filter(|name| name.starts_with("log-")).collect()
     }

@@ -34,8 +34,8 @@ pub(super) fn unpack(
     let (last_wanted, _) = wanted[wanted.len() - 1];
     let Some(run) = run.filter(|run| run.first() <= first_wanted && last_wanted <= run.last())
     else {
-        let RecordLocation { segment, offset, .. } = location.record;
-        return Err(ReadError::Corrupt { file: segment.to_string(), offset });
+        let RecordLocation { file, offset, .. } = location.record;
+        return Err(ReadError::Corrupt { file: file.to_string(), offset });
     };
 
     let average_entry_bytes = headroom + run.unpacked_bytes().div_ceil(run.count().into());

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 use super::{
-    LARGE_BYTES, SEGMENT_BYTES, check_large, delete, disk_bytes, library, log_bytes, log_names,
-    wait_for_garbage_collection, write_interleaved,
+    JOURNAL_FILE_BYTES, LARGE_BYTES, check_large, delete, disk_bytes, library, log_bytes,
+    log_names, wait_for_garbage_collection, write_interleaved,
 };
 use crate::harness::{Cluster, is_long_run, rounds, wait_until};
 
@@ -32,11 +32,11 @@ fn the_space_of_deleted_ledgers_is_reused() {
             library.run(delete(&client, &ledgers));
         }
         let since = Instant::now();
-        // The current segment and its predecessor may remain.
-        wait_for_garbage_collection(&dir, 2 * SEGMENT_BYTES);
+        // The current journal file and its predecessor may remain.
+        wait_for_garbage_collection(&dir, 2 * JOURNAL_FILE_BYTES);
         let used = disk_bytes(&dir);
         eprintln!("{} MiB used, collected after {:?}", used >> 20, since.elapsed());
-        assert!(used <= bytes + 2 * SEGMENT_BYTES, "{used} bytes used for {bytes}");
+        assert!(used <= bytes + 2 * JOURNAL_FILE_BYTES, "{used} bytes used for {bytes}");
     }
 }
 
@@ -50,7 +50,7 @@ fn kept_ledgers_are_readable_during_and_after_compaction() {
     let dir = cluster.bookie_dir(0);
     let mut kept = Vec::new();
     let mut deleted = Vec::new();
-    // Of each three ledgers that alternate in the log, one is kept. A set fills a segment.
+    // Of each three ledgers that alternate in the log, one is kept. A set fills a journal file.
     let sets = rounds(2);
     for _ in 0..sets {
         let mut ledgers = library.run(write_interleaved(&client, 3, ENTRIES));
@@ -83,7 +83,7 @@ fn kept_ledgers_are_readable_during_and_after_compaction() {
             times
         })
     };
-    wait_until("the old segments are removed", || {
+    wait_until("the old journal files are removed", || {
         log_names(&dir).iter().all(|name| !old.contains(name))
     });
     stopped.store(true, Ordering::Relaxed);
@@ -96,5 +96,5 @@ fn kept_ledgers_are_readable_during_and_after_compaction() {
     let client = library.client();
     library.run(check_large(&client, &kept, ENTRIES));
     library.run(delete(&client, &kept));
-    wait_for_garbage_collection(&dir, SEGMENT_BYTES);
+    wait_for_garbage_collection(&dir, JOURNAL_FILE_BYTES);
 }

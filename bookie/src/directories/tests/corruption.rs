@@ -6,7 +6,7 @@ use inkfast_disk::BLOCK_BYTES;
 
 use super::*;
 use crate::index::{Index, IndexOmission};
-use crate::journal::SegmentNumber;
+use crate::journal::JournalFileNumber;
 
 impl World {
     /// Waits until all indexes are rebuilt, and their omissions are bounded by a ledger id.
@@ -31,7 +31,7 @@ impl World {
         drop(store);
         let disks = self.crash().await;
         disks[disk].flip_bit(
-            &location.record.segment.to_string(),
+            &location.record.file.to_string(),
             location.record.offset as usize + 40,
             3,
         );
@@ -48,8 +48,8 @@ async fn older_ledgers_without_records_go_by_the_rules_of_the_damaged_store() {
     let ids = world.ledger_on_each_disk().await;
     world.add(ids[0], 1).await.unwrap();
     let world = world.corruption(ids[0]).await;
-    let (_, growing) = world.directories.store(0).segments().await.unwrap().unwrap();
-    assert!(growing > SegmentNumber::FIRST, "the next start would find the damage again");
+    let (_, growing) = world.directories.store(0).journal_files().await.unwrap().unwrap();
+    assert!(growing > JournalFileNumber::FIRST, "the next start would find the damage again");
     assert_unknown(world.read(999, 0).await);
     assert_corrupt(world.add(999, 0).await);
     assert_eq!(world.fence(999).await, Ok(()));

@@ -72,13 +72,13 @@ async fn new_ledgers_avoid_disks_with_low_free_space() {
     world.directories.read_only().wait_for(|read_only| *read_only).await.unwrap();
 }
 
-/// An entry so large that the journal begins a segment for it.
+/// An entry so large that the journal begins a new file for it.
 fn large_entry(id: u64, number: u64) -> Entry {
     Entry::encode(*entry(id, number).header(), &vec![7; 1_000_000])
 }
 
 /// To admit writers again, the bookie has to free everything that the ledger took: files that the
-/// journal would keep as spares, and also the segment that is being written.
+/// journal would keep as spares, and also the journal file that is being written.
 #[tokio::test(start_paused = true)]
 async fn full_disk_takes_writes_again_after_its_ledger_was_deleted() {
     let world = World::new(1).await;

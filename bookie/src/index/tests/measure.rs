@@ -38,8 +38,8 @@ fn an_entry_takes_few_bytes() {
         // The ledgers take turns, as with many writers.
         for number in 0..per_round {
             for id in 0..ledgers {
-                let segment = SegmentNumber(1 + round);
-                let location = RecordLocation { segment, offset, payload_bytes: 1080 }.into();
+                let file = JournalFileNumber(1 + round);
+                let location = RecordLocation { file, offset, payload_bytes: 1080 }.into();
                 offset = (offset + 1104) % (256 << 20);
                 let entry = EntryId::new(u64::from(round) * per_round + number);
                 checkpoint.entries.entry(ledger(id)).or_default().push((entry, location));

@@ -1,4 +1,4 @@
-//! The bookie's read-ahead: loads a block of a segment into the page cache if many small accesses share it.
+//! The bookie's read-ahead: loads a block of a file into the page cache if many small accesses share it.
 //!
 //! A block of 256 KiB costs a cloud volume as much as six accesses. It has about 240 records of 1 KiB:
 //!
@@ -16,7 +16,7 @@ use tokio::sync::OnceCell;
 use tokio::time::{Duration, Instant};
 
 use super::{Reader, SKIPPED_BYTES_MAX, access_bytes, accesses};
-use crate::journal::position::{RecordLocation, SegmentNumber};
+use crate::journal::position::{JournalFileNumber, RecordLocation};
 use crate::journal::read_throttle::ReadKind;
 
 /// The size of a block. Cloud volumes count up to this much as one operation.
@@ -32,7 +32,7 @@ const BLOCK_AGE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Block {
-    segment: SegmentNumber,
+    file: JournalFileNumber,
     start: u32,
 }
 
@@ -137,7 +137,7 @@ impl Reader {
             .map(|access| access[0])
             .filter(|first| self.tail_cache.read().find(*first).is_none())
             .map(|first| Block {
-                segment: first.segment,
+                file: first.file,
                 start: first.offset - first.offset % SHARED_BLOCK_BYTES,
             })
     }
@@ -151,12 +151,12 @@ impl Reader {
             let offset = block.start + loaded_bytes;
             loaded_bytes += admission.bytes();
 
-            let segments = Arc::clone(&self.segments);
+            let files = Arc::clone(&self.files);
             let job = move || {
                 // The file may end within the block. Any other error is reported by the read of the records.
-                if let Ok(segment) = segments.get(block.segment) {
+                if let Ok(file) = files.get(block.file) {
                     let mut discarded = vec![0; admission.bytes() as usize];
-                    let _ = segment.file.read_at(offset.into(), &mut discarded);
+                    let _ = file.handle.read_at(offset.into(), &mut discarded);
                 }
                 admission
             };

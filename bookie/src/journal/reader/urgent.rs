@@ -61,10 +61,9 @@ impl Reader {
         // We need not check the result, because the semaphore is never closed.
         let _permit = self.urgent_reads.acquire_many(permits).await;
 
-        let segments = Arc::clone(&self.segments);
+        let files = Arc::clone(&self.files);
         let read_from_disk = move |on_disk: Vec<_>| {
-            self.executor
-                .run(move || segments.read_many(&on_disk, headroom, URGENT_SKIPPED_BYTES_MAX))
+            self.executor.run(move || files.read_many(&on_disk, headroom, URGENT_SKIPPED_BYTES_MAX))
         };
         self.read_cached_or(adjacent, headroom, read_from_disk).await
     }

@@ -42,8 +42,8 @@ fn a_damaged_journal_takes_new_records() {
 }
 
 #[test]
-fn any_damage_before_the_last_segment_is_reported() {
-    let (disk, all) = three_segments();
+fn any_damage_before_the_last_file_is_reported() {
+    let (disk, all) = three_files();
     assert_eq!(try_open(&disk, SMALL).unwrap().1, all);
     let len = batch_end(all[1].0);
     let corrupt = |disk: &MemoryDisk, corruption: JournalCorruption| {
@@ -51,42 +51,42 @@ fn any_damage_before_the_last_segment_is_reported() {
         assert_eq!(replayed, ReplayReport { torn_tail: None, corruptions: vec![corruption] });
         assert_eq!(shown, [all[0].clone(), all[2].clone()]);
     };
-    // The last record of a segment is no torn tail if another segment follows.
+    // The last record of a file is no torn tail if another file follows.
     disk.flip_bit(&name(2), all[1].0.end() as usize - 1, 0);
     corrupt(&disk, range(2, START, len));
     disk.flip_bit(&name(2), 20, 0);
     corrupt(&disk, range(2, 0, len));
     disk.remove(&name(2)).unwrap();
-    let second = SegmentNumber(2);
+    let second = JournalFileNumber(2);
     corrupt(&disk, JournalCorruption::Missing { first: second, last: second });
 }
 
 #[test]
-fn a_truncated_segment_is_reported() {
-    let (disk, all) = three_segments();
-    let file = disk.open(&name(2)).unwrap();
-    file.set_len(u64::from(START)).unwrap();
+fn a_truncated_file_is_reported() {
+    let (disk, all) = three_files();
+    let handle = disk.open(&name(2)).unwrap();
+    handle.set_len(u64::from(START)).unwrap();
     let rest = range(2, START, batch_end(all[1].0));
     assert_eq!(try_open(&disk, SMALL).unwrap().2.corruptions, [rest]);
-    file.set_len(10).unwrap();
+    handle.set_len(10).unwrap();
     let all_of_it = range(2, 0, batch_end(all[1].0));
     assert_eq!(try_open(&disk, SMALL).unwrap().2.corruptions, [all_of_it]);
 }
 
 #[test]
-fn a_last_segment_with_a_damaged_header_takes_no_more_records() {
-    let (disk, all) = three_segments();
+fn a_last_file_with_a_damaged_header_takes_no_more_records() {
+    let (disk, all) = three_files();
     disk.flip_bit(&name(3), 3, 3);
     let (mut writer, shown, replayed) = try_open(&disk, SMALL).unwrap();
     assert_eq!(shown, all[..2]);
     assert_eq!(replayed.corruptions, [range(3, 0, batch_end(all[2].0))]);
     let [(location, _)] = commit(&mut writer, &payloads(&["new"])).unwrap().try_into().unwrap();
-    assert_eq!((location.segment, location.offset), (SegmentNumber(4), START));
+    assert_eq!((location.file, location.offset), (JournalFileNumber(4), START));
     assert_eq!(try_open(&disk, SMALL).unwrap().1.len(), 3);
 }
 
 #[test]
-fn a_journal_whose_only_segment_was_emptied_is_damaged() {
+fn a_journal_whose_only_file_was_emptied_is_damaged() {
     let (disk, _) = six_records();
     disk.open(&name(1)).unwrap().set_len(0).unwrap();
     let (mut writer, shown, replayed) = reopen(&disk);
@@ -104,13 +104,13 @@ fn random_decay_is_reported_and_never_misread() {
         let all = power_loss::run_until_power_loss(&disk, &mut random);
         for _ in 0..random.usize(1..4) {
             let names = disk.list().unwrap();
-            let file = disk.open(random.choice(&names).unwrap()).unwrap();
-            let len = file.len_bytes().unwrap();
+            let handle = disk.open(random.choice(&names).unwrap()).unwrap();
+            let len = handle.len_bytes().unwrap();
             let garbage: Vec<u8> = (0..random.usize(1..600)).map(|_| random.u8(..3)).collect();
             match random.u8(..3) {
-                0 => file.set_len(random.u64(..=len)).unwrap(),
-                1 => file.write_at(len, &garbage).unwrap(),
-                _ => file.write_at(random.u64(..=len), &garbage).unwrap(),
+                0 => handle.set_len(random.u64(..=len)).unwrap(),
+                1 => handle.write_at(len, &garbage).unwrap(),
+                _ => handle.write_at(random.u64(..=len), &garbage).unwrap(),
             }
         }
         let (_, shown, replayed) = try_open(&disk, SEVERAL).unwrap();

@@ -1,18 +1,18 @@
-//! Replays from a later start, and dropped segments.
+//! Replays from a later start, and dropped files.
 
 use std::time::Duration;
 
 use super::*;
 
 /// Returns the start of a replay that shows only records after the present ones.
-pub(super) fn replay_start(writer: &SegmentWriter) -> ReplayStart {
-    ReplayStart { position: writer.position(), segments: writer.segments().clone() }
+pub(super) fn replay_start(writer: &JournalWriter) -> ReplayStart {
+    ReplayStart { position: writer.position(), files: writer.files().clone() }
 }
 
 pub(super) fn open_from(
     disk: &MemoryDisk,
     start: &ReplayStart,
-) -> (SegmentWriter, Vec<Vec<u8>>, ReplayReport) {
+) -> (JournalWriter, Vec<Vec<u8>>, ReplayReport) {
     let mut shown = Vec::new();
     let mut visit = |_: RecordLocation, _: u8, payload: &[u8]| {
         shown.push(payload.to_vec());
@@ -34,20 +34,20 @@ fn only_records_after_the_start_are_replayed() {
         all.extend(commit(&mut writer, &payloads(&[&number.to_string(), "b"])).unwrap());
         starts.push((replay_start(&writer), all.len()));
     }
-    assert!(writer.segments().len() > 2);
+    assert!(writer.files().len() > 2);
     for (start, count) in starts {
         let disk = disk.copy();
         // Earlier records are not even read.
         for (location, _) in &all[..count] {
-            disk.flip_bit(&location.segment.to_string(), location.offset as usize, 1);
+            disk.flip_bit(&location.file.to_string(), location.offset as usize, 1);
         }
         let (mut writer, shown, replayed) = open_from(&disk, &start);
         let rest: Vec<_> = all[count..].iter().map(|(_, payload)| payload.clone()).collect();
         assert_eq!((shown, replayed), (rest, ReplayReport::default()), "{start:?}");
         commit(&mut writer, &payloads(&["more"])).unwrap();
         assert_eq!(open_from(&disk, &start).1.last().unwrap(), b"more");
-        let first = SegmentNumber(1);
-        if first < start.position.segment {
+        let first = JournalFileNumber(1);
+        if first < start.position.file {
             disk.remove(&first.to_string()).unwrap();
             let missing = JournalCorruption::Missing { first, last: first };
             assert_eq!(open_from(&disk, &start).2.corruptions, [missing]);
@@ -56,12 +56,12 @@ fn only_records_after_the_start_are_replayed() {
 }
 
 fn dropping(number: u32) -> Append<Vec<u8>> {
-    Append::drop_segment(SegmentNumber(number), Vec::new())
+    Append::drop_file(JournalFileNumber(number), Vec::new())
 }
 
 #[test]
-fn a_reused_file_shows_no_record_of_the_dropped_segment() {
-    let (disk, mut all) = three_segments();
+fn a_reused_file_shows_none_of_its_former_records() {
+    let (disk, mut all) = three_files();
     let (mut writer, ..) = try_open(&disk, SMALL).unwrap();
     let before = replay_start(&{
         all.extend(commit(&mut writer, &payloads(&["four"])).unwrap());
@@ -71,17 +71,17 @@ fn a_reused_file_shows_no_record_of_the_dropped_segment() {
         let disk = disk.copy();
         let (mut writer, ..) = try_open(&disk, SMALL).unwrap();
         written(writer.commit(vec![dropping(2)])).unwrap();
-        // The file of the dropped segment is back, and the next start removes it.
+        // The dropped file is back, and the next start removes it.
         disk.crash(Unsynced::Lost);
         let (mut writer, replayed) =
             open(Arc::new(disk.clone()), settings(SMALL), start, &mut |_, _, _| Ok(())).unwrap();
         assert_eq!(replayed, ReplayReport::default());
-        let segments: Vec<u32> = writer.segments().keys().map(|number| number.0).collect();
-        assert_eq!(segments, [1, 3, 4, 5]);
+        let files: Vec<u32> = writer.files().keys().map(|number| number.0).collect();
+        assert_eq!(files, [1, 3, 4, 5]);
         let spare = format!("spare-{}", name(2));
         assert!(disk.list().unwrap().contains(&spare));
         let new = commit(&mut writer, &payloads(&["in the old file"])).unwrap();
-        assert_eq!(new[0].0.segment, SegmentNumber(6));
+        assert_eq!(new[0].0.file, JournalFileNumber(6));
         assert!(!disk.list().unwrap().contains(&spare));
         disk.crash(Unsynced::Lost);
         let (_, shown, replayed) = try_open(&disk, SMALL).unwrap();
@@ -90,10 +90,10 @@ fn a_reused_file_shows_no_record_of_the_dropped_segment() {
     }
 }
 
-/// Returns a journal that has dropped a segment, and whose last file has former contents. These look like the headers
+/// Returns a journal that has dropped a file, and whose last file has former contents. These look like the headers
 /// of 100 long records, each of which takes a read to disprove. `skew` is added to the starts of their batches.
 fn false_headers(skew: u32) -> MemoryDisk {
-    let (disk, _) = three_segments();
+    let (disk, _) = three_files();
     written(reopen(&disk).0.commit(vec![dropping(2)])).unwrap();
     let words = (0..100).flat_map(|n| [0, (1 << 20) + n * BLOCK + skew]);
     let mut former = Vec::from_iter(words.flat_map(u32::to_le_bytes));
@@ -103,7 +103,7 @@ fn false_headers(skew: u32) -> MemoryDisk {
 }
 
 #[test]
-fn a_start_does_not_search_the_former_contents_of_a_file_for_dropped_segments() {
+fn a_start_does_not_search_the_former_contents_of_a_file_for_drop_records() {
     let disk = false_headers(0);
     let reads = disk.reads();
     assert_eq!(reopen(&disk).2, ReplayReport::default());
@@ -115,13 +115,13 @@ fn a_search_reads_no_record_whose_batch_cannot_exist() {
     let disk = false_headers(8);
     let reader = Reader::new(Arc::new(disk.clone()), JOURNAL, Executor::Inline, 0);
     let reads = disk.reads();
-    assert_eq!(reader.scan(SegmentNumber(3), 0..4 << 20, u32::MAX, &mut |_| {}).unwrap(), None);
+    assert_eq!(reader.scan(JournalFileNumber(3), 0..4 << 20, u32::MAX, &mut |_| {}).unwrap(), None);
     assert!(disk.reads() - reads < 50, "{} reads", disk.reads() - reads);
 }
 
 #[test]
-fn a_segment_stays_dropped_after_damage_in_its_durable_batch() {
-    let (disk, _) = three_segments();
+fn a_file_stays_dropped_after_damage_in_its_durable_batch() {
+    let (disk, _) = three_files();
     let (mut writer, ..) = reopen(&disk);
     let (before, damaged) = (replay_start(&writer), writer.position().offset);
     written(writer.commit(vec![append(b"", Vec::new()), dropping(2)])).unwrap();
@@ -133,8 +133,8 @@ fn a_segment_stays_dropped_after_damage_in_its_durable_batch() {
 }
 
 #[test]
-fn a_segment_is_not_dropped_before_its_record_is_durable() {
-    let (disk, all) = three_segments();
+fn a_file_is_not_dropped_before_its_record_is_durable() {
+    let (disk, all) = three_files();
     let (mut writer, ..) = try_open(&disk, SMALL).unwrap();
     disk.fail_next_sync();
     written(writer.commit(vec![dropping(2)])).unwrap_err();
@@ -143,7 +143,7 @@ fn a_segment_is_not_dropped_before_its_record_is_durable() {
 }
 
 #[test]
-fn headers_keep_the_ends_of_segments_beside_a_dropped_one() {
+fn headers_keep_the_ends_of_files_beside_a_dropped_one() {
     let disk = MemoryDisk::new();
     create(&disk, JOURNAL).unwrap();
     let (mut writer, ..) = try_open(&disk, SMALL).unwrap();
@@ -155,29 +155,29 @@ fn headers_keep_the_ends_of_segments_beside_a_dropped_one() {
         let disk = disk.copy();
         let (mut writer, ..) = try_open(&disk, SMALL).unwrap();
         written(writer.commit(vec![dropping(dropped)])).unwrap();
-        // The first start removes the file, and the next segment gets a header without it.
+        // The first start removes the file, and the next header does not list it.
         drop(try_open(&disk, SMALL).unwrap());
         let (mut writer, ..) = try_open(&disk, SMALL).unwrap();
         let more = commit(&mut writer, &payloads(&["more"])).unwrap();
         let (_, shown, replayed) = try_open(&disk, SMALL).unwrap();
         assert_eq!(replayed, ReplayReport::default(), "without {dropped}");
-        let left = all.iter().filter(|(location, _)| location.segment.0 != dropped);
+        let left = all.iter().filter(|(location, _)| location.file.0 != dropped);
         assert_eq!(shown, left.cloned().chain(more).collect::<Vec<_>>());
     }
 }
 
 #[test]
-fn the_number_of_a_missing_segment_is_not_reused() {
-    let (disk, all) = three_segments();
+fn the_number_of_a_missing_file_is_not_reused() {
+    let (disk, all) = three_files();
     let (writer, ..) = try_open(&disk, SMALL).unwrap();
     let start = replay_start(&writer);
     disk.remove(&name(3)).unwrap();
-    let third = SegmentNumber(3);
+    let third = JournalFileNumber(3);
     let missing = [JournalCorruption::Missing { first: third, last: third }];
     let (mut writer, shown, replayed) = open_from(&disk, &start);
     assert_eq!((shown, &replayed.corruptions[..]), (vec![], &missing[..]));
     let more = commit(&mut writer, &payloads(&["more"])).unwrap();
-    assert_eq!(more[0].0.segment, SegmentNumber(4));
+    assert_eq!(more[0].0.file, JournalFileNumber(4));
     for start in [Some(&start), None] {
         let (_, replayed) =
             open(Arc::new(disk.clone()), settings(SMALL), start, &mut |_, _, _| Ok(())).unwrap();
@@ -189,33 +189,30 @@ fn the_number_of_a_missing_segment_is_not_reused() {
 
 #[test]
 fn a_journal_that_ends_before_its_replay_starts_is_damaged() {
-    let (disk, all) = three_segments();
+    let (disk, all) = three_files();
     let start = replay_start(&try_open(&disk, SMALL).unwrap().0);
     let offset = all[2].0.offset;
     let end = start.position.offset;
     disk.open(&name(3)).unwrap().set_len(u64::from(offset)).unwrap();
-    let lost = JournalCorruption::Range { segment: SegmentNumber(3), offset, bytes: end - offset };
+    let lost = JournalCorruption::Range { file: JournalFileNumber(3), offset, bytes: end - offset };
     assert_eq!(open_from(&disk, &start).2.corruptions, [lost]);
 }
 
 #[test]
-fn an_ended_segment_can_be_dropped_without_a_later_record() {
+fn an_ended_file_can_be_dropped_without_a_later_record() {
     let (disk, mut writer) = new_journal();
     let mut all = commit(&mut writer, &payloads(&["first"])).unwrap();
-    // On a full disk the next segment cannot be created. Retries end no further segment.
+    // On a full disk the next file cannot be created. Retries end no further file.
     disk.set_capacity_bytes(Some(0));
     for _ in 0..3 {
-        assert!(matches!(
-            writer.commit(vec![Append::end_segment(())]),
-            CommitOutcome::Unwritten(..)
-        ));
+        assert!(matches!(writer.commit(vec![Append::end_file(())]), CommitOutcome::Unwritten(..)));
     }
     disk.set_capacity_bytes(None);
     for _ in 0..2 {
-        let position = written(writer.commit(vec![Append::end_segment(())])).unwrap().position;
+        let position = written(writer.commit(vec![Append::end_file(())])).unwrap().position;
         assert_eq!(
-            (position.segment, position.offset, position.sequence),
-            (SegmentNumber(2), START, 1)
+            (position.file, position.offset, position.sequence),
+            (JournalFileNumber(2), START, 1)
         );
     }
     let start = replay_start(&writer);
@@ -230,13 +227,13 @@ fn an_ended_segment_can_be_dropped_without_a_later_record() {
         assert_eq!(try_open(&disk, SMALL).unwrap().2, ReplayReport::default());
     }
     all.extend(commit(&mut writer, &payloads(&["second"])).unwrap());
-    assert_eq!(all[1].0.segment, SegmentNumber(2));
+    assert_eq!(all[1].0.file, JournalFileNumber(2));
     assert_eq!(reopen(&disk).1, all);
 }
 
 #[test]
 fn few_spares_are_kept_and_foreign_files_are_not_touched() {
-    let (disk, _) = three_segments();
+    let (disk, _) = three_files();
     disk.create("spare-key").unwrap().write_at(0, b"a key").unwrap();
     let (mut writer, ..) = try_open(&disk, SMALL).unwrap();
     written(writer.commit((1..=3).map(dropping).collect())).unwrap();
@@ -246,12 +243,12 @@ fn few_spares_are_kept_and_foreign_files_are_not_touched() {
     assert_eq!(read(&disk, "spare-key"), b"a key");
 }
 
-/// Returns a journal whose first three segments are dropped. Each takes several steps to free.
-fn with_surplus() -> (MemoryDisk, SegmentWriter) {
+/// Returns a journal whose first three files are dropped. Each takes several steps to free.
+fn with_surplus() -> (MemoryDisk, JournalWriter) {
     let (disk, mut writer) = new_journal();
     for _ in 0..3 {
         commit(&mut writer, &[vec![1; 100_000]]).unwrap();
-        written(writer.commit(vec![Append::end_segment(())])).unwrap();
+        written(writer.commit(vec![Append::end_file(())])).unwrap();
     }
     written(writer.commit((1..=3).map(dropping).collect())).unwrap();
     (disk, writer)
@@ -261,14 +258,14 @@ fn with_surplus() -> (MemoryDisk, SegmentWriter) {
 fn a_surplus_is_freed_in_steps_and_a_power_loss_between_them_leaves_no_damage() {
     let (disk, mut writer) = with_surplus();
     let surplus = format!("spare-{}", name(3));
-    let length = || disk.open(&surplus).map_or(0, |file| file.len_bytes().unwrap());
+    let length = || disk.open(&surplus).map_or(0, |handle| handle.len_bytes().unwrap());
     assert!(length() > 100_000);
     while writer.may_have_surplus() {
         let before = length();
         writer.free_surplus();
         assert_eq!(length(), before.saturating_sub(spares::STEP_BYTES));
         // The system may write the new length at any time.
-        disk.open(&surplus).iter().for_each(|file| file.sync_data().unwrap());
+        disk.open(&surplus).iter().for_each(|handle| handle.sync_data().unwrap());
         let crashed = disk.copy_after_crash(Unsynced::Lost);
         assert_eq!(try_open(&crashed, SMALL).unwrap().2, ReplayReport::default());
     }
@@ -290,7 +287,7 @@ async fn appends_do_not_wait_for_a_surplus_which_is_freed_without_them() {
 }
 
 #[test]
-fn a_spare_is_no_longer_than_the_segments_of_its_disk() {
+fn a_spare_is_no_longer_than_a_full_file_of_its_disk() {
     let disk = MemoryDisk::new();
     disk.set_capacity_bytes(Some(600 << 20));
     for (number, mib) in [(1, 10), (2, 9)] {
@@ -301,7 +298,7 @@ fn a_spare_is_no_longer_than_the_segments_of_its_disk() {
 }
 
 #[test]
-fn no_more_space_is_reserved_than_a_segment_takes() {
+fn no_more_space_is_reserved_than_a_full_file_takes() {
     let disk = MemoryDisk::new();
     create(&disk, JOURNAL).unwrap();
     let (mut writer, ..) = try_open(&disk, SMALL).unwrap();
@@ -314,25 +311,25 @@ fn no_more_space_is_reserved_than_a_segment_takes() {
 }
 
 #[test]
-fn the_newest_readable_segment_has_a_valid_header_and_record() {
-    let (disk, all) = three_segments();
-    let start = newest_readable_segment(&disk, JOURNAL).unwrap().unwrap();
-    assert_eq!(start.segments.keys().map(|number| number.0).collect::<Vec<_>>(), [1, 2]);
+fn the_newest_readable_file_has_a_valid_header_and_record() {
+    let (disk, all) = three_files();
+    let start = newest_readable_file(&disk, JOURNAL).unwrap().unwrap();
+    assert_eq!(start.files.keys().map(|number| number.0).collect::<Vec<_>>(), [1, 2]);
     let (writer, shown, replayed) = open_from(&disk.copy(), &start);
     assert_eq!((shown, replayed), (vec![all[2].1.clone()], ReplayReport::default()));
     assert_eq!(writer.position(), try_open(&disk.copy(), SMALL).unwrap().0.position());
 
-    // Damage the first record of the third segment, then the header of the second one.
+    // Damage the first record of the third file, then the header of the second one.
     disk.flip_bit(&name(3), all[2].0.offset as usize + 4, 1);
     assert_eq!(
-        newest_readable_segment(&disk, JOURNAL).unwrap().unwrap().position.segment,
-        SegmentNumber(2)
+        newest_readable_file(&disk, JOURNAL).unwrap().unwrap().position.file,
+        JournalFileNumber(2)
     );
     disk.flip_bit(&name(2), 30, 1);
     assert_eq!(
-        newest_readable_segment(&disk, JOURNAL).unwrap().unwrap().position.segment,
-        SegmentNumber(1)
+        newest_readable_file(&disk, JOURNAL).unwrap().unwrap().position.file,
+        JournalFileNumber(1)
     );
     disk.flip_bit(&name(1), 30, 1);
-    assert_eq!(newest_readable_segment(&disk, JOURNAL).unwrap(), None);
+    assert_eq!(newest_readable_file(&disk, JOURNAL).unwrap(), None);
 }

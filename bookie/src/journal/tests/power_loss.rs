@@ -33,7 +33,7 @@ fn acknowledged_records_survive_a_power_loss_at_any_step() {
 
 #[test]
 fn acknowledged_records_survive_a_power_loss_while_zeros_are_written_or_overwritten() {
-    // The steps cover several writes of zeros, and the start of the next segment.
+    // The steps cover several writes of zeros, and the start of the next file.
     for step in 1..=30 {
         let (disk, mut writer, mut acknowledged) = zero_fill::with_zeros_ahead();
         disk.lose_power_at(step);
@@ -87,12 +87,12 @@ pub(super) fn run_until_power_loss(disk: &MemoryDisk, random: &mut fastrand::Rng
 }
 
 #[test]
-fn a_new_segment_is_durable_before_its_first_record() {
-    let (disk, mut all) = three_segments();
+fn a_new_file_is_durable_before_its_first_record() {
+    let (disk, mut all) = three_files();
     disk.crash(Unsynced::Lost);
     assert_eq!(try_open(&disk, SMALL).unwrap().1, all);
 
-    // As if the process had ended before it synced the name of the new segment.
+    // As if the process had ended before it synced the name of the new file.
     disk.rename(&name(3), "elsewhere").unwrap();
     disk.sync_names().unwrap();
     disk.rename("elsewhere", &name(3)).unwrap();
@@ -103,14 +103,14 @@ fn a_new_segment_is_durable_before_its_first_record() {
 }
 
 #[test]
-fn an_interrupted_creation_of_a_segment_is_repeated() {
+fn an_interrupted_creation_of_a_file_is_repeated() {
     for len in [0, 8, u64::from(START), u64::from(3 * BLOCK)] {
-        let (disk, all) = three_segments();
+        let (disk, all) = three_files();
         disk.create("spare-fresh").unwrap().set_len(len).unwrap();
         let (mut writer, shown, replayed) = try_open(&disk, SMALL).unwrap();
         assert_eq!((&shown, replayed), (&all, ReplayReport::default()));
         let [(location, _)] = commit(&mut writer, &payloads(&["new"])).unwrap().try_into().unwrap();
-        assert_eq!((location.segment, location.offset), (SegmentNumber(4), START));
+        assert_eq!((location.file, location.offset), (JournalFileNumber(4), START));
         assert_eq!(disk.list().unwrap(), [name(1), name(2), name(3), name(4)]);
         assert_eq!(try_open(&disk, SMALL).unwrap().1.len(), 4);
     }

@@ -91,8 +91,8 @@ async fn a_failed_sync_is_final() {
         let durable = completions.next().await.unwrap().unwrap().appends.remove(0);
         if full {
             // As on a file system that cannot allocate ahead.
-            let file = disk.open(&durable.locations[0].segment.to_string()).unwrap();
-            file.set_len(file.len_bytes().unwrap()).unwrap();
+            let handle = disk.open(&durable.locations[0].file.to_string()).unwrap();
+            handle.set_len(handle.len_bytes().unwrap()).unwrap();
             disk.set_capacity_bytes(Some((START + BLOCK) as usize + 110))
         } else {
             disk.fail_next_sync()
@@ -117,11 +117,11 @@ async fn a_failed_sync_is_final() {
 
 #[tokio::test(start_paused = true)]
 async fn a_full_disk_makes_writes_wait() {
-    // In the growing segment, and where the next one has to be created.
-    for segment_bytes_max in [SEGMENT_BYTES_MAX, SMALL] {
+    // In the growing file, and where the next one has to be created.
+    for file_bytes_max in [JOURNAL_FILE_BYTES_MAX, SMALL] {
         let disk = MemoryDisk::new();
         create(&disk, JOURNAL).unwrap();
-        let (mut writer, ..) = try_open(&disk, segment_bytes_max).unwrap();
+        let (mut writer, ..) = try_open(&disk, file_bytes_max).unwrap();
         let mut all = commit(&mut writer, &payloads(&["before"])).unwrap();
         let (appender, mut completions) = writer.start(Executor::Inline);
         let used = disk.list().unwrap().iter().map(|name| read(&disk, name).len()).sum::<usize>();
@@ -143,11 +143,11 @@ async fn a_full_disk_makes_writes_wait() {
     }
 }
 
-/// Starts a journal whose next record needs a new segment, and pushes it while no file can be opened.
+/// Starts a journal whose next record needs a new file, and pushes it while no file can be opened.
 async fn push_without_files(
     errno: Errno,
 ) -> (MemoryDisk, Records, Appender<Vec<u8>>, Completions<Vec<u8>>) {
-    let (disk, all) = three_segments();
+    let (disk, all) = three_files();
     let (writer, ..) = try_open(&disk, SMALL).unwrap();
     let (appender, completions) = writer.start(Executor::Inline);
     disk.fail_names(Some(errno.raw_os_error()));
@@ -185,7 +185,7 @@ async fn a_permanent_error_is_not_retried_forever() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_sync_of_the_directory_is_final() {
-    let (disk, _) = three_segments();
+    let (disk, _) = three_files();
     let (writer, ..) = try_open(&disk, SMALL).unwrap();
     let (appender, mut completions) = writer.start(Executor::Inline);
     disk.fail_next_names_sync();
@@ -222,12 +222,12 @@ fn replayed_records_are_durable_even_after_a_failed_sync() {
 #[tokio::test]
 async fn a_writer_that_panics_fails_the_journal() {
     let (disk, writer) = new_journal();
-    let segments = writer.segments().clone();
-    let next = SegmentNumber(u32::MAX);
-    let settings = settings(SEGMENT_BYTES_MAX);
-    let writer = SegmentWriter::new(Arc::new(disk), settings, segments, writer.position(), next);
+    let files = writer.files().clone();
+    let next = JournalFileNumber(u32::MAX);
+    let settings = settings(JOURNAL_FILE_BYTES_MAX);
+    let writer = JournalWriter::new(Arc::new(disk), settings, files, writer.position(), next);
     let (appender, mut completions) = writer.start(Executor::Inline);
-    appender.push(append(b"beyond the last segment number", ()));
+    appender.push(append(b"beyond the last file number", ()));
     let JournalFailed(why) = completions.next().await.unwrap_err();
     assert!(matches!(*why, JournalError::Stopped));
     appender.ready().await.unwrap_err();

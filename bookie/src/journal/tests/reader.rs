@@ -12,7 +12,7 @@ const RECENT_BYTES: usize = 64 << 10;
 
 /// Writes batches of payloads with these lengths. The `cache` keeps them in memory, if there is
 /// one.
-fn write(writer: &mut SegmentWriter, batches: &[Vec<usize>], cache: Option<&Reader>) -> Records {
+fn write(writer: &mut JournalWriter, batches: &[Vec<usize>], cache: Option<&Reader>) -> Records {
     let mut all = Records::new();
     for (number, sizes) in batches.iter().enumerate() {
         let byte = u8::try_from(number % 256).unwrap();
@@ -82,7 +82,7 @@ async fn adjacent_records_are_read_with_one_access() {
     let (disk, mut writer) = new_journal();
     let all = write(&mut writer, &[vec![100; 50], vec![30_000, 100, 3_000, 100]], None);
     let reader = reader(&disk);
-    // This reads the header of the segment.
+    // This reads the header of the file.
     reader.read(all[0].0).await.unwrap();
     let before = disk.reads();
     assert_read(&reader, &all[..50].to_vec()).await;

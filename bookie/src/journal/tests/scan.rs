@@ -1,4 +1,4 @@
-//! Scans of whole segments.
+//! Scans of whole files.
 
 use super::*;
 
@@ -8,8 +8,8 @@ enum Scanned {
     Corruption(u32, u32),
 }
 
-/// Scans a segment in steps of this length.
-fn scan(disk: &MemoryDisk, number: SegmentNumber, end: u32, step: u32) -> Vec<Scanned> {
+/// Scans a file in steps of this length.
+fn scan(disk: &MemoryDisk, number: JournalFileNumber, end: u32, step: u32) -> Vec<Scanned> {
     let reader = Reader::new(Arc::new(disk.clone()), JOURNAL, Executor::Inline, 0);
     let mut seen = Vec::new();
     let mut from = Some(0);
@@ -37,8 +37,8 @@ fn a_scan_reports_every_record_and_every_damaged_range() {
         let some = payloads(&[&number.to_string(), "b", &"c".repeat(5000)]);
         all.extend(commit(&mut writer, &some).unwrap());
     }
-    let first = SegmentNumber::FIRST;
-    let end = writer.segments()[&first];
+    let first = JournalFileNumber::FIRST;
+    let end = writer.files()[&first];
     let records: Vec<_> =
         all.into_iter().map(|(location, it)| Scanned::Record(location, it)).collect();
     for step in [1, 6000, u32::MAX] {
@@ -87,14 +87,14 @@ fn a_scan_finds_records_of_all_sizes_with_buffered_io() {
 fn scan_records_of_all_sizes(disk: Arc<OsDisk>) {
     create(&*disk, JOURNAL).unwrap();
     let (mut writer, _) =
-        open(disk.clone(), settings(SEGMENT_BYTES_MAX), None, &mut |_, _, _| Ok(())).unwrap();
+        open(disk.clone(), settings(JOURNAL_FILE_BYTES_MAX), None, &mut |_, _, _| Ok(())).unwrap();
     let mut all = Vec::new();
     for bytes in [1, 700_000, PAYLOAD_BYTES_MAX, 5000, 400_000, PAYLOAD_BYTES_MAX - 1, 0] {
         let byte = u8::try_from(bytes % 251).unwrap();
         let some = [vec![byte; 3000], vec![byte; bytes], vec![byte; 10]];
         all.extend(commit(&mut writer, &some).unwrap());
     }
-    let end = writer.segments()[&SegmentNumber::FIRST];
+    let end = writer.files()[&JournalFileNumber::FIRST];
     // A torn journal may end like this.
     let unaligned = end - 8;
     disk.open(&name(1)).unwrap().set_len(u64::from(unaligned)).unwrap();
@@ -108,7 +108,7 @@ fn scan_records_of_all_sizes(disk: Arc<OsDisk>) {
                 let ScanItem::Record(location, _, payload) = found else { panic!("{found:?}") };
                 seen.push((location, payload.to_vec()));
             };
-            from = reader.scan(SegmentNumber::FIRST, offset..end, step, &mut visit).unwrap();
+            from = reader.scan(JournalFileNumber::FIRST, offset..end, step, &mut visit).unwrap();
         }
         assert!(seen == all, "in steps of {step}");
     }

@@ -11,12 +11,12 @@ fn a_last_record_torn_at_any_byte_is_cut_off() {
     let whole = read(&disk, &name(1));
     for torn in start..last[0].0.end() {
         let disk = MemoryDisk::new();
-        let file = disk.create(&name(1)).unwrap();
-        file.write_at(0, &whole[..torn as usize]).unwrap();
+        let handle = disk.create(&name(1)).unwrap();
+        handle.write_at(0, &whole[..torn as usize]).unwrap();
         let (mut writer, shown, replayed) = reopen(&disk);
         // Less than a header looks like the former contents of a file.
         let torn_bytes = torn - start;
-        let torn_tail = TornTail { segment: SegmentNumber(1), offset: start, bytes: torn_bytes };
+        let torn_tail = TornTail { file: JournalFileNumber(1), offset: start, bytes: torn_bytes };
         let is_seen = torn_bytes as usize >= record::HEADER_BYTES;
         assert_eq!(
             replayed,
@@ -41,7 +41,7 @@ fn a_torn_batch_is_cut_off_although_valid_records_of_it_follow() {
     assert_eq!(shown, all[..4]);
     let offset = all[4].0.offset;
     let bytes = batch_end(all[5].0) - offset;
-    let torn_tail = Some(TornTail { segment: SegmentNumber(1), offset, bytes });
+    let torn_tail = Some(TornTail { file: JournalFileNumber(1), offset, bytes });
     assert_eq!(replayed, ReplayReport { torn_tail, corruptions: vec![] });
     assert_eq!(reopen(&disk).2, ReplayReport::default());
 }

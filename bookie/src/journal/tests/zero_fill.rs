@@ -1,17 +1,17 @@
 //! Files that have zeros ahead of their records.
 
-use super::segments::{open_from, replay_start};
+use super::files::{open_from, replay_start};
 use super::*;
 use crate::journal::zero_fill::LOW_LOAD_BATCHES;
 
-/// The length of a segment, which is no multiple of a block.
-const SEGMENT: u32 = 40 * BLOCK + 100;
+/// The length of a file, which is no multiple of a block.
+const JOURNAL_FILE: u32 = 40 * BLOCK + 100;
 
 /// Returns a journal under low load, with three blocks of zeros ahead: in tests, four blocks are reserved at a time.
-pub(super) fn with_zeros_ahead() -> (MemoryDisk, SegmentWriter, Records) {
+pub(super) fn with_zeros_ahead() -> (MemoryDisk, JournalWriter, Records) {
     let disk = MemoryDisk::new();
     create(&disk, JOURNAL).unwrap();
-    let (mut writer, ..) = try_open(&disk, SEGMENT).unwrap();
+    let (mut writer, ..) = try_open(&disk, JOURNAL_FILE).unwrap();
     let mut all = Vec::new();
     for _ in 0..=LOW_LOAD_BATCHES {
         all.extend(commit(&mut writer, &payloads(&["alone"])).unwrap());
@@ -20,23 +20,23 @@ pub(super) fn with_zeros_ahead() -> (MemoryDisk, SegmentWriter, Records) {
     (disk, writer, all)
 }
 
-fn bytes_ahead(disk: &MemoryDisk, writer: &SegmentWriter) -> Vec<u8> {
+fn bytes_ahead(disk: &MemoryDisk, writer: &JournalWriter) -> Vec<u8> {
     let position = writer.position();
-    read(disk, &position.segment.to_string()).split_off(position.offset as usize)
+    read(disk, &position.file.to_string()).split_off(position.offset as usize)
 }
 
 #[test]
-fn a_new_segment_has_zeros_from_its_first_batch_on() {
+fn a_new_file_has_zeros_from_its_first_batch_on() {
     let (disk, mut writer, mut all) = with_zeros_ahead();
     // This batch stays in the buffer, and must not be written again in place of zeros.
     all.extend(commit(&mut writer, &[vec![1; 6000]]).unwrap());
-    written(writer.commit(vec![Append::end_segment(())])).unwrap();
+    written(writer.commit(vec![Append::end_file(())])).unwrap();
     let syncs = disk.data_syncs();
     all.extend(commit(&mut writer, &payloads(&["in the second"])).unwrap());
     assert_eq!(disk.data_syncs(), syncs + 1);
     assert_eq!(bytes_ahead(&disk, &writer), [0; 3 * BLOCK as usize]);
 
-    // Zeros are neither corruption in the first segment, nor a torn tail in the second.
+    // Zeros are neither corruption in the first file, nor a torn tail in the second.
     let (_, shown, replayed) = reopen(&disk);
     assert_eq!((shown, replayed), (all, ReplayReport::default()));
 }

@@ -14,14 +14,14 @@ use inkfast_protocol::{EntryId, LedgerId};
 use inkfast_wire::Backoff;
 use tokio::task::JoinSet;
 
-use crate::index::{Checkpoint, EntryLocation, Index, IndexError, IndexOmission, SegmentInfo};
-use crate::journal::{JournalPosition, SegmentNumber};
+use crate::index::{Checkpoint, EntryLocation, Index, IndexError, IndexOmission, JournalFileInfo};
+use crate::journal::{JournalFileNumber, JournalPosition};
 use crate::store::ledgers::{DurableLedger, LedgerUpdate, Ledgers};
 
-/// This many checkpoints are due for each full segment of the journal.
-const CHECKPOINTS_PER_SEGMENT: u64 = if cfg!(test) { 1 } else { 4 };
+/// This many checkpoints are due for each full journal file.
+const CHECKPOINTS_PER_JOURNAL_FILE: u64 = if cfg!(test) { 1 } else { 4 };
 /// A checkpoint rewrites two rows for each ledger in use. So it waits for this many bytes of the journal for each
-/// ledger, but for no more than a segment.
+/// ledger, but for no more than one journal file.
 const CHECKPOINT_BYTES_PER_LEDGER: u64 = 32 << 10;
 /// A checkpoint is due after this many entries. They are few in tests, so that tests meet checkpoints.
 pub(crate) const CHECKPOINT_ENTRIES: usize = if cfg!(test) { 40 } else { 500_000 };
@@ -29,37 +29,37 @@ pub(crate) const CHECKPOINT_ENTRIES: usize = if cfg!(test) { 40 } else { 500_000
 const CHECKPOINT_LEDGERS: usize = 100_000;
 /// With this many entries that no checkpoint has taken yet, the store takes no more commands.
 pub(crate) const RECENT_ENTRIES_MAX: usize = 4 * CHECKPOINT_ENTRIES;
-/// A segment ends after about this many entries. Without an index, the locations of a whole segment are replayed
+/// A journal file ends after about this many entries. Without an index, the locations of a whole file are replayed
 /// into memory.
-const SEGMENT_ENTRIES_MAX: u64 = if cfg!(test) { 5000 } else { 3_000_000 };
+const JOURNAL_FILE_ENTRIES_MAX: u64 = if cfg!(test) { 5000 } else { 3_000_000 };
 
 /// The journal as far as it is durable.
 pub(crate) struct DurableJournal {
-    /// Where each segment ends.
-    pub(crate) segments: BTreeMap<SegmentNumber, u32>,
+    /// Where each journal file ends.
+    pub(crate) journal_files: BTreeMap<JournalFileNumber, u32>,
     pub(crate) position: JournalPosition,
     /// The part that the index lacks, apart from the records in memory.
     pub(crate) omission: Option<IndexOmission>,
-    /// The segments with damage that was found since the last checkpoint.
-    pub(crate) corrupt: BTreeSet<SegmentNumber>,
+    /// The journal files with damage that was found since the last checkpoint.
+    pub(crate) corrupt: BTreeSet<JournalFileNumber>,
 }
 
 impl DurableJournal {
     /// Advances to the position after a batch, and returns how many bytes the batch has.
     fn advance(&mut self, position: JournalPosition) -> u64 {
         self.position = self.position.max(position);
-        let end = self.segments.entry(position.segment).or_default();
+        let end = self.journal_files.entry(position.file).or_default();
         let bytes = position.offset.saturating_sub(*end);
         *end += bytes;
         bytes.into()
     }
 }
 
-/// The state of the segments at a checkpoint that has ended.
+/// The state of the journal files at a checkpoint that has ended.
 pub(crate) struct Checkpointed {
-    pub(crate) segments: BTreeMap<SegmentNumber, SegmentInfo>,
-    /// The segment that was being written.
-    pub(crate) growing: SegmentNumber,
+    pub(crate) journal_files: BTreeMap<JournalFileNumber, JournalFileInfo>,
+    /// The journal file that was being written.
+    pub(crate) growing: JournalFileNumber,
 }
 
 /// The index of a store whose task continues while a checkpoint runs.
@@ -67,32 +67,32 @@ pub(crate) struct StoreIndex {
     index: Index,
     executor: Executor,
     journal: DurableJournal,
-    /// The length of a full segment.
-    segment_bytes: u64,
+    /// The length of a full journal file.
+    full_file_bytes: u64,
     /// How many bytes the journal has grown since the last checkpoint began.
     journal_bytes: u64,
-    /// How many entries this process has written to the last segment.
-    segment_entries: u64,
+    /// How many entries this process has written to the last journal file.
+    file_entries: u64,
     /// The running checkpoint, if there is one. Dropping the store's task ends it.
     running: JoinSet<Result<Checkpointed, IndexError>>,
-    /// When segments were verified, in Unix milliseconds; for the next checkpoint.
-    verified: BTreeMap<SegmentNumber, u64>,
+    /// When journal files were verified, in Unix milliseconds; for the next checkpoint.
+    verified: BTreeMap<JournalFileNumber, u64>,
 }
 
 impl StoreIndex {
     pub(crate) fn new(
         index: Index,
         journal: DurableJournal,
-        segment_bytes_max: u32,
+        file_bytes_max: u32,
         executor: Executor,
     ) -> Self {
         Self {
             index,
             executor,
             journal,
-            segment_bytes: segment_bytes_max.into(),
+            full_file_bytes: file_bytes_max.into(),
             journal_bytes: 0,
-            segment_entries: 0,
+            file_entries: 0,
             running: JoinSet::new(),
             verified: BTreeMap::new(),
         }
@@ -150,7 +150,7 @@ impl StoreIndex {
         self.journal.omission
     }
 
-    /// Returns whether the index is being rebuilt: there are segments that it lacks.
+    /// Returns whether the index is being rebuilt: there are journal files that it lacks.
     pub(crate) fn is_rebuilding(&self) -> bool {
         self.journal.omission.is_some_and(IndexOmission::is_rebuilding)
     }
@@ -160,46 +160,45 @@ impl StoreIndex {
         self.journal.omission = omission;
     }
 
-    /// Notes that a segment has damaged records that the index lacks.
-    pub(crate) fn on_corrupt(&mut self, segment: SegmentNumber) {
-        self.journal.corrupt.insert(segment);
+    /// Notes that a journal file has damaged records that the index lacks.
+    pub(crate) fn on_corrupt(&mut self, file: JournalFileNumber) {
+        self.journal.corrupt.insert(file);
     }
 
-    /// Notes the position after a durable batch with this many entries. Returns whether the segment is to end now.
+    /// Notes the position after a durable batch with this many entries. Returns whether the journal file is to end now.
     pub(crate) fn on_durable(&mut self, position: JournalPosition, entries: u64) -> bool {
-        let before =
-            if position.segment > self.journal.position.segment { 0 } else { self.segment_entries };
-        self.segment_entries = before + entries;
+        let before = if position.file > self.journal.position.file { 0 } else { self.file_entries };
+        self.file_entries = before + entries;
         self.journal_bytes += self.journal.advance(position);
-        before < SEGMENT_ENTRIES_MAX && self.segment_entries >= SEGMENT_ENTRIES_MAX
+        before < JOURNAL_FILE_ENTRIES_MAX && self.file_entries >= JOURNAL_FILE_ENTRIES_MAX
     }
 
-    /// Notes that a segment was dropped.
-    pub(crate) fn on_dropped(&mut self, segment: SegmentNumber) {
-        self.journal.segments.remove(&segment);
+    /// Notes that a journal file was dropped.
+    pub(crate) fn on_dropped(&mut self, file: JournalFileNumber) {
+        self.journal.journal_files.remove(&file);
     }
 
-    /// Notes when a segment was read and found sound, in Unix milliseconds.
-    pub(crate) fn on_verified(&mut self, segment: SegmentNumber, at_ms: u64) {
-        self.verified.insert(segment, at_ms);
+    /// Notes when a journal file was read and found sound, in Unix milliseconds.
+    pub(crate) fn on_verified(&mut self, file: JournalFileNumber, at_ms: u64) {
+        self.verified.insert(file, at_ms);
     }
 
-    /// Returns the last segment before another one, and where it ends.
-    pub(crate) fn segment_before(&self, other: SegmentNumber) -> Option<(SegmentNumber, u32)> {
-        self.journal.segments.range(..other).next_back().map(|(number, end)| (*number, *end))
+    /// Returns the last journal file before another one, and where it ends.
+    pub(crate) fn file_before(&self, other: JournalFileNumber) -> Option<(JournalFileNumber, u32)> {
+        self.journal.journal_files.range(..other).next_back().map(|(number, end)| (*number, *end))
     }
 
     /// Makes a checkpoint due.
     pub(crate) fn request_checkpoint(&mut self) {
-        self.journal_bytes = self.segment_bytes;
+        self.journal_bytes = self.full_file_bytes;
     }
 
     /// Returns whether a checkpoint is due, given the number of entries that no checkpoint has taken yet, and the
     /// number of ledgers in memory.
     pub(crate) fn is_checkpoint_due(&self, recent: usize, ledgers: usize) -> bool {
         let for_ledgers = ledgers as u64 * CHECKPOINT_BYTES_PER_LEDGER;
-        let bytes_min = self.segment_bytes / CHECKPOINTS_PER_SEGMENT;
-        self.journal_bytes >= for_ledgers.clamp(bytes_min, self.segment_bytes)
+        let bytes_min = self.full_file_bytes / CHECKPOINTS_PER_JOURNAL_FILE;
+        self.journal_bytes >= for_ledgers.clamp(bytes_min, self.full_file_bytes)
             || recent >= CHECKPOINT_ENTRIES
             || ledgers >= CHECKPOINT_LEDGERS
     }
@@ -214,7 +213,7 @@ impl StoreIndex {
     pub(crate) fn begin_checkpoint(&mut self, updates: BTreeMap<LedgerId, LedgerUpdate>) {
         self.journal_bytes = 0;
         let checkpoint = Arc::new(self.checkpoint(updates));
-        let growing = checkpoint.position.segment;
+        let growing = checkpoint.position.file;
 
         let index = self.index.clone();
         let executor = self.executor;
@@ -228,8 +227,8 @@ impl StoreIndex {
                         tracing::warn!(%error, "disk full: checkpoint delayed, retrying");
                         backoff.wait().await;
                     }
-                    // A successful commit returns the state of all segments. Any other error ends the checkpoint.
-                    committed => return Ok(Checkpointed { segments: committed?, growing }),
+                    // A successful commit returns the state of all journal files. Any other error ends the checkpoint.
+                    committed => return Ok(Checkpointed { journal_files: committed?, growing }),
                 }
             }
         });
@@ -241,11 +240,12 @@ impl StoreIndex {
         ended.unwrap_or_else(|error| Err(IndexError::Io(io::Error::other(error))))
     }
 
-    /// Builds the next checkpoint. It also takes the verified and corrupt segments that were noted since the last one.
+    /// Builds the next checkpoint. It also takes the verified and corrupt journal files that were noted since the last
+    /// one.
     fn checkpoint(&mut self, updates: BTreeMap<LedgerId, LedgerUpdate>) -> Checkpoint {
         let mut checkpoint = Checkpoint {
             position: self.journal.position,
-            segments: self.journal.segments.clone(),
+            journal_files: self.journal.journal_files.clone(),
             verified: mem::take(&mut self.verified),
             omission: self.journal.omission,
             corrupt: mem::take(&mut self.journal.corrupt),

@@ -1,9 +1,9 @@
-//! Maintenance in the store's task: copies records, drops segments and makes checkpoints.
+//! Maintenance in the store's task: copies records, drops journal files and makes checkpoints.
 //!
-//! An entry is *dead* when its ledger was deleted or when compaction has copied it. A segment
-//! without live records is dropped, and its file is used again. The order makes that safe at any
+//! An entry is *dead* when its ledger was deleted or when compaction has copied it. A journal file
+//! without live records is dropped, and then reused. The order makes that safe at any
 //! moment: live records are copied first, then a checkpoint brings the copies to the index, and
-//! only when the index needs nothing of a segment does the journal get the record that drops it.
+//! only when the index needs nothing of a file does the journal get the record that drops it.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use super::checkpoint::{Checkpointed, StoreIndex};
 use crate::index::Index;
-use crate::journal::{Append, Appender, SegmentNumber};
+use crate::journal::{Append, Appender, JournalFileNumber};
 use crate::record;
 use crate::store::ledgers::{Ledger, Ledgers};
 use crate::store::pending_write::PendingWrite;
@@ -28,10 +28,10 @@ pub(crate) enum MaintenanceCommand {
         copies: Vec<EntryCopies>,
         done: oneshot::Sender<()>,
     },
-    /// Copies the writers, fences and tombstones that the ledgers have in this segment.
+    /// Copies the writers, fences and tombstones that the ledgers have in this journal file.
     CopyState {
         ledgers: Vec<LedgerId>,
-        segment: SegmentNumber,
+        file: JournalFileNumber,
         done: oneshot::Sender<()>,
     },
     /// Forgets the entries of these ledgers.
@@ -42,7 +42,7 @@ pub(crate) enum MaintenanceCommand {
     Checkpoint {
         done: oneshot::Sender<()>,
     },
-    EndSegment {
+    EndJournalFile {
         done: oneshot::Sender<()>,
     },
     /// Asks which ledgers are live. The reply has none for a ledger that is not in memory, and the
@@ -52,7 +52,7 @@ pub(crate) enum MaintenanceCommand {
         reply: oneshot::Sender<(Vec<Option<bool>>, Index)>,
     },
     Verified {
-        segment: SegmentNumber,
+        file: JournalFileNumber,
         at_ms: u64,
     },
 }
@@ -64,8 +64,8 @@ pub(crate) struct Maintenance {
     waiting_for_next: Vec<oneshot::Sender<()>>,
     /// Callers that wait for the running checkpoint.
     waiting_for_running: Vec<oneshot::Sender<()>>,
-    /// The segments whose drop record is on its way to the journal.
-    dropping: BTreeSet<SegmentNumber>,
+    /// The journal files whose drop record is on its way to the journal.
+    dropping: BTreeSet<JournalFileNumber>,
 }
 
 impl Maintenance {
@@ -88,10 +88,10 @@ impl Maintenance {
                     journal.push(barrier(done));
                 }
             }
-            MaintenanceCommand::CopyState { ledgers: ids, segment, done } => {
+            MaintenanceCommand::CopyState { ledgers: ids, file, done } => {
                 if index.load(ledgers, ids.iter().copied()).await.is_ok() {
                     for id in ids {
-                        copy_state(id, segment, ledgers, journal);
+                        copy_state(id, file, ledgers, journal);
                     }
                     journal.push(barrier(done));
                 }
@@ -105,14 +105,14 @@ impl Maintenance {
                 }
             }
             MaintenanceCommand::Checkpoint { done } => self.waiting_for_next.push(done),
-            MaintenanceCommand::EndSegment { done } => {
-                journal.push(Append::end_segment(PendingWrite::Barrier(done)));
+            MaintenanceCommand::EndJournalFile { done } => {
+                journal.push(Append::end_file(PendingWrite::Barrier(done)));
             }
             MaintenanceCommand::AreLive { ledgers: ids, reply } => {
                 let live = ids.into_iter().map(|id| ledgers.get(id).map(Ledger::is_live));
                 let _ = reply.send((live.collect(), index.handle()));
             }
-            MaintenanceCommand::Verified { segment, at_ms } => index.on_verified(segment, at_ms),
+            MaintenanceCommand::Verified { file, at_ms } => index.on_verified(file, at_ms),
         }
     }
 
@@ -133,20 +133,20 @@ impl Maintenance {
         }
     }
 
-    /// Drops the segments that had no live records at a checkpoint. The segment that was still `growing` then, and
+    /// Drops the journal files that had no live records at a checkpoint. The file that was still `growing` then, and
     /// later ones, may have got records since, and stay.
-    pub(crate) fn drop_dead_segments(
+    pub(crate) fn drop_dead_files(
         &mut self,
         checkpointed: &Checkpointed,
         journal: &Appender<PendingWrite>,
     ) {
-        let Checkpointed { segments, growing } = checkpointed;
-        // `dropping` prevents a second drop record. A segment that the index no longer has cannot get one.
-        self.dropping.retain(|number| segments.contains_key(number));
-        for (&number, info) in segments.range(..growing) {
+        let Checkpointed { journal_files, growing } = checkpointed;
+        // `dropping` prevents a second drop record. A journal file that the index no longer has cannot get one.
+        self.dropping.retain(|number| journal_files.contains_key(number));
+        for (&number, info) in journal_files.range(..growing) {
             if info.is_dead() && !self.dropping.contains(&number) {
                 self.dropping.insert(number);
-                journal.push(Append::drop_segment(number, PendingWrite::Drop(number)));
+                journal.push(Append::drop_file(number, PendingWrite::Drop(number)));
             }
         }
     }
@@ -167,15 +167,15 @@ fn copy_entries(
     journal.push(Append { kind: record::ENTRY, payloads, token });
 }
 
-/// Copies a ledger's writer, fence and tombstone, if any of them is in this segment.
+/// Copies a ledger's writer, fence and tombstone, if any of them is in this journal file.
 fn copy_state(
     id: LedgerId,
-    segment: SegmentNumber,
+    file: JournalFileNumber,
     ledgers: &mut Ledgers,
     journal: &Appender<PendingWrite>,
 ) {
     let stored = ledgers.get(id).map(Ledger::stored);
-    let Some(stored) = stored.filter(|stored| stored.state_segments.contains(&segment)) else {
+    let Some(stored) = stored.filter(|stored| stored.state_files.contains(&file)) else {
         return;
     };
 
@@ -186,9 +186,9 @@ fn copy_state(
 
     while let Some(record) = records.next() {
         let (kind, payloads) = record::encode(id, &record);
-        // The old segment is needed until the last of the copies is durable.
+        // The old journal file is needed until the last of the copies is durable.
         let is_last = records.peek().is_none();
-        let replaces = if is_last { Some(segment) } else { None };
+        let replaces = if is_last { Some(file) } else { None };
         ledgers.on_copying(id);
         let token = PendingWrite::StateCopy { ledger: id, replaces };
         journal.push(Append { kind, payloads, token });

@@ -1,10 +1,10 @@
-//! Compaction: frees journal segments with few live records, by copying these to the end of the journal.
+//! Compaction: frees journal files with few live records, by copying these to the end of the journal.
 //!
 //! It copies at most 32 MiB/s. While entries are being written, it scans for live entries faster than the
 //! writers write, so that it keeps up at any load. When free space is low, it scans at full speed.
 //!
-//! Once moved replicas are 2 % of the journal, and none has moved for a minute, every segment that is less than 95 %
-//! live is compacted. A restart cancels that.
+//! Once moved replicas are 2 % of the journal, and none has moved for a minute, every journal file that is less than 95
+//! % live is compacted. A restart cancels that.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -14,17 +14,17 @@ use inkfast_protocol::Refusal;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::index::SegmentInfo;
-use crate::journal::SegmentNumber;
+use crate::index::JournalFileInfo;
+use crate::journal::JournalFileNumber;
 use crate::store::Store;
 
 mod copy;
 
-/// How often compaction looks for segments to free.
+/// How often compaction looks for journal files to free.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// After this many intervals, segments that could not be freed are tried again.
+/// After this many intervals, journal files that could not be freed are tried again.
 const RETRY_INTERVALS: u32 = 360;
-/// A smaller segment is not ended early to free it.
+/// A smaller journal file is not ended early to free it.
 const END_EARLY_BYTES_MIN: u32 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
 /// The assumed size of a ledger's writer, fence and tombstone in the journal.
 const STATE_BYTES: u64 = 128;
@@ -34,13 +34,13 @@ const MOVED_PART: u64 = 50;
 /// For how many intervals no further replica must have moved. Otherwise a rebalance would copy the rest repeatedly.
 const MOVED_QUIET_INTERVALS: u32 = 6;
 
-/// Reclaims the space of moved replicas, also in segments that are mostly live. A rebalance would otherwise free
-/// little, because the ledgers of a segment are interleaved.
+/// Reclaims the space of moved replicas, also in journal files that are mostly live. A rebalance would otherwise free
+/// little, because the ledgers in a file are interleaved.
 #[derive(Default)]
 struct Reclaim {
     moved_bytes: u64,
     quiet_intervals: u32,
-    segments: Vec<SegmentNumber>,
+    journal_files: Vec<JournalFileNumber>,
 }
 
 /// The free space of a store's file system.
@@ -60,7 +60,7 @@ impl FreeSpace {
 
 /// Compacts the journal of a store for as long as the store is open.
 pub(crate) async fn run(store: Store, free_space: watch::Receiver<FreeSpace>) {
-    // These segments have records that could not be copied. We skip them until the set is cleared for a retry.
+    // These journal files have records that could not be copied. We skip them until the set is cleared for a retry.
     let mut stuck = BTreeSet::new();
     let mut reclaim = Reclaim::default();
     for round in 1_u32.. {
@@ -74,100 +74,101 @@ pub(crate) async fn run(store: Store, free_space: watch::Receiver<FreeSpace>) {
     }
 }
 
-/// Frees all segments that are worth it. One in each interval would be too few: writers may fill
+/// Frees all journal files that are worth it. One in each interval would be too few: writers may fill
 /// more than that.
 async fn compact(
     store: &Store,
     free_space: &watch::Receiver<FreeSpace>,
-    stuck: &mut BTreeSet<SegmentNumber>,
+    stuck: &mut BTreeSet<JournalFileNumber>,
     reclaim: &mut Reclaim,
 ) -> Result<(), Refusal> {
     reclaim.plan(store).await?;
     let free = *free_space.borrow();
-    end_growing_segment(store, free).await?;
+    end_growing_file(store, free).await?;
 
-    // Sparse segments come first. Then follow those that `reclaim` has listed because replicas have moved away.
+    // Sparse journal files come first. Then follow those that `reclaim` has listed because replicas have moved away.
     loop {
         let free = *free_space.borrow();
-        let had_sparse_segment = free_segment(store, free, stuck).await?;
-        if had_sparse_segment {
+        let had_sparse_file = free_file(store, free, stuck).await?;
+        if had_sparse_file {
             continue;
         }
-        let had_listed_segment = reclaim.next(store, free, stuck).await?;
-        if !had_listed_segment {
+        let had_listed_file = reclaim.next(store, free, stuck).await?;
+        if !had_listed_file {
             return Ok(());
         }
     }
 }
 
-/// Ends the segment that is being written if free space is low and the segment is worth freeing.
-pub(crate) async fn end_growing_segment(store: &Store, free: FreeSpace) -> Result<(), Refusal> {
-    let Some((segments, growing)) = store.segments().await? else { return Ok(()) };
-    let Some(info) = segments.get(&growing) else { return Ok(()) };
+/// Ends the journal file that is being written if free space is low and the file is worth freeing.
+pub(crate) async fn end_growing_file(store: &Store, free: FreeSpace) -> Result<(), Refusal> {
+    let Some((journal_files, growing)) = store.journal_files().await? else { return Ok(()) };
+    let Some(info) = journal_files.get(&growing) else { return Ok(()) };
     if free.is_low && info.bytes >= END_EARLY_BYTES_MIN && is_worth(info, free) {
-        tracing::info!(segment = %growing, "free disk space low: sealing a journal segment early");
-        store.leave_segment().await?;
+        tracing::info!(file = %growing, "free disk space low: sealing a journal file early");
+        store.leave_journal_file().await?;
     }
     Ok(())
 }
 
-/// Frees the segment with the fewest live bytes, if it is worth it. Returns whether there was one.
-/// A segment that cannot be freed becomes `stuck`.
-pub(crate) async fn free_segment(
+/// Frees the journal file with the fewest live bytes, if it is worth it. Returns whether there was one.
+/// A file that cannot be freed becomes `stuck`.
+pub(crate) async fn free_file(
     store: &Store,
     free: FreeSpace,
-    stuck: &mut BTreeSet<SegmentNumber>,
+    stuck: &mut BTreeSet<JournalFileNumber>,
 ) -> Result<bool, Refusal> {
-    // The segments are unknown before the first checkpoint, and while the index is being rebuilt.
-    let Some((segments, growing)) = store.segments().await? else { return Ok(false) };
-    let ended = segments.into_iter().filter(|(number, _)| *number < growing);
+    // The journal files are unknown before the first checkpoint, and while the index is being rebuilt.
+    let Some((journal_files, growing)) = store.journal_files().await? else { return Ok(false) };
+    let ended = journal_files.into_iter().filter(|(number, _)| *number < growing);
     let candidates = ended.filter(|(number, info)| is_worth(info, free) && !stuck.contains(number));
     let least_live = candidates.min_by_key(|(_, info)| info.live_bytes);
-    let Some((segment, info)) = least_live else { return Ok(false) };
+    let Some((file, info)) = least_live else { return Ok(false) };
 
-    copy_live_records(store, segment, info, free, stuck).await?;
+    copy_live_records(store, file, info, free, stuck).await?;
     Ok(true)
 }
 
-/// Copies the live records of a segment, and makes a checkpoint, after which the segment is dropped. If the copy fails
-/// or leaves live records, adds the segment to `stuck`.
+/// Copies the live records of a journal file, and makes a checkpoint, after which the file is dropped. If the copy
+/// fails or leaves live records, adds the file to `stuck`.
 async fn copy_live_records(
     store: &Store,
-    segment: SegmentNumber,
-    info: SegmentInfo,
+    file: JournalFileNumber,
+    info: JournalFileInfo,
     free: FreeSpace,
-    stuck: &mut BTreeSet<SegmentNumber>,
+    stuck: &mut BTreeSet<JournalFileNumber>,
 ) -> Result<(), Refusal> {
-    tracing::debug!(%segment, ?info, "compacting a journal segment");
+    tracing::debug!(%file, ?info, "compacting a journal file");
     store.reader.throttle().on_compaction();
     let is_urgent = free.is_low;
-    let copied = copy::run(store, segment, info, is_urgent).await;
+    let copied = copy::run(store, file, info, is_urgent).await;
     // The copy has read entries through the page cache. We evict them, because readers will use the new locations.
     let reader = store.reader.clone();
-    store.executor.run(move || reader.drop_from_page_cache(segment, info.bytes)).await;
+    store.executor.run(move || reader.drop_from_page_cache(file, info.bytes)).await;
     if let Err(refusal) = copied {
-        // The failure of the whole store says nothing about this segment.
+        // The failure of the whole store says nothing about this journal file.
         if *store.read_only().borrow() {
             return Err(refusal);
         }
-        tracing::warn!(%segment, %refusal, "cannot compact a journal segment");
-        stuck.insert(segment);
+        tracing::warn!(%file, %refusal, "cannot compact a journal file");
+        stuck.insert(file);
         return Ok(());
     }
 
-    // Only after a checkpoint does the index show whether the segment still has live records.
+    // Only after a checkpoint does the index show whether the journal file still has live records.
     store.checkpoint().await?;
-    if let Some((segments, _)) = store.segments().await?
-        && segments.get(&segment).is_some_and(|info| !info.is_dead())
+    if let Some((journal_files, _)) = store.journal_files().await?
+        && journal_files.get(&file).is_some_and(|info| !info.is_dead())
     {
-        tracing::warn!(%segment, "journal segment kept: some of its live records cannot be copied");
-        stuck.insert(segment);
+        tracing::warn!(%file, "journal file kept: some of its live records cannot be copied");
+        stuck.insert(file);
     }
     Ok(())
 }
 
 impl Reclaim {
-    /// Lists all segments for compaction, once enough replicas have moved and no more follow. Runs once per interval.
+    /// Lists all journal files for compaction, once enough replicas have moved and no more follow. Runs once per
+    /// interval.
     async fn plan(&mut self, store: &Store) -> Result<(), Refusal> {
         let moved_bytes = store.moved_bytes.load(Ordering::Relaxed);
         let is_quiet = self.moved_bytes == moved_bytes;
@@ -178,50 +179,50 @@ impl Reclaim {
             return Ok(());
         }
 
-        let Some((segments, _)) = store.segments().await? else { return Ok(()) };
-        let journal_bytes: u64 = segments.values().map(|info| u64::from(info.bytes)).sum();
+        let Some((journal_files, _)) = store.journal_files().await? else { return Ok(()) };
+        let journal_bytes: u64 = journal_files.values().map(|info| u64::from(info.bytes)).sum();
         if moved_bytes > journal_bytes / MOVED_PART {
-            // The segment that is being written can be compacted only after it has ended.
-            store.leave_segment().await?;
+            // The journal file that is being written can be compacted only after it has ended.
+            store.leave_journal_file().await?;
             // We subtract instead of resetting, so that replicas that have moved meanwhile still count.
             store.moved_bytes.fetch_sub(moved_bytes, Ordering::Relaxed);
-            self.segments = segments.into_keys().collect();
+            self.journal_files = journal_files.into_keys().collect();
         }
         Ok(())
     }
 
-    /// Frees the next listed segment if at least a twentieth of it is dead. Returns whether one was listed.
+    /// Frees the next listed journal file if at least a twentieth of it is dead. Returns whether one was listed.
     async fn next(
         &mut self,
         store: &Store,
         free: FreeSpace,
-        stuck: &mut BTreeSet<SegmentNumber>,
+        stuck: &mut BTreeSet<JournalFileNumber>,
     ) -> Result<bool, Refusal> {
-        let Some(segment) = self.segments.pop() else { return Ok(false) };
-        // The list may be stale, so we check the segment's current state. `growing` is the one being written.
-        if let Some((segments, growing)) = store.segments().await?
-            && segment < growing
-            && let Some(&info) = segments.get(&segment)
+        let Some(file) = self.journal_files.pop() else { return Ok(false) };
+        // The list may be stale, so we check the journal file's current state. `growing` is the one being written.
+        if let Some((journal_files, growing)) = store.journal_files().await?
+            && file < growing
+            && let Some(&info) = journal_files.get(&file)
             && is_live_below(&info, 95, free)
-            && !stuck.contains(&segment)
+            && !stuck.contains(&file)
         {
-            copy_live_records(store, segment, info, free, stuck).await?;
+            copy_live_records(store, file, info, free, stuck).await?;
         }
         Ok(true)
     }
 }
 
-/// Returns whether a segment is worth freeing: less than half of it is live, or less than three
+/// Returns whether a journal file is worth freeing: less than half of it is live, or less than three
 /// quarters while free space is low.
-fn is_worth(info: &SegmentInfo, free: FreeSpace) -> bool {
+fn is_worth(info: &JournalFileInfo, free: FreeSpace) -> bool {
     is_live_below(info, if free.is_low { 75 } else { 50 }, free)
 }
 
-/// Returns whether less than a percentage of a segment is live, and can be copied.
+/// Returns whether less than a percentage of a journal file is live, and can be copied.
 ///
-/// The live part takes space twice until the segment is dropped. So it must fit into the free
+/// The live part takes space twice until the journal file is dropped. So it must fit into the free
 /// space, with some of that left for the index.
-fn is_live_below(info: &SegmentInfo, percent: u64, free: FreeSpace) -> bool {
+fn is_live_below(info: &JournalFileInfo, percent: u64, free: FreeSpace) -> bool {
     let live = u64::from(info.live_bytes) + u64::from(info.pins) * STATE_BYTES;
     let is_sparse = live * 100 < u64::from(info.bytes) * percent;
     let fits = live <= free.bytes / 5 * 4;

@@ -1,19 +1,19 @@
-//! The corrupt ranges of a segment, and the entries in them.
+//! The corrupt ranges of a journal file, and the entries in them.
 
 use std::fmt;
 use std::ops::Range;
 
 use inkfast_protocol::{EntryId, LedgerId};
 
-use crate::journal::{KIND_DROPPED, RecordLocation, ScanItem, SegmentNumber};
+use crate::journal::{JournalFileNumber, KIND_DROPPED, RecordLocation, ScanItem};
 use crate::record;
 
-/// The most damaged ranges of a segment. With more, the last one grows.
+/// The most damaged ranges of a journal file. With more, the last one grows.
 const RANGES_MAX: usize = 1024;
 /// How many entries are named in a line of the log.
 const DISPLAYED_MAX: usize = 20;
 
-/// Damaged byte ranges of a segment, in ascending order.
+/// Damaged byte ranges of a journal file, in ascending order.
 #[derive(Clone, Default)]
 pub(super) struct CorruptRanges(Vec<Range<u32>>);
 
@@ -41,13 +41,12 @@ impl CorruptRanges {
         }
     }
 
-    /// Returns whether a record of this segment is damaged.
-    pub(super) fn contains(&self, segment: SegmentNumber, location: RecordLocation) -> bool {
+    /// Returns whether a record of this journal file is damaged.
+    pub(super) fn contains(&self, file: JournalFileNumber, location: RecordLocation) -> bool {
         let start = location.offset;
         let end = location.offset + location.stored_bytes();
         let first_after = self.0.partition_point(|range| range.end <= start);
-        location.segment == segment
-            && self.0.get(first_after).is_some_and(|range| range.start < end)
+        location.file == file && self.0.get(first_after).is_some_and(|range| range.start < end)
     }
 
     fn add(&mut self, range: Range<u32>) {
@@ -62,7 +61,7 @@ impl CorruptRanges {
 /// Entries whose replica on this bookie is corrupt.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CorruptEntries {
-    /// At most a hundred thousand. Those of one segment are sorted.
+    /// At most a hundred thousand. Those of one journal file are sorted.
     pub(crate) entries: Vec<(LedgerId, EntryId)>,
     /// How many there are beside them.
     pub(crate) unnamed: u64,

@@ -1,6 +1,6 @@
 //! Rebuilds an index from the journal while the store takes adds and reads.
 //!
-//! The segments that the index lacks are read one after the other, the newest first, and their
+//! The journal files that the index lacks are read one after the other, the newest first, and their
 //! records are applied to the ledgers in memory. Records may be applied in any order: a fence, a
 //! tombstone and the first writer are only ever set, and all copies of an entry are the same. A
 //! checkpoint writes these changes to the index together with the progress of the rebuild, so that
@@ -22,44 +22,46 @@ use tokio::time::{Instant, sleep};
 use super::checkpoint::StoreIndex;
 use super::scrub;
 use crate::index::IndexOmission;
-use crate::journal::{JournalError, KIND_DROPPED, Reader, RecordLocation, ScanItem, SegmentNumber};
+use crate::journal::{
+    JournalError, JournalFileNumber, KIND_DROPPED, Reader, RecordLocation, ScanItem,
+};
 use crate::record;
 use crate::store::ledgers::Ledgers;
 
-/// How much of a segment is read at once. Adds wait while the records of one part are applied.
+/// How much of a journal file is read at once. Adds wait while the records of one part are applied.
 const PART_BYTES: u32 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
-/// The backoff after a segment or the index could not be read.
+/// The backoff after a journal file or the index could not be read.
 const BACKOFF: Backoff = Backoff::from_millis(250, 1000);
-/// How long a segment is retried before it counts as lost. There is no limit while file descriptors
+/// How long a journal file is retried before it counts as lost. There is no limit while file descriptors
 /// or other resources are short.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Reads the segments that an index lacks, one part at a time.
+/// Reads the journal files that an index lacks, one part at a time.
 pub(crate) struct Rebuild {
     reader: Reader,
     executor: Executor,
     /// The part that is being read, if there is one. Dropping the rebuild ends it.
-    running: JoinSet<SegmentPart>,
+    running: JoinSet<JournalFilePart>,
     index_backoff: Backoff,
 }
 
 #[derive(Clone, Copy)]
 struct PartRange {
-    segment: SegmentNumber,
+    file: JournalFileNumber,
     from: u32,
-    /// Where the segment ends, not the part.
-    segment_end: u32,
+    /// Where the journal file ends, not the part.
+    file_end: u32,
     /// Whether the previous part was corrupt. A failed read is then not retried, so a bad region costs one timeout.
     follows_corruption: bool,
 }
 
-/// The records of a part of a segment.
-pub(crate) struct SegmentPart {
+/// The records of a part of a journal file.
+pub(crate) struct JournalFilePart {
     range: PartRange,
     records: Vec<(LedgerId, Record, RecordLocation)>,
     /// Whether some records cannot be read.
     corrupt: bool,
-    /// Where the next part begins; none at the end of the segment.
+    /// Where the next part begins; none at the end of the journal file.
     next: Option<u32>,
 }
 
@@ -68,14 +70,14 @@ impl Rebuild {
         Self { reader, executor, running: JoinSet::new(), index_backoff: BACKOFF }
     }
 
-    /// Begins to read the next segment that the index lacks. After the last one the index is
+    /// Begins to read the next journal file that the index lacks. After the last one the index is
     /// complete, unless the journal has lost records.
-    pub(crate) fn begin_next_segment(&mut self, index: &mut StoreIndex) {
-        // There is nothing to rebuild unless the index has an omission with unread segments.
+    pub(crate) fn begin_next_file(&mut self, index: &mut StoreIndex) {
+        // There is nothing to rebuild unless the index has an omission with unread journal files.
         let Some(omission) = index.omission() else { return };
         let Some(oldest_read) = omission.unread_before else { return };
-        if let Some((segment, segment_end)) = index.segment_before(oldest_read) {
-            let range = PartRange { segment, from: 0, segment_end, follows_corruption: false };
+        if let Some((file, file_end)) = index.file_before(oldest_read) {
+            let range = PartRange { file, from: 0, file_end, follows_corruption: false };
             return self.begin(range, Duration::ZERO);
         }
 
@@ -90,7 +92,7 @@ impl Rebuild {
     }
 
     /// Waits for the part that is being read, forever if there is none. Safe to cancel.
-    pub(crate) async fn next_part(&mut self) -> SegmentPart {
+    pub(crate) async fn next_part(&mut self) -> JournalFilePart {
         match self.running.join_next().await {
             Some(Ok(part)) => part,
             // The reading task has panicked or was cancelled, so no further part will come.
@@ -106,11 +108,11 @@ impl Rebuild {
     /// have changed.
     pub(crate) async fn apply(
         &mut self,
-        part: SegmentPart,
+        part: JournalFilePart,
         ledgers: &mut Ledgers,
         index: &mut StoreIndex,
     ) -> BTreeSet<LedgerId> {
-        let SegmentPart { range, records, corrupt, next: next_offset } = part;
+        let JournalFilePart { range, records, corrupt, next: next_offset } = part;
         let Some(omission) = index.omission() else { return BTreeSet::new() };
 
         let changed_ledgers: BTreeSet<LedgerId> =
@@ -128,7 +130,7 @@ impl Rebuild {
             ledgers.on_found(*ledger, record, *location);
         }
         if corrupt {
-            index.on_corrupt(range.segment);
+            index.on_corrupt(range.file);
         }
 
         let omission = IndexOmission { corrupt: omission.corrupt || corrupt, ..omission };
@@ -136,18 +138,15 @@ impl Rebuild {
             index.set_omission(Some(omission));
             self.begin(PartRange { from, follows_corruption: corrupt, ..range }, Duration::ZERO);
         } else {
-            // This segment is complete, so only older ones remain unread.
-            index.set_omission(Some(IndexOmission {
-                unread_before: Some(range.segment),
-                ..omission
-            }));
-            self.begin_next_segment(index);
+            // This journal file is complete, so only older ones remain unread.
+            index.set_omission(Some(IndexOmission { unread_before: Some(range.file), ..omission }));
+            self.begin_next_file(index);
         }
         changed_ledgers
     }
 
     /// Begins to read a part, after a delay. It counts as corrupt if it cannot be read despite retries, and so does
-    /// the rest of a segment that cannot be opened.
+    /// the rest of a journal file that cannot be opened.
     fn begin(&mut self, range: PartRange, delay: Duration) {
         let reader = self.reader.clone();
         let executor = self.executor;
@@ -159,36 +158,37 @@ impl Rebuild {
                 let reader = reader.clone();
                 let has_expired = began.elapsed() >= RETRY_TIMEOUT;
                 let will_retry = !has_expired && !range.follows_corruption;
-                match executor.run(move || SegmentPart::read(&reader, range, will_retry)).await {
+                match executor.run(move || JournalFilePart::read(&reader, range, will_retry)).await {
                     Ok(part) => return part,
-                    // A shortage, such as of file descriptors, says nothing about the segment, so it has no timeout.
+                    // A shortage, such as of file descriptors, says nothing about the journal file, so it has no
+                    // timeout.
                     Err(error) if has_expired && !error.is_shortage() => {
-                        tracing::error!(segment = %range.segment, %error, "journal segment lost");
+                        tracing::error!(file = %range.file, %error, "journal file lost");
                         break;
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "index rebuild cannot read a segment, retrying");
+                        tracing::warn!(%error, "index rebuild cannot read a journal file, retrying");
                         backoff.wait().await;
                     }
                 }
             }
-            SegmentPart { range, records: Vec::new(), corrupt: true, next: None }
+            JournalFilePart { range, records: Vec::new(), corrupt: true, next: None }
         });
     }
 }
 
-impl SegmentPart {
+impl JournalFilePart {
     /// Reads and decodes the records of a part. An invalid record is logged, and marks the part as corrupt. Blocks.
     fn read(reader: &Reader, range: PartRange, will_retry: bool) -> Result<Self, JournalError> {
-        let PartRange { segment, from, segment_end, .. } = range;
+        let PartRange { file, from, file_end, .. } = range;
         let mut part = Self { range, records: Vec::new(), corrupt: false, next: None };
-        let offsets = from..segment_end;
-        part.next = scrub::scan(reader, segment, offsets, PART_BYTES, will_retry, &mut |item| {
+        let offsets = from..file_end;
+        part.next = scrub::scan(reader, file, offsets, PART_BYTES, will_retry, &mut |item| {
             // A valid record returns early. Only lost records get past the match.
             let (offset, why) = match item {
                 ScanItem::Record(location, kind, payload) => match record::decode(kind, payload) {
                     Ok((ledger, record)) => return part.records.push((ledger, record, location)),
-                    // The journal's own record of a dropped segment belongs to no ledger.
+                    // The journal's own record of a dropped file belongs to no ledger.
                     Err(_) if kind == KIND_DROPPED => return,
                     Err(why) => (location.offset, why),
                 },
@@ -196,7 +196,7 @@ impl SegmentPart {
                     (offset, format!("{bytes} bytes are corrupt"))
                 }
             };
-            tracing::error!(%segment, offset, why, "journal records lost");
+            tracing::error!(%file, offset, why, "journal records lost");
             part.corrupt = true;
         })?;
         Ok(part)

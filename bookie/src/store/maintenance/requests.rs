@@ -8,8 +8,8 @@ use inkfast_protocol::{LedgerId, Refusal};
 use tokio::sync::oneshot;
 
 use super::commands::{EntryCopies, MaintenanceCommand};
-use crate::index::{Index, IndexOmission, SegmentInfo};
-use crate::journal::SegmentNumber;
+use crate::index::{Index, IndexOmission, JournalFileInfo};
+use crate::journal::JournalFileNumber;
 use crate::store::commands::Command;
 use crate::store::{Store, stopped};
 
@@ -110,7 +110,7 @@ impl Store {
         self.moved_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Makes a checkpoint of everything that is durable now, after which dead segments are dropped.
+    /// Makes a checkpoint of everything that is durable now, after which dead journal files are dropped.
     pub(crate) async fn checkpoint(&self) -> Result<(), Refusal> {
         self.maintain(|done| MaintenanceCommand::Checkpoint { done }).await
     }
@@ -122,43 +122,44 @@ impl Store {
         self.maintain(|done| MaintenanceCommand::CopyEntries { copies, done }).await
     }
 
-    /// Copies the writers, fences and tombstones that some ledgers have in this segment to the end
+    /// Copies the writers, fences and tombstones that some ledgers have in this journal file to the end
     /// of the journal.
     pub(super) async fn copy_state(
         &self,
         ledgers: Vec<LedgerId>,
-        segment: SegmentNumber,
+        file: JournalFileNumber,
     ) -> Result<(), Refusal> {
-        self.maintain(|done| MaintenanceCommand::CopyState { ledgers, segment, done }).await
+        self.maintain(|done| MaintenanceCommand::CopyState { ledgers, file, done }).await
     }
 
-    /// Ends the segment that is being written, and makes a checkpoint beyond it. Then the segment can be compacted.
+    /// Ends the journal file that is being written, and makes a checkpoint beyond it. Then the file can be compacted.
     ///
-    /// After damage was found in the segment, this keeps the next start from finding it again
+    /// After damage was found in the journal file, this keeps the next start from finding it again
     /// behind the checkpoint, where it could concern ledgers that are created from now on.
-    pub(crate) async fn leave_segment(&self) -> Result<(), Refusal> {
-        self.maintain(|done| MaintenanceCommand::EndSegment { done }).await?;
+    pub(crate) async fn leave_journal_file(&self) -> Result<(), Refusal> {
+        self.maintain(|done| MaintenanceCommand::EndJournalFile { done }).await?;
         self.checkpoint().await
     }
 
-    /// Notes that a segment was read and found sound, in Unix milliseconds. The next
+    /// Notes that a journal file was read and found sound, in Unix milliseconds. The next
     /// checkpoint writes it to the index.
     pub(super) async fn set_verified(
         &self,
-        segment: SegmentNumber,
+        file: JournalFileNumber,
         at_ms: u64,
     ) -> Result<(), Refusal> {
-        let command = Command::Maintain(MaintenanceCommand::Verified { segment, at_ms });
+        let command = Command::Maintain(MaintenanceCommand::Verified { file, at_ms });
         self.commands.send(command).await.map_err(|_| stopped())
     }
 
-    /// Returns the segments as of the last checkpoint, and which of them was being written then.
+    /// Returns the journal files as of the last checkpoint, and which of them was being written then.
     /// Returns none before the first checkpoint, and while the index is being rebuilt.
-    pub(crate) async fn segments(
+    pub(crate) async fn journal_files(
         &self,
-    ) -> Result<Option<(BTreeMap<SegmentNumber, SegmentInfo>, SegmentNumber)>, Refusal> {
+    ) -> Result<Option<(BTreeMap<JournalFileNumber, JournalFileInfo>, JournalFileNumber)>, Refusal>
+    {
         let read = move |index: &Index| {
-            // We read the position before the segments. If a checkpoint comes in between, we only report a segment as
+            // We read the position before the journal files. If a checkpoint comes in between, we only report a file as
             // still being written although it has ended, which is harmless.
             let last_checkpoint = index.replay_start()?;
             let is_rebuilding = index.omission()?.is_some_and(IndexOmission::is_rebuilding);
@@ -166,7 +167,7 @@ impl Store {
                 return Ok(None);
             }
             let Some(last_checkpoint) = last_checkpoint else { return Ok(None) };
-            Ok(Some((index.segments()?, last_checkpoint.position.segment)))
+            Ok(Some((index.journal_files()?, last_checkpoint.position.file)))
         };
         self.query(self.index()?, read).await
     }

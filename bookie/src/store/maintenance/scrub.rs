@@ -1,8 +1,8 @@
 //! Scrubbing: verifies the whole journal about once a week, so that corruption is found while other
 //! bookies still have intact replicas.
 //!
-//! It bypasses the page cache, and includes the segment that is being written. The error about a corrupt segment
-//! repeats after each start, until the segment is compacted or deleted.
+//! It bypasses the page cache, and includes the journal file that is being written. The error about a corrupt file
+//! repeats after each start, until the file is compacted or deleted.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -14,18 +14,18 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::corruption::{CorruptEntries, CorruptRanges};
-use crate::index::{EntryLocation, Index, SegmentInfo};
-use crate::journal::{JournalError, ReadError, ReadKind, Reader, ScanItem, SegmentNumber};
+use crate::index::{EntryLocation, Index, JournalFileInfo};
+use crate::journal::{JournalError, JournalFileNumber, ReadError, ReadKind, Reader, ScanItem};
 use crate::store::Store;
 
-/// How often the scrub looks for segments that are due.
+/// How often the scrub looks for journal files that are due.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// The time between two verifications of a segment.
+/// The time between two verifications of a journal file.
 const ROUND: Duration = Duration::from_secs(7 * 24 * 3600);
-/// The time until corrupt segments are verified again, if they have more corrupt entries than can be named. The named
-/// ones are repaired meanwhile.
+/// The time until corrupt journal files are verified again, if they have more corrupt entries than can be named. The
+/// named ones are repaired meanwhile.
 const OVERFLOW_ROUND: Duration = Duration::from_secs(300);
-/// How often the scrub requests a checkpoint. It knows only the segments that the index has, and a quiet bookie
+/// How often the scrub requests a checkpoint. It knows only the journal files that the index has, and a quiet bookie
 /// makes no checkpoints on its own.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// How long the scrub waits for a checkpoint.
@@ -39,52 +39,52 @@ const LEDGERS_PER_TURN: usize = 256;
 
 /// Verifies the journal of a store for as long as the store is open, at up to this many bytes a second.
 ///
-/// Each segment is due a week after it was last verified, found damaged, or created by this
-/// process. All others are due at once. The segment that has waited the longest comes first.
+/// Each journal file is due a week after it was last verified, found damaged, or created by this
+/// process. All others are due at once. The file that has waited the longest comes first.
 pub(crate) async fn run(store: Store, bytes_per_second: NonZeroU64) {
     let unix_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let mut scrub = Scrub::new(store, bytes_per_second, millis(unix_time));
     loop {
         match scrub.verify_next().await {
-            // A segment was verified, and the next one may be due already.
+            // A journal file was verified, and the next one may be due already.
             Ok(true) => {}
             Ok(false) => sleep(INTERVAL).await,
             Err(refusal) => {
-                tracing::warn!(%refusal, "cannot scrub a journal segment, retrying");
+                tracing::warn!(%refusal, "cannot scrub a journal file, retrying");
                 sleep(INTERVAL).await;
             }
         }
     }
 }
 
-/// The damaged entries of each segment that has any.
+/// The damaged entries of each journal file that has any.
 #[derive(Default)]
-pub(crate) struct CorruptSegments(Mutex<BTreeMap<SegmentNumber, CorruptEntries>>);
+pub(crate) struct CorruptJournalFiles(Mutex<BTreeMap<JournalFileNumber, CorruptEntries>>);
 
-impl CorruptSegments {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<SegmentNumber, CorruptEntries>> {
+impl CorruptJournalFiles {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<JournalFileNumber, CorruptEntries>> {
         self.0.lock()
     }
 
     /// Adds an entry that a read has found damaged.
-    pub(in crate::store) fn add(&self, segment: SegmentNumber, entry: (LedgerId, EntryId)) {
-        let entries_max = self.entries_left(segment);
-        let mut segments = self.lock();
-        let corrupt = segments.entry(segment).or_default();
+    pub(in crate::store) fn add(&self, file: JournalFileNumber, entry: (LedgerId, EntryId)) {
+        let entries_max = self.entries_left(file);
+        let mut journal_files = self.lock();
+        let corrupt = journal_files.entry(file).or_default();
         corrupt.add(entry, entries_max);
     }
 
-    /// If more entries are corrupt than ids are remembered, returns all corrupt segments. Otherwise returns none.
-    fn overflowed(&self) -> Vec<SegmentNumber> {
-        let segments = self.lock();
-        let has_unnamed = segments.values().any(|corrupt| corrupt.unnamed > 0);
-        if has_unnamed { segments.keys().copied().collect() } else { Vec::new() }
+    /// If more entries are corrupt than ids are remembered, returns all corrupt journal files. Otherwise returns none.
+    fn overflowed(&self) -> Vec<JournalFileNumber> {
+        let journal_files = self.lock();
+        let has_unnamed = journal_files.values().any(|corrupt| corrupt.unnamed > 0);
+        if has_unnamed { journal_files.keys().copied().collect() } else { Vec::new() }
     }
 
-    /// Returns how many ids of corrupt entries a segment may remember: what the others leave of [`ENTRIES_MAX`].
-    fn entries_left(&self, segment: SegmentNumber) -> usize {
-        let segments = self.lock();
-        let others = segments.iter().filter(|(other, _)| **other != segment);
+    /// Returns how many ids of corrupt entries a journal file may remember: what the others leave of [`ENTRIES_MAX`].
+    fn entries_left(&self, file: JournalFileNumber) -> usize {
+        let journal_files = self.lock();
+        let others = journal_files.iter().filter(|(other, _)| **other != file);
         ENTRIES_MAX.saturating_sub(others.map(|(_, corrupt)| corrupt.entries.len()).sum())
     }
 }
@@ -102,32 +102,32 @@ impl Store {
     }
 }
 
-/// Scans a part of a segment, as [`Reader::scan`] does, and reports unreadable parts as damage.
+/// Scans a part of a journal file, as [`Reader::scan`] does, and reports unreadable parts as damage.
 /// Fails if the file cannot be opened, and at any I/O error if the caller `will_retry`. Blocks.
 ///
 /// Returns the offset of the next part, or `None` at the end.
 pub(super) fn scan(
     reader: &Reader,
-    segment: SegmentNumber,
+    file: JournalFileNumber,
     offsets: Range<u32>,
     part_bytes: u32,
     will_retry: bool,
     visit: &mut dyn FnMut(ScanItem<'_>),
 ) -> Result<Option<u32>, JournalError> {
     let Range { start: from, end } = offsets;
-    let error = match reader.scan(segment, offsets, part_bytes, visit) {
+    let error = match reader.scan(file, offsets, part_bytes, visit) {
         Ok(next_offset) => return Ok(next_offset),
         Err(ReadError::Log(error @ JournalError::Io { doing: "open", .. })) => return Err(error),
         Err(ReadError::Log(error @ JournalError::Io { .. })) if will_retry => return Err(error),
         Err(error) => error,
     };
 
-    // A segment that was dropped in the meantime is not corrupt. The caller detects that.
+    // A journal file that was dropped in the meantime is not corrupt. The caller detects that.
     if !matches!(error, ReadError::Missing { .. }) {
-        tracing::error!(%error, offset = from, "part of a journal segment unreadable");
+        tracing::error!(%error, offset = from, "journal file partly unreadable");
     }
 
-    // After an I/O error the next part may be readable. After any other error we give up the rest of the segment.
+    // After an I/O error the next part may be readable. After any other error we give up the rest of the journal file.
     let is_io = matches!(error, ReadError::Log(JournalError::Io { .. }));
     let corrupt_end = if is_io { end.min(from + part_bytes) } else { end };
     visit(ScanItem::Corruption { offset: from, bytes: corrupt_end - from });
@@ -142,11 +142,11 @@ pub(crate) struct Scrub {
     began_ms: u64,
     /// When the scrub last requested a checkpoint, or else when it began.
     checkpoint_at: Instant,
-    /// When this process has read each segment, or has first seen one that it created. The index
+    /// When this process has read each journal file, or has first seen one that it created. The index
     /// only knows the sound ones, and only after a checkpoint.
-    read_at_ms: BTreeMap<SegmentNumber, u64>,
-    /// The newest segment that an earlier process may have written to.
-    last_inherited: Option<SegmentNumber>,
+    read_at_ms: BTreeMap<JournalFileNumber, u64>,
+    /// The newest journal file that an earlier process may have written to.
+    last_inherited: Option<JournalFileNumber>,
 }
 
 impl Scrub {
@@ -162,83 +162,87 @@ impl Scrub {
         }
     }
 
-    /// Verifies the segment that has waited the longest, if one is due. Returns whether there was
+    /// Verifies the journal file that has waited the longest, if one is due. Returns whether there was
     /// one.
     pub(crate) async fn verify_next(&mut self) -> Result<bool, Refusal> {
         if self.is_paused() {
             return Ok(false);
         }
-        // We see only the segments that the index has, and a quiet bookie makes no checkpoints on its own.
+        // We see only the journal files that the index has, and a quiet bookie makes no checkpoints on its own.
         if self.checkpoint_at.elapsed() >= CHECKPOINT_INTERVAL {
             self.checkpoint_at = Instant::now();
             unless_stuck(self.store.checkpoint()).await?;
         }
 
-        let Some((segments, growing)) = self.store.segments().await? else { return Ok(false) };
-        // We forget the segments that were dropped, and the corruption in those without live records.
-        self.read_at_ms.retain(|number, _| segments.contains_key(number));
-        self.store.corruption.lock().retain(|number, _| is_live(&segments, *number));
+        let Some((journal_files, growing)) = self.store.journal_files().await? else {
+            return Ok(false);
+        };
+        // We forget the journal files that were dropped, and the corruption in those without live records.
+        self.read_at_ms.retain(|number, _| journal_files.contains_key(number));
+        self.store.corruption.lock().retain(|number, _| is_live(&journal_files, *number));
         let now = self.now_ms();
-        // A segment that this process has created counts as read when we first see it.
+        // A journal file that this process has created counts as read when we first see it.
         let last_inherited = *self.last_inherited.get_or_insert(growing);
-        for number in segments.keys().filter(|number| **number > last_inherited) {
+        for number in journal_files.keys().filter(|number| **number > last_inherited) {
             self.read_at_ms.entry(*number).or_insert(now);
         }
 
-        let Some(segment) = self.longest_due(&segments) else { return Ok(false) };
-        let mut end = segments[&segment].bytes;
-        if segment == growing {
-            // The result replaces what reads have found in the segment, so it must cover the newest records too.
+        let Some(file) = self.longest_due(&journal_files) else { return Ok(false) };
+        let mut end = journal_files[&file].bytes;
+        if file == growing {
+            // The result replaces what reads have found in the journal file, so it must cover the newest records too.
             unless_stuck(self.store.checkpoint()).await?;
-            let Some((segments, _)) = self.store.segments().await? else { return Ok(false) };
-            let Some(info) = segments.get(&segment) else { return Ok(false) };
+            let Some((journal_files, _)) = self.store.journal_files().await? else {
+                return Ok(false);
+            };
+            let Some(info) = journal_files.get(&file) else { return Ok(false) };
             end = info.bytes;
         }
 
-        // We note the time first, so that a segment whose read fails does not hold up the others.
-        self.read_at_ms.insert(segment, self.now_ms());
-        let Some(corruption) = self.read(segment, end).await? else { return Ok(false) };
+        // We note the time first, so that a journal file whose read fails does not hold up the others.
+        self.read_at_ms.insert(file, self.now_ms());
+        let Some(corruption) = self.read(file, end).await? else { return Ok(false) };
         if corruption.is_empty() {
-            self.store.corruption.lock().remove(&segment);
-            self.store.set_verified(segment, self.now_ms()).await?;
+            self.store.corruption.lock().remove(&file);
+            self.store.set_verified(file, self.now_ms()).await?;
         } else {
-            if segment == growing {
-                // If the segment's header is corrupt, the next start could not read records that are added to it.
-                unless_stuck(self.store.leave_segment()).await?;
+            if file == growing {
+                // If the journal file's header is corrupt, the next start could not read records that are added to it.
+                unless_stuck(self.store.leave_journal_file()).await?;
             }
-            self.report(segment, corruption).await?;
+            self.report(file, corruption).await?;
         }
         Ok(true)
     }
 
-    /// Returns the live segment that was read the longest ago, among those that are due.
+    /// Returns the live journal file that was read the longest ago, among those that are due.
     fn longest_due(
         &self,
-        segments: &BTreeMap<SegmentNumber, SegmentInfo>,
-    ) -> Option<SegmentNumber> {
-        // If there are more corrupt entries than we can remember, the corrupt segments are due sooner, to find the
+        journal_files: &BTreeMap<JournalFileNumber, JournalFileInfo>,
+    ) -> Option<JournalFileNumber> {
+        // If there are more corrupt entries than we can remember, the corrupt journal files are due sooner, to find the
         // rest.
         let overflowed = self.store.corruption.overflowed();
         let mut due = Vec::new();
-        for (&segment, info) in segments {
+        for (&file, info) in journal_files {
             if info.is_dead() {
                 continue;
             }
-            let last_read = self.last_read(segment, info);
-            let round = if overflowed.contains(&segment) { OVERFLOW_ROUND } else { ROUND };
+            let last_read = self.last_read(file, info);
+            let round = if overflowed.contains(&file) { OVERFLOW_ROUND } else { ROUND };
             if self.is_due(last_read, round) {
-                due.push((last_read, segment));
+                due.push((last_read, file));
             }
         }
-        // A segment that was never read has no time, and so sorts first.
-        due.into_iter().min().map(|(_, segment)| segment)
+        // A journal file that was never read has no time, and so sorts first.
+        due.into_iter().min().map(|(_, file)| file)
     }
 
-    /// Reads a segment, and returns its damaged ranges. Returns none if the scrub was paused
+    /// Reads a journal file, and returns its damaged ranges. Returns none if the scrub was paused
     /// meanwhile.
     async fn read(
         &self,
-        segment: SegmentNumber,
+        file: JournalFileNumber,
         end: u32,
     ) -> Result<Option<CorruptRanges>, Refusal> {
         let mut corruption = CorruptRanges::default();
@@ -256,8 +260,7 @@ impl Scrub {
             let scan_step = move || {
                 let mut visit = |item: ScanItem<'_>| corruption.check(item);
                 let will_retry = false;
-                let scanned =
-                    scan(&reader, segment, offset..end, step_bytes, will_retry, &mut visit);
+                let scanned = scan(&reader, file, offset..end, step_bytes, will_retry, &mut visit);
                 (scanned, corruption)
             };
             let scanned;
@@ -275,41 +278,41 @@ impl Scrub {
         Ok(Some(corruption))
     }
 
-    /// Finds the entries in damaged ranges of a segment, and reports them.
+    /// Finds the entries in damaged ranges of a journal file, and reports them.
     async fn report(
         &self,
-        segment: SegmentNumber,
+        file: JournalFileNumber,
         corruption: CorruptRanges,
     ) -> Result<(), Refusal> {
-        // A segment that was dropped while it was read has no records of its own any more.
-        let current_segments = self.store.segments().await?;
-        if current_segments.is_none_or(|(segments, _)| !is_live(&segments, segment)) {
+        // A journal file that was dropped while it was read has no records of its own any more.
+        let current_files = self.store.journal_files().await?;
+        if current_files.is_none_or(|(journal_files, _)| !is_live(&journal_files, file)) {
             return Ok(());
         }
 
         for Range { start, end } in corruption.ranges() {
             let bytes = end - start;
-            tracing::error!(%segment, offset = start, bytes, "journal corrupt");
+            tracing::error!(%file, offset = start, bytes, "journal corrupt");
         }
 
-        let corrupt = self.find_entries(segment, corruption).await?;
+        let corrupt = self.find_entries(file, corruption).await?;
         let affects_no_entry = corrupt == CorruptEntries::default();
         if affects_no_entry {
-            tracing::info!(%segment, "corrupt entries were already replaced or deleted");
+            tracing::info!(%file, "corrupt entries were already replaced or deleted");
         } else {
-            tracing::error!(%segment, %corrupt, "entries corrupt; other bookies may have replicas");
+            tracing::error!(%file, %corrupt, "entries corrupt; other bookies may have replicas");
         }
-        self.store.corruption.lock().insert(segment, corrupt);
+        self.store.corruption.lock().insert(file, corrupt);
         Ok(())
     }
 
-    /// Returns the entries that the index has in damaged ranges of a segment.
+    /// Returns the entries that the index has in damaged ranges of a journal file.
     async fn find_entries(
         &self,
-        segment: SegmentNumber,
+        file: JournalFileNumber,
         ranges: CorruptRanges,
     ) -> Result<CorruptEntries, Refusal> {
-        let entries_max = self.store.corruption.entries_left(segment);
+        let entries_max = self.store.corruption.entries_left(file);
         let mut corrupt_entries = CorruptEntries::default();
 
         // The index is ordered by ledger, so we search all of it, page by page. The last page returns no ledger.
@@ -318,7 +321,7 @@ impl Scrub {
             let ranges = ranges.clone();
             let find = move |index: &Index| {
                 let mut visit = |ledger: LedgerId, entry: EntryId, location: EntryLocation| {
-                    if ranges.contains(segment, location.record) {
+                    if ranges.contains(file, location.record) {
                         corrupt_entries.add((ledger, entry), entries_max);
                     }
                 };
@@ -339,11 +342,11 @@ impl Scrub {
         *self.store.read_only.borrow()
     }
 
-    /// Returns when a segment was last read, by this process or an earlier one.
-    fn last_read(&self, segment: SegmentNumber, info: &SegmentInfo) -> Option<u64> {
+    /// Returns when a journal file was last read, by this process or an earlier one.
+    fn last_read(&self, file: JournalFileNumber, info: &JournalFileInfo) -> Option<u64> {
         // A time in the future comes from a clock that was wrong.
         let verified = info.verified_at_ms.filter(|at| *at <= self.now_ms());
-        verified.max(self.read_at_ms.get(&segment).copied())
+        verified.max(self.read_at_ms.get(&file).copied())
     }
 
     fn is_due(&self, last_read: Option<u64>, round: Duration) -> bool {
@@ -362,8 +365,11 @@ async fn unless_stuck(
     timeout(CHECKPOINT_TIMEOUT, checkpoint).await.unwrap_or(Ok(()))
 }
 
-fn is_live(segments: &BTreeMap<SegmentNumber, SegmentInfo>, segment: SegmentNumber) -> bool {
-    segments.get(&segment).is_some_and(|info| !info.is_dead())
+fn is_live(
+    journal_files: &BTreeMap<JournalFileNumber, JournalFileInfo>,
+    file: JournalFileNumber,
+) -> bool {
+    journal_files.get(&file).is_some_and(|info| !info.is_dead())
 }
 
 fn millis(duration: Duration) -> u64 {

@@ -17,16 +17,16 @@ impl World {
         self.store.remove_entries(fenced).await.unwrap();
     }
 
-    /// Frees all segments that are worth it, and returns how many there were.
+    /// Frees all journal files that are worth it, and returns how many there were.
     pub(super) async fn compact(&self, free: FreeSpace) -> usize {
         let mut freed = 0;
         self.store.checkpoint().await.unwrap();
-        compaction::end_growing_segment(&self.store, free).await.unwrap();
-        while compaction::free_segment(&self.store, free, &mut BTreeSet::new()).await.unwrap() {
+        compaction::end_growing_file(&self.store, free).await.unwrap();
+        while compaction::free_file(&self.store, free, &mut BTreeSet::new()).await.unwrap() {
             freed += 1;
             assert!(freed < 100, "compaction does not end");
         }
-        // The segments are dropped before this checkpoint ends.
+        // The journal files are dropped before this checkpoint ends.
         self.store.checkpoint().await.unwrap();
         freed
     }
@@ -69,7 +69,7 @@ async fn deleted_ledger_is_never_read_or_written_again() {
 }
 
 #[tokio::test]
-async fn dead_segments_are_dropped_and_their_files_used_again() {
+async fn dead_journal_files_are_dropped_and_reused() {
     let mut world = World::new().await;
     let payload = "x".repeat(1000);
     for round in 0..6 {
@@ -80,26 +80,26 @@ async fn dead_segments_are_dropped_and_their_files_used_again() {
             world.store.delete(ledger(10 * round + id)).await.unwrap();
         }
         world.compact(FreeSpace::PLENTY).await;
-        // The segment that is being written, and the segments with the tombstones.
-        let segments = world.segment_files();
-        assert!(segments.len() <= 3, "round {round}: {segments:?}");
+        // The journal file that is being written, and the files with the tombstones.
+        let journal_files = world.journal_file_names();
+        assert!(journal_files.len() <= 3, "round {round}: {journal_files:?}");
         if round % 2 == 1 {
             world = world.crash().await;
             assert_eq!(world.report, ReplayReport::default());
         }
     }
-    let files = world.disk.list().unwrap();
-    assert!(files.len() < 16, "{files:?}");
+    let names = world.disk.list().unwrap();
+    assert!(names.len() < 16, "{names:?}");
     for id in [0, 13, 52] {
         assert_eq!(world.read(id, 0).await, Err(Refusal::Deleted));
     }
 }
 
 #[tokio::test]
-async fn live_records_are_copied_before_their_segment_is_dropped() {
+async fn live_records_are_copied_before_their_journal_file_is_dropped() {
     let world = World::new().await;
     let payload = "x".repeat(1000);
-    // One ledger in four stays, so each segment has live entries. The first also has fences and
+    // One ledger in four stays, so each journal file has live entries. The first also has fences and
     // writers.
     world.store.fence(ledger(99)).await.unwrap();
     world.add_many(&writer(3), 3, 0..1, "of another").await;
@@ -109,13 +109,13 @@ async fn live_records_are_copied_before_their_segment_is_dropped() {
             world.add_many(&writer(of.into()), of, id * 4..id * 4 + 4, &payload).await;
         }
     }
-    let before = world.segment_files();
+    let before = world.journal_file_names();
     assert!(before.len() > 5, "{before:?}");
     for id in 5..8 {
         world.store.delete(ledger(id)).await.unwrap();
     }
     assert!(world.compact(FreeSpace::PLENTY).await > 2);
-    let after = world.segment_files();
+    let after = world.journal_file_names();
     assert!(after.len() <= before.len() / 2, "{before:?} {after:?}");
 
     let mut world = world;
@@ -161,7 +161,7 @@ async fn copies_do_not_push_new_entries_out_of_memory() {
 }
 
 #[tokio::test]
-async fn segment_with_an_unreadable_entry_is_kept() {
+async fn journal_file_with_an_unreadable_entry_is_kept() {
     let world = World::new().await;
     let payload = "x".repeat(1000);
     for id in 0..60 {
@@ -169,13 +169,13 @@ async fn segment_with_an_unreadable_entry_is_kept() {
         world.add_many(&writer(2), 2, 3 * id..3 * id + 3, &payload).await;
     }
     let corrupt = world.location(1, 5).await;
-    world.disk.flip_bit(&corrupt.segment.to_string(), corrupt.offset as usize + 100, 3);
+    world.disk.flip_bit(&corrupt.file.to_string(), corrupt.offset as usize + 100, 3);
     world.store.delete(ledger(2)).await.unwrap();
     world.store.checkpoint().await.unwrap();
     let mut stuck = BTreeSet::new();
-    while compaction::free_segment(&world.store, FreeSpace::PLENTY, &mut stuck).await.unwrap() {}
-    assert_eq!(stuck, [corrupt.segment].into());
-    assert!(world.segment_files().contains(&corrupt.segment.to_string()));
+    while compaction::free_file(&world.store, FreeSpace::PLENTY, &mut stuck).await.unwrap() {}
+    assert_eq!(stuck, [corrupt.file].into());
+    assert!(world.journal_file_names().contains(&corrupt.file.to_string()));
     for id in 0..60 {
         match world.read(1, id).await {
             Ok(read) => assert_eq!(read, entry(1, id, &payload)),
@@ -188,14 +188,14 @@ async fn segment_with_an_unreadable_entry_is_kept() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_worthwhile_segments_are_freed_in_one_interval() {
+async fn all_worthwhile_journal_files_are_freed_in_one_interval() {
     let world = World::new().await;
     let payload = "x".repeat(1000);
     for id in 0..60 {
         world.add_many(&writer(1), 1, id..id + 1, &payload).await;
         world.add_many(&writer(2), 2, 5 * id..5 * id + 5, &payload).await;
     }
-    let before = world.segment_files();
+    let before = world.journal_file_names();
     assert!(before.len() > 4, "{before:?}");
     world.store.delete(ledger(2)).await.unwrap();
     world.store.checkpoint().await.unwrap();
@@ -204,26 +204,26 @@ async fn all_worthwhile_segments_are_freed_in_one_interval() {
     // The interval is ten seconds.
     sleep(Duration::from_secs(15)).await;
     compacting.abort();
-    let after = world.segment_files();
+    let after = world.journal_file_names();
     let ended = &before[1..before.len() - 1];
-    assert!(ended.iter().all(|segment| !after.contains(segment)), "{before:?} {after:?}");
+    assert!(ended.iter().all(|file| !after.contains(file)), "{before:?} {after:?}");
     for id in 0..60 {
         assert_eq!(world.read(1, id).await, Ok(entry(1, id, &payload)));
     }
 }
 
 #[tokio::test]
-async fn low_free_space_also_frees_the_segment_that_is_being_written() {
+async fn low_free_space_also_frees_the_journal_file_that_is_being_written() {
     let world = World::new().await;
     world.add_many(&writer(1), 1, 0..30, &"x".repeat(1000)).await;
     world.add_many(&writer(2), 2, 0..1, "stays").await;
-    let growing = world.segment_files();
+    let growing = world.journal_file_names();
     assert_eq!(growing.len(), 1);
     world.store.delete(ledger(1)).await.unwrap();
     assert_eq!(world.compact(FreeSpace::PLENTY).await, 0);
-    assert_eq!(world.segment_files(), growing);
+    assert_eq!(world.journal_file_names(), growing);
     assert!(world.compact(FreeSpace::LOW).await > 0);
-    assert!(!world.segment_files().contains(&growing[0]));
+    assert!(!world.journal_file_names().contains(&growing[0]));
     let world = world.crash().await.rebuild().await;
     assert_eq!(world.report, ReplayReport::default());
     assert_eq!(world.read(1, 0).await, Err(Refusal::Deleted));
@@ -231,53 +231,53 @@ async fn low_free_space_also_frees_the_segment_that_is_being_written() {
 }
 
 #[tokio::test]
-async fn low_free_space_frees_more_segments_if_their_copies_fit() {
+async fn low_free_space_frees_more_journal_files_if_their_copies_fit() {
     let world = World::new().await;
     let payload = "x".repeat(1000);
     for id in 0..30 {
         world.add_many(&writer(1), 1, id..id + 1, &payload).await;
         world.add_many(&writer(2), 2, 11 * id..11 * id + 11, &payload).await;
     }
-    let before = world.segment_files();
+    let before = world.journal_file_names();
     world.store.delete(ledger(1)).await.unwrap();
-    // More than half of each segment is live.
+    // More than half of each journal file is live.
     assert_eq!(world.compact(FreeSpace::PLENTY).await, 0);
     let too_little = FreeSpace { bytes: 10_000, is_low: true };
     assert_eq!(world.compact(too_little).await, 0);
-    assert_eq!(world.segment_files(), before);
-    // Not until none is worth it: headers take so much of these small segments that there is always
+    assert_eq!(world.journal_file_names(), before);
+    // Not until none is worth it: headers take so much of these small journal files that there is always
     // one.
     for _ in &before {
         let mut stuck = BTreeSet::new();
-        compaction::free_segment(&world.store, FreeSpace::LOW, &mut stuck).await.unwrap();
+        compaction::free_file(&world.store, FreeSpace::LOW, &mut stuck).await.unwrap();
     }
-    let after = world.segment_files();
-    assert!(!before.iter().all(|segment| after.contains(segment)), "{before:?}");
+    let after = world.journal_file_names();
+    assert!(!before.iter().all(|file| after.contains(file)), "{before:?}");
     for id in 0..330 {
         assert_eq!(world.read(2, id).await, Ok(entry(2, id, &payload)));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn removed_entries_free_their_segments_and_are_unknown() {
+async fn removed_entries_free_their_journal_files_and_are_unknown() {
     let world = World::new().await;
     let payload = "x".repeat(2000);
     for id in 0..50 {
         world.add(&writer(1), &entry(7, id, &payload)).await.unwrap();
     }
     world.add(&writer(2), &entry(8, 0, "kept")).await.unwrap();
-    let segments = world.segment_files();
+    let journal_files = world.journal_file_names();
     world.store.checkpoint().await.unwrap();
     let both = vec![ledger(7), ledger(8)];
     assert_eq!(world.store.ledgers_with_entries(None).await, Ok((both, Some(ledger(8)))));
     world.remove_entries(&[7]).await;
-    world.store.leave_segment().await.unwrap();
+    world.store.leave_journal_file().await.unwrap();
     assert_eq!(
         world.store.ledgers_with_entries(None).await,
         Ok((vec![ledger(8)], Some(ledger(8))))
     );
     let world = world.crash().await;
-    assert!(world.segment_files().len() < segments.len(), "{segments:?}");
+    assert!(world.journal_file_names().len() < journal_files.len(), "{journal_files:?}");
     assert!(matches!(world.read(7, 3).await, Err(Refusal::Unknown(_))));
     assert_eq!(world.read(8, 0).await, Ok(entry(8, 0, "kept")));
     assert_eq!(world.add(&writer(1), &entry(7, 50, "late")).await, Err(Refusal::Fenced));
@@ -300,7 +300,7 @@ async fn a_deleted_ledger_does_not_fail_the_removal_of_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn moved_replicas_are_reclaimed_from_segments_that_are_mostly_live() {
+async fn moved_replicas_are_reclaimed_from_journal_files_that_are_mostly_live() {
     let (world, payload) = (World::new().await, "x".repeat(1000));
     for round in 0..20 {
         world.add_many(&writer(1), 7, round * 10..(round + 1) * 10, &payload).await;
@@ -312,8 +312,8 @@ async fn moved_replicas_are_reclaimed_from_segments_that_are_mostly_live() {
     let bytes_later = async || {
         sleep(Duration::from_secs(100)).await;
         world.store.checkpoint().await.unwrap();
-        let (segments, _) = world.store.segments().await.unwrap().unwrap();
-        segments.values().filter(|it| !it.is_dead()).map(|it| it.bytes).sum::<u32>()
+        let (journal_files, _) = world.store.journal_files().await.unwrap().unwrap();
+        journal_files.values().filter(|it| !it.is_dead()).map(|it| it.bytes).sum::<u32>()
     };
     let before = bytes_later().await;
     world.store.note_moved(200_000);

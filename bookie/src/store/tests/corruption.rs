@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::index::IndexOmission;
-use crate::journal::SegmentNumber;
+use crate::journal::JournalFileNumber;
 
-/// The payload of ledger 7, so that it fills many segments.
+/// The payload of ledger 7, so that it fills many journal files.
 const LONG: &str = "0123456789012345678901234567890123456789012345678901234567890123456789";
 
 impl World {
@@ -29,11 +29,11 @@ impl World {
         (0..pages).for_each(|page| self.disk.flip_bit("index.redb", page * BLOCK_BYTES + 999, 3));
     }
 
-    /// Damages an entry in the journal, and returns its segment.
-    async fn damage_entry(&self, ledger: u64, id: u64) -> SegmentNumber {
+    /// Damages an entry in the journal, and returns the number of its file.
+    async fn damage_entry(&self, ledger: u64, id: u64) -> JournalFileNumber {
         let location = self.location(ledger, id).await;
-        self.disk.flip_bit(&location.segment.to_string(), location.offset as usize + 40, 3);
-        location.segment
+        self.disk.flip_bit(&location.file.to_string(), location.offset as usize + 40, 3);
+        location.file
     }
 
     /// Waits until the omission of the index is bounded by a ledger id.
@@ -62,7 +62,7 @@ impl World {
         assert_eq!(self.read(new, 0).await, Err(Refusal::Absent));
         assert_eq!(self.add(&writer(1), &entry(new, 0, "new")).await, Ok(()));
         assert_eq!(self.read(new, 0).await, Ok(entry(new, 0, "new")));
-        // The fence of ledger 8 is in the first segment, which is read last.
+        // The fence of ledger 8 is in the first journal file, which is read last.
         let refused = self.add(&writer(1), &entry(8, 0, "late")).await;
         assert!(matches!(refused, Err(Refusal::ReadOnly(_))), "{refused:?}");
         assert_eq!(self.add(&recovery(), &entry(9, 1, "recovered")).await, Ok(()));
@@ -70,10 +70,10 @@ impl World {
         for (ledger, id) in [(7, 0), (7, count), (8, 0), (9, 0)] {
             self.assert_unknown(ledger, id).await;
         }
-        // The newest segments are read first.
+        // The newest journal files are read first.
         assert_eq!(self.read(7, count - 1).await, Ok(entry(7, count - 1, LONG)));
         let unread = self.store.omission().borrow().and_then(|omission| omission.unread_before);
-        assert!(unread > Some(SegmentNumber::FIRST), "the rebuild has ended already");
+        assert!(unread > Some(JournalFileNumber::FIRST), "the rebuild has ended already");
         new
     }
 
@@ -156,8 +156,8 @@ async fn interrupted_rebuild_continues_after_the_next_start() {
 async fn damaged_records_that_the_index_has_only_cost_their_entries() {
     let world = World::with_ledgers(200).await;
     world.damage_entry(7, 3).await;
-    let segment = world.location(7, 100).await.segment;
-    world.disk.remove(&segment.to_string()).unwrap();
+    let file = world.location(7, 100).await.file;
+    world.disk.remove(&file.to_string()).unwrap();
     world.disk.sync_names().unwrap();
     let world = world.crash().await;
     assert!(!*world.store.read_only().borrow());
@@ -217,21 +217,21 @@ async fn damaged_records_that_the_index_lacks_concern_older_ledgers_until_they_a
 }
 
 #[tokio::test]
-async fn dead_segments_of_a_damaged_journal_are_dropped_except_for_damaged_ones() {
+async fn dead_files_of_a_damaged_journal_are_dropped_except_for_damaged_ones() {
     let world = World::with_ledgers(100).await;
     let corrupt = world.damage_entry(7, 50).await.to_string();
     world.damage_index();
     let world = world.crash().await;
     world.store.rebuilt().await.unwrap();
     assert!(world.bounded_omission().await.corrupt);
-    let before = world.segment_files();
+    let before = world.journal_file_names();
     for id in [7, 8].into_iter().chain(1000..1100) {
         world.store.delete(ledger(id)).await.unwrap();
     }
     for _ in 0..2 {
         world.store.checkpoint().await.unwrap();
     }
-    let after = world.segment_files();
+    let after = world.journal_file_names();
     assert!(after.len() < before.len() && after.contains(&corrupt), "{before:?} {after:?}");
 
     world.damage_index();
@@ -245,14 +245,14 @@ async fn dead_segments_of_a_damaged_journal_are_dropped_except_for_damaged_ones(
 async fn a_rebuild_gives_up_only_on_lasting_read_errors() {
     for (seconds, is_lost) in [(10, false), (100, true)] {
         let world = World::with_ledgers(400).await;
-        let segment = world.location(7, 0).await.segment.to_string();
+        let file = world.location(7, 0).await.file.to_string();
         let disk = world.abort().await;
         disk.crash(Unsynced::Lost);
         Index::remove(&*disk).unwrap();
         let world = World::open(disk).await;
-        world.disk.fail_reads(&segment, true);
+        world.disk.fail_reads(&file, true);
         tokio::time::sleep(Duration::from_secs(seconds)).await;
-        world.disk.fail_reads(&segment, false);
+        world.disk.fail_reads(&file, false);
 
         let mut omission = world.store.omission();
         let ended = omission.wait_for(|it| it.is_none_or(|it| it.unread_before.is_none()));

@@ -20,9 +20,9 @@ async fn entry_that_has_moved_since_it_was_located_is_found_again() {
     for id in 0..4 {
         locations.push(world.location(7, id).await);
     }
-    // A location where no record begins, and one in a segment that was dropped.
+    // A location where no record begins, and one in a journal file that was dropped.
     let elsewhere = RecordLocation { offset: locations[1].offset + 8, ..locations[1] };
-    let dropped = RecordLocation { segment: journal::SegmentNumber(77), ..locations[2] };
+    let dropped = RecordLocation { file: journal::JournalFileNumber(77), ..locations[2] };
     for (second, third) in [(locations[1], locations[2]), (elsewhere, dropped)] {
         let located = [locations[0], second, third, locations[3]].into_iter();
         let located = (0..).map(EntryId::new).zip(located.map(|it| Ok(it.into())));
@@ -51,19 +51,19 @@ async fn refusals_keep_their_order_among_the_entries() {
 #[tokio::test]
 async fn entry_is_unknown_after_an_io_error_and_corrupt_if_its_file_is_lost() {
     let world = reopened(2).await;
-    let segment = world.location(7, 1).await.segment.to_string();
+    let file = world.location(7, 1).await.file.to_string();
     let add_again = || async { world.add(&writer(1), &entry(7, 1, "payload")).await };
-    world.disk.fail_reads(&segment, true);
+    world.disk.fail_reads(&file, true);
     let read = world.read(7, 1).await;
     let added = add_again().await;
     assert!(matches!(read, Err(Refusal::Unknown(_))), "{read:?}");
     assert!(matches!(added, Err(Refusal::Unknown(_))), "{added:?}");
-    world.disk.fail_reads(&segment, false);
+    world.disk.fail_reads(&file, false);
     assert_eq!(world.read(7, 1).await, Ok(entry(7, 1, "payload")));
     assert_eq!(add_again().await, Ok(()));
 
     let world = reopened(2).await;
-    world.disk.remove(&segment).unwrap();
+    world.disk.remove(&file).unwrap();
     let read = world.read(7, 1).await;
     assert!(matches!(read, Err(Refusal::Corrupt(_))), "{read:?}");
 }
@@ -73,8 +73,8 @@ async fn long_batches_are_cached_only_while_there_are_readers() {
     let world = World::new().await;
     let add_and_read_without_disk = async |id| {
         world.add(&writer(1), &entry(7, id, &"x".repeat(40 << 10))).await.unwrap();
-        let segment = world.location(7, id).await.segment.to_string();
-        world.disk.fail_reads(&segment, true);
+        let file = world.location(7, id).await.file.to_string();
+        world.disk.fail_reads(&file, true);
         world.read(7, id).await.is_ok()
     };
     assert!(!add_and_read_without_disk(0).await);

@@ -21,7 +21,7 @@ async fn fail_journal(world: &World, ledger: u64) {
     assert!(matches!(refused, Err(Refusal::ReadOnly(_))), "{refused:?}");
 }
 
-fn segment(world: &World) -> String {
+fn journal_file_name(world: &World) -> String {
     world.disk.list().unwrap().into_iter().find(|name| name.starts_with("log-")).unwrap()
 }
 
@@ -56,14 +56,14 @@ async fn a_reopened_store_keeps_all_that_it_has_acknowledged_or_served() {
 async fn a_store_serves_reads_while_its_disk_keeps_failing() {
     let world = World::new().await;
     world.add(&writer(1), &entry(7, 0, "a")).await.unwrap();
-    world.disk.fail_syncs(&segment(&world), true);
+    world.disk.fail_syncs(&journal_file_name(&world), true);
     fail_journal(&world, 8).await;
     for prognosis in [Prognosis::Reopens, Prognosis::KeepsFailing] {
         sleep(HOUR / 20).await;
         assert_eq!(world.store.prognosis(), prognosis);
         assert_eq!(world.read(7, 0).await, Ok(entry(7, 0, "a")));
     }
-    world.disk.fail_syncs(&segment(&world), false);
+    world.disk.fail_syncs(&journal_file_name(&world), false);
     assert!(reopened(&world).await < Duration::from_secs(6));
 }
 
@@ -90,15 +90,15 @@ async fn repeated_failures_keep_a_store_out_until_they_have_passed() {
 async fn a_journal_that_has_lost_acknowledged_batches_is_not_reopened() {
     let world = World::new().await;
     world.add(&writer(1), &entry(7, 0, "a")).await.unwrap();
-    let file = world.disk.open(&segment(&world)).unwrap();
-    let mut earlier = vec![0; usize::try_from(file.len_bytes().unwrap()).unwrap()];
-    file.read_at(0, &mut earlier).unwrap();
+    let handle = world.disk.open(&journal_file_name(&world)).unwrap();
+    let mut earlier = vec![0; usize::try_from(handle.len_bytes().unwrap()).unwrap()];
+    handle.read_at(0, &mut earlier).unwrap();
     world.add(&writer(1), &entry(7, 1, "b")).await.unwrap();
 
     fail_journal(&world, 8).await;
-    file.set_len(0).unwrap();
-    file.write_at(0, &earlier).unwrap();
-    file.sync_data().unwrap();
+    handle.set_len(0).unwrap();
+    handle.write_at(0, &earlier).unwrap();
+    handle.sync_data().unwrap();
     sleep(HOUR).await;
     assert_eq!(world.store.prognosis(), Prognosis::NeedsRestart);
     assert_ne!(world.read(7, 1).await, Err(Refusal::Absent));

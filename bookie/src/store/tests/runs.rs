@@ -150,7 +150,7 @@ async fn every_entry_of_a_corrupt_run_is_reported_and_can_be_repaired() {
     world.store.checkpoint().await.unwrap();
     let world = world.crash().await;
     let location = world.location(7, 0).await;
-    world.disk.flip_bit(&location.segment.to_string(), location.offset as usize + 300, 3);
+    world.disk.flip_bit(&location.file.to_string(), location.offset as usize + 300, 3);
     let read = world.read_small(&[1, 2]).await;
     assert!(read.iter().all(|it| matches!(it, Err(Refusal::Corrupt(_)))), "{read:?}");
     assert_eq!(world.store.corrupt_entries().entries.len(), 5);
@@ -176,18 +176,18 @@ async fn compaction_moves_whole_runs_and_the_live_part_of_others() {
     world.store.delete(ledger(other)).await.unwrap();
     assert!(world.compact(FreeSpace::PLENTY).await > 0);
     let world = world.crash().await;
-    assert!(!world.segment_files().contains(&before.segment.to_string()));
+    assert!(!world.journal_file_names().contains(&before.file.to_string()));
     world.assert_small(0..400).await;
     assert_eq!(world.location(7, 20).await, world.location(7, 39).await);
 
     world.store.delete(ledger(7)).await.unwrap();
     world.store.checkpoint().await.unwrap();
-    let (segments, _) = world.store.segments().await.unwrap().unwrap();
-    assert!(segments.values().all(|info| info.live_bytes == 0), "{segments:?}");
+    let (journal_files, _) = world.store.journal_files().await.unwrap().unwrap();
+    assert!(journal_files.values().all(|info| info.live_bytes == 0), "{journal_files:?}");
 }
 
 #[tokio::test]
-async fn a_segment_holds_a_bounded_number_of_entries() {
+async fn a_journal_file_holds_a_bounded_number_of_entries() {
     let world = World::new().await;
     let empty = |id| EntryHeader { length: 0, ..*small(7, id).header() };
     for first in (0..8000).step_by(500) {
@@ -198,7 +198,7 @@ async fn a_segment_holds_a_bounded_number_of_entries() {
         world.store.add(&mut vec![request], &{ outcomes }).await.unwrap();
         all(received).await;
     }
-    let first = world.location(7, 0).await.segment;
-    assert_eq!(world.location(7, 4999).await.segment, first);
-    assert!(world.location(7, 5000).await.segment > first);
+    let first = world.location(7, 0).await.file;
+    assert_eq!(world.location(7, 4999).await.file, first);
+    assert!(world.location(7, 5000).await.file > first);
 }

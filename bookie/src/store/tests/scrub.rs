@@ -1,12 +1,12 @@
-//! The scrub: when segments are due, and the damage that it finds.
+//! The scrub: when journal files are due, and the damage that it finds.
 
 use std::num::NonZeroU64;
 
 use tokio::time::{Instant, advance, sleep};
 
 use super::*;
-use crate::index::SegmentInfo;
-use crate::journal::SegmentNumber;
+use crate::index::JournalFileInfo;
+use crate::journal::JournalFileNumber;
 use crate::store::maintenance::corruption::CorruptEntries;
 use crate::store::maintenance::scrub::Scrub;
 
@@ -16,11 +16,11 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const BYTES_PER_SECOND: u64 = 10_000;
 
 impl World {
-    /// Has several ended segments with entries of two ledgers, and all of them in the index.
-    async fn with_segments() -> Self {
+    /// Has several ended journal files with entries of two ledgers, and all of them in the index.
+    async fn with_files() -> Self {
         let world = Self::new().await;
         world.fill([1, 2]).await;
-        assert!(world.all_segments().await.len() >= 4);
+        assert!(world.all_files().await.len() >= 4);
         world
     }
 
@@ -34,15 +34,15 @@ impl World {
         self.store.checkpoint().await.unwrap();
     }
 
-    async fn all_segments(&self) -> BTreeMap<SegmentNumber, SegmentInfo> {
-        self.store.segments().await.unwrap().unwrap().0
+    async fn all_files(&self) -> BTreeMap<JournalFileNumber, JournalFileInfo> {
+        self.store.journal_files().await.unwrap().unwrap().0
     }
 
     fn scrub(&self, now_ms: u64) -> Scrub {
         Scrub::new(self.store.clone(), NonZeroU64::new(BYTES_PER_SECOND).unwrap(), now_ms)
     }
 
-    /// Verifies all segments that are due, and returns their number.
+    /// Verifies all journal files that are due, and returns their number.
     async fn verify(&self, scrub: &mut Scrub) -> usize {
         let mut count = 0;
         while scrub.verify_next().await.unwrap() {
@@ -52,25 +52,25 @@ impl World {
         count
     }
 
-    /// Returns when each segment was last found sound.
+    /// Returns when each journal file was last found sound.
     async fn verified_at(&self) -> Vec<Option<u64>> {
-        self.all_segments().await.values().map(|info| info.verified_at_ms).collect()
+        self.all_files().await.values().map(|info| info.verified_at_ms).collect()
     }
 
     async fn corruption(&self, ledger: u64, id: u64) {
         let location = self.location(ledger, id).await;
-        self.disk.flip_bit(&location.segment.to_string(), location.offset as usize + 500, 3);
+        self.disk.flip_bit(&location.file.to_string(), location.offset as usize + 500, 3);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn segments_are_read_at_the_configured_rate_and_again_after_a_week() {
-    let world = World::with_segments().await;
-    let segments = world.all_segments().await;
-    let bytes: u64 = segments.values().map(|info| u64::from(info.bytes)).sum();
+async fn journal_files_are_read_at_the_configured_rate_and_again_after_a_week() {
+    let world = World::with_files().await;
+    let journal_files = world.all_files().await;
+    let bytes: u64 = journal_files.values().map(|info| u64::from(info.bytes)).sum();
     let mut scrub = world.scrub(NOW_MS);
     let began = Instant::now();
-    assert_eq!(world.verify(&mut scrub).await, segments.len());
+    assert_eq!(world.verify(&mut scrub).await, journal_files.len());
     let took = began.elapsed();
     let expected = Duration::from_millis(bytes * 1000 / BYTES_PER_SECOND - 100);
     let is_at_rate = expected <= took && took < expected + Duration::from_secs(1);
@@ -83,20 +83,20 @@ async fn segments_are_read_at_the_configured_rate_and_again_after_a_week() {
     advance(6 * DAY).await;
     assert_eq!(world.verify(&mut scrub).await, 0);
     advance(DAY).await;
-    assert_eq!(world.verify(&mut scrub).await, segments.len());
+    assert_eq!(world.verify(&mut scrub).await, journal_files.len());
     for (before, after) in verified.iter().zip(world.verified_at().await) {
         assert!(after > *before);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn segments_written_by_this_process_are_due_after_a_week() {
-    let world = World::with_segments().await;
-    let before = world.all_segments().await.len();
+async fn journal_files_written_by_this_process_are_due_after_a_week() {
+    let world = World::with_files().await;
+    let before = world.all_files().await.len();
     let mut scrub = world.scrub(NOW_MS);
     assert_eq!(world.verify(&mut scrub).await, before);
     world.fill([3, 4]).await;
-    let all = world.all_segments().await.len();
+    let all = world.all_files().await.len();
     assert!(all > before + 2);
     assert_eq!(world.verify(&mut scrub).await, 0);
     advance(6 * DAY).await;
@@ -106,14 +106,14 @@ async fn segments_written_by_this_process_are_due_after_a_week() {
 
     // The next process verifies them at once.
     world.fill([5, 6]).await;
-    let written = world.all_segments().await.len() - all;
+    let written = world.all_files().await.len() - all;
     assert_eq!(world.verify(&mut world.scrub(NOW_MS + 9 * 86_400_000)).await, written);
 }
 
 #[tokio::test(start_paused = true)]
-async fn scrub_continues_after_a_restart_with_the_segment_that_waits_longest() {
-    let world = World::with_segments().await;
-    let count = world.all_segments().await.len();
+async fn scrub_continues_after_a_restart_with_the_journal_file_that_waits_longest() {
+    let world = World::with_files().await;
+    let count = world.all_files().await.len();
     assert!(world.scrub(NOW_MS).verify_next().await.unwrap());
     world.store.checkpoint().await.unwrap();
     let first = world.verified_at().await[0].unwrap();
@@ -129,8 +129,8 @@ async fn scrub_continues_after_a_restart_with_the_segment_that_waits_longest() {
 
 #[tokio::test(start_paused = true)]
 async fn damaged_entries_are_found_by_name() {
-    let world = World::with_segments().await;
-    let count = world.all_segments().await.len();
+    let world = World::with_files().await;
+    let count = world.all_files().await.len();
     let corrupt = [(1, 2), (1, 20), (2, 2), (2, 21), (2, 22)];
     for (ledger, id) in corrupt {
         world.corruption(ledger, id).await;
@@ -141,13 +141,13 @@ async fn damaged_entries_are_found_by_name() {
     let mut found: Vec<_> = entries.iter().map(|(l, e)| (l.get(), e.get())).collect();
     found.sort_unstable();
     assert_eq!((found.as_slice(), unnamed), (corrupt.as_slice(), 0));
-    let mut segments = BTreeSet::new();
+    let mut journal_files = BTreeSet::new();
     for (ledger, id) in corrupt {
-        segments.insert(world.location(ledger, id).await.segment);
+        journal_files.insert(world.location(ledger, id).await.file);
     }
-    assert!(segments.len() >= 2, "{segments:?}");
-    for (number, info) in world.all_segments().await {
-        assert_eq!(info.verified_at_ms.is_none(), segments.contains(&number), "{number}");
+    assert!(journal_files.len() >= 2, "{journal_files:?}");
+    for (number, info) in world.all_files().await {
+        assert_eq!(info.verified_at_ms.is_none(), journal_files.contains(&number), "{number}");
     }
     // An entry that is repaired is sound in the next round.
     world.corruption(2, 21).await;
@@ -157,7 +157,7 @@ async fn damaged_entries_are_found_by_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quiet_bookie_finds_corruption_in_the_segment_that_it_still_writes() {
+async fn a_quiet_bookie_finds_corruption_in_the_journal_file_that_it_still_writes() {
     let world = World::new().await;
     let mut scrub = world.scrub(NOW_MS);
     world.add(&writer(1), &entry(1, 0, &"x".repeat(2000))).await.unwrap();
@@ -168,7 +168,7 @@ async fn a_quiet_bookie_finds_corruption_in_the_segment_that_it_still_writes() {
     }
     assert_eq!(world.store.corrupt_entries().entries, [(ledger(1), EntryId::FIRST)]);
     world.add(&writer(1), &entry(1, 1, "next")).await.unwrap();
-    assert!(world.location(1, 1).await.segment > world.location(1, 0).await.segment);
+    assert!(world.location(1, 1).await.file > world.location(1, 0).await.file);
 }
 
 #[tokio::test(start_paused = true)]
@@ -179,26 +179,26 @@ async fn corruption_that_a_read_found_after_the_last_checkpoint_is_not_forgotten
     world.store.checkpoint().await.unwrap();
     world.add(&writer(1), &entry(1, 1, &payload)).await.unwrap();
     world.corruption(1, 1).await;
-    world.store.corruption.add(world.location(1, 1).await.segment, (ledger(1), EntryId::new(1)));
+    world.store.corruption.add(world.location(1, 1).await.file, (ledger(1), EntryId::new(1)));
     assert!(world.scrub(NOW_MS).verify_next().await.unwrap());
     assert_eq!(world.store.corrupt_entries().entries, [(ledger(1), EntryId::new(1))]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_segment_damages_all_its_entries_and_some_are_only_counted() {
-    let world = World::with_segments().await;
-    let segment = world.location(1, 0).await.segment;
-    world.disk.flip_bit(&segment.to_string(), 30, 1);
+async fn lost_journal_file_damages_all_its_entries_and_some_are_only_counted() {
+    let world = World::with_files().await;
+    let file = world.location(1, 0).await.file;
+    world.disk.flip_bit(&file.to_string(), 30, 1);
     world.verify(&mut world.scrub(NOW_MS)).await;
     let mut expected = 0;
     for ledger in [1, 2] {
         for id in 0..50 {
-            expected += u64::from(world.location(ledger, id).await.segment == segment);
+            expected += u64::from(world.location(ledger, id).await.file == file);
         }
     }
     let CorruptEntries { entries, unnamed } = world.store.corrupt_entries();
     assert_eq!(entries.len() as u64 + unnamed, expected);
-    let unreadable = world.all_segments().await.into_keys().nth(1).unwrap();
+    let unreadable = world.all_files().await.into_keys().nth(1).unwrap();
     world.disk.fail_reads(&unreadable.to_string(), true);
     world.verify(&mut world.scrub(NOW_MS)).await;
     let corrupt = world.store.corrupt_entries();
@@ -208,8 +208,8 @@ async fn lost_segment_damages_all_its_entries_and_some_are_only_counted() {
 
 #[tokio::test(start_paused = true)]
 async fn scrub_reads_the_disk_and_not_the_page_cache() {
-    let world = World::with_segments().await;
-    for number in world.all_segments().await.into_keys() {
+    let world = World::with_files().await;
+    for number in world.all_files().await.into_keys() {
         world.disk.corrupt_cache(&number.to_string(), 6000..6100);
     }
     world.verify(&mut world.scrub(NOW_MS)).await;
@@ -217,30 +217,30 @@ async fn scrub_reads_the_disk_and_not_the_page_cache() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn segment_that_is_dropped_while_it_is_read_is_not_reported() {
-    let world = World::with_segments().await;
-    let files = |world: &World| world.disk.list().unwrap();
-    let before = files(&world);
+async fn journal_file_that_is_dropped_while_it_is_read_is_not_reported() {
+    let world = World::with_files().await;
+    let names = |world: &World| world.disk.list().unwrap();
+    let before = names(&world);
     let mut scrub = world.scrub(NOW_MS);
     let scrubbing = tokio::spawn(async move { scrub.verify_next().await.map(|_| scrub) });
-    // At the configured rate it is in the middle of the first segment now.
+    // At the configured rate it is in the middle of the first journal file now.
     sleep(Duration::from_secs(3)).await;
     for id in [1, 2] {
         world.store.delete(ledger(id)).await.unwrap();
     }
     world.store.checkpoint().await.unwrap();
-    // These entries get the files of the dropped segments.
+    // These entries reuse the dropped journal files.
     for id in 0..100 {
         world.add(&writer(1), &entry(3, id, &"y".repeat(2000))).await.unwrap();
     }
-    assert!(!files(&world).contains(&before[1]), "{before:?} {:?}", files(&world));
+    assert!(!names(&world).contains(&before[1]), "{before:?} {:?}", names(&world));
     scrubbing.await.unwrap().unwrap();
     assert!(world.store.corruption.lock().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn damage_is_forgotten_when_its_segment_is_dropped() {
-    let world = World::with_segments().await;
+async fn damage_is_forgotten_when_its_journal_file_is_dropped() {
+    let world = World::with_files().await;
     world.corruption(1, 2).await;
     let mut scrub = world.scrub(NOW_MS);
     world.verify(&mut scrub).await;
@@ -255,7 +255,7 @@ async fn damage_is_forgotten_when_its_segment_is_dropped() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_journal_is_not_scrubbed() {
-    let world = World::with_segments().await;
+    let world = World::with_files().await;
     world.disk.fail_next_sync();
     world.add(&writer(1), &entry(7, 0, "a")).await.unwrap_err();
     let reads = world.disk.reads();
@@ -265,7 +265,7 @@ async fn failed_journal_is_not_scrubbed() {
 
 #[tokio::test(start_paused = true)]
 async fn damage_that_a_read_finds_is_reported_once() {
-    let world = World::with_segments().await;
+    let world = World::with_files().await;
     world.corruption(1, 20).await;
     for _ in 0..2 {
         assert!(matches!(world.read(1, 20).await, Err(Refusal::Corrupt(_))));

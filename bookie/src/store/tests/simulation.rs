@@ -43,7 +43,7 @@ struct Model {
 #[derive(Debug, Default)]
 struct Counts {
     acknowledged: usize,
-    compacted_segments: usize,
+    compacted_files: usize,
     waits_for_space: usize,
     rebuilt_indexes: usize,
     /// Acknowledged adds of writers while the index had an omission.
@@ -53,7 +53,7 @@ struct Counts {
 impl Counts {
     fn add(&mut self, other: &Self) {
         self.acknowledged += other.acknowledged;
-        self.compacted_segments += other.compacted_segments;
+        self.compacted_files += other.compacted_files;
         self.waits_for_space += other.waits_for_space;
         self.rebuilt_indexes += other.rebuilt_indexes;
         self.adds_despite_omission += other.adds_despite_omission;
@@ -73,12 +73,12 @@ impl Model {
             1 => return world.store.checkpoint().await.is_ok(),
             2..5 => {
                 let free = if random.bool() { FreeSpace::LOW } else { FreeSpace::PLENTY };
-                if compaction::end_growing_segment(&world.store, free).await.is_err() {
+                if compaction::end_growing_file(&world.store, free).await.is_err() {
                     return false;
                 }
                 let mut stuck = BTreeSet::new();
-                let freed = compaction::free_segment(&world.store, free, &mut stuck).await;
-                self.counts.compacted_segments += usize::from(freed == Ok(true));
+                let freed = compaction::free_file(&world.store, free, &mut stuck).await;
+                self.counts.compacted_files += usize::from(freed == Ok(true));
                 return freed.is_ok();
             }
             _ => {}
@@ -344,7 +344,7 @@ async fn fail_the_disk() {
         counts.add(&model.counts);
     }
     eprintln!("{counts:?}");
-    assert!(counts.acknowledged > 1000 && counts.compacted_segments > 20, "poor seeds");
+    assert!(counts.acknowledged > 1000 && counts.compacted_files > 20, "poor seeds");
     assert!(counts.waits_for_space > 0 && counts.rebuilt_indexes > 0, "poor seeds");
 }
 
@@ -383,16 +383,16 @@ async fn decay_the_journal() {
     assert!(decayed > 20 && corrupt > 10, "poor seeds");
 }
 
-/// Flips some bits of a segment that has ended. Returns whether there was one. In the last segment,
+/// Flips some bits of a journal file that has ended. Returns whether there was one. In the last file,
 /// decay of the last batch would look like a torn write.
 fn decay(disk: &MemoryDisk, random: &mut Rng) -> bool {
-    let mut segments = disk.list().unwrap();
-    segments.retain(|name| name.starts_with("log-"));
-    segments.pop();
-    let Some(segment) = random.choice(&segments) else { return false };
-    let bytes = usize::try_from(disk.open(segment).unwrap().len_bytes().unwrap()).unwrap();
+    let mut journal_files = disk.list().unwrap();
+    journal_files.retain(|name| name.starts_with("log-"));
+    journal_files.pop();
+    let Some(file) = random.choice(&journal_files) else { return false };
+    let bytes = usize::try_from(disk.open(file).unwrap().len_bytes().unwrap()).unwrap();
     (0..random.u8(1..4)).for_each(|_| {
-        disk.flip_bit(segment, random.usize(..bytes), random.u8(..8));
+        disk.flip_bit(file, random.usize(..bytes), random.u8(..8));
     });
     true
 }

@@ -1,6 +1,6 @@
 //! `inkfast doctor`: checks the data directories of a stopped bookie.
 //!
-//! Here a *segment* is a file of the journal, and a *record* is an item in it, such as an entry or a fence.
+//! A *record* is an item in a journal file, such as an entry or a fence.
 
 use std::fs;
 use std::io::{self, BufWriter, Write};
@@ -36,9 +36,9 @@ pub(crate) struct BookieArgs {
 
 #[derive(clap::Subcommand)]
 enum Task {
-    /// Lists the journal's records in order: segment, offset, kind, ledger, entry, payload bytes
+    /// Lists the journal's records in order: file, offset, kind, ledger, entry, payload bytes
     Records {
-        /// Lists only the records of this segment
+        /// Lists only the records of this journal file
         #[arg(long, value_name = "N")]
         segment: Option<u32>,
         /// Lists only the records of this ledger
@@ -73,7 +73,7 @@ impl DoctorCommand {
 
         let result = match task {
             None => examine(&dir, &output),
-            Some(Task::Records { segment, ledger }) => list_records(&dir, segment, ledger),
+            Some(Task::Records { segment: file, ledger }) => list_records(&dir, file, ledger),
             Some(Task::Dump { ledger, entry, out }) => {
                 dump(&dir, ledger, EntryId::new(entry), out.as_deref())
             }
@@ -116,17 +116,17 @@ fn examine(dirs: &[PathBuf], output: &Output) -> Result<(), CommandError> {
     Err(CommandError::Failed(message.to_owned()))
 }
 
-/// Prints a line for each of the journal's records. `segment` and `ledger` are filters, if given.
+/// Prints a line for each of the journal's records. `file` and `ledger` are filters, if given.
 fn list_records(
     dirs: &[PathBuf],
-    segment: Option<u32>,
+    file: Option<u32>,
     ledger: Option<LedgerId>,
 ) -> Result<(), CommandError> {
     let mut stdout = BufWriter::new(io::stdout().lock());
     for dir in dirs {
         // The callback cannot return an error, so it stores the error here and ends the scan.
         let mut write_result = Ok(());
-        doctor::records(dir, segment, ledger, &mut |record| {
+        doctor::records(dir, file, ledger, &mut |record| {
             write_result = writeln!(stdout, "{}", record_line(&record));
             if write_result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
@@ -135,7 +135,7 @@ fn list_records(
     Ok(stdout.flush()?)
 }
 
-fn record_line(ListedRecord { segment, offset, bytes, content }: &ListedRecord) -> String {
+fn record_line(ListedRecord { file, offset, bytes, content }: &ListedRecord) -> String {
     let record = match content {
         RecordContent::Entry(ledger, entry) => format!("entry      {ledger:>8} {entry:>10}"),
         RecordContent::Fence(ledger) => format!("fence      {ledger:>8}          -"),
@@ -145,7 +145,7 @@ fn record_line(ListedRecord { segment, offset, bytes, content }: &ListedRecord) 
         RecordContent::Unknown(kind) => format!("unknown {kind:>3}       -          -"),
         RecordContent::Corruption => "DAMAGE            -          -".to_owned(),
     };
-    format!("{segment} {offset:>10}  {record} {bytes:>10}")
+    format!("{file} {offset:>10}  {record} {bytes:>10}")
 }
 
 /// Writes an entry's payload to `out_file` or to standard output, from the first directory that has the entry.

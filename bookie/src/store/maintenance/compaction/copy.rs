@@ -1,4 +1,4 @@
-//! Copies the live records of one segment to the end of the journal.
+//! Copies the live records of one journal file to the end of the journal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -10,8 +10,8 @@ use inkfast_protocol::{EntryId, LedgerId, Refusal, Run};
 use smallvec::SmallVec;
 use tokio::time::{Instant, sleep_until};
 
-use crate::index::{Index, IndexError, SegmentInfo};
-use crate::journal::{self, ReadError, RecordLocation, ScanItem, SegmentNumber};
+use crate::index::{Index, IndexError, JournalFileInfo};
+use crate::journal::{self, JournalFileNumber, ReadError, RecordLocation, ScanItem};
 use crate::record;
 use crate::store::Store;
 
@@ -27,14 +27,15 @@ const COPY_BYTES: u64 = 1 << 20;
 /// The most records, or ledgers, that are copied by one command.
 const COPIES_MAX: usize = 1024;
 
-/// Copies the live records of a segment. Unless it is urgent, the scan for them yields to writers.
+/// Copies the live records of a journal file. Unless it is urgent, the scan for them yields to writers.
 pub(super) async fn run(
     store: &Store,
-    segment: SegmentNumber,
-    info: SegmentInfo,
+    file: JournalFileNumber,
+    info: JournalFileInfo,
     is_urgent: bool,
 ) -> Result<(), Refusal> {
-    // The offset is `None` at the end of the segment. We alternate between scanning and copying, to bound the memory.
+    // The offset is `None` at the end of the journal file. We alternate between scanning and copying, to bound the
+    // memory.
     let mut next_offset = Some(0);
     while next_offset.is_some() {
         let mut live = LiveRecords::default();
@@ -42,7 +43,7 @@ pub(super) async fn run(
             && live.count < SORTED_MAX
         {
             let offsets = offset..info.bytes;
-            (live, next_offset) = scan_part(store, segment, offsets, live, is_urgent).await?;
+            (live, next_offset) = scan_part(store, file, offsets, live, is_urgent).await?;
         }
 
         // We sort the records, so that the copies of a ledger's entries are adjacent in the journal.
@@ -55,7 +56,7 @@ pub(super) async fn run(
         // A ledger's state consists of its writer, its fence and its tombstone.
         let ledgers_with_state: Vec<_> = live.states.into_iter().collect();
         for ledgers in ledgers_with_state.chunks(COPIES_MAX) {
-            store.copy_state(ledgers.to_vec(), segment).await?;
+            store.copy_state(ledgers.to_vec(), file).await?;
         }
     }
     Ok(())
@@ -69,7 +70,7 @@ struct LiveEntries {
     record: RecordLocation,
 }
 
-/// The live records in a part of a segment.
+/// The live records in a part of a journal file.
 #[derive(Default)]
 struct LiveRecords {
     entries: Vec<LiveEntries>,
@@ -85,7 +86,7 @@ struct LiveRecords {
 /// `None` at the end. Fails if a record cannot be decoded.
 async fn scan_part(
     store: &Store,
-    segment: SegmentNumber,
+    file: JournalFileNumber,
     offsets: Range<u32>,
     mut live: LiveRecords,
     is_urgent: bool,
@@ -101,7 +102,7 @@ async fn scan_part(
                 candidates.push(entries);
             }
         };
-        let next_offset = reader.scan(segment, offsets, step_bytes, &mut visit);
+        let next_offset = reader.scan(file, offsets, step_bytes, &mut visit);
         (live, candidates, next_offset)
     };
     let (mut live, candidates, next_offset) = store.executor.run(scan).await;
@@ -142,7 +143,7 @@ async fn copy_some<'a>(
     let reads = store.reader.read_many(batch.iter().map(|live| live.record).collect(), 0).await;
     let mut copies = BTreeMap::<LedgerId, Vec<Run>>::new();
     for (live, read) in batch.iter().zip(reads) {
-        // An unreadable record stays where it is, and keeps its segment from being dropped.
+        // An unreadable record stays where it is, and keeps its journal file from being dropped.
         let Some(run) = readable(read) else { continue };
         let ledger_copies = copies.entry(live.ledger).or_default();
         let is_all_live = live.ids.len() == usize::from(run.count());
@@ -159,7 +160,7 @@ async fn copy_some<'a>(
     Ok(rest)
 }
 
-/// Returns the entries of a record that could be read. One that could not stays in its segment, which
+/// Returns the entries of a record that could be read. One that could not stays in its journal file, which
 /// is kept for it: its entries must not become absent.
 fn readable(read: Result<BytesMut, ReadError>) -> Option<Run> {
     let read = read.map_err(|error| error.to_string());
@@ -180,7 +181,7 @@ impl LiveRecords {
             Ok((ledger, Record::Writer { .. } | Record::Fence | Record::Tombstone)) => {
                 self.states.insert(ledger);
             }
-            // The journal's own record of a dropped segment belongs to no ledger.
+            // The journal's own record of a dropped file belongs to no ledger.
             Err(_) if kind == journal::KIND_DROPPED => {}
             Err(why) => self.undecodable = Some(why),
         }

@@ -139,7 +139,7 @@ async fn each_entry_of_a_request_is_verified() {
     add_all(&world, &writer(1), &entries, 9).await;
     let world = restart_slow(world).await;
     let corrupt = world.location(7, 3).await;
-    world.disk.flip_bit(&corrupt.segment.to_string(), corrupt.offset as usize + 60, 0);
+    world.disk.flip_bit(&corrupt.file.to_string(), corrupt.offset as usize + 60, 0);
     entries[6] = entry(7, 6, &"y".repeat(128));
     for (source, expected) in [(writer(1), &[3, 6][..]), (recovery(), &[6]), (writer(1), &[6])] {
         let mut outcomes = world.start_adds(&source, entries.clone()).await;

@@ -1,13 +1,13 @@
 //! The report on a bookie's directories, as JSON and as text.
 //!
-//! The JSON output calls a journal a `log`. A *segment* is a file of the journal, and a *torn tail* is an incomplete
-//! write at its end.
+//! The JSON output calls a journal a `log`, and its files `segments`. A *torn tail* is an incomplete write at the
+//! end of the journal.
 
 use std::fmt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use inkfast_bookie::doctor::{IndexReport, Problem, Report, SegmentReport};
+use inkfast_bookie::doctor::{IndexReport, JournalFileReport, Problem, Report};
 use inkfast_bookie::journal::JournalPosition;
 use serde::Serialize;
 
@@ -28,7 +28,7 @@ struct DirectoryView {
     name: String,
     log: String,
     other_logs: Vec<String>,
-    segments: Vec<SegmentView>,
+    segments: Vec<JournalFileView>,
     spares: usize,
     entries: u64,
     unindexed_records: u64,
@@ -40,12 +40,12 @@ struct DirectoryView {
 }
 
 #[derive(Serialize)]
-struct SegmentView {
+struct JournalFileView {
     file: String,
     bytes: u32,
     /// Null if the index has no such number.
     live_bytes: Option<u32>,
-    /// Null if the segment was never verified.
+    /// Null if the file was never verified.
     verified_at_ms: Option<u64>,
     whole: bool,
 }
@@ -71,12 +71,12 @@ impl ReportView {
 
 impl DirectoryView {
     fn new(dir: &Path, report: &Report) -> Self {
-        let segment_view = |(number, segment): (_, &SegmentReport)| SegmentView {
+        let file_view = |(number, file): (_, &JournalFileReport)| JournalFileView {
             file: format!("{number}"),
-            bytes: segment.bytes,
-            live_bytes: segment.live_bytes,
-            verified_at_ms: segment.verified_at_ms,
-            whole: segment.is_whole,
+            bytes: file.bytes,
+            live_bytes: file.live_bytes,
+            verified_at_ms: file.verified_at_ms,
+            whole: file.is_whole,
         };
         Self {
             dir: dir.display().to_string(),
@@ -85,20 +85,20 @@ impl DirectoryView {
             name: report.name.clone(),
             log: report.journal.to_string(),
             other_logs: report.other_journals.iter().map(ToString::to_string).collect(),
-            segments: report.segments.iter().map(segment_view).collect(),
+            segments: report.journal_files.iter().map(file_view).collect(),
             spares: report.spares,
             entries: report.entries,
             unindexed_records: report.unindexed,
             index: match &report.index {
                 IndexReport::Sound(None) => "sound, new".to_owned(),
-                IndexReport::Sound(Some(JournalPosition { segment, offset, .. })) => {
-                    format!("sound, up to {segment} at offset {offset}")
+                IndexReport::Sound(Some(JournalPosition { file, offset, .. })) => {
+                    format!("sound, up to {file} at offset {offset}")
                 }
                 IndexReport::Missing => "missing".to_owned(),
                 IndexReport::Corrupt(_) => "unreadable".to_owned(),
             },
             torn_tail: report.torn_tail.map(|tail| {
-                format!("{} bytes of {} from offset {} on", tail.bytes, tail.segment, tail.offset)
+                format!("{} bytes of {} from offset {} on", tail.bytes, tail.file, tail.offset)
             }),
             problems: report.problems.iter().map(ProblemView::new).collect(),
         }
@@ -136,9 +136,13 @@ impl fmt::Display for DirectoryView {
             writeln!(f, "other      {other_journal}, in another directory of the bookie")?;
         }
 
-        writeln!(f, "  {:<20}  {:>10}  {:>10}  {:<16}", "SEGMENT", "BYTES", "LIVE", "VERIFIED")?;
-        for segment in &self.segments {
-            writeln!(f, "{segment}")?;
+        writeln!(
+            f,
+            "  {:<20}  {:>10}  {:>10}  {:<16}",
+            "JOURNAL FILE", "BYTES", "LIVE", "VERIFIED"
+        )?;
+        for file in &self.segments {
+            writeln!(f, "{file}")?;
         }
 
         writeln!(f, "spares     {spares}")?;
@@ -158,7 +162,7 @@ impl fmt::Display for DirectoryView {
     }
 }
 
-impl fmt::Display for SegmentView {
+impl fmt::Display for JournalFileView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let live = or_dash(self.live_bytes);
         let verified = self.verified_at_ms.map_or_else(|| "never".to_owned(), time_since);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use inkfast_bookie::journal::{
-    self, Append, Appender, Completions, JournalSettings, SEGMENT_BYTES_MAX,
+    self, Append, Appender, Completions, JOURNAL_FILE_BYTES_MAX, JournalSettings,
 };
 use inkfast_disk::{Disk, Executor, OsDisk};
 use serde::Serialize;
@@ -51,7 +51,7 @@ async fn measure_in(
     let journal_disk = Arc::clone(&disk);
     let opening = Executor::Threads.run(move || {
         let settings =
-            JournalSettings { journal: Uuid::new_v4(), segment_bytes_max: SEGMENT_BYTES_MAX };
+            JournalSettings { journal: Uuid::new_v4(), file_bytes_max: JOURNAL_FILE_BYTES_MAX };
         journal::create(&*journal_disk, settings.journal)?;
         // A new journal has no records to replay, so it needs no start position, and the visitor does nothing.
         journal::open(journal_disk, settings, None, &mut |_, _, _| Ok(()))
