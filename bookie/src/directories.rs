@@ -2,6 +2,10 @@
 //!
 //! All records of a ledger are in one directory, so that directory alone can serve the ledger.
 //! `assignment` finds or chooses it.
+//!
+//! A store's *omission* is the part of its journal that its index lacks, during a rebuild or because that part is
+//! corrupt. A directory that was replaced or rolled back is in *limbo* until it is refilled: it may have lost records,
+//! so it reports no entry of an earlier ledger as absent. A *refusal* is the error of any request.
 
 use std::convert::Infallible;
 use std::io;

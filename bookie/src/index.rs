@@ -9,6 +9,9 @@
 //! file has a checksum for each page (`pages`), so that any changed bit is an error and never looks
 //! like a missing entry. After [`IndexError::Corrupt`] the file has to be removed and rebuilt.
 //!
+//! The index's *omission* is the part of the journal that it lacks, during a rebuild or because that part is corrupt.
+//! A *run* is one or more consecutive entries of a ledger that are stored as one record, and so have one location.
+//!
 //! All calls block, and so does dropping the last handle.
 //!
 //! Not here: the changes since the last checkpoint, and the rebuild from the journal.

@@ -5,9 +5,16 @@
 //! for a client. Reads mostly bypass it: the task returns the location of an entry, and the caller
 //! reads the journal.
 //!
-//! A ledger's *gate* is the state machine that decides on its adds, fences and deletion.
-//!
-//! The index's *omission* is the part of the journal that it lacks, during a rebuild or because that part is corrupt.
+//! # Terms
+//! * A ledger's *gate* is the state machine that decides on its adds, fences and deletion.
+//! * The index's *omission* is the part of the journal that it lacks, during a rebuild or because that part is corrupt.
+//! * A *run* is one or more consecutive entries of a ledger that have one checksum and are stored as one record.
+//! * An add stream's *share* is its quota: how much it may have in flight in the store.
+//! * A *holding* is a summary of what the store has of one ledger.
+//! * A ledger is in *limbo* while the store may have lost records of it, because the directory was replaced or rolled
+//!   back.
+//! * A *refusal* is the error of any request, including one that failed on the disk.
+//! * A *turn* of the executor is one blocking job. Long work is split into turns, so that other jobs run in between.
 
 use std::future::pending;
 use std::sync::Arc;

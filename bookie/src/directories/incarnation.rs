@@ -19,6 +19,8 @@
 //! is the same file that a process wrote since the last boot, that process has exited. A copy has a different
 //! inode or device, and another machine has a different boot id. Without a boot id, as on macOS, the rest is
 //! omitted, and a bookie that restarts after a crash waits for its old lease to expire.
+//!
+//! The boot id, the device and the inode together are the file's *place*.
 
 use std::io;
 

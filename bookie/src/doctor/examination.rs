@@ -7,6 +7,7 @@
 //!
 //! A *record* is an item in a journal file: entries, a fence, a writer or a tombstone.
 //! The index covers the journal up to the position `indexed`. A start replays the records from there on.
+//! Its *omission* is the part before that position that it lacks, during a rebuild or because that part is corrupt.
 
 use std::collections::BTreeMap;
 use std::mem;

@@ -1,4 +1,6 @@
 //! The location of an entry in the journal.
+//!
+//! A *run* is one or more consecutive entries in one record. Its location is *packed* if it has several entries.
 
 use inkfast_protocol::{EntryId, Run};
 

@@ -1,4 +1,4 @@
-//! The records that are missing from the index although they precede its journal position.
+//! The index's *omission*: the records that are missing from it although they precede its journal position.
 
 use std::fmt;
 

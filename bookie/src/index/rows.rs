@@ -18,6 +18,7 @@ use crate::proto::{LedgerRow, PositionRow, SegmentRow};
 
 /// The table of single values: the position, and the omission if there is one.
 pub(super) const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
+/// The key of the position's row. *Mark* is the stored name of the position.
 const META_POSITION: &str = "mark";
 pub(super) const JOURNAL_FILES: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("segments");
 pub(super) const LEDGERS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("ledgers");

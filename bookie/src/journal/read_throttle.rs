@@ -1,7 +1,7 @@
 //! Admits reads to the disk: those of clients, repairs, compaction and the scrub.
 //!
 //! A read first waits for a thread. It then waits until the reads at the disk are below the [`ReadLimit`], which follows
-//! the journal's write latency.
+//! the journal's write latency. Reads are admitted in order: the read that is next has the *turn*.
 //!
 //! Threads help only while accesses wait. If the page cache serves them, there are fewer short reads with more
 //! accesses each, because many busy threads would take the processors from the writers.

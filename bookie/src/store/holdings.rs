@@ -1,4 +1,6 @@
 //! Lists the ledgers of a store, to rebuild a lost metastore.
+//!
+//! A *holding* is a summary of what the store has of one ledger.
 
 use inkfast_protocol::messages::{FragmentDescriptor, Holding, SAMPLE_MAX};
 use inkfast_protocol::{EntryId, LedgerId, Refusal};

@@ -1,6 +1,7 @@
 //! Compares the entries that a store should have with those in its index.
 //!
-//! A *span* is a bookie's share of one fragment. Its *prefix* is the part that earlier comparisons have found complete.
+//! A *span* is the entries of one fragment that belong to one *place*, which is a bookie's index in the ensemble. Its
+//! *prefix* is the part that earlier comparisons have found complete.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The ledgers of which a store may have lost records, because its directory was replaced or rolled back.
+//! A store's *limbo*: the ledgers of which it may have lost records, because its directory was replaced or rolled back.
 
 use std::collections::BTreeSet;
 

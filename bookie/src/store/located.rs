@@ -1,4 +1,6 @@
 //! Entries with their locations, and the search for those of a range.
+//!
+//! A *run* is one or more consecutive entries in one record. A `LocatedRun` is the part of it that a read needs.
 
 use inkfast_protocol::{ENTRY_HEADER_BYTES, EntryId, Refusal, Stripes};
 

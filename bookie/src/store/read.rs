@@ -1,4 +1,6 @@
 //! Reads located entries, without the store's task.
+//!
+//! A *run* is one or more consecutive entries of a ledger that have one checksum and are stored as one record.
 
 use std::iter;
 

@@ -1,4 +1,4 @@
-//! Limits what one add stream has in flight in a store.
+//! Limits what one add stream has in flight in a store. That quota is the stream's *share*.
 //!
 //! The journal writes in arrival order, which keeps fences in order with adds. So a small append waits for all that the
 //! other streams have in flight, and their shares bound its delay.

@@ -1,4 +1,5 @@
-//! Sizes the shares of add streams by the measured speed of the disk.
+//! Sizes the shares of add streams by the measured speed of the disk. A *share* is how much one stream may have in
+//! flight.
 //!
 //! A batch takes a fixed *latency*, and a *transfer time* in proportion to its size. A stream that fills its share has
 //! it written in two batches, and so pays the latency twice. Suppose that a disk has 1 ms and 125 MB/s. A share of 2 MB

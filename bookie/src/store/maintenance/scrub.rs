@@ -3,6 +3,8 @@
 //!
 //! It bypasses the page cache, and includes the journal file that is being written. The error about a corrupt file
 //! repeats after each start, until the file is compacted or deleted.
+//!
+//! A journal file is *due* when its next verification should begin.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
