@@ -14,10 +14,9 @@ use crate::error::{CommandError, ignore_closed_output};
 pub(crate) use bench::stage_layer;
 
 mod access;
-mod advice;
 mod archive;
 mod bench;
-pub(crate) mod bookie;
+mod bookie;
 mod can_stop;
 mod certs;
 mod checkup;
@@ -25,13 +24,13 @@ mod demo;
 mod doctor;
 mod hosts;
 mod key_values;
-pub(crate) mod ledger;
-pub(crate) mod log;
+mod ledger;
+mod log;
 mod manual;
-pub(crate) mod metastore;
-pub(crate) mod records;
+mod metastore;
+mod records;
 mod start;
-pub(crate) mod status;
+mod status;
 
 /// Inkfast: a replicated store of ledgers and logs
 ///

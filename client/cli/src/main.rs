@@ -17,6 +17,9 @@
 //! * `bench` measures appends, reads, the metastore, or the machine itself.
 //! * `completions` and `man` generate shell completions and man pages.
 //!
+//! The daemons among these commands run the [`http`] server, whose console shows the samples of the [`monitor`]. The
+//! commands and the console print the same [`views`].
+//!
 //! # Output
 //! Standard output contains only data. An error is one line on standard error with the next step
 //! ([`CommandError`](error::CommandError)). The exit status is 0 for success, 1 for a failure, and 2 for
@@ -44,6 +47,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use commands::{Arguments, LogFormat, stage_layer};
 use error::CommandError;
 
+mod advice;
 mod allocator;
 mod commands;
 mod config;
@@ -56,6 +60,7 @@ mod output;
 mod threads;
 mod times;
 mod tips;
+mod views;
 
 /// The default log levels of servers. `openraft::raft` also returns its errors to the metastore, which reports those
 /// that matter: the others are part of every election and of every shutdown.

@@ -11,7 +11,7 @@ use inkfast_archive::internal::{Contents, Lineage, PATIENCE, folder_id, has_id};
 use serde::Serialize;
 use tokio::time::sleep;
 
-use crate::commands::advice::for_advice;
+use crate::advice::for_advice;
 use crate::error::{CommandError, ignore_closed_output};
 use crate::output::{Output, Progress, note};
 

@@ -17,19 +17,18 @@ use super::hosts::Address;
 use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::output::{Output, print_line, to_ms};
+use crate::views::bookie::BookiesView;
 use checks::{Force, check_read_only};
 use details::BookieDetails;
 use drain::{decommission, drain, give_up, stop_drain};
 use impact::ImpactView;
 use rebalance::RebalanceArgs;
-use view::BookiesView;
 
 mod checks;
 mod details;
 mod drain;
 mod impact;
 mod rebalance;
-pub(crate) mod view;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum BookieCommand {

@@ -6,20 +6,19 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use inkfast::{Client, EntryId, LedgerId, LedgerReader};
 
-use super::key_values::KeyValuesView;
-use super::records::{check_range, ledger_recovery_advice, next_or_flush};
+use super::records::{check_range, next_or_flush};
 use crate::config::User;
 use crate::error::{CommandError, ignore_closed_output};
 use crate::input::confirm;
 use crate::output::{Output, note, print_line};
-use view::LedgerView;
+use crate::views::key_values::KeyValuesView;
+use crate::views::ledger::{LedgerView, ledger_recovery_advice};
 
 mod list;
 mod loss;
 mod recover;
 mod recover_many;
 mod scan;
-pub(crate) mod view;
 mod write;
 
 #[derive(clap::Subcommand)]

@@ -13,29 +13,25 @@ use inkfast_text::shell::CommandLine;
 use tokio::time::timeout;
 
 use super::archive::ArchiveOption;
-use super::records::{FormatArgs, Printer, check_range, log_recovery_advice};
-use crate::commands::advice::for_advice;
+use super::records::{FormatArgs, Printer, check_range};
+use crate::advice::for_advice;
 use crate::error::CommandError;
 use crate::input::confirm;
 use crate::output::{Format, Output, exact_date, note, print_line, records, say_if_long};
 use crate::times::Since;
+use crate::views::log::{LogOrder, LogView, all_logs, figure, log_recovery_advice, log_table};
+use crate::views::takeovers::TakeoversView;
 use cursors::archived_before;
 use selection::Filter;
-use takeovers::TakeoversView;
-use view::{LogOrder, LogView, all_logs, log_table};
 
-pub(crate) mod cursors;
+mod cursors;
 pub(crate) mod options;
-pub(crate) mod order;
-pub(crate) mod policy;
 pub(crate) mod properties;
 mod restored_times;
 mod retain;
 mod selection;
 mod stats;
-pub(crate) mod takeovers;
 mod trim;
-pub(crate) mod view;
 mod write;
 
 /// How long `delete` waits for the end of a log, which it prints before the prompt.
@@ -440,7 +436,7 @@ async fn delete(client: &Client, name: &str, yes: bool) -> Result<(), CommandErr
             if unarchived == Some(0) {
                 size += ", all archived";
             } else {
-                size += &format!(", of which {} are not archived", view::figure(unarchived));
+                size += &format!(", of which {} are not archived", figure(unarchived));
             }
             let identity = log.identity(metadata.id)?;
             if archived_end > 0 {

@@ -13,14 +13,13 @@ use super::reject_config;
 use crate::config::{self, User};
 use crate::error::{CommandError, ignore_closed_output};
 use crate::output::{Format, Output, print_line};
-pub(crate) use view::StatusView;
+use crate::views::metastore::{StatusView, member_at};
 
 pub(super) mod backup;
 mod inspect;
 mod restore;
 pub(super) mod sources;
 mod unreadable;
-mod view;
 
 /// How often a transfer of the leadership is tried.
 const TRANSFER_ATTEMPTS: usize = 3;
@@ -233,7 +232,7 @@ async fn resolve_member(store: &RemoteMetastore, member: &str) -> Result<Uuid, C
     check_address(member).map_err(|_| {
         CommandError::Usage(format!("{member:?} is neither a member id nor an address host:port"))
     })?;
-    view::member_at(&Members::read(store).await?, member).map_err(CommandError::Failed)
+    member_at(&Members::read(store).await?, member).map_err(CommandError::Failed)
 }
 
 fn request_error(error: Error) -> CommandError {

@@ -2,14 +2,12 @@
 
 use std::io::{self, BufWriter, StdoutLock, Write};
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::{FutureExt, Stream, StreamExt};
 use inkfast::{Log, LogInfo, Record, Records};
-use inkfast_text::shell::CommandLine;
-use serde::Serialize;
 
 use crate::error::CommandError;
 use crate::output::{note, to_unix_ms};
+use crate::views::record::RecordView;
 
 /// The capacity of a pipe.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -32,41 +30,6 @@ pub(crate) struct FormatArgs {
 pub(crate) struct Printer {
     output: BufWriter<StdoutLock<'static>>,
     format: FormatArgs,
-}
-
-/// A record as JSON. The field names are part of the output.
-#[derive(Serialize)]
-pub(crate) struct RecordView<'a> {
-    position: u64,
-    epoch: u64,
-    time_ms: u64,
-    /// The index of a command in its record.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    index: Option<usize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    text: Option<&'a str>,
-    /// In place of `text`, if the record is not UTF-8.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    base64: Option<String>,
-}
-
-impl<'a> RecordView<'a> {
-    pub(crate) fn new(record: &'a Record) -> Self {
-        Self::of(record, None, &record.bytes)
-    }
-
-    /// Describes `bytes`, which are the whole record, or else the command with the number `index` in a batch record.
-    fn of(record: &Record, index: Option<usize>, bytes: &'a [u8]) -> Self {
-        let text = std::str::from_utf8(bytes).ok();
-        Self {
-            position: record.position,
-            epoch: record.epoch,
-            time_ms: to_unix_ms(record.time),
-            index,
-            text,
-            base64: text.is_none().then(|| BASE64_STANDARD.encode(bytes)),
-        }
-    }
 }
 
 impl Printer {
@@ -161,18 +124,6 @@ pub(super) async fn next_or_flush<T>(
     }
     output.flush()?;
     Ok(items.next().await)
-}
-
-/// Says how to get the last entries of a ledger whose end is in doubt.
-pub(crate) fn ledger_recovery_advice(ledger: u64) -> String {
-    let command = CommandLine::new("ledger recover").arg(ledger);
-    format!("if the writer has crashed, `{command}` recovers them")
-}
-
-/// Says how to get the last records of a log whose end is in doubt.
-pub(crate) fn log_recovery_advice(log: &str) -> String {
-    let command = CommandLine::new("log roll").arg(log);
-    format!("if the writer has crashed, the next takeover or `{command}` recovers them")
 }
 
 /// Rejects a first position after the last one.

@@ -11,10 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::checkup::{Checkup, Wait, fail_with};
 use crate::error::CommandError;
 use crate::output::{Output, note, write_line};
-
-pub(crate) use view::ClusterView;
-
-mod view;
+use crate::views::cluster::ClusterView;
 
 /// How often `--watch` prints the status.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);

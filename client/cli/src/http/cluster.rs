@@ -12,11 +12,11 @@ use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::console::{Parameters, Query, QueryError};
-use crate::commands::status::ClusterView;
 use crate::config::endpoint_of;
 use crate::deadline::{timed_out, within};
 use crate::error::CommandError;
 use crate::monitor::{Monitor, Sampling};
+use crate::views::cluster::ClusterView;
 
 /// How often a daemon that is ready is checked again.
 const READY_INTERVAL: Duration = Duration::from_secs(2);

@@ -7,7 +7,7 @@ use inkfast_control::health::{Health, Member};
 use inkfast_control::survey::Survey;
 use serde::Serialize;
 
-use crate::commands::bookie::view::BookieView;
+use crate::views::bookie::BookieView;
 
 /// How many events are kept.
 const EVENTS_MAX: usize = 50;

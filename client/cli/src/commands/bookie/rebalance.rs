@@ -17,7 +17,7 @@ use tokio::signal::ctrl_c;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::commands::advice::for_advice;
+use crate::advice::for_advice;
 use crate::error::CommandError;
 use crate::output::{Output, Progress, note, print_line};
 

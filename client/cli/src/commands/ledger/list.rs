@@ -10,11 +10,11 @@ use inkfast_control::topology::Topology;
 use inkfast_control::writers::Writer;
 
 use super::scan::{Scan, denial};
-use super::view::{LedgerView, ROW_HEAD, WriterView};
 use crate::commands::bookie;
-use crate::commands::key_values::KeyValuesView;
 use crate::error::CommandError;
 use crate::output::{Format, Output, escaped, note};
+use crate::views::key_values::KeyValuesView;
+use crate::views::ledger::{LedgerView, ROW_HEAD, WriterView};
 
 /// The ledgers that `list` prints.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

@@ -7,10 +7,10 @@ use inkfast_control::writers::{Writer, WriterQuery};
 
 use super::loss;
 use super::recover_many::{RecoverMany, Selection};
-use super::view::LedgerView;
-use crate::commands::advice::for_advice;
+use crate::advice::for_advice;
 use crate::error::CommandError;
 use crate::output::{Format, Output, note, print_line, say_if_long};
+use crate::views::ledger::LedgerView;
 
 /// How long a bookie that does not respond delays a recovery, for the sake of a warning.
 const WRITER_TIMEOUT: Duration = Duration::from_millis(500);

@@ -12,9 +12,9 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use super::scan::{Scan, denial};
-use super::view::LedgerView;
 use crate::error::CommandError;
 use crate::output::{Format, Output, Progress, note, print_line};
+use crate::views::ledger::LedgerView;
 
 /// How many ledgers are recovered at once.
 const RECOVERIES_MAX: usize = 32;

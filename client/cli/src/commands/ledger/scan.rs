@@ -10,7 +10,7 @@ use inkfast_catalog::access::{Right, Subject};
 use inkfast_control::permissions::Permissions;
 use inkfast_control::writers::{Writer, WriterQuery};
 
-use crate::commands::advice::{LOOKUP_TIMEOUT, for_advice};
+use crate::advice::{LOOKUP_TIMEOUT, for_advice};
 use crate::output::note;
 
 /// How many ledgers the bookies are asked about at once.

@@ -10,7 +10,7 @@ use inkfast::{Bytes, Client, EntryId, LedgerWriter};
 use inkfast_protocol::metadata::{check_custom_key, check_custom_size};
 use inkfast_text::shell::CommandLine;
 
-use crate::commands::advice::for_advice;
+use crate::advice::for_advice;
 use crate::commands::key_values::parse_key_value;
 use crate::commands::{ReplicationArgs, check_text};
 use crate::error::CommandError;

@@ -2,8 +2,9 @@
 
 use inkfast::{Error, Log};
 
-use crate::commands::key_values::{KeyValuesView, parse_key_value};
+use crate::commands::key_values::parse_key_value;
 use crate::output::note;
+use crate::views::key_values::KeyValuesView;
 
 /// The label of a printed property.
 pub(crate) const PROPERTY_LABEL: &str = "property       ";

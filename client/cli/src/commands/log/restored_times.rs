@@ -11,7 +11,7 @@ use inkfast_archive::internal::Lineage;
 use inkfast_protocol::log::GAP;
 use tokio::time::timeout;
 
-use crate::commands::advice::LOOKUP_TIMEOUT;
+use crate::advice::LOOKUP_TIMEOUT;
 use crate::commands::archive::ArchiveOption;
 use crate::error::CommandError;
 use crate::output::note;

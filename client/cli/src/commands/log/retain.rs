@@ -12,12 +12,12 @@ use inkfast_disk::parse_bytes;
 use inkfast_text::shell::CommandLine;
 use serde::Serialize;
 
-use super::policy::{PolicyView, duration, size};
 use super::selection::{Batch, Selection};
-use crate::commands::advice::for_advice;
+use crate::advice::for_advice;
 use crate::error::CommandError;
 use crate::input::confirm;
 use crate::output::{Output, counted, note};
+use crate::views::policy::{PolicyView, duration, size};
 
 #[derive(clap::Args)]
 pub(crate) struct RetainArgs {

@@ -14,12 +14,12 @@ use inkfast_control::survey::{Census, LogStats, Survey};
 use serde::Serialize;
 use tokio::time::sleep_until;
 
-use super::order::StatsOrder;
 use super::selection::Filter;
-use super::view::figure;
 use crate::config::{self, User};
 use crate::error::CommandError;
 use crate::output::{Output, counted, note, table};
+use crate::views::log::figure;
+use crate::views::stats_order::StatsOrder;
 
 #[derive(clap::Args)]
 pub(crate) struct StatsArgs {

@@ -9,7 +9,7 @@ use inkfast_catalog::cursors::{ANY_ARCHIVE, is_archive_cursor};
 use inkfast_protocol::log::{LogMetadata, Positions};
 
 use super::cursors::archived_before;
-use crate::commands::advice::for_advice;
+use crate::advice::for_advice;
 use crate::error::CommandError;
 use crate::output::{exact_date, note, print_line};
 use crate::times::{check_past, note_time, parse_time, time_in_digits};

@@ -9,7 +9,7 @@ use inkfast_catalog::access::Right;
 use tokio::sync::mpsc;
 
 use super::options::OptionChanges;
-use crate::commands::advice::for_advice;
+use crate::advice::for_advice;
 use crate::error::CommandError;
 use crate::input::{append_stdin, check_chunk_bytes, parse_size};
 use crate::output::{note, print_line, records_at, say_if_long};

@@ -12,12 +12,12 @@ use serde::Serialize;
 
 use super::sources::{Backup, Sources, best_of};
 use super::unreadable::check_superseded;
-use crate::commands::key_values::KeyValuesView;
-use crate::commands::log::options::OptionsView;
-use crate::commands::log::policy::PolicyView;
 use crate::commands::log::properties::PROPERTY_LABEL;
 use crate::error::CommandError;
 use crate::output::{Output, date, escaped};
+use crate::views::key_values::KeyValuesView;
+use crate::views::log_options::OptionsView;
+use crate::views::policy::PolicyView;
 
 /// The contents of a backup. The field names are part of the JSON output.
 #[derive(Serialize)]

@@ -8,9 +8,9 @@ use serde::Serialize;
 use tokio::task::spawn_blocking;
 
 use super::{Json, PAGE, Parameters, QueryError, invalid, json, survey};
-use crate::commands::ledger::view::{LedgerView, WriterView};
-use crate::commands::log::view::END_TIMEOUT;
 use crate::monitor::Monitor;
+use crate::views::ledger::{LedgerView, WriterView};
+use crate::views::log::END_TIMEOUT;
 
 #[derive(Serialize)]
 struct LedgersView<'a> {

@@ -11,15 +11,15 @@ use tokio::task::spawn_blocking;
 
 use super::ledgers::missing_on;
 use super::{Json, PAGE, Parameters, QueryError, invalid, json, survey};
-use crate::commands::ledger::view::LedgerView;
-use crate::commands::log::cursors::CursorsView;
-use crate::commands::log::options::OptionsView;
-use crate::commands::log::order::StatsOrder;
-use crate::commands::log::takeovers::TakeoversView;
-use crate::commands::log::view::{END_TIMEOUT, LogView, read_logs};
-use crate::commands::records::RecordView;
 use crate::monitor::Monitor;
 use crate::output::to_unix_ms;
+use crate::views::cursors::CursorsView;
+use crate::views::ledger::LedgerView;
+use crate::views::log::{END_TIMEOUT, LogView, read_logs};
+use crate::views::log_options::OptionsView;
+use crate::views::record::RecordView;
+use crate::views::stats_order::StatsOrder;
+use crate::views::takeovers::TakeoversView;
 
 /// How many segments of a log are shown, the newest ones.
 const SEGMENTS_MAX: usize = 100;

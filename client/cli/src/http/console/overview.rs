@@ -10,13 +10,13 @@ use inkfast_control::survey::Totals;
 use serde::Serialize;
 
 use super::{Json, Parameters, json};
-use crate::commands::bookie::view::BookieView;
-use crate::commands::metastore::StatusView;
 use crate::monitor::Monitor;
 use crate::monitor::events::Events;
 use crate::monitor::loads::Rates;
 use crate::monitor::tasks::TaskView;
 use crate::output::{to_ms, to_unix_ms};
+use crate::views::bookie::BookieView;
+use crate::views::metastore::StatusView;
 
 #[derive(Serialize)]
 struct Overview<'a> {

@@ -12,12 +12,12 @@ use inkfast::{
 use inkfast_catalog::Registration;
 use inkfast_control::topology::Topology;
 use inkfast_control::writers::{Writer, WriterQuery};
+use inkfast_text::shell::CommandLine;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::commands::advice::LOOKUP_TIMEOUT;
-use crate::commands::key_values::KeyValuesView;
-use crate::commands::records::ledger_recovery_advice;
+use super::key_values::KeyValuesView;
+use crate::advice::LOOKUP_TIMEOUT;
 use crate::output::{date, escaped, or_dash};
 
 /// The printed metadata. The field names are part of the JSON output.
@@ -27,7 +27,7 @@ pub(crate) struct LedgerView<'a> {
     state: &'static str,
     /// What the bookies know about the writer of an open ledger. Only in `list` and `show`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) writer: Option<WriterView>,
+    pub(crate) writer: Option<WriterView>,
     /// Null while the ledger is open, and if it is empty.
     last_entry: Option<u64>,
     /// Null while the ledger is open.
@@ -44,10 +44,10 @@ pub(crate) struct LedgerView<'a> {
     group: Option<String>,
     /// Whether replicas are in the wrong racks or group. Only in `list` and `show`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) misplaced: Option<bool>,
+    pub(crate) misplaced: Option<bool>,
     /// The keys and values that the application has set. Only in `show`, and in the list of a namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) custom_metadata: Option<KeyValuesView>,
+    pub(crate) custom_metadata: Option<KeyValuesView>,
     created_at_ms: u64,
     fragments: Vec<FragmentView>,
     /// The last entry of an open ledger that is known to be confirmed. Only in `show`.
@@ -98,7 +98,7 @@ struct FragmentView {
 }
 
 /// The header of the table of [`LedgerView::row`]s.
-pub(super) const ROW_HEAD: &str = "  LEDGER  STATE        LAST ENTRY         BYTES  NAMESPACE         OWNER             LOG               WRITER";
+pub(crate) const ROW_HEAD: &str = "  LEDGER  STATE        LAST ENTRY         BYTES  NAMESPACE         OWNER             LOG               WRITER";
 
 impl<'a> LedgerView<'a> {
     /// Converts the metadata. The fields that only some commands print are left empty.
@@ -188,7 +188,7 @@ impl<'a> LedgerView<'a> {
     }
 
     /// Returns the state and the end of the ledger in one line.
-    pub(super) fn summary(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         let Self { ledger, state, .. } = self;
         // Only a closed ledger has a length.
         match (self.last_entry, self.length_bytes) {
@@ -201,7 +201,7 @@ impl<'a> LedgerView<'a> {
     }
 
     /// Returns the ledger as a row of a table.
-    pub(super) fn row(&self) -> String {
+    pub(crate) fn row(&self) -> String {
         let Self { ledger, state, namespace, owner, log, .. } = self;
         let last = or_dash(self.last_entry);
         let length = or_dash(self.length_bytes);
@@ -296,4 +296,10 @@ impl fmt::Display for WriterView {
             Self::Unknown => "unknown",
         })
     }
+}
+
+/// Says how to get the last entries of a ledger whose end is in doubt.
+pub(crate) fn ledger_recovery_advice(ledger: u64) -> String {
+    let command = CommandLine::new("ledger recover").arg(ledger);
+    format!("if the writer has crashed, `{command}` recovers them")
 }

@@ -9,8 +9,8 @@ use inkfast_control::health::{ArchivedLog, Health, Severity};
 use inkfast_control::text::{RECOVER_ABANDONED, age, counted, mebibytes, up_to};
 use serde::Serialize;
 
-use crate::commands::bookie::view::BookiesView;
-use crate::commands::metastore::StatusView;
+use super::bookie::BookiesView;
+use super::metastore::StatusView;
 use crate::output::to_ms;
 
 /// The printed status. The field names are part of the JSON output.
@@ -53,10 +53,10 @@ pub(crate) struct ClusterView {
     /// How fast the number of under-replicated ledgers falls. Only with `--watch`, after the first
     /// refresh.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) repaired_per_second: Option<f64>,
+    pub(crate) repaired_per_second: Option<f64>,
     /// How many logs have an unfinished restore from an archive. The JSON has them among the warnings.
     #[serde(skip)]
-    pub(super) restoring_logs: usize,
+    pub(crate) restoring_logs: usize,
     #[serde(skip)]
     down: Option<String>,
 }

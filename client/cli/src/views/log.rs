@@ -10,11 +10,11 @@ use inkfast_catalog::access::{Right, Subject};
 use inkfast_control::listing::scan_logs;
 use inkfast_control::permissions::Permissions;
 use inkfast_protocol::log::Positions;
+use inkfast_text::shell::CommandLine;
 use serde::Serialize;
 use tokio::time::timeout;
 
 use super::policy::PolicyView;
-use crate::commands::records::log_recovery_advice;
 use crate::output::{Format, date, table, to_unix_ms};
 
 /// How many logs of a list are read at once.
@@ -63,7 +63,7 @@ pub(crate) struct LogView {
     retention: Option<PolicyView>,
     /// Why `next` and `bytes` are null.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) error: Option<String>,
+    pub(crate) error: Option<String>,
 }
 
 /// Positions without records. The field names are part of the JSON output.
@@ -107,7 +107,7 @@ pub(crate) enum LogOrder {
 }
 
 /// Reads all logs whose names are wanted, as far as a format shows them: a table has no announcements.
-pub(super) async fn all_logs(
+pub(crate) async fn all_logs(
     client: &Client,
     is_wanted: impl Fn(&str) -> bool,
     format: Format,
@@ -166,7 +166,7 @@ pub(crate) async fn read_logs(client: &Client, names: Vec<String>) -> Vec<Listed
 }
 
 /// Returns logs as a table. It has the columns for retention only if a log has a policy.
-pub(super) fn log_table(logs: &[ListedLog]) -> String {
+pub(crate) fn log_table(logs: &[ListedLog]) -> String {
     let heads = [
         "FIRST",
         "NEXT",
@@ -199,18 +199,18 @@ fn without_retention<T>(row: [T; 10]) -> [T; 8] {
 
 impl ListedLog {
     /// Returns why some or all figures are unknown.
-    pub(super) fn error(&self) -> Option<&str> {
+    pub(crate) fn error(&self) -> Option<&str> {
         match self {
             Self::Read(view) => view.error.as_deref(),
             Self::Unreadable { error, .. } => Some(error),
         }
     }
 
-    pub(super) fn may_be_incomplete(&self) -> bool {
+    pub(crate) fn may_be_incomplete(&self) -> bool {
         self.view().is_some_and(|view| view.may_be_incomplete)
     }
 
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         match self {
             Self::Read(view) => &view.log,
             Self::Unreadable { log, .. } => log,
@@ -322,7 +322,7 @@ impl LogView {
 
 impl LogOrder {
     /// Sorts logs, which are in the order of their names.
-    pub(super) fn sort(self, logs: &mut [ListedLog]) {
+    pub(crate) fn sort(self, logs: &mut [ListedLog]) {
         match self {
             Self::Name => {}
             Self::Size => logs.sort_by_key(|log| Reverse(log.view().and_then(|log| log.bytes))),
@@ -397,4 +397,10 @@ pub(crate) fn figure(known: Option<u64>) -> String {
 /// Returns text without control characters, which could change the terminal.
 fn printable(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).replace(char::is_control, "\u{fffd}")
+}
+
+/// Says how to get the last records of a log whose end is in doubt.
+pub(crate) fn log_recovery_advice(log: &str) -> String {
+    let command = CommandLine::new("log roll").arg(log);
+    format!("if the writer has crashed, the next takeover or `{command}` recovers them")
 }

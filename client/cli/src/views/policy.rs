@@ -19,14 +19,14 @@ pub(crate) struct PolicyView {
     #[serde(skip_serializing_if = "Option::is_none")]
     archived_by: Option<String>,
     /// The cursor that keeps expired records.
-    pub(super) held_by: Option<String>,
+    pub(crate) held_by: Option<String>,
     /// Whether a restore has paused all retention.
     paused: bool,
 }
 
 impl PolicyView {
     /// Returns `None` if the log keeps its records forever.
-    pub(super) fn new(status: &RetentionStatus, paused: bool) -> Option<Self> {
+    pub(crate) fn new(status: &RetentionStatus, paused: bool) -> Option<Self> {
         Some(Self { held_by: status.held_by.clone(), paused, ..Self::of(status.retention)? })
     }
 
@@ -47,7 +47,7 @@ impl PolicyView {
     }
 
     /// Returns the limits as one word for a table, such as `7d,100GiB`, or `-` if there are none.
-    pub(super) fn limits(&self) -> String {
+    pub(crate) fn limits(&self) -> String {
         let mut limits = Vec::new();
         if let Some(age) = self.age() {
             limits.push(duration(age));
@@ -59,7 +59,7 @@ impl PolicyView {
     }
 
     /// Returns a line for each thing that keeps the policy from deleting records.
-    pub(super) fn obstacles(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn obstacles(&self) -> impl Iterator<Item = String> {
         let mut obstacles = Vec::new();
         if self.paused {
             let paused = "paused since a restore, until `inkfast metastore resume-retention`";
@@ -121,13 +121,13 @@ impl fmt::Display for PolicyView {
 }
 
 /// Formats a duration as `--age` takes it.
-pub(super) fn duration(duration: Duration) -> String {
+pub(crate) fn duration(duration: Duration) -> String {
     let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s"), (1, "ms")];
     in_largest_unit(duration.as_millis(), &units)
 }
 
 /// Formats a size as `--bytes` takes it, without rounding: 2048 is `2KiB`, and 2049 is `2049B`.
-pub(super) fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     let units = [
         (1 << 40, "TiB"),
         (1 << 30, "GiB"),

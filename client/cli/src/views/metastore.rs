@@ -83,7 +83,7 @@ impl StatusView {
     }
 
     /// Returns the address and the release of each reachable member.
-    pub(in crate::commands) fn versions(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
+    pub(crate) fn versions(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
         let reachable = self.members.iter().filter(|it| it.reachable);
         reachable.map(|it| (it.address.as_str(), it.version.as_deref()))
     }
@@ -114,7 +114,7 @@ impl fmt::Display for StatusView {
 }
 
 /// Returns the id of the only member at an address, or an error text.
-pub(super) fn member_at(members: &Members, address: &str) -> Result<Uuid, String> {
+pub(crate) fn member_at(members: &Members, address: &str) -> Result<Uuid, String> {
     let at_address = members.all.iter().filter(|member| member.address == address);
     match at_address.collect::<Vec<_>>().as_slice() {
         [] => Err(format!(
