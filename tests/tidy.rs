@@ -1,10 +1,12 @@
 //! House rules that the compiler does not check.
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test")]
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use proc_macro2::{TokenStream, TokenTree};
 
 /// Each crate with its folder, from the bottom to the top, and the crates that it may use.
 const LAYERS: &[(&str, &str, MayUse)] = &[
@@ -123,69 +125,168 @@ fn crates_depend_one_way() {
 /// that use it.
 #[test]
 fn files_import_each_other_in_no_circle() {
-    let sources = sources();
-    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for (path, text) in &sources {
-        let Some((folder, module)) = path.split_once("/src/") else { continue };
-        let is_test =
-            module.split(['/', '.']).any(|part| part == "tests" || part.contains("test_"));
-        if is_test {
+    let imports = imports(&sources());
+    assert!(imports.len() > 100, "the imports were not found");
+    let circles = circles(&imports);
+    assert!(circles.is_empty(), "these files import each other: {circles:#?}");
+}
+
+#[test]
+fn a_circle_is_found_wherever_a_file_names_another() {
+    for (text, is_circle) in [
+        ("use crate::b::{c::C};", true),
+        ("fn f() { use super::b::c::C; }", true),
+        ("fn f() { crate::b::c::g() }", true),
+        ("struct A(Vec<crate::b::c::C>);", true),
+        ("fn f() { println!(\"{}\", crate::b::c::C) }", true),
+        ("use crate::b::{self, B}; fn f() { b::c::g() }", true),
+        ("mod inner { use super::super::b::c::C; }", true),
+        ("use crate::b::B; fn f(c: u8) {}", false),
+        ("/// See [`crate::b::c::C`].\nstruct A;", false),
+        ("mod tests { use crate::b::c::C; }", false),
+    ] {
+        let files =
+            [("x/src/a.rs", text), ("x/src/b.rs", ""), ("x/src/b/c.rs", "use crate::a::A;")];
+        let sources = BTreeMap::from(files.map(|(path, text)| (path.to_owned(), text.to_owned())));
+        assert_eq!(!circles(&imports(&sources)).is_empty(), is_circle, "{text}");
+    }
+}
+
+/// The files that each file names.
+type Imports = BTreeMap<String, BTreeSet<String>>;
+
+/// The parts of a path, such as `crate`, `log` and `Log`.
+type ItemPath = Vec<String>;
+
+/// Returns the files that each file of a crate's `src` names, other than those of the folders above it.
+///
+/// Tests do not count. An item that a file re-exports counts as an item of that file.
+fn imports(sources: &BTreeMap<String, String>) -> Imports {
+    let mut imports = Imports::new();
+    for (file, text) in sources {
+        let Some((folder, module)) = file.split_once("/src/") else { continue };
+        let module: ItemPath = match module.trim_end_matches(".rs") {
+            "lib" | "main" => Vec::new(),
+            module => module.split('/').map(str::to_owned).collect(),
+        };
+        if module.iter().any(|name| is_test_module(name)) {
             continue;
         }
-        let module: Vec<_> = module.trim_end_matches(".rs").split('/').collect();
-        let module = if matches!(module[..], ["lib" | "main"]) { Vec::new() } else { module };
-        let file_of = |module: &[String]| {
-            let lengths = (1..=module.len()).rev();
-            let mut files =
-                lengths.map(|end| format!("{folder}/src/{}.rs", module[..end].join("/")));
-            files.find(|file| sources.contains_key(file))
-        };
-        for item in syn::parse_file(text).unwrap().items {
-            let syn::Item::Use(import) = item else { continue };
-            for used in used_paths(&import.tree) {
-                let own = module.iter().map(|part| (*part).to_owned());
-                let mut target: Vec<String> = match used[0].as_str() {
-                    "crate" => Vec::new(),
-                    _ => own.collect(),
-                };
-                let ups = used.iter().filter(|part| *part == "super").count();
-                target.truncate(target.len().saturating_sub(ups));
-                let is_name = |part: &&String| !matches!(part.as_str(), "crate" | "super" | "self");
-                target.extend(used.iter().filter(is_name).cloned());
-                let Some(file) = file_of(&target) else { continue };
-                if !path.starts_with(file.trim_end_matches(".rs")) {
-                    imports.entry(path.clone()).or_default().insert(file);
+        let file_of = |module: &[String]| format!("{folder}/src/{}.rs", module.join("/"));
+
+        let mut paths = Vec::new();
+        collect_paths(text.parse().unwrap(), &module, &[], &mut paths);
+        // After `use crate::log`, the path `log::view::LogView` begins at that module.
+        let mut imported_modules: BTreeMap<String, ItemPath> = BTreeMap::new();
+        for (scope, path) in paths {
+            let target = match imported_modules.get(&path[0]) {
+                Some(imported) => resolve(imported, &path[1..]),
+                None => resolve(&scope, &path),
+            };
+            if let Some(name) = target.last()
+                && sources.contains_key(&file_of(&target))
+            {
+                imported_modules.insert(name.clone(), target.clone());
+            }
+
+            let mut prefixes = (1..=target.len()).rev().map(|length| &target[..length]);
+            if let Some(used) = prefixes.find(|prefix| sources.contains_key(&file_of(prefix)))
+                && !module.starts_with(used)
+            {
+                imports.entry(file.clone()).or_default().insert(file_of(used));
+            }
+        }
+    }
+    imports
+}
+
+fn is_test_module(name: &str) -> bool {
+    name == "tests" || name.contains("test_")
+}
+
+/// Collects each path of several parts, with the module in which it stands. `prefix` is what precedes the braces
+/// of an import.
+///
+/// This reads tokens, because a syntax tree does not have the paths in the arguments of macros.
+fn collect_paths(
+    tokens: TokenStream,
+    module: &[String],
+    prefix: &[String],
+    paths: &mut Vec<(ItemPath, ItemPath)>,
+) {
+    let tokens: Vec<TokenTree> = tokens.into_iter().collect();
+    let mut path = ItemPath::new();
+    for (index, token) in tokens.iter().enumerate() {
+        let (before, after) = (&tokens[..index], &tokens[index + 1..]);
+        let continues_path = before.last_chunk().is_some_and(is_path_separator);
+        match token {
+            TokenTree::Ident(name) => {
+                if !continues_path {
+                    path = prefix.to_vec();
+                }
+                path.push(name.to_string());
+                let is_last_part =
+                    !matches!(after, [_, _, TokenTree::Ident(_) | TokenTree::Group(_), ..])
+                        || !after.first_chunk().is_some_and(is_path_separator);
+                if is_last_part && path.len() > 1 {
+                    paths.push((module.to_vec(), path.clone()));
+                }
+            }
+            TokenTree::Group(group) => match before {
+                [.., TokenTree::Ident(keyword), TokenTree::Ident(name)] if keyword == "mod" => {
+                    let name = name.to_string();
+                    if !is_test_module(&name) {
+                        collect_paths(group.stream(), &[module, &[name]].concat(), &[], paths);
+                    }
+                }
+                _ if continues_path => collect_paths(group.stream(), module, &path, paths),
+                _ => collect_paths(group.stream(), module, &[], paths),
+            },
+            TokenTree::Punct(_) | TokenTree::Literal(_) => {}
+        }
+    }
+}
+
+fn is_path_separator(tokens: &[TokenTree; 2]) -> bool {
+    tokens.iter().all(|token| matches!(token, TokenTree::Punct(punct) if punct.as_char() == ':'))
+}
+
+/// Returns the path from the crate's root for a path that stands in `module`.
+fn resolve(module: &[String], path: &[String]) -> ItemPath {
+    let mut target = module.to_vec();
+    for part in path {
+        match part.as_str() {
+            "crate" => target.clear(),
+            "super" => drop(target.pop()),
+            "self" => {}
+            _ => target.push(part.clone()),
+        }
+    }
+    target
+}
+
+/// Returns the shortest circle through each file that is in one. Each circle begins with its first file by name.
+fn circles(imports: &Imports) -> BTreeSet<Vec<&String>> {
+    let mut circles = BTreeSet::new();
+    for start in imports.keys() {
+        let mut reached = BTreeSet::new();
+        let mut chains = VecDeque::from([vec![start]]);
+        while let Some(mut chain) = chains.pop_front() {
+            let Some(imported) = imports.get(chain[chain.len() - 1]) else { continue };
+            if imported.contains(start) {
+                let first = (0..chain.len()).min_by_key(|index| chain[*index]).unwrap();
+                chain.rotate_left(first);
+                circles.insert(chain);
+                break;
+            }
+            for file in imported {
+                if reached.insert(file) {
+                    chains.push_back([&chain[..], &[file]].concat());
                 }
             }
         }
     }
-    assert!(imports.len() > 100, "the imports were not found");
-    // What is left once all files are taken off that import none of the rest is in or above a circle.
-    while let Some(free) = imports
-        .keys()
-        .find(|path| imports[*path].iter().all(|imported| !imports.contains_key(imported)))
-    {
-        let free = free.clone();
-        imports.remove(&free);
-    }
-    let left = imports.clone();
-    imports.values_mut().for_each(|imported| imported.retain(|file| left.contains_key(file)));
-    assert!(imports.is_empty(), "these files are in a circle, or use one: {imports:#?}");
-}
-
-/// Returns the paths that an import names.
-fn used_paths(tree: &syn::UseTree) -> Vec<Vec<String>> {
-    match tree {
-        syn::UseTree::Path(path) => {
-            let mut paths = used_paths(&path.tree);
-            paths.iter_mut().for_each(|rest| rest.insert(0, path.ident.to_string()));
-            paths
-        }
-        syn::UseTree::Group(group) => group.items.iter().flat_map(used_paths).collect(),
-        syn::UseTree::Name(name) => vec![vec![name.ident.to_string()]],
-        syn::UseTree::Rename(name) => vec![vec![name.ident.to_string()]],
-        syn::UseTree::Glob(_) => vec![Vec::new()],
-    }
+    circles
 }
 
 #[test]
