@@ -22,7 +22,7 @@
 //! | What would break if this bookie accepted no more writes? | [`withdrawal`] |
 //! | Does this open ledger still have its writer? | [`writers`] |
 //! | Which ledgers are in the wrong racks or group? | [`topology`] |
-//! | How large are the logs, and how fast do they grow? | [`listing`], [`survey`] |
+//! | How large are the logs, and how fast do they grow? | [`listing`], [`cluster_scan`] |
 //!
 //! # Work
 //! | Work | Who does it | Module |
@@ -59,6 +59,7 @@ mod absence;
 pub mod audit;
 pub mod bookies;
 mod clocks;
+pub mod cluster_scan;
 pub mod ends;
 pub mod failover;
 #[cfg(test)]
@@ -76,7 +77,6 @@ pub mod recovery;
 pub mod repair;
 pub mod retention;
 pub mod roster;
-pub mod survey;
 #[cfg(test)]
 mod test_support;
 pub mod text;

@@ -1,15 +1,15 @@
 //! Samples the cluster in the background, and keeps the last hour. Pages read these samples, so the load on the
 //! cluster does not depend on the number of open pages.
 //!
-//! A survey scans all ledgers. Where that is rare or slow, rechecks of the daemons run beside the surveys.
+//! A scan scans all ledgers. Where that is rare or slow, rechecks of the daemons run beside the scans.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use inkfast::{Client, Error};
+use inkfast_control::cluster_scan::{ClusterScan, MetadataScan};
 use inkfast_control::health::{Health, Members};
-use inkfast_control::survey::{Census, Survey};
 use inkfast_metastore::RemoteMetastore;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -40,14 +40,14 @@ mod waits;
 /// The shortest interval between samples.
 const INTERVAL_MIN: Duration = Duration::from_secs(2);
 /// What each bookie and each ledger add to the interval between rounds.
-const SURVEY_COST_PER_BOOKIE: Duration = Duration::from_millis(50);
-const SURVEY_COST_PER_LEDGER: Duration = Duration::from_millis(1);
+const SCAN_COST_PER_BOOKIE: Duration = Duration::from_millis(50);
+const SCAN_COST_PER_LEDGER: Duration = Duration::from_millis(1);
 /// What each bookie adds to the interval between requests for the loads.
 const LOAD_COST_PER_BOOKIE: Duration = Duration::from_millis(20);
 /// The timeout of a recheck, which may wait for an election and then for a disk that hangs.
 const RECHECK_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a request waits for the first survey.
-const FIRST_SURVEY_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a request waits for the first scan.
+const FIRST_SCAN_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the members may take to respond after a check has failed.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -56,15 +56,15 @@ pub(crate) struct Monitor {
     schedule: Mutex<Schedule>,
     gauges: Mutex<ClusterGauges>,
     state: Mutex<State>,
-    /// Whether a survey has succeeded or failed since sampling began.
+    /// Whether a scan has succeeded or failed since sampling began.
     has_result: watch::Sender<bool>,
 }
 
 /// The samples.
 #[derive(Default)]
 pub(crate) struct State {
-    pub(crate) survey: Option<Arc<Survey>>,
-    /// The result of that survey, or of a later recheck.
+    pub(crate) scan: Option<Arc<ClusterScan>>,
+    /// The result of that scan, or of a later recheck.
     pub(crate) checked: Option<Checked>,
     /// Why the check after that one has failed.
     pub(crate) failure: Option<Failure>,
@@ -107,8 +107,8 @@ impl Monitor {
     pub(crate) async fn visit(&self) {
         self.timer.on_visit();
         let mut has_result = self.has_result.subscribe();
-        // After the timeout, the response says that there is no survey yet.
-        let _ = timeout(FIRST_SURVEY_TIMEOUT, has_result.wait_for(|has_result| *has_result)).await;
+        // After the timeout, the response says that there is no scan yet.
+        let _ = timeout(FIRST_SCAN_TIMEOUT, has_result.wait_for(|has_result| *has_result)).await;
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
@@ -120,17 +120,17 @@ impl Monitor {
         self.timer.is_continuous()
     }
 
-    /// Returns the interval between surveys while a page is open.
-    pub(crate) fn survey_interval(&self, survey: Option<&Survey>) -> Duration {
+    /// Returns the interval between scans while a page is open.
+    pub(crate) fn scan_interval(&self, scan: Option<&ClusterScan>) -> Duration {
         let scan_interval = self.schedule.lock().interval().unwrap_or_default();
-        self.round_interval(survey).max(scan_interval)
+        self.round_interval(scan).max(scan_interval)
     }
 
     /// Returns the interval between checks of the daemons while a page is open.
-    fn round_interval(&self, survey: Option<&Survey>) -> Duration {
+    fn round_interval(&self, scan: Option<&ClusterScan>) -> Duration {
         let (bookies, ledgers) =
-            survey.map_or((0, 0), |it| (it.health.bookies.iter().len(), it.ledgers.count()));
-        let cost = times(SURVEY_COST_PER_BOOKIE, bookies) + times(SURVEY_COST_PER_LEDGER, ledgers);
+            scan.map_or((0, 0), |it| (it.health.bookies.iter().len(), it.ledgers.count()));
+        let cost = times(SCAN_COST_PER_BOOKIE, bookies) + times(SCAN_COST_PER_LEDGER, ledgers);
         self.timer.limit(cost.max(INTERVAL_MIN))
     }
 
@@ -145,23 +145,23 @@ impl Monitor {
     /// Samples until it is dropped.
     pub(crate) async fn run(&self, client: &Client, store: &RemoteMetastore) {
         tokio::join!(
-            self.take_surveys(client, store),
+            self.take_scans(client, store),
             self.recheck_daemons(client, store),
             self.take_loads(client),
         );
     }
 
-    async fn take_surveys(&self, client: &Client, store: &RemoteMetastore) {
+    async fn take_scans(&self, client: &Client, store: &RemoteMetastore) {
         loop {
             let began = self.timer.next_round().await;
             if self.schedule.lock().is_scan_due() {
                 self.schedule.lock().on_scan_begun(began);
-                let surveyed = self.survey(client, store, began).await;
+                let scanned = self.scan(client, store, began).await;
                 self.schedule
                     .lock()
-                    .on_scan_ended(surveyed.as_ref().ok().map(Survey::scanned_keys));
-                match surveyed {
-                    Ok(survey) => self.state().on_survey(began, survey),
+                    .on_scan_ended(scanned.as_ref().ok().map(ClusterScan::scanned_keys));
+                match scanned {
+                    Ok(scan) => self.state().on_scan(began, scan),
                     Err(error) => self.on_failure(store, began, error.to_string()).await,
                 }
                 self.has_result.send_replace(true);
@@ -176,18 +176,18 @@ impl Monitor {
         }
     }
 
-    /// A survey has no deadline, because its work grows with the cluster. Each of its requests has one.
-    async fn survey(
+    /// A scan has no deadline, because its work grows with the cluster. Each of its requests has one.
+    async fn scan(
         &self,
         client: &Client,
         store: &RemoteMetastore,
         began: Instant,
-    ) -> Result<Survey, Error> {
-        let census = Census::read(client, store).await?;
+    ) -> Result<ClusterScan, Error> {
+        let metadata_scan = MetadataScan::read(client, store).await?;
         // The metrics do not wait for the sizes, which only the console shows.
-        self.record(began, Some(&census.health));
-        let previous = self.state().survey.clone();
-        census.complete(client, previous).await
+        self.record(began, Some(&metadata_scan.health));
+        let previous = self.state().scan.clone();
+        metadata_scan.complete(client, previous).await
     }
 
     async fn recheck_daemons(&self, client: &Client, store: &RemoteMetastore) {
@@ -201,11 +201,11 @@ impl Monitor {
     }
 
     async fn recheck(&self, client: &Client, store: &RemoteMetastore, began: Instant) {
-        let survey = self.state().survey.clone();
-        let Some(survey) = survey else {
-            return self.check_before_first_survey(client, store, began).await;
+        let scan = self.state().scan.clone();
+        let Some(scan) = scan else {
+            return self.check_before_first_scan(client, store, began).await;
         };
-        match within(RECHECK_TIMEOUT, survey.recheck(client, store)).await {
+        match within(RECHECK_TIMEOUT, scan.recheck(client, store)).await {
             Ok(health) => {
                 self.schedule.lock().on_recheck(!health.blocked_logs.is_empty());
                 let health = Arc::new(health);
@@ -216,8 +216,8 @@ impl Monitor {
         }
     }
 
-    /// Keeps a slow first survey from hiding an outage from the metrics. The console waits for the survey.
-    async fn check_before_first_survey(
+    /// Keeps a slow first scan from hiding an outage from the metrics. The console waits for the scan.
+    async fn check_before_first_scan(
         &self,
         client: &Client,
         store: &RemoteMetastore,
@@ -256,11 +256,11 @@ impl Monitor {
     }
 
     async fn end_round(&self, began: Instant) {
-        let interval = self.round_interval(self.state().survey.as_deref());
+        let interval = self.round_interval(self.state().scan.as_deref());
         self.timer.pause(began, interval).await;
     }
 
-    /// Runs apart from the surveys, which wait for bookies that are down.
+    /// Runs apart from the scans, which wait for bookies that are down.
     async fn take_loads(&self, client: &Client) {
         let mut reader = LoadReader::default();
         loop {
@@ -283,15 +283,15 @@ impl State {
         self.checked.as_ref().map(|checked| &checked.health)
     }
 
-    fn on_survey(&mut self, began: Instant, survey: Survey) {
-        let survey = Arc::new(survey);
-        let previous = self.survey.replace(Arc::clone(&survey));
-        self.on_health(began, Arc::clone(&survey.health), survey.time_ms);
+    fn on_scan(&mut self, began: Instant, scan: ClusterScan) {
+        let scan = Arc::new(scan);
+        let previous = self.scan.replace(Arc::clone(&scan));
+        self.on_health(began, Arc::clone(&scan.health), scan.time_ms);
         if let Some(previous) = &previous {
-            self.events.compare_surveys(previous, &survey);
+            self.events.compare_scans(previous, &scan);
         }
-        self.history.add_survey(&survey);
-        self.tasks.update(previous.as_deref(), &survey);
+        self.history.add_scan(&scan);
+        self.tasks.update(previous.as_deref(), &scan);
     }
 
     fn on_health(&mut self, began: Instant, health: Arc<Health>, time_ms: u64) {
@@ -330,15 +330,15 @@ impl State {
             return;
         }
         let now_ms = to_unix_ms(SystemTime::now());
-        if self.failure.is_none() && self.survey.is_some() {
+        if self.failure.is_none() && self.scan.is_some() {
             self.events.on_availability(false, now_ms);
         }
         self.check_began = Some(began);
         self.failure = Some(failure);
-        self.history.interrupt_surveys(now_ms);
+        self.history.interrupt_scans(now_ms);
     }
 
-    /// Returns whether a later check has ended first. A slow survey must not show a daemon as up that a recheck has
+    /// Returns whether a later check has ended first. A slow scan must not show a daemon as up that a recheck has
     /// since found down. Its ledgers count from the next recheck on.
     fn is_overtaken(&self, began: Instant) -> bool {
         self.check_began.is_some_and(|latest| latest > began)
@@ -351,8 +351,8 @@ impl State {
 
     /// Forgets what would be outdated at the next visit.
     fn on_idle(&mut self) {
-        self.history.interrupt_surveys(to_unix_ms(SystemTime::now()));
-        self.survey = None;
+        self.history.interrupt_scans(to_unix_ms(SystemTime::now()));
+        self.scan = None;
         self.checked = None;
         self.failure = None;
         // A recheck that is still running counts as overtaken.

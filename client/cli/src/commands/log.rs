@@ -108,7 +108,7 @@ pub(crate) enum LogCommand {
     },
     /// Lists logs with their write rate, their cursor lag and the health of their replicas, as the web console does
     ///
-    /// Surveys the cluster twice, like `inkfast status`. A question mark is a figure that no bookie has reported.
+    /// Scans the cluster twice, like `inkfast status`. A question mark is a figure that no bookie has reported.
     Stats(stats::StatsArgs),
     /// Lists the takeovers of a log, as far as its segments are retained
     Takeovers {

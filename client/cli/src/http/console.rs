@@ -52,7 +52,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use inkfast::{Client, Error, ErrorKind};
-use inkfast_control::survey::Survey;
+use inkfast_control::cluster_scan::ClusterScan;
 use serde::Serialize;
 
 use crate::monitor::Monitor;
@@ -198,11 +198,11 @@ fn invalid(name: &str, text: &str, expected: &str) -> QueryError {
     QueryError::BadRequest(format!("the parameter `{name}` is {text:?}: specify {expected}"))
 }
 
-/// Returns the last survey.
-fn survey(monitor: &Monitor) -> Result<Arc<Survey>, QueryError> {
+/// Returns the last scan.
+fn scan(monitor: &Monitor) -> Result<Arc<ClusterScan>, QueryError> {
     let state = monitor.state();
-    let why = state.failure.as_ref().map_or("the first survey is running", |it| &it.error);
-    state.survey.clone().ok_or_else(|| QueryError::Unavailable(why.to_owned()))
+    let why = state.failure.as_ref().map_or("the first scan is running", |it| &it.error);
+    state.scan.clone().ok_or_else(|| QueryError::Unavailable(why.to_owned()))
 }
 
 fn json(value: &impl Serialize) -> Json {

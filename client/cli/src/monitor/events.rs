@@ -3,15 +3,15 @@
 use std::collections::{HashMap, VecDeque};
 
 use inkfast_control::bookies::Bookie;
+use inkfast_control::cluster_scan::ClusterScan;
 use inkfast_control::health::{Health, Member};
-use inkfast_control::survey::Survey;
 use serde::Serialize;
 
 use crate::views::bookie::BookieView;
 
 /// How many events are kept.
 const EVENTS_MAX: usize = 50;
-/// How many takeovers of one survey are kept, so that they do not displace all other events.
+/// How many takeovers of one scan are kept, so that they do not displace all other events.
 const TAKEOVERS_MAX: usize = 5;
 
 /// The newest first.
@@ -65,19 +65,18 @@ impl Events {
     }
 
     /// Adds an event for each change that only a scan can show.
-    pub(super) fn compare_surveys(&mut self, previous: &Survey, survey: &Survey) {
-        let mut changes: Vec<_> = survey
+    pub(super) fn compare_scans(&mut self, previous: &ClusterScan, scan: &ClusterScan) {
+        let mut changes: Vec<_> = scan
             .logs
             .iter()
             .filter(|log| previous.log(&log.log).is_some_and(|before| before.epoch != log.epoch))
             .map(|log| Change::Takeover { log: log.log.clone(), epoch: log.epoch })
             .take(TAKEOVERS_MAX)
             .collect();
-        if !previous.health.under_replicated.is_empty() && survey.health.under_replicated.is_empty()
-        {
+        if !previous.health.under_replicated.is_empty() && scan.health.under_replicated.is_empty() {
             changes.push(Change::Repaired);
         }
-        self.add(changes, survey.time_ms);
+        self.add(changes, scan.time_ms);
     }
 
     /// Adds an event for each change that a recheck can show too.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use inkfast::BookieId;
-use inkfast_control::survey::Survey;
+use inkfast_control::cluster_scan::ClusterScan;
 use serde::Serialize;
 
 use super::loads::{Loads, Rates};
@@ -19,7 +19,7 @@ pub(crate) struct Point(u64, Option<f32>);
 
 #[derive(Default)]
 pub(crate) struct History {
-    surveys: Ring<3>,
+    scans: Ring<3>,
     latencies: Ring<2>,
     bookies: BTreeMap<BookieId, Ring<7>>,
 }
@@ -29,18 +29,18 @@ pub(crate) struct History {
 struct Ring<const N: usize>(VecDeque<(u64, [Option<f32>; N])>);
 
 impl History {
-    pub(super) fn add_survey(&mut self, survey: &Survey) {
-        let totals = &survey.totals;
+    pub(super) fn add_scan(&mut self, scan: &ClusterScan) {
+        let totals = &scan.totals;
         let under_replicated = totals.under_replicated_bytes.map(|bytes| bytes as f64);
-        self.surveys.push(
-            survey.time_ms,
+        self.scans.push(
+            scan.time_ms,
             [totals.records_per_second, totals.bytes_per_second, under_replicated],
         );
     }
 
     /// Begins a gap.
-    pub(super) fn interrupt_surveys(&mut self, time_ms: u64) {
-        self.surveys.push(time_ms, [None; 3]);
+    pub(super) fn interrupt_scans(&mut self, time_ms: u64) {
+        self.scans.push(time_ms, [None; 3]);
     }
 
     /// Adds a point for the cluster and for each known bookie. A bookie that has not responded gets unknown values, and
@@ -78,7 +78,7 @@ impl History {
     /// Returns the points of the cluster after a time.
     pub(crate) fn of_cluster(&self, since_ms: u64) -> Series {
         let names = ["records_per_second", "bytes_per_second", "under_replicated_bytes"];
-        let mut series = self.surveys.series(names, since_ms);
+        let mut series = self.scans.series(names, since_ms);
         series.extend(self.latencies.series(["write_p50_ms", "write_p99_ms"], since_ms));
         series
     }

@@ -22,7 +22,7 @@ pub(crate) struct Loads {
     pub(crate) bookies: BTreeMap<BookieId, BookieLoad>,
     /// The write latency over all of them.
     pub(crate) latency: Latency,
-    /// The registered bookies that have not responded. A survey takes longer to find them.
+    /// The registered bookies that have not responded. A scan takes longer to find them.
     pub(crate) unresponsive: BTreeSet<BookieId>,
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use inkfast::{BookieId, LedgerId};
 use inkfast_control::bookies::Bookie;
-use inkfast_control::survey::Survey;
+use inkfast_control::cluster_scan::ClusterScan;
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -49,7 +49,7 @@ struct Work {
 #[derive(Default)]
 struct Task {
     remaining: Work,
-    /// The work done at each survey, beginning with the last one before any progress.
+    /// The work done at each scan, beginning with the last one before any progress.
     done: VecDeque<(Instant, u64)>,
     waits: Waits,
 }
@@ -69,21 +69,21 @@ pub(crate) struct TaskView {
 }
 
 impl Tasks {
-    /// Updates the tasks from a new survey, and drops those without remaining work.
-    pub(super) fn update(&mut self, previous: Option<&Survey>, survey: &Survey) {
-        self.absences.update(&survey.health.bookies, survey.taken_at);
+    /// Updates the tasks from a new scan, and drops those without remaining work.
+    pub(super) fn update(&mut self, previous: Option<&ClusterScan>, scan: &ClusterScan) {
+        self.absences.update(&scan.health.bookies, scan.taken_at);
         let mut previous_tasks = std::mem::take(&mut self.all);
         // Compute the earlier work without the ledgers that were deleted since, so that a deletion is not progress.
         let earlier_work =
-            previous.map(|previous| remaining(previous, |id| survey.ledgers.get(*id).is_some()));
+            previous.map(|previous| remaining(previous, |id| scan.ledgers.get(*id).is_some()));
         let earlier_work: BTreeMap<_, _> = earlier_work.into_iter().flatten().collect();
 
-        for (kind, work) in remaining(survey, |_| true) {
+        for (kind, work) in remaining(scan, |_| true) {
             let mut task = previous_tasks.remove(&kind).unwrap_or_default();
             // The update measures progress as the decrease from this value.
             task.remaining = earlier_work.get(&kind).copied().unwrap_or_default();
-            task.update(survey.taken_at, work);
-            task.waits = self.waits(kind, survey);
+            task.update(scan.taken_at, work);
+            task.waits = self.waits(kind, scan);
             // This daemon may have noticed an outage late. Steady progress shows that the delay is over.
             if task.seconds_left().is_some() {
                 task.waits.for_delay = 0;
@@ -92,16 +92,16 @@ impl Tasks {
         }
     }
 
-    fn waits(&self, kind: Kind, survey: &Survey) -> Waits {
+    fn waits(&self, kind: Kind, scan: &ClusterScan) -> Waits {
         match kind {
             Kind::Repair => {
-                let ledgers = survey.health.under_replicated.iter();
-                Waits::count(survey, &self.absences, ledgers, Bookie::lacks)
+                let ledgers = scan.health.under_replicated.iter();
+                Waits::count(scan, &self.absences, ledgers, Bookie::lacks)
             }
             Kind::Drain(id) => {
-                let drained = survey.health.bookies.get(id);
+                let drained = scan.health.bookies.get(id);
                 let ledgers = drained.into_iter().flat_map(|bookie| bookie.ledgers.iter());
-                Waits::count(survey, &self.absences, ledgers, |bookie, _| bookie.id == id)
+                Waits::count(scan, &self.absences, ledgers, |bookie, _| bookie.id == id)
             }
             Kind::Placement | Kind::Rebalance => Waits::default(),
         }
@@ -130,8 +130,8 @@ impl Tasks {
 }
 
 /// Returns the tasks that have work left. Ledgers for which `is_included` is false are ignored.
-fn remaining(survey: &Survey, is_included: impl Fn(&LedgerId) -> bool) -> Vec<(Kind, Work)> {
-    let Survey { health, ledgers, .. } = survey;
+fn remaining(scan: &ClusterScan, is_included: impl Fn(&LedgerId) -> bool) -> Vec<(Kind, Work)> {
+    let ClusterScan { health, ledgers, .. } = scan;
     let rebalances = &health.rebalances;
     let included_ledger = |id: &LedgerId| if is_included(id) { ledgers.get(*id) } else { None };
 
@@ -188,7 +188,7 @@ impl Task {
         if done == 0 {
             self.done.clear();
         }
-        // The previous point stays, because the surveys of a large cluster are further apart than the window.
+        // The previous point stays, because the scans of a large cluster are further apart than the window.
         while self.done.len() > 1 && now - self.done[0].0 > WINDOW {
             self.done.pop_front();
         }
@@ -238,6 +238,6 @@ mod tests {
         // Another bookie fails.
         assert_eq!(after(80, 2250), (0.1, Some(180.0)));
         assert_eq!(after(375, 2250), (0.1, None), "no progress for five minutes");
-        assert_eq!(after(1375, 1250), (0.5, Some(1250.0)), "surveys are rare");
+        assert_eq!(after(1375, 1250), (0.5, Some(1250.0)), "scans are rare");
     }
 }

@@ -1,11 +1,11 @@
-//! What a repair or a drain waits for. The bookies plan the moves on their own, so this is derived from a survey.
+//! What a repair or a drain waits for. The bookies plan the moves on their own, so this is derived from a scan.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use inkfast::{BookieId, LedgerId};
 use inkfast_control::bookies::{Bookie, Bookies};
-use inkfast_control::survey::Survey;
+use inkfast_control::cluster_scan::ClusterScan;
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -47,18 +47,18 @@ impl Absences {
 impl Waits {
     /// Counts what some ledgers wait for. `needs_work` tells whether the task concerns a bookie's replica of a ledger.
     pub(super) fn count<'a>(
-        survey: &Survey,
+        scan: &ClusterScan,
         absences: &Absences,
         ledgers: impl Iterator<Item = &'a LedgerId>,
         needs_work: impl Fn(&Bookie, LedgerId) -> bool,
     ) -> Self {
-        let bookies = &survey.health.bookies;
+        let bookies = &scan.health.bookies;
         let delay = bookies.roster().repair.delay();
         let mut waits = Self { delay_ms: to_ms(delay), ..Self::default() };
         let is_leaving = |bookie: &Bookie| bookie.is_down() || bookie.entry.is_drained;
 
         for &id in ledgers {
-            let Some(ledger) = survey.ledgers.get(id) else { continue };
+            let Some(ledger) = scan.ledgers.get(id) else { continue };
             let holders: Vec<_> = bookies.iter().filter(|it| it.has_replica_of(id)).collect();
             let concerned = || holders.iter().filter(|bookie| needs_work(bookie, id));
             // A bookie that stays fetches its missing entries at once.
@@ -78,8 +78,7 @@ impl Waits {
                 waits.for_source += 1;
             } else if spares.take(needed).count() < needed {
                 waits.for_spare += 1;
-            } else if concerned().all(|bookie| absences.is_awaited(bookie, delay, survey.taken_at))
-            {
+            } else if concerned().all(|bookie| absences.is_awaited(bookie, delay, scan.taken_at)) {
                 waits.for_delay += 1;
             }
         }

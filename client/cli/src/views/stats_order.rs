@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use inkfast_control::survey::LogStats;
+use inkfast_control::cluster_scan::LogStats;
 
 /// The order in which the figures of logs are listed.
 #[derive(Clone, Copy, clap::ValueEnum)]

@@ -6,12 +6,12 @@ use std::time::SystemTime;
 
 use inkfast::{Client, Error, LedgerId, Log, Role};
 use inkfast_catalog::cursors::{Cursors, is_archive_cursor};
-use inkfast_control::survey::CursorStats;
+use inkfast_control::cluster_scan::CursorStats;
 use inkfast_protocol::log::Positions;
 use serde::Serialize;
 
 use super::restored_times;
-use super::stats::{readable, survey};
+use super::stats::{readable, scan};
 use crate::advice::for_advice;
 use crate::commands::archive::ArchiveOption;
 use crate::error::CommandError;
@@ -128,8 +128,8 @@ impl CursorsArgs {
         config: Option<&Path>,
     ) -> Result<(), CommandError> {
         let Some(name) = &self.name else {
-            let survey = survey(client, config, None).await?;
-            let cursors = readable(client, survey.cursors.iter(), |it| &it.log).await?;
+            let scan = scan(client, config, None).await?;
+            let cursors = readable(client, scan.cursors.iter(), |it| &it.log).await?;
             return Ok(self.output.print(&AllCursorsView(cursors))?);
         };
         let log = client.log(name);

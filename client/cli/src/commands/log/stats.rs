@@ -9,8 +9,8 @@ use std::time::Duration;
 use inkfast::config::parse_duration;
 use inkfast::{Client, Role};
 use inkfast_catalog::access::Subject;
+use inkfast_control::cluster_scan::{ClusterScan, LogStats, MetadataScan};
 use inkfast_control::permissions::Permissions;
-use inkfast_control::survey::{Census, LogStats, Survey};
 use serde::Serialize;
 use tokio::time::sleep_until;
 
@@ -51,9 +51,9 @@ impl StatsArgs {
         client: &Client,
         config: Option<&Path>,
     ) -> Result<(), CommandError> {
-        let survey = survey(client, config, Some(self.interval)).await?;
+        let scan = scan(client, config, Some(self.interval)).await?;
         let name_part = self.find.unwrap_or_default();
-        let names: Vec<_> = survey.logs.iter().map(|stats| stats.log.as_str()).collect();
+        let names: Vec<_> = scan.logs.iter().map(|stats| stats.log.as_str()).collect();
         self.filter.warn_of_unmatched(&names);
         if name_part.contains('*') && !names.iter().any(|name| name.contains(&name_part)) {
             note(format_args!(
@@ -62,7 +62,7 @@ impl StatsArgs {
         }
 
         let is_wanted = |name: &str| name.contains(&name_part) && self.filter.includes(name);
-        let matching = survey.logs.iter().filter(|stats| is_wanted(&stats.log));
+        let matching = scan.logs.iter().filter(|stats| is_wanted(&stats.log));
         let logs = readable(client, matching, |stats| &stats.log).await?;
         let logs = self.sort.page(logs, 0, self.limit.unwrap_or(usize::MAX));
         Ok(self.output.print(&StatsView(logs))?)
@@ -70,21 +70,21 @@ impl StatsArgs {
 }
 
 /// Collects the figures of all logs. With an interval, does so twice, and derives the rates from the difference.
-pub(super) async fn survey(
+pub(super) async fn scan(
     client: &Client,
     config: Option<&Path>,
     interval: Option<Duration>,
-) -> Result<Survey, CommandError> {
+) -> Result<ClusterScan, CommandError> {
     let is_admin = client.certificate_name().role == Role::Admin;
     let store = config::metastore(if is_admin { User::Admin } else { User::Client }, config)?;
 
-    // A census has the health and the metadata. `complete` turns it into a survey, given the previous one, if any.
-    let first_survey = Census::read(client, &store).await?.complete(client, None).await?;
-    let Some(interval) = interval else { return Ok(first_survey) };
+    // A metadata scan has the health and the metadata. `complete` turns it into a scan, given the previous one, if any.
+    let first_scan = MetadataScan::read(client, &store).await?.complete(client, None).await?;
+    let Some(interval) = interval else { return Ok(first_scan) };
 
-    sleep_until(first_survey.taken_at + interval).await;
-    let second_census = Census::read(client, &store).await?;
-    Ok(second_census.complete(client, Some(Arc::new(first_survey))).await?)
+    sleep_until(first_scan.taken_at + interval).await;
+    let second_scan = MetadataScan::read(client, &store).await?;
+    Ok(second_scan.complete(client, Some(Arc::new(first_scan))).await?)
 }
 
 /// Returns the items whose logs the client may read, and warns of the others.

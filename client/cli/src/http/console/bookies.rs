@@ -7,7 +7,7 @@ use futures::future::join_all;
 use inkfast::{BookieId, Client, LedgerId};
 use serde::Serialize;
 
-use super::{Json, PAGE, Parameters, QueryError, json, survey};
+use super::{Json, PAGE, Parameters, QueryError, json, scan};
 use crate::monitor::Monitor;
 use crate::monitor::loads::{self, BookieLoad, Sample};
 
@@ -52,8 +52,8 @@ pub(super) fn bookie(monitor: &Monitor, parameters: &Parameters) -> Json {
     let missing = || QueryError::BadRequest("the parameter `id` is missing".to_owned());
     let id = BookieId(parameters.get("id", "the id of a bookie")?.ok_or_else(missing)?);
 
-    let survey = survey(monitor)?;
-    let health = Arc::clone(monitor.state().health().unwrap_or(&survey.health));
+    let scan = scan(monitor)?;
+    let health = Arc::clone(monitor.state().health().unwrap_or(&scan.health));
     let not_found = || {
         QueryError::NotFound(format!(
             "the cluster has no bookie {id}: it may have been decommissioned"
@@ -61,14 +61,14 @@ pub(super) fn bookie(monitor: &Monitor, parameters: &Parameters) -> Json {
     };
     let bookie = health.bookies.get(id).ok_or_else(not_found)?;
 
-    // A ledger that the survey does not describe is left out of the page.
+    // A ledger that the scan does not describe is left out of the page.
     let replica_view = |ledger: &LedgerId| {
-        let surveyed = survey.ledgers.get(*ledger)?;
+        let scanned = scan.ledgers.get(*ledger)?;
         Some(ReplicaView {
             ledger: ledger.get(),
-            log: surveyed.log(),
-            open: !surveyed.is_closed(),
-            bytes: if surveyed.size().is_some() { Some(surveyed.bytes_on(id)) } else { None },
+            log: scanned.log(),
+            open: !scanned.is_closed(),
+            bytes: if scanned.size().is_some() { Some(scanned.bytes_on(id)) } else { None },
             missing: bookie.lacks(*ledger),
             under_replicated: health.under_replicated.contains(ledger),
             misplaced: health.misplaced.contains_key(ledger),

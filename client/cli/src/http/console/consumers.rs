@@ -4,11 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use inkfast_catalog::cursors::is_archive_cursor;
-use inkfast_control::survey::CursorStats;
+use inkfast_control::cluster_scan::CursorStats;
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 
-use super::{Json, PAGE, Parameters, QueryError, json, survey};
+use super::{Json, PAGE, Parameters, QueryError, json, scan};
 use crate::monitor::Monitor;
 
 #[derive(Serialize)]
@@ -39,7 +39,7 @@ struct Consumer<'a> {
 }
 
 /// Returns a page of the cursors whose names or logs contain the parameter `find`, after skipping `from` of them. The
-/// parameter `cursor` selects one name. The survey has already sorted them, with the largest lag first.
+/// parameter `cursor` selects one name. The scan has already sorted them, with the largest lag first.
 pub(super) async fn cursors(monitor: &Monitor, parameters: &Parameters) -> Json {
     let name = parameters.text("cursor").map(str::to_owned);
     let offset = parameters.from();
@@ -74,11 +74,11 @@ async fn search(
     respond: impl FnOnce(Vec<&CursorStats>) -> Json + Send + 'static,
 ) -> Json {
     let name_part = parameters.text("find").unwrap_or_default().to_owned();
-    let survey = survey(monitor)?;
+    let scan = scan(monitor)?;
 
     // Searching many cursors would block one of the daemon's async worker threads.
     spawn_blocking(move || {
-        let matching = survey
+        let matching = scan
             .cursors
             .iter()
             .filter(|stats| stats.log.contains(&name_part) || stats.cursor.contains(&name_part));

@@ -1,13 +1,13 @@
 //! The list of ledgers, and the details of a ledger. Neither has custom metadata, which belongs to the application.
 
 use inkfast::{Client, LedgerId};
+use inkfast_control::cluster_scan::Ledger;
 use inkfast_control::health::Health;
-use inkfast_control::survey::Ledger;
 use inkfast_control::writers::Writer;
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 
-use super::{Json, PAGE, Parameters, QueryError, invalid, json, survey};
+use super::{Json, PAGE, Parameters, QueryError, invalid, json, scan};
 use crate::monitor::Monitor;
 use crate::views::ledger::{LedgerView, WriterView};
 use crate::views::log::END_TIMEOUT;
@@ -49,7 +49,7 @@ struct LedgerDetails<'a> {
     unwritable: bool,
 }
 
-/// Returns a page of the ledgers of the last survey. The parameter `find` filters by a part of the namespace or of the
+/// Returns a page of the ledgers of the last scan. The parameter `find` filters by a part of the namespace or of the
 /// log's name, and `only` by the state. `from` is the number of ledgers to skip.
 pub(super) async fn list(monitor: &Monitor, parameters: &Parameters) -> Json {
     let has_state: fn(&Ledger, &Health) -> bool = match parameters.text("only").unwrap_or_default()
@@ -70,8 +70,8 @@ pub(super) async fn list(monitor: &Monitor, parameters: &Parameters) -> Json {
     };
     let name_part = parameters.text("find").unwrap_or_default().to_owned();
     let offset = parameters.from();
-    let survey = survey(monitor)?;
-    let health = monitor.state().health().cloned().unwrap_or_else(|| survey.health.clone());
+    let scan = scan(monitor)?;
+    let health = monitor.state().health().cloned().unwrap_or_else(|| scan.health.clone());
 
     // Filtering a million ledgers takes too long for the daemon's async worker threads.
     spawn_blocking(move || {
@@ -80,8 +80,7 @@ pub(super) async fn list(monitor: &Monitor, parameters: &Parameters) -> Json {
                 || ledger.log().is_some_and(|log| log.contains(&name_part))
         };
         let matching = || {
-            survey
-                .ledgers
+            scan.ledgers
                 .iter()
                 .rev()
                 .filter(|ledger| has_state(ledger, &health) && has_name(ledger))

@@ -4,13 +4,13 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use clap::ValueEnum;
 use inkfast::{Client, Error, SegmentInfo};
+use inkfast_control::cluster_scan::LogStats;
 use inkfast_control::health::Health;
-use inkfast_control::survey::LogStats;
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 
 use super::ledgers::missing_on;
-use super::{Json, PAGE, Parameters, QueryError, invalid, json, survey};
+use super::{Json, PAGE, Parameters, QueryError, invalid, json, scan};
 use crate::monitor::Monitor;
 use crate::output::to_unix_ms;
 use crate::views::cursors::CursorsView;
@@ -36,7 +36,7 @@ struct LogsView<T> {
 #[derive(Serialize)]
 struct LogDetails<'a> {
     log: LogView,
-    /// From the last survey. Null if the log is newer.
+    /// From the last scan. Null if the log is newer.
     stats: Option<&'a LogStats>,
     options: OptionsView,
     cursors: CursorsView,
@@ -68,7 +68,7 @@ struct ShownRecord<'a> {
     truncated: bool,
 }
 
-/// Returns a page of the logs' figures from the last survey. The parameters `find` and `only` filter by a part of the
+/// Returns a page of the logs' figures from the last scan. The parameters `find` and `only` filter by a part of the
 /// name and by the state of the replicas. `sort` is the order, and `from` the number of logs to skip.
 pub(super) async fn stats(monitor: &Monitor, parameters: &Parameters) -> Json {
     let sort = parameters.text("sort").unwrap_or("name");
@@ -86,11 +86,11 @@ pub(super) async fn stats(monitor: &Monitor, parameters: &Parameters) -> Json {
     };
     let name_part = parameters.text("find").unwrap_or_default().to_owned();
     let offset = parameters.from();
-    let survey = survey(monitor)?;
+    let scan = scan(monitor)?;
 
     // Filtering and sorting 100,000 logs takes too long for the daemon's async worker threads.
     spawn_blocking(move || {
-        let logs: Vec<_> = survey
+        let logs: Vec<_> = scan
             .logs
             .iter()
             .filter(|stats| is_wanted(stats) && stats.log.contains(&name_part))
@@ -112,13 +112,13 @@ pub(super) async fn list(client: &Client, parameters: &Parameters) -> Json {
 }
 
 /// Describes the log in the parameter `name`. Its rates and the health of its replicas come from the monitor's last
-/// survey, if there is one. The rest is read from the cluster now.
+/// scan, if there is one. The rest is read from the cluster now.
 pub(super) async fn log(client: &Client, monitor: &Monitor, parameters: &Parameters) -> Json {
     let log = client.log(name(parameters)?);
     let (view, segments, options) =
         tokio::try_join!(LogView::read(client, &log, END_TIMEOUT), log.segments(), log.options())?;
     let cursors = CursorsView::read(client, &log, view.positions.as_ref(), view.held_by()).await?;
-    let survey = monitor.state().survey.clone();
+    let scan = monitor.state().scan.clone();
     let health = monitor.state().health().cloned();
 
     // Only the newest segments are shown. The earlier ones are just counted.
@@ -126,7 +126,7 @@ pub(super) async fn log(client: &Client, monitor: &Monitor, parameters: &Paramet
     let shown = segments[earlier_segments..].iter();
     json(&LogDetails {
         log: view,
-        stats: survey.as_ref().and_then(|survey| survey.log(log.name())),
+        stats: scan.as_ref().and_then(|scan| scan.log(log.name())),
         options: OptionsView::new(
             &options,
             segments.last().and_then(|last| last.metadata.as_ref()),

@@ -5,8 +5,8 @@ use std::time::SystemTime;
 
 use inkfast::BookieId;
 use inkfast_control::bookies::Bookie;
+use inkfast_control::cluster_scan::Totals;
 use inkfast_control::health::{Finding, Health, Severity};
-use inkfast_control::survey::Totals;
 use serde::Serialize;
 
 use super::{Json, Parameters, json};
@@ -21,10 +21,10 @@ use crate::views::metastore::StatusView;
 #[derive(Serialize)]
 struct Overview<'a> {
     now_ms: u64,
-    /// Null before the first survey that succeeds.
+    /// Null before the first scan that succeeds.
     surveyed_at_ms: Option<u64>,
     survey_interval_ms: u128,
-    /// When the daemons were last checked. In a large cluster, that happens more often than a survey.
+    /// When the daemons were last checked. In a large cluster, that happens more often than a scan.
     checked_at_ms: Option<u64>,
     /// Whether the daemon also records while no page is open.
     continuous: bool,
@@ -87,7 +87,7 @@ struct BookieSummary {
 /// come from that failure instead.
 pub(super) fn overview(monitor: &Monitor) -> Json {
     let state = monitor.state();
-    let survey = state.survey.as_deref();
+    let scan = state.scan.as_deref();
     let health = state.health();
     let members = match &state.failure {
         Some(failure) => failure.members.as_ref(),
@@ -107,14 +107,14 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
         registered: bookie.entry.is_running,
         unresponsive: state.loads.unresponsive.contains(&bookie.id),
         capacity_bytes: bookie.registration().map(|it| it.capacity_bytes),
-        stored_bytes: survey.map_or(0, |survey| survey.totals.stored_bytes(bookie.id)),
+        stored_bytes: scan.map_or(0, |scan| scan.totals.stored_bytes(bookie.id)),
         load: state.loads.bookies.get(&bookie.id).map(|load| load.rates),
     };
 
     json(&Overview {
         now_ms: to_unix_ms(SystemTime::now()),
-        surveyed_at_ms: survey.map(|survey| survey.time_ms),
-        survey_interval_ms: monitor.survey_interval(survey).as_millis(),
+        surveyed_at_ms: scan.map(|scan| scan.time_ms),
+        survey_interval_ms: monitor.scan_interval(scan).as_millis(),
         checked_at_ms: state.checked.as_ref().map(|checked| checked.time_ms),
         continuous: monitor.is_continuous(),
         error: state.failure.as_ref().map(|failure| failure.error.as_str()),
@@ -123,8 +123,8 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
         member_loads: state.member_loads.iter().map(|(id, load)| (id.to_string(), *load)).collect(),
         member_racks: &state.member_racks,
         bookies: health.into_iter().flat_map(|it| it.bookies.iter()).map(bookie_summary).collect(),
-        totals: survey.map(|survey| &survey.totals),
-        restoring_logs: survey.map_or(0, |survey| survey.restoring_logs),
+        totals: scan.map(|scan| &scan.totals),
+        restoring_logs: scan.map_or(0, |scan| scan.restoring_logs),
         abandoned_ledgers: health.map_or(0, |health| health.open.abandoned().count()),
         unwritable_ledgers: health.map_or(0, |health| health.unwritable.len()),
         backups: health.map(|health| Backups::new(health)),

@@ -14,15 +14,15 @@ export function consumersPage() {
   const find = html('input', {type: 'search', placeholder: label, 'aria-label': label, autocomplete: 'off'});
   find.oninput = () => location.replace(changed({find: find.value || null, from: null}));
   const [title, lists] = [html('div', {class: 'title'}, html('h1', {}, 'Consumers')), html('div', {class: 'stack'})];
-  /** The request whose result is shown. It changes only with a new survey. */
+  /** The request whose result is shown. It changes only with a new scan. */
   let shown = '';
   return {
     title: 'Consumers',
     element: html('div', {class: 'stack'}, title, html('div', {class: 'controls'}, find), lists),
-    async refresh({surveyed_at_ms: surveyedAt}, signal) {
+    async refresh({surveyed_at_ms: scannedAt}, signal) {
       const [text, from] = [route().get('find') ?? '', numberInRoute('from') ?? 0];
       if (document.activeElement !== find) find.value = text;
-      const request = `${surveyedAt} ${location.hash}`;
+      const request = `${scannedAt} ${location.hash}`;
       if (request === shown) return;
       const cursor = route().get('cursor');
       const view = await (cursor === null ? allConsumers(text, from, signal) : oneConsumer(cursor, text, from, signal));

@@ -31,14 +31,14 @@ export function ledgersPage() {
     title: 'Ledgers',
     element: html('div', {class: 'stack'},
       html('div', {class: 'title'}, html('h1', {}, 'Ledgers'), count), html('div', {class: 'controls'}, find, filters), list),
-    async refresh({surveyed_at_ms: surveyedAt, checked_at_ms: checkedAt}, signal) {
+    async refresh({surveyed_at_ms: scannedAt, checked_at_ms: checkedAt}, signal) {
       const text = route().get('find') ?? '';
       const only = route().get('only') || null;
       const from = numberInRoute('from') ?? 0;
       if (document.activeElement !== find) find.value = text;
       update(filters, buttonGroup('Filter', ...FILTERS.map((it) => button(it.label, {only: it.only, from: null}, it.only === only))));
 
-      const request = `${surveyedAt} ${checkedAt} ${location.hash}`;
+      const request = `${scannedAt} ${checkedAt} ${location.hash}`;
       if (request === shown) return;
       const found = await read('ledgers', {find: text, only, from}, signal);
       shown = request;

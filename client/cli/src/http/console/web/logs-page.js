@@ -12,13 +12,13 @@ export function logsPage() {
   const find = html('input', {type: 'search', placeholder: 'Name contains', 'aria-label': 'Name contains', autocomplete: 'off'});
   find.oninput = () => location.replace(changed({find: find.value || null, from: null}));
   const [count, filters, list] = [html('span', {class: 'quiet'}), html('span'), html('div', {class: 'card'})];
-  /** The request whose result is shown. It changes only with a new survey. */
+  /** The request whose result is shown. It changes only with a new scan. */
   let shown = '';
   return {
     title: 'Logs',
     element: html('div', {class: 'stack'},
       html('div', {class: 'title'}, html('h1', {}, 'Logs'), count), html('div', {class: 'controls'}, find, filters), list),
-    async refresh({totals, surveyed_at_ms: surveyedAt}, signal) {
+    async refresh({totals, surveyed_at_ms: scannedAt}, signal) {
       const [text, only, from] = [route().get('find') ?? '', route().get('only'), numberInRoute('from') ?? 0];
       const sort = route().get('sort') ?? 'name';
       if (document.activeElement !== find) find.value = text;
@@ -27,7 +27,7 @@ export function logsPage() {
       update(filters, buttonGroup('Filter', filter('All', null, totals?.logs),
         filter('Under-replicated', 'under-replicated', totals?.under_replicated_logs),
         filter('Misplaced', 'misplaced', totals?.misplaced_logs)));
-      const request = `${surveyedAt} ${location.hash}`;
+      const request = `${scannedAt} ${location.hash}`;
       if (request === shown) return;
       const found = await read('log-stats', {find: text, only, sort, from}, signal);
       shown = request;

@@ -4,22 +4,22 @@ import {html} from './dom.js';
 import {clock, counted} from './format.js';
 import {bookieAddress, bookieName, ledgerLink, link, logLink, memberAddress, MISPLACED_LEDGERS, UNDER_REPLICATED_LEDGERS} from './links.js';
 
-/** How late a survey may be before its result no longer counts as healthy. */
+/** How late a scan may be before its result no longer counts as healthy. */
 const OUTDATED_MS = 10_000;
-/** How much older than the state of the daemons a survey may be before the page gives its time. */
-const OLD_SURVEY_MS = 30_000;
+/** How much older than the state of the daemons a scan may be before the page gives its time. */
+const OLD_SCAN_MS = 30_000;
 
 /**
  * Sums up the findings. The page adds no judgement of its own.
  * @param {Overview} overview
  * @returns {[Tone, string]}
  */
-export function health({findings, error, surveyed_at_ms: surveyedAt, now_ms: now, survey_interval_ms: interval, restoring_logs: restoring}) {
+export function health({findings, error, surveyed_at_ms: scannedAt, now_ms: now, survey_interval_ms: interval, restoring_logs: restoring}) {
   const problems = findings.filter(({severity}) => severity === 'unhealthy').length;
   if (error !== null) return ['bad', 'Unavailable'];
-  if (surveyedAt === null) return ['plain', 'Loading'];
+  if (scannedAt === null) return ['plain', 'Loading'];
   if (problems > 0) return ['bad', counted(problems, 'problem')];
-  if (now - surveyedAt > 2 * interval + OUTDATED_MS) return ['warn', 'Outdated'];
+  if (now - scannedAt > 2 * interval + OUTDATED_MS) return ['warn', 'Outdated'];
   if (restoring > 0) return ['warn', 'Restore unfinished'];
   return findings.length > 0 ? ['warn', `Healthy, ${counted(findings.length, 'warning')}`] : ['good', 'Healthy'];
 }
@@ -31,17 +31,17 @@ export function health({findings, error, surveyed_at_ms: surveyedAt, now_ms: now
 export const problem = (tone, ...text) => html('li', {class: tone}, ...text);
 
 /** @param {Overview} overview */
-export function problems({findings, error, surveyed_at_ms: surveyedAt, checked_at_ms: checkedAt, bookies, metastore}) {
+export function problems({findings, error, surveyed_at_ms: scannedAt, checked_at_ms: checkedAt, bookies, metastore}) {
   const daemons = new Map([
     ...(metastore?.members ?? []).map(({address}) => pair(address, memberAddress(address))),
     ...bookies.flatMap((it) => [pair(it.id, bookieAddress(it.id)), pair(bookieName(it), bookieAddress(it.id))]),
   ]);
-  const stale = surveyedAt === null ? '' : `. Bookies and logs are shown as of ${clock(surveyedAt)} UTC.`;
-  const isOld = surveyedAt !== null && checkedAt !== null && checkedAt - surveyedAt > OLD_SURVEY_MS;
+  const stale = scannedAt === null ? '' : `. Bookies and logs are shown as of ${clock(scannedAt)} UTC.`;
+  const isOld = scannedAt !== null && checkedAt !== null && checkedAt - scannedAt > OLD_SCAN_MS;
   return [
     ...findings.map((it) => problem(it.severity === 'unhealthy' ? 'bad' : 'warn', ...summarized(it, daemons))),
-    error === null && surveyedAt === null && problem('info', 'The first survey of the cluster is running.'),
-    error === null && isOld && problem('info', `Ledgers and logs are shown as of ${clock(surveyedAt)} UTC. The state of the daemons is current.`),
+    error === null && scannedAt === null && problem('info', 'The first scan of the cluster is running.'),
+    error === null && isOld && problem('info', `Ledgers and logs are shown as of ${clock(scannedAt)} UTC. The state of the daemons is current.`),
     error !== null && problem('bad', `Cannot read the state of the cluster: ${error}${stale}`),
   ];
 }

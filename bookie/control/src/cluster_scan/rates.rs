@@ -1,4 +1,4 @@
-//! How fast the ledgers have grown between two surveys.
+//! How fast the ledgers have grown between two scans.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ pub(super) struct Rate {
     pub(super) bytes: f64,
 }
 
-/// The sums of the ledgers' rates. A sum is `None` if one of the surveys lacks the size of a ledger.
+/// The sums of the ledgers' rates. A sum is `None` if one of the scans lacks the size of a ledger.
 #[derive(Default)]
 pub(super) struct Rates<'a> {
     pub(super) total: Option<Rate>,

@@ -1,6 +1,6 @@
-//! What a survey keeps of each ledger.
+//! What a scan keeps of each ledger.
 //!
-//! A member holds two surveys while it compares them, and each may have millions of ledgers. Nearly all are closed and
+//! A member holds two scans while it compares them, and each may have millions of ledgers. Nearly all are closed and
 //! have one fragment. Such a ledger takes 40 bytes, and no allocation of its own.
 
 use std::collections::HashSet;
@@ -12,7 +12,7 @@ use inkfast_protocol::Group;
 
 use crate::ends::Size;
 
-/// The ledgers of a survey.
+/// The ledgers of a scan.
 #[derive(Default)]
 pub struct Ledgers {
     /// Sorted by id.
@@ -20,7 +20,7 @@ pub struct Ledgers {
     origins: HashSet<Arc<Origin>>,
 }
 
-/// What a survey keeps of a ledger.
+/// What a scan keeps of a ledger.
 pub struct Ledger {
     pub(super) id: LedgerId,
     origin: Arc<Origin>,
@@ -53,7 +53,7 @@ pub(super) struct Details {
     state: LedgerState,
     /// None if the ledger is not closed, and none of its bookies has reported it.
     pub(super) size: Option<Size>,
-    /// The payload bytes that an earlier survey has found.
+    /// The payload bytes that an earlier scan has found.
     pub(super) earlier_bytes: u64,
     /// The payload bytes before the last fragment.
     length_before: u64,
@@ -69,7 +69,7 @@ struct Replica {
 }
 
 impl Ledgers {
-    /// Keeps what the metadata says about a ledger. The survey adds the size of an open ledger later.
+    /// Keeps what the metadata says about a ledger. The scan adds the size of an open ledger later.
     pub(super) fn add(&mut self, metadata: &LedgerMetadata) {
         let mut origin = Arc::new(Origin {
             log: metadata.log.clone(),

@@ -1,8 +1,8 @@
-//! A survey of a whole cluster: its health, and the size, write rate and lag of every log. The console and
+//! A scan of a whole cluster: its health, and the size, write rate and lag of every log. The console and
 //! `inkfast log stats` both report from it.
 //!
-//! A survey adds little to the health evaluation, which reads all ledgers anyway. Rates are the growth of the ledgers
-//! since the previous survey, so a record counts once, however many replicas it has.
+//! A scan adds little to the health evaluation, which reads all ledgers anyway. Rates are the growth of the ledgers
+//! since the previous scan, so a record counts once, however many replicas it has.
 
 use std::sync::Arc;
 
@@ -31,8 +31,8 @@ mod rates;
 mod sizes;
 mod totals;
 
-/// The first stage of a survey: the health, and the metadata.
-pub struct Census {
+/// The first stage of a scan: the health, and the metadata.
+pub struct MetadataScan {
     /// The health.
     pub health: Arc<Health>,
     ledgers: Ledgers,
@@ -41,7 +41,7 @@ pub struct Census {
 }
 
 /// The state of a cluster.
-pub struct Survey {
+pub struct ClusterScan {
     /// The health.
     pub health: Arc<Health>,
     /// When the sizes were read.
@@ -62,7 +62,7 @@ pub struct Survey {
     takeovers: Logs,
 }
 
-impl Census {
+impl MetadataScan {
     /// Evaluates the health, and keeps the metadata that it reads.
     pub async fn read(client: &Client, store: &RemoteMetastore) -> Result<Self, Error> {
         let permissions = Permissions::read(client).await?;
@@ -83,12 +83,12 @@ impl Census {
         Ok(Self { health: Arc::new(health), ledgers, open, logs })
     }
 
-    /// Adds the sizes of open ledgers, and the rates since a previous survey.
+    /// Adds the sizes of open ledgers, and the rates since a previous scan.
     pub async fn complete(
         self,
         client: &Client,
-        previous: Option<Arc<Survey>>,
-    ) -> Result<Survey, Error> {
+        previous: Option<Arc<ClusterScan>>,
+    ) -> Result<ClusterScan, Error> {
         let Self { health, mut ledgers, open, mut logs } = self;
         let taken_at = Instant::now();
         let time_ms = unix_time_ms();
@@ -107,7 +107,7 @@ impl Census {
             let totals = Totals::new(&health, &ledgers, &stats, rates.total);
             let restoring_logs = logs.restoring_count();
             logs.keep_only_takeovers();
-            Survey {
+            ClusterScan {
                 health,
                 taken_at,
                 time_ms,
@@ -119,13 +119,13 @@ impl Census {
                 takeovers: logs,
             }
         };
-        let interrupted = |error| Error::Invalid(format!("the survey was interrupted: {error}"));
+        let interrupted = |error| Error::Invalid(format!("the scan was interrupted: {error}"));
         spawn_blocking(summarize).await.map_err(interrupted)
     }
 }
 
-impl Survey {
-    /// Asks all daemons again, and judges them by the ledgers and logs of this survey. The requests do not grow with
+impl ClusterScan {
+    /// Asks all daemons again, and judges them by the ledgers and logs of this scan. The requests do not grow with
     /// the number of ledgers.
     pub fn recheck<'a>(
         &'a self,
@@ -135,7 +135,7 @@ impl Survey {
         self.health.recheck(client, store, &self.takeovers).boxed()
     }
 
-    /// Returns how many ledgers, replica records, logs and cursors the survey has read.
+    /// Returns how many ledgers, replica records, logs and cursors the scan has read.
     pub fn scanned_keys(&self) -> usize {
         let replicas: usize = self.health.bookies.iter().map(|bookie| bookie.ledgers.len()).sum();
         self.ledgers.count() + replicas + self.logs.len() + self.cursors.len()

@@ -1,5 +1,5 @@
 //! Reads the sizes of open ledgers. A bookie reads an entry for each, so it is asked only about those that have
-//! changed since the previous survey.
+//! changed since the previous scan.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::ledgers::{Ledger, Ledgers};
 use crate::ends::{EndQuery, OpenLedger, Size};
 use crate::health::Health;
 
-/// How long the bookies are asked in one survey. The next survey continues with the ledgers that are left.
+/// How long the bookies are asked in one scan. The next scan continues with the ledgers that are left.
 const ASKING_MAX: Duration = Duration::from_secs(8);
 /// How many ledgers are asked about together.
 const BATCH_LEDGERS: usize = 16_384;
@@ -31,7 +31,7 @@ pub(super) async fn read(
         let earlier = previous.and_then(|it| it.get(open_ledger.id));
         ledger.earlier_bytes = earlier.map_or(0, Ledger::bytes_min);
 
-        // The previous survey's size still holds if it was all confirmed, and the ledger still ends there.
+        // The previous scan's size still holds if it was all confirmed, and the ledger still ends there.
         let is_unchanged =
             |size: &Size| size.entries == audited_end.get() && size.confirmed == audited_end.get();
 

@@ -27,7 +27,7 @@ pub struct LogStats {
     pub bytes: Option<u64>,
     /// The number of segments.
     pub segments: usize,
-    /// The records written per second since the previous survey.
+    /// The records written per second since the previous scan.
     pub records_per_second: Option<f64>,
     /// The payload bytes written per second.
     pub bytes_per_second: Option<f64>,

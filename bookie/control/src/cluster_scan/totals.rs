@@ -1,4 +1,4 @@
-//! Sums over all ledgers and logs. They are computed once for each survey, so that no request has to.
+//! Sums over all ledgers and logs. They are computed once for each scan, so that no request has to.
 
 use std::collections::HashMap;
 
@@ -13,12 +13,12 @@ use crate::health::Health;
 /// How many of the busiest logs are listed.
 const BUSIEST_MAX: usize = 5;
 
-/// The sums of a survey. The field names are part of the JSON output.
+/// The sums of a scan. The field names are part of the JSON output.
 #[derive(Serialize)]
 pub struct Totals {
     logs: usize,
     ledgers: usize,
-    /// The writes to all ledgers. Null in the first survey, and if a bookie's release cannot tell.
+    /// The writes to all ledgers. Null in the first scan, and if a bookie's release cannot tell.
     pub records_per_second: Option<f64>,
     /// The payload bytes of these writes.
     pub bytes_per_second: Option<f64>,
@@ -32,7 +32,7 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// Sums up a survey. `rate` is the write rate of all ledgers together, if it is known.
+    /// Sums up a scan. `rate` is the write rate of all ledgers together, if it is known.
     pub(super) fn new(
         health: &Health,
         ledgers: &Ledgers,
