@@ -4,8 +4,8 @@
 //! 2. `decide` does no I/O. It asks for more facts, refuses, or returns the [`Plan`].
 //! 3. `apply` completes the plan with the entries that each bookie stores. The caller writes it.
 //!
-//! The bookies fence all writers before the listing that the written plan uses, and from then on refuse the old
-//! members. An earlier listing without a fence may come first, to find out whether the recovery can proceed.
+//! The bookies fence all writers before the inventory that the written plan uses, and from then on refuse the old
+//! members. An earlier inventory without a fence may come first, to find out whether the recovery can proceed.
 //!
 //! Ledger ids, revisions and the *generation* continue above the highest that any responding bookie has seen, whatever
 //! the clock says. The generation rises with each recovery or restore, so that no process returns to the members from
@@ -15,7 +15,7 @@
 //! - A *snapshot* is the catalog at one revision. It is either a backup or a bookie's *mirror*.
 //! - The *first number* is the lowest ledger id and revision that a recovered or restored metastore may issue.
 //! - A *holding* is what one bookie stores of one ledger: entries, or a *tombstone* if it has deleted the ledger.
-//! - A *listing* is the holdings of all responding bookies, collected in one round of requests.
+//! - An *inventory* is the holdings of all responding bookies, collected in one round of requests.
 //! - A *label* is the description of a ledger that its writer sends to the bookies. The label of a segment contains a
 //!   *link*, which names its log, its first position and the previous segment.
 //! - An *unsure* bookie may have acknowledged entries that it has not reported, for example because it is down.
@@ -122,15 +122,15 @@ pub fn prepare(endpoint: &Endpoint, request: Request) -> BoxFuture<'_, Result<Pr
 async fn run(endpoint: &Endpoint, request: Request) -> Result<Prepared, Error> {
     let mut gatherer = Gatherer::default();
     // The ledgers that each bookie stores. This is not in `gatherer.facts`, because `decide` consumes it.
-    let mut listing = None;
+    let mut inventory = None;
     let mut prepared = loop {
-        match decide(&request, &gatherer.facts, listing.take())? {
+        match decide(&request, &gatherer.facts, inventory.take())? {
             Step::Gather(Need::Responses(targets)) => gatherer.connect(endpoint, targets).await,
             Step::Gather(Need::Mirror { bookie, which }) => {
                 gatherer.read_mirror(bookie, which).await?
             }
-            Step::Gather(Need::Listing { bookies, fence_below }) => {
-                listing = Some(gatherer.list(&bookies, fence_below).await);
+            Step::Gather(Need::Inventory { bookies, fence_below }) => {
+                inventory = Some(gatherer.list(&bookies, fence_below).await);
             }
             Step::Done(prepared) => break *prepared,
         }

@@ -33,14 +33,14 @@ struct IdRange {
     last: Option<LedgerId>,
 }
 
-struct Listing<'a> {
+struct ReplicaListing<'a> {
     replicas: &'a OwnReplicas,
     results: mpsc::Sender<Listed>,
 }
 
 /// Begins a listing after each request. Neither a request nor an error restarts a running listing, so each one ends.
 pub(super) async fn run(replicas: &OwnReplicas, requests: &Notify, results: mpsc::Sender<Listed>) {
-    let listing = Listing { replicas, results };
+    let listing = ReplicaListing { replicas, results };
     loop {
         requests.notified().await;
         let begun_at = retry(|| replicas.client.catalog().history()).await.point();
@@ -55,7 +55,7 @@ pub(super) async fn run(replicas: &OwnReplicas, requests: &Notify, results: mpsc
     }
 }
 
-impl Listing<'_> {
+impl ReplicaListing<'_> {
     /// Returns the marked replicas, and ascending ranges that cover all ledger ids.
     async fn find_marked(&self) -> (BTreeSet<LedgerId>, Vec<IdRange>) {
         let mut marked = BTreeSet::new();

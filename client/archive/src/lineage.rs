@@ -16,7 +16,7 @@ use inkfast::internal::{Branch, LogIdentity, Origin};
 use crate::Archive;
 use crate::epochs::UsedIds;
 use crate::index::{Index, is_gap};
-use crate::listing::{Listing, Outline};
+use crate::listing::{FolderListing, Outline};
 use crate::names::ObjectName;
 use crate::object::ObjectRecords;
 use crate::requests::is_denial;
@@ -164,7 +164,7 @@ impl Lineage {
 
         // The outline summarizes the listing, and has the names of its last objects.
         let mut outline = if self.is_skimmed {
-            Listing::open(archive, log).await?.into_outline()
+            FolderListing::open(archive, log).await?.into_outline()
         } else {
             archive.outline(log).await?
         };

@@ -1,6 +1,6 @@
 //! Lists the folder of a log, which can have millions of objects.
 //!
-//! A read needs a [window](Listing::window) around its position. Names sort by position, so a few pages find that,
+//! A read needs a [window](FolderListing::window) around its position. Names sort by position, so a few pages find that,
 //! however long the history is. An [`Outline`] takes all pages, but keeps only the ranges that their objects cover.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -25,7 +25,7 @@ const SMALL_FOLDER: usize = 3000;
 pub(crate) const SAMPLES: usize = 8;
 
 /// The beginning of a folder's listing.
-pub(crate) struct Listing {
+pub(crate) struct FolderListing {
     archive: Archive,
     log: LogIdentity,
     starts: Vec<EpochStart>,
@@ -59,7 +59,7 @@ pub(crate) struct Pages {
     limit: usize,
 }
 
-impl Listing {
+impl FolderListing {
     /// Lists the beginning of a log's folder, or all of a small one.
     pub(crate) async fn open(archive: &Archive, log: &LogIdentity) -> Result<Self, Error> {
         // Read the marker first. Its timeout is shorter than that of a listing, so a hung archive is detected sooner.

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use crate::Archive;
 use crate::index::{Index, Part, Plan, is_gap};
 use crate::lineage::{Lineage, Origins, RefusedOrigins, Source};
-use crate::listing::Listing;
+use crate::listing::FolderListing;
 use crate::names::ObjectName;
 use crate::object::ObjectRecords;
 
@@ -50,7 +50,7 @@ struct Reader {
 struct Folder {
     origin: Origin,
     /// The listing, or `None` until the read needs the folder.
-    listing: Option<Listing>,
+    listing: Option<FolderListing>,
 }
 
 impl ArchiveSource for Archive {
@@ -221,7 +221,7 @@ impl Reader {
 
             let listing = match listing {
                 Some(listing) => listing,
-                None => listing.insert(Listing::open(&self.archive, &origin.log).await?),
+                None => listing.insert(FolderListing::open(&self.archive, &origin.log).await?),
             };
             // A link without a branch inherits the choice of the nearer logs.
             branch = origin.branch.or(branch);

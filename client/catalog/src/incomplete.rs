@@ -24,7 +24,7 @@ pub use crate::proto::MissingEntries;
 use crate::store::{at, ledger_in, metadata_version, store_version, unless_conflict};
 use crate::subscription::{Subscription, Update};
 use crate::value::Value;
-use crate::{Catalog, CatalogError, Key, Kind, Listing};
+use crate::{Catalog, CatalogError, Key, Kind, ScanStream};
 
 /// How many replicas are marked at once when a bookie has lost its disk.
 const MARKS_IN_FLIGHT_MAX: usize = 256;
@@ -75,7 +75,7 @@ impl Catalog {
     }
 
     /// Scans the records of a bookie's replicas, in the order of their ledgers.
-    pub fn scan_replicas(&self, bookie: BookieId) -> Listing<(LedgerId, ReplicaRecord)> {
+    pub fn scan_replicas(&self, bookie: BookieId) -> ScanStream<(LedgerId, ReplicaRecord)> {
         let parse = |found: KeyValue| Ok((ledger_in(&found.key)?, ReplicaRecord::parse(&found)?));
         self.entries(Kind::Replica.within(&bookie)).map(move |found| parse(found?)).boxed()
     }

@@ -18,7 +18,7 @@ use crate::store::{
 };
 use crate::unwritable::{self, UnwritableBookie};
 use crate::value::{Value, encode_number};
-use crate::{Catalog, CatalogError, Key, Kind, Listing};
+use crate::{Catalog, CatalogError, Key, Kind, ScanStream};
 
 /// The sequence of the ledgers' ids.
 pub const LEDGER_IDS: &str = "ledgers";
@@ -200,7 +200,7 @@ impl Catalog {
     /// that the caller may not read, with a warning.
     ///
     /// A ledger that cannot be decoded is an item with [`CatalogError::Corrupt`], after which the list continues.
-    pub fn ledgers(&self, namespace: Option<&str>) -> Listing<LedgerMetadata> {
+    pub fn ledgers(&self, namespace: Option<&str>) -> ScanStream<LedgerMetadata> {
         let decode = |entry: KeyValue| {
             LedgerMetadata::decode(&entry.value)
                 .map_err(|why| CatalogError::corrupt(&entry.key, why))

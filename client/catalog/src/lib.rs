@@ -37,7 +37,7 @@ pub use guard::CatalogGuard;
 pub use key::{Key, Kind};
 pub use ledgers::LEDGER_IDS;
 pub use proto::{AnnouncedLeader, Cookie, Registration};
-pub use store::Listing;
+pub use store::ScanStream;
 
 use coalescer::Coalescer;
 use group_commit::GroupCommit;

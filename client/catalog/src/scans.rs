@@ -12,7 +12,7 @@ use inkfast_protocol::log::{LogMetadata, VersionedLedger};
 
 use crate::proto::{AnnouncedLeader, StoredOptions};
 use crate::value::Value;
-use crate::{Catalog, CatalogError, Key, Kind, Listing};
+use crate::{Catalog, CatalogError, Key, Kind, ScanStream};
 
 /// What a scan has found besides the ledgers.
 pub struct LedgerScan {
@@ -24,7 +24,7 @@ pub struct LedgerScan {
 
 impl Catalog {
     /// Lists the names of all logs in the order of their keys, including those that are being deleted.
-    pub fn log_names(&self) -> Listing<String> {
+    pub fn log_names(&self) -> ScanStream<String> {
         self.scan(Kind::Log, |key, _| match key {
             Key::Log(name) => Some(name),
             _ => None,
@@ -33,7 +33,7 @@ impl Catalog {
 
     /// Scans the logs in the order of their keys, except those that are being deleted. A log is `None` if its metadata
     /// cannot be decoded.
-    pub fn scan_logs(&self) -> Listing<(String, Option<LogMetadata>)> {
+    pub fn scan_logs(&self) -> ScanStream<(String, Option<LogMetadata>)> {
         self.scan(Kind::Log, |key, stored| {
             let Key::Log(name) = key else { return None };
             let log = LogMetadata::of(stored).ok();
@@ -45,7 +45,7 @@ impl Catalog {
     }
 
     /// Scans the announcements, each with the name of its log. Skips those that cannot be decoded.
-    pub fn scan_announcements(&self) -> Listing<(String, AnnouncedLeader)> {
+    pub fn scan_announcements(&self) -> ScanStream<(String, AnnouncedLeader)> {
         self.scan(Kind::Leader, |key, found| match key {
             Key::Leader(name) => Some((name, AnnouncedLeader::of(found).ok()?)),
             _ => None,
@@ -54,7 +54,7 @@ impl Catalog {
 
     /// Scans all ledgers in the order of their ids. Each item has the ledgers of one page, with that page's revision
     /// and its last decoding error. A ledger that cannot be decoded is skipped, so that it does not hide the others.
-    pub fn scan_ledgers(&self) -> Listing<(Vec<VersionedLedger>, LedgerScan)> {
+    pub fn scan_ledgers(&self) -> ScanStream<(Vec<VersionedLedger>, LedgerScan)> {
         let decode = |page: Page| {
             let mut scan = LedgerScan { revision: page.revision, undecodable: None };
             let mut ledgers = Vec::with_capacity(page.entries.len());
@@ -95,7 +95,7 @@ impl Catalog {
     }
 
     /// Scans the stored options of all logs, each with the id of its log. Skips those that cannot be decoded.
-    pub fn scan_options(&self) -> Listing<(LedgerId, StoredOptions)> {
+    pub fn scan_options(&self) -> ScanStream<(LedgerId, StoredOptions)> {
         self.scan(Kind::Options, |key, found| key.log_id().zip(StoredOptions::of(found).ok()))
     }
 
@@ -104,7 +104,7 @@ impl Catalog {
         &self,
         kind: Kind,
         pick: fn(Key, &KeyValue) -> Option<T>,
-    ) -> Listing<T> {
+    ) -> ScanStream<T> {
         let parse = move |found: KeyValue| Key::parse(&found.key).and_then(|key| pick(key, &found));
         self.entries(kind.prefix()).try_filter_map(move |found| ready(Ok(parse(found)))).boxed()
     }

@@ -10,7 +10,7 @@ use crate::value::Value;
 use crate::{Catalog, CatalogError, Key};
 
 /// A stream that reads the metastore a page at a time. Keys that are written meanwhile may be missed.
-pub type Listing<T> = BoxStream<'static, Result<T, CatalogError>>;
+pub type ScanStream<T> = BoxStream<'static, Result<T, CatalogError>>;
 
 impl Catalog {
     /// Returns the value of a key; none if it does not exist.
@@ -47,7 +47,7 @@ impl Catalog {
     }
 
     /// Returns all pages of the keys with a prefix: at least one.
-    pub(crate) fn pages(&self, prefix: impl Into<String>) -> Listing<Page> {
+    pub(crate) fn pages(&self, prefix: impl Into<String>) -> ScanStream<Page> {
         // The stream's state holds the scan for the next page, or `None` after the last page.
         let read_page = move |(catalog, scan): (Self, Option<Scan>)| async move {
             let Some(scan) = scan else { return Ok(None) };
@@ -59,7 +59,7 @@ impl Catalog {
     }
 
     /// Returns all keys with a prefix, in byte order.
-    pub(crate) fn entries(&self, prefix: impl Into<String>) -> Listing<KeyValue> {
+    pub(crate) fn entries(&self, prefix: impl Into<String>) -> ScanStream<KeyValue> {
         self.pages(prefix).map_ok(|page| stream::iter(page.entries).map(Ok)).try_flatten().boxed()
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures::TryFutureExt;
 use futures::stream::TryStreamExt;
-use inkfast_catalog::{CatalogError, Listing};
+use inkfast_catalog::{CatalogError, ScanStream};
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use tokio::time::sleep;
 
@@ -35,7 +35,7 @@ pub struct BookieInfo {
 struct LedgerList {
     client: Client,
     namespace: Option<String>,
-    ledgers: Listing<LedgerMetadata>,
+    ledgers: ScanStream<LedgerMetadata>,
     last_returned: Option<LedgerId>,
 }
 

@@ -28,7 +28,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a request is sent if its connection is lost. All requests of a recovery can be repeated.
 const ATTEMPTS_MAX: u32 = 5;
 
-/// Which samples a listing keeps in full. They take much memory, so the others are cut to their first id.
+/// Which samples an inventory keeps in full. They take much memory, so the others are cut to their first id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Samples {
     KeepAll,

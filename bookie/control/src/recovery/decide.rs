@@ -2,7 +2,7 @@
 //!
 //! # Terms
 //! - A *snapshot* is the catalog at one revision: a backup, or a bookie's mirror.
-//! - A *listing* is what all responding bookies store of each ledger: their *holdings*.
+//! - An *inventory* is what all responding bookies store of each ledger: their *holdings*.
 //! - A bookie's *survey* is what it has reported about its state.
 //! - The *first number* is the lowest ledger id and revision that the new metastore may issue. Fencing all ledgers
 //!   below it stops every earlier writer.
@@ -19,7 +19,7 @@ use inkfast_catalog::Key;
 use inkfast_metastore::state::LEAP;
 use inkfast_protocol::{BookieId, LedgerId};
 
-use super::facts::{Facts, Listing, Need};
+use super::facts::{ClusterInventory, Facts, Need};
 use super::plan::Plan;
 use super::sources::Sources;
 use super::standing::Bookies;
@@ -39,18 +39,18 @@ pub(super) enum Step {
 /// A plan that [risks a loss](super::Report::risks_loss) is returned for its report, and cannot be written unless the
 /// operator accepts that.
 ///
-/// `listing` has the ledgers that each bookie stores. It is `None` unless the previous step has asked for it.
+/// `inventory` has the ledgers that each bookie stores. It is `None` unless the previous step has asked for it.
 pub(super) fn decide(
     request: &Request,
     facts: &Facts,
-    listing: Option<Listing>,
+    inventory: Option<ClusterInventory>,
 ) -> Result<Step, Error> {
     // 1. Reach the bookies, and choose the catalog to start from.
     let sources = match Sources::choose(request, facts) {
         Ok(sources) => sources,
         Err(need) => return Ok(Step::Gather(need)),
     };
-    check_a_bookie_responds(facts, listing.as_ref())?;
+    check_a_bookie_responds(facts, inventory.as_ref())?;
     if !request.is_dry_run {
         check_no_metastore_runs(facts)?;
     }
@@ -60,17 +60,17 @@ pub(super) fn decide(
         raise_above(request.first_number, highest_number_seen(&sources, facts))?;
 
     // 3. Ask the bookies what they store. Once they have responded, plan the new catalog.
-    match listing {
-        None => Ok(ask_for_first_listing(request, &sources, facts, proposed_first_number)),
-        Some(listing) => {
-            decide_from_listing(request, &sources, facts, listing, proposed_first_number)
+    match inventory {
+        None => Ok(ask_for_first_inventory(request, &sources, facts, proposed_first_number)),
+        Some(inventory) => {
+            decide_from_inventory(request, &sources, facts, inventory, proposed_first_number)
         }
     }
 }
 
 /// Returns the step that makes the bookies list their ledgers for the first time. The step may also fence all ledgers
 /// below `proposed_first_number`, the lowest id that the new metastore is to issue.
-fn ask_for_first_listing(
+fn ask_for_first_inventory(
     request: &Request,
     sources: &Sources<'_>,
     facts: &Facts,
@@ -79,29 +79,29 @@ fn ask_for_first_listing(
     let bookies = participants(sources, facts);
     let should_fence = should_fence_at_once(request, sources, facts, &bookies);
     let fence_below = if should_fence { Some(proposed_first_number) } else { None };
-    Step::Gather(Need::Listing { bookies, fence_below })
+    Step::Gather(Need::Inventory { bookies, fence_below })
 }
 
-/// Plans the new catalog from `listing`, the ledgers that each bookie stores. If the plan is to be written, but a
-/// writer was not fenced before the listing, asks the bookies to fence and list again: that writer may have confirmed
+/// Plans the new catalog from `inventory`, the ledgers that each bookie stores. If the plan is to be written, but a
+/// writer was not fenced before the inventory, asks the bookies to fence and list again: that writer may have confirmed
 /// more entries.
 ///
 /// The *first number* is the lowest id that the new metastore may issue. All ledgers below it must be fenced.
 ///
 /// For example, the bookies have fenced the ledgers below 1000, and then list ledger 1200. We raise the first number
 /// above 1200, and have them fence and list again. If that reveals no higher ledger, the next call returns the plan.
-fn decide_from_listing(
+fn decide_from_inventory(
     request: &Request,
     sources: &Sources<'_>,
     facts: &Facts,
-    listing: Listing,
+    inventory: ClusterInventory,
     proposed_first_number: u64,
 ) -> Result<Step, Error> {
-    let existing_fence = listing.fenced_below;
+    let existing_fence = inventory.fenced_below;
     if request.is_dry_run {
         assert!(existing_fence.is_none(), "a dry run has fenced the writers");
     }
-    let plan = make_plan(request, sources, facts, listing)?;
+    let plan = make_plan(request, sources, facts, inventory)?;
 
     // An existing fence is at the first number that the previous step has chosen.
     let first_number_so_far = existing_fence.unwrap_or(proposed_first_number);
@@ -111,7 +111,7 @@ fn decide_from_listing(
     let are_all_writers_fenced = existing_fence == needed_fence;
     if plan.may_proceed(request) && !are_all_writers_fenced {
         let bookies = participants(sources, facts);
-        return Ok(Step::Gather(Need::Listing { bookies, fence_below: needed_fence }));
+        return Ok(Step::Gather(Need::Inventory { bookies, fence_below: needed_fence }));
     }
 
     Ok(Step::Done(Box::new(Prepared {
@@ -125,10 +125,13 @@ fn decide_from_listing(
     })))
 }
 
-/// Refuses a recovery if no bookie has responded, or if all have failed during the listing.
-fn check_a_bookie_responds(facts: &Facts, listing: Option<&Listing>) -> Result<(), Error> {
-    let responding_count = match listing {
-        Some(listing) => listing.bookies().count(),
+/// Refuses a recovery if no bookie has responded, or if all have failed during the inventory.
+fn check_a_bookie_responds(
+    facts: &Facts,
+    inventory: Option<&ClusterInventory>,
+) -> Result<(), Error> {
+    let responding_count = match inventory {
+        Some(inventory) => inventory.bookies().count(),
         None => facts.responses.len(),
     };
     if responding_count > 0 {
@@ -175,7 +178,7 @@ fn participants(sources: &Sources<'_>, facts: &Facts) -> BTreeSet<BookieId> {
     participants
 }
 
-/// Returns whether the first listing should already fence the writers, which saves a second listing. A recovery that
+/// Returns whether the first inventory should already fence the writers, which saves a second inventory. A recovery that
 /// ends in a refusal should not have fenced any writer, so this is true only if no refusal is expected.
 fn should_fence_at_once(
     request: &Request,
@@ -210,27 +213,27 @@ fn make_plan(
     request: &Request,
     sources: &Sources<'_>,
     facts: &Facts,
-    mut listing: Listing,
+    mut inventory: ClusterInventory,
 ) -> Result<Plan, Error> {
     // Start from the backup, because only it has the keys outside the catalog, which programs have written to the
     // metastore directly. `update` replaces only the keys of the catalog.
     let mut snapshot = request.backup.clone();
     snapshot.update(sources.catalog.clone());
 
-    ignore_foreign_tombstones(&mut listing, sources);
-    let undo = Undo::apply(&mut snapshot, sources, facts, &listing);
-    let bookies = Bookies::classify(&snapshot, sources, &undo, facts, &listing);
-    Ok(Plan::new(snapshot, &undo, bookies, listing.ledgers)?)
+    ignore_foreign_tombstones(&mut inventory, sources);
+    let undo = Undo::apply(&mut snapshot, sources, facts, &inventory);
+    let bookies = Bookies::classify(&snapshot, sources, &undo, facts, &inventory);
+    Ok(Plan::new(snapshot, &undo, bookies, inventory.ledgers)?)
 }
 
-/// Removes the tombstones of foreign bookies from the listing. A rollback of the metastore can split the catalog's
+/// Removes the tombstones of foreign bookies from the inventory. A rollback of the metastore can split the catalog's
 /// history in two, and a bookie is *foreign* if it has followed the history that we do not recover.
 ///
 /// Suppose that a foreign bookie has deleted ledger 7, which the recovered catalog still has. The deletion does not
 /// count. Instead, the bookie is marked as incomplete, because it has lost a replica.
-fn ignore_foreign_tombstones(listing: &mut Listing, sources: &Sources<'_>) {
+fn ignore_foreign_tombstones(inventory: &mut ClusterInventory, sources: &Sources<'_>) {
     for &bookie in &sources.foreign {
-        for (&ledger, holdings) in &mut listing.ledgers {
+        for (&ledger, holdings) in &mut inventory.ledgers {
             let has_tombstone = holdings.get(&bookie).is_some_and(|holding| holding.deleted);
             if !has_tombstone {
                 continue;
@@ -239,7 +242,7 @@ fn ignore_foreign_tombstones(listing: &mut Listing, sources: &Sources<'_>) {
             holdings.remove(&bookie);
             let still_exists = sources.catalog.get(&Key::Ledger(ledger)).is_some();
             if still_exists {
-                listing.is_complete.insert(bookie, false);
+                inventory.is_complete.insert(bookie, false);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! What a recovery has gathered, as plain data.
 //!
 //! # Terms
-//! - A *listing* is what all responding bookies store of each ledger: their *holdings*.
+//! - An *inventory* is what all responding bookies store of each ledger: their *holdings*.
 //! - A bookie's *survey* is what it has reported about its state.
 //! - A mirror is *set aside* if its bookie has kept it when an older backup was restored.
 
@@ -86,11 +86,11 @@ pub(super) enum Need {
     /// A mirror must be read from a bookie that has responded.
     Mirror { bookie: BookieId, which: WhichMirror },
     /// These bookies must list their ledgers. If `fence_below` is set, they first fence all ledgers with a lower id.
-    Listing { bookies: BTreeSet<BookieId>, fence_below: Option<u64> },
+    Inventory { bookies: BTreeSet<BookieId>, fence_below: Option<u64> },
 }
 
 /// What one bookie stores.
-pub(super) struct Inventory {
+pub(super) struct BookieInventory {
     /// Whether the bookie has every entry that it has acknowledged.
     pub(super) is_complete: bool,
     pub(super) holdings: Vec<(LedgerId, Holding)>,
@@ -98,7 +98,7 @@ pub(super) struct Inventory {
 
 /// What the bookies store.
 #[derive(Debug, Default)]
-pub(super) struct Listing {
+pub(super) struct ClusterInventory {
     /// The id below which the bookies fenced all ledgers before they listed them, or `None` if they fenced nothing.
     pub(super) fenced_below: Option<u64>,
     /// The bookies that have responded, each with whether it has every entry that it has acknowledged.
@@ -140,11 +140,11 @@ impl Facts {
     }
 }
 
-impl Listing {
+impl ClusterInventory {
     /// Adds what one bookie has listed.
-    pub(super) fn add(&mut self, bookie: BookieId, inventory: Inventory) {
-        self.is_complete.insert(bookie, inventory.is_complete);
-        for (ledger, holding) in inventory.holdings {
+    pub(super) fn add(&mut self, bookie: BookieId, stored: BookieInventory) {
+        self.is_complete.insert(bookie, stored.is_complete);
+        for (ledger, holding) in stored.holdings {
             self.ledgers.entry(ledger).or_default().insert(bookie, holding);
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! # Terms
 //! - A *survey* asks a bookie for its state, and can also make it fence writers.
-//! - A *listing* is what all responding bookies store of each ledger: their *holdings*.
+//! - An *inventory* is what all responding bookies store of each ledger: their *holdings*.
 //! - A holding's *sample* has the ids of some of its entries.
 //! - A *complete* bookie still has every entry that it has acknowledged.
 //! - A mirror is *set aside* if its bookie has kept it when an older backup was restored.
@@ -17,7 +17,7 @@ use inkfast_protocol::messages::SurveyResult;
 use inkfast_wire::Endpoint;
 
 use super::connection::{Connection, Samples};
-use super::facts::{Facts, Inventory, Listing, Response, Target, WhichMirror};
+use super::facts::{BookieInventory, ClusterInventory, Facts, Response, Target, WhichMirror};
 
 /// How many bookies list their ledgers at once. Each reads its index for every ledger.
 const LISTING_BOOKIES_MAX: usize = 16;
@@ -75,7 +75,7 @@ impl Gatherer {
         &mut self,
         bookies: &BTreeSet<BookieId>,
         fence_below: Option<u64>,
-    ) -> Listing {
+    ) -> ClusterInventory {
         self.connections.retain(|id, _| bookies.contains(id));
 
         // A survey request with `fence_below` also fences. All surveys must end before any bookie lists its ledgers. A
@@ -88,15 +88,16 @@ impl Gatherer {
         let samples = if self.facts.has_mirror() { Samples::KeepIfMoved } else { Samples::KeepAll };
         let mut reads = Vec::new();
         for (connection, survey) in self.connections.values().zip(surveys) {
-            let read = async move { read_inventory(connection, survey?, samples).await };
-            reads.push(read.map(move |inventory| (connection, inventory)).boxed());
+            let read = async move { read_bookie_inventory(connection, survey?, samples).await };
+            reads.push(read.map(move |stored| (connection, stored)).boxed());
         }
 
-        let mut listing = Listing { fenced_below: fence_below, ..Listing::default() };
+        let mut inventory =
+            ClusterInventory { fenced_below: fence_below, ..ClusterInventory::default() };
         let mut inventories = stream::iter(reads).buffer_unordered(LISTING_BOOKIES_MAX).boxed();
-        while let Some((connection, inventory)) = inventories.next().await {
-            match inventory {
-                Ok(inventory) => listing.add(connection.peer.id, inventory),
+        while let Some((connection, stored)) = inventories.next().await {
+            match stored {
+                Ok(stored) => inventory.add(connection.peer.id, stored),
                 Err(error) => {
                     self.facts.failures.insert(connection.peer.address.clone(), error.to_string());
                 }
@@ -104,8 +105,8 @@ impl Gatherer {
         }
         drop(inventories);
 
-        self.connections.retain(|id, _| listing.has_bookie(*id));
-        listing
+        self.connections.retain(|id, _| inventory.has_bookie(*id));
+        inventory
     }
 }
 
@@ -129,16 +130,16 @@ async fn connect_and_survey(
 
 /// Asks one bookie what it stores. The result is complete if the bookie still has every entry that it has acknowledged.
 /// `survey` is the state that the bookie has reported, or `None` if we are not an admin.
-async fn read_inventory(
+async fn read_bookie_inventory(
     connection: &Connection,
     survey: Option<SurveyResult>,
     samples: Samples,
-) -> Result<Inventory, Error> {
+) -> Result<BookieInventory, Error> {
     let holdings = connection.holdings(samples).await?;
     let is_complete = match survey {
         Some(survey) => survey.is_complete,
         // This assumption is safe, because a recovery without an admin gives every unsealed log a gap.
         None => true,
     };
-    Ok(Inventory { is_complete, holdings })
+    Ok(BookieInventory { is_complete, holdings })
 }

@@ -10,7 +10,7 @@
 //! the positions of their records are confirmed again. So are those of a log that only missing bookies know.
 //!
 //! # Terms
-//! - A bookie first *responds* with its own state, and later *lists* its ledgers. The *listing* has all these lists.
+//! - A bookie first *responds* with its own state, and later *lists* its ledgers. The *inventory* has all these lists.
 //! - A *respondent* is a bookie that has both responded and listed its ledgers.
 //! - An *unsure* bookie may have acknowledged entries that it has not reported, for example because it is down.
 //! - A rollback of the metastore leaves two *histories*. A *foreign* bookie has followed the one that is not recovered.
@@ -24,7 +24,7 @@ use inkfast_catalog::mirror::Snapshot;
 use inkfast_protocol::BookieId;
 
 use super::doubt::{Doubt, Presence, Unsure};
-use super::facts::{Facts, Listing, Peer, Response};
+use super::facts::{ClusterInventory, Facts, Peer, Response};
 use super::sources::Sources;
 use super::undo::{Undo, known_bookies};
 
@@ -85,7 +85,7 @@ struct Classifier<'a> {
     sources: &'a Sources<'a>,
     undo: &'a Undo<'a>,
     facts: &'a Facts,
-    listing: &'a Listing,
+    inventory: &'a ClusterInventory,
 }
 
 impl Classifier<'_> {
@@ -106,7 +106,7 @@ impl Classifier<'_> {
         };
 
         // A bookie that has responded but has not listed its ledgers has failed in between.
-        if !self.listing.has_bookie(bookie) {
+        if !self.inventory.has_bookie(bookie) {
             return Standing::Failed;
         }
 
@@ -153,7 +153,7 @@ impl Classifier<'_> {
     /// Returns whether a bookie that has listed its ledgers still has every entry that it has acknowledged.
     fn has_all_entries(&self, response: &Response) -> bool {
         let bookie = response.peer.id;
-        let is_listed_as_complete = self.listing.is_complete[&bookie];
+        let is_listed_as_complete = self.inventory.is_complete[&bookie];
         // If the bookie has got a new disk after a restore, it has refilled only the ledgers of the restored catalog.
         // So it lacks the records that the undo of that restore brings back.
         let lacks_returning_records =
@@ -170,7 +170,7 @@ impl Classifier<'_> {
     /// from an earlier rollback. So if bookies of both histories report a refusal, neither counts as the original.
     fn is_our_history_original(&self) -> bool {
         let mut refusers = BTreeSet::new();
-        for bookie in self.listing.bookies() {
+        for bookie in self.inventory.bookies() {
             if self.facts.responses[&bookie].survey.has_refused_rollback {
                 refusers.insert(bookie);
             }
@@ -186,9 +186,9 @@ impl Bookies {
         sources: &Sources<'_>,
         undo: &Undo<'_>,
         facts: &Facts,
-        listing: &Listing,
+        inventory: &ClusterInventory,
     ) -> Self {
-        for bookie in listing.bookies() {
+        for bookie in inventory.bookies() {
             assert!(facts.responses.contains_key(&bookie), "bookie {bookie} has not responded");
         }
 
@@ -198,7 +198,7 @@ impl Bookies {
         ids.extend(facts.responses.keys());
         ids.extend(&sources.named_by_other_history);
 
-        let classifier = Classifier { snapshot, sources, undo, facts, listing };
+        let classifier = Classifier { snapshot, sources, undo, facts, inventory };
         Self {
             standings: ids.into_iter().map(|id| (id, classifier.standing(id))).collect(),
             silent_addresses: facts.silent_given_addresses(),

@@ -1,7 +1,7 @@
 //! Undoes a restore from a backup alone, with the mirrors that the bookies have set aside.
 //!
 //! # Terms
-//! - The *snapshot* is the catalog that the recovery builds. The *listing* is what the responding bookies store, and a
+//! - The *snapshot* is the catalog that the recovery builds. The *inventory* is what the responding bookies store, and a
 //!   *holding* is what one of them stores of one ledger.
 //! - A *label* is the description of a ledger that its writer sends to the bookies. The label of a segment contains a
 //!   *link*, which names its log and the previous segment.
@@ -42,7 +42,7 @@ use inkfast_protocol::rebuild::label;
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use prost::Message;
 
-use super::facts::{Facts, Listing, is_older};
+use super::facts::{ClusterInventory, Facts, is_older};
 use super::sources::Sources;
 
 /// What an undo has done to the catalog. It is empty if the last restore has asked the bookies.
@@ -112,7 +112,7 @@ impl<'a> Undo<'a> {
         snapshot: &mut Snapshot,
         sources: &Sources<'a>,
         facts: &Facts,
-        listing: &Listing,
+        inventory: &ClusterInventory,
     ) -> Self {
         let mut undo = Self::default();
         let history = snapshot.history();
@@ -123,8 +123,8 @@ impl<'a> Undo<'a> {
         };
 
         for mirror in mirrors {
-            undo.bring_back_logs(snapshot, mirror, listing);
-            bring_back_plain_ledgers(snapshot, mirror, listing);
+            undo.bring_back_logs(snapshot, mirror, inventory);
+            bring_back_plain_ledgers(snapshot, mirror, inventory);
             bring_back_restrictions(snapshot, mirror);
         }
 
@@ -135,19 +135,19 @@ impl<'a> Undo<'a> {
             None => backup_revision,
         };
         undo.note_logs_of_backup(snapshot, &history);
-        undo.note_logs_created_after(known_revision, snapshot, &history, listing);
+        undo.note_logs_created_after(known_revision, snapshot, &history, inventory);
 
         if mirrors.is_empty() {
             return undo;
         }
-        let bookies = all_bookies(snapshot, mirrors, listing);
+        let bookies = all_bookies(snapshot, mirrors, inventory);
         undo.can_return_records =
             !undo.logs.is_empty() || has_unclosed_old_ledger(snapshot, &history);
         undo.note_changes_since_mirrors(mirrors, &bookies, snapshot, facts);
         undo.catalogs = mirrors.clone();
         undo.catalogs.push(sources.catalog);
 
-        undo.readmit_decommissioned(&bookies, snapshot, sources, listing);
+        undo.readmit_decommissioned(&bookies, snapshot, sources, inventory);
         for mirror in mirrors {
             bring_back_bookies(snapshot, mirror);
         }
@@ -171,17 +171,22 @@ impl<'a> Undo<'a> {
     }
 
     /// Copies the logs of a mirror to the snapshot, except those that were taken over or deleted since the restore.
-    fn bring_back_logs(&mut self, snapshot: &mut Snapshot, mirror: &Snapshot, listing: &Listing) {
+    fn bring_back_logs(
+        &mut self,
+        snapshot: &mut Snapshot,
+        mirror: &Snapshot,
+        inventory: &ClusterInventory,
+    ) {
         let mut logs_needing_settings = BTreeSet::new();
         for (key, value) in mirror.of_kind(Kind::Log) {
             let Ok(log) = LogMetadata::decode(value) else { continue };
-            let action = action_for_log(&key, &log, snapshot, listing);
+            let action = action_for_log(&key, &log, snapshot, inventory);
             if action == LogAction::Skip {
                 continue;
             }
 
             copy_key(snapshot, mirror, key);
-            bring_back_segments(snapshot, mirror, &log, listing);
+            bring_back_segments(snapshot, mirror, &log, inventory);
             if action == LogAction::CopySegmentsAndSettings {
                 logs_needing_settings.insert(log.id);
             }
@@ -222,9 +227,9 @@ impl<'a> Undo<'a> {
         known_revision: u64,
         snapshot: &Snapshot,
         history: &History,
-        listing: &Listing,
+        inventory: &ClusterInventory,
     ) {
-        for (&ledger, holdings) in &listing.ledgers {
+        for (&ledger, holdings) in &inventory.ledgers {
             let Some(label) = label(holdings) else { continue };
             let Some((name, link)) = label.link(ledger) else { continue };
 
@@ -247,12 +252,12 @@ impl<'a> Undo<'a> {
         bookies: &BTreeSet<BookieId>,
         snapshot: &mut Snapshot,
         sources: &Sources<'_>,
-        listing: &Listing,
+        inventory: &ClusterInventory,
     ) {
         for &bookie in bookies {
             let was_decommissioned_since =
                 snapshot.is_decommissioned(bookie) && sources.may_have_run_before_restore(bookie);
-            let is_needed = self.can_return_records || listing.has_bookie(bookie);
+            let is_needed = self.can_return_records || inventory.has_bookie(bookie);
 
             if was_decommissioned_since && is_needed {
                 self.has_same_bookies = false;
@@ -282,7 +287,7 @@ fn action_for_log(
     key: &Key,
     mirrored: &LogMetadata,
     snapshot: &Snapshot,
-    listing: &Listing,
+    inventory: &ClusterInventory,
 ) -> LogAction {
     if mirrored.deleting {
         return LogAction::Skip;
@@ -291,7 +296,7 @@ fn action_for_log(
     let Some(value) = snapshot.get(key) else {
         // If a segment was deleted, we take the log for deleted. Otherwise it is only too new for the backup.
         let was_deleted =
-            mirrored.segments.iter().any(|segment| is_deleted(segment.ledger, snapshot, listing));
+            mirrored.segments.iter().any(|segment| is_deleted(segment.ledger, snapshot, inventory));
         return if was_deleted { LogAction::Skip } else { LogAction::CopySegmentsAndSettings };
     };
     let Ok(current) = LogMetadata::decode(value) else { return LogAction::Skip };
@@ -321,10 +326,10 @@ fn bring_back_segments(
     snapshot: &mut Snapshot,
     mirror: &Snapshot,
     log: &LogMetadata,
-    listing: &Listing,
+    inventory: &ClusterInventory,
 ) {
     for segment in &log.segments {
-        if !is_deleted(segment.ledger, snapshot, listing) {
+        if !is_deleted(segment.ledger, snapshot, inventory) {
             copy_key(snapshot, mirror, Key::Ledger(segment.ledger));
         }
     }
@@ -343,10 +348,14 @@ fn bring_back_settings(snapshot: &mut Snapshot, mirror: &Snapshot, logs: &BTreeS
 }
 
 /// Copies the ledgers of a mirror that belong to no log, if the snapshot lacks them and they were not deleted.
-fn bring_back_plain_ledgers(snapshot: &mut Snapshot, mirror: &Snapshot, listing: &Listing) {
+fn bring_back_plain_ledgers(
+    snapshot: &mut Snapshot,
+    mirror: &Snapshot,
+    inventory: &ClusterInventory,
+) {
     for (key, value) in mirror.of_kind(Kind::Ledger) {
         let Key::Ledger(ledger) = key else { continue };
-        if snapshot.get(&key).is_some() || is_deleted(ledger, snapshot, listing) {
+        if snapshot.get(&key).is_some() || is_deleted(ledger, snapshot, inventory) {
             continue;
         }
 
@@ -395,8 +404,8 @@ fn copy_key(snapshot: &mut Snapshot, mirror: &Snapshot, key: Key) {
 }
 
 /// Returns whether the snapshot or any bookie records the deletion of a ledger.
-fn is_deleted(ledger: LedgerId, snapshot: &Snapshot, listing: &Listing) -> bool {
-    snapshot.get(&Key::Deleted(ledger)).is_some() || listing.has_tombstone(ledger)
+fn is_deleted(ledger: LedgerId, snapshot: &Snapshot, inventory: &ClusterInventory) -> bool {
+    snapshot.get(&Key::Deleted(ledger)).is_some() || inventory.has_tombstone(ledger)
 }
 
 /// Returns whether the id of a ledger or log was issued before the last restore.
@@ -451,13 +460,13 @@ fn clients_with_changed_acl(old: &Snapshot, new: &Snapshot) -> BTreeSet<String> 
 fn all_bookies(
     snapshot: &Snapshot,
     mirrors: &[&Snapshot],
-    listing: &Listing,
+    inventory: &ClusterInventory,
 ) -> BTreeSet<BookieId> {
     let mut bookies = known_bookies(snapshot);
     for mirror in mirrors {
         bookies.extend(known_bookies(mirror));
     }
-    bookies.extend(listing.bookies());
+    bookies.extend(inventory.bookies());
     bookies
 }
 

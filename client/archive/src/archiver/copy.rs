@@ -32,7 +32,7 @@ use super::{Archiver, Copied, Noted, Written};
 use crate::archive::compute;
 use crate::gaps::gap_note;
 use crate::index::is_gap;
-use crate::listing::Listing;
+use crate::listing::FolderListing;
 use crate::names::{EpochStart, ObjectName, TrimNote, folder};
 use crate::object::ObjectBuilder;
 
@@ -337,7 +337,7 @@ impl LogCopy<'_> {
         }
 
         // The archive should have the record just before the cursor, so list the objects around that.
-        let listing = Listing::open(&self.archiver.archive, log).await?;
+        let listing = FolderListing::open(&self.archiver.archive, log).await?;
         let (index, _) = listing.window(progress.position.saturating_sub(1)).await?;
         // The listing also shows whether the folder has objects beyond the cursor.
         progress.has_later = progress.position < index.positions().end;
@@ -451,7 +451,7 @@ impl LogCopy<'_> {
             return Ok(());
         }
         let archive = &self.archiver.archive;
-        let (index, _) = Listing::open(archive, log).await?.window(first).await?;
+        let (index, _) = FolderListing::open(archive, log).await?.window(first).await?;
         if index.has_lower_epoch(epoch, first) {
             let path = format!("{}/{}", folder(log), EpochStart { epoch, first });
             archive.store(self.archive, &path, Bytes::new()).await?;

@@ -63,7 +63,7 @@ fn folder(objects: impl Iterator<Item = (u64, u64, u64)>, starts: &[EpochStart])
 /// Returns how a record would be read, and the number of requests to find that out.
 async fn find(names: &Arc<Names>, position: u64) -> (String, usize) {
     let archive = Archive::new(Arc::clone(names) as _, "names");
-    let listing = Listing::open(&archive, &crate::lineage::tests::log(1)).await.unwrap();
+    let listing = FolderListing::open(&archive, &crate::lineage::tests::log(1)).await.unwrap();
     let (index, end) = listing.window(position).await.unwrap();
     assert!(position < end);
     (plan(&index, position..position + 1), names.requests.swap(0, Ordering::Relaxed))
@@ -122,7 +122,9 @@ async fn a_window_shows_a_divergence_that_has_begun_far_before_it() {
 async fn a_complete_listing_has_the_long_object_of_the_newest_history() {
     let names = folder(objects(0..30_000, 1, 1).chain([(5000, 25_000, 2)]), &[]);
     let mut listing =
-        Listing::open(&Archive::new(names, "names"), &crate::lineage::tests::log(1)).await.unwrap();
+        FolderListing::open(&Archive::new(names, "names"), &crate::lineage::tests::log(1))
+            .await
+            .unwrap();
     listing.complete().await.unwrap();
     let newest =
         listing.window(20_000).await.unwrap().0.resolve(Some(inkfast::internal::Branch::Newest));

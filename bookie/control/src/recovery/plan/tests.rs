@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::*;
 use crate::recovery::Request;
 use crate::recovery::decide::{Step, decide};
-use crate::recovery::facts::{Facts, Listing, Peer, Response, Target, WhichMirror};
+use crate::recovery::facts::{ClusterInventory, Facts, Peer, Response, Target, WhichMirror};
 use crate::test_support::open_ledger;
 
 /// The bookie of all test ledgers, and another one.
@@ -74,7 +74,7 @@ fn undo<const N: usize>(mirrors: [Snapshot; N], holdings: Vec<(BookieId, Holding
 
 /// Two bookies respond. They have set aside all mirrors but the first.
 fn plan_with(mirrors: &[Snapshot], holdings: Vec<(BookieId, Holding)>) -> Plan {
-    let (mut facts, mut listing) = (Facts::default(), Listing::default());
+    let (mut facts, mut inventory) = (Facts::default(), ClusterInventory::default());
     for id in [NAMED, OTHER] {
         let set_aside = Vec::from_iter(mirrors[1..].iter().map(|it| it.revision));
         let mut keys = vec![WhichMirror::Current];
@@ -90,16 +90,16 @@ fn plan_with(mirrors: &[Snapshot], holdings: Vec<(BookieId, Holding)>) -> Plan {
             id,
             Response { peer: Peer { id, name, address }, is_admin: true, survey, mirrors },
         );
-        listing.is_complete.insert(id, true);
+        inventory.is_complete.insert(id, true);
     }
     for (id, addresses) in mirrors.iter().flat_map(Snapshot::addresses) {
         facts.asked.insert(Target { id: Some(id), addresses });
     }
     for (bookie, holding) in holdings {
         let ledger = LedgerId::new(holding.ledger).unwrap();
-        listing.ledgers.entry(ledger).or_default().insert(bookie, holding);
+        inventory.ledgers.entry(ledger).or_default().insert(bookie, holding);
     }
-    match decide(&Request { is_dry_run: true, ..Request::default() }, &facts, Some(listing)) {
+    match decide(&Request { is_dry_run: true, ..Request::default() }, &facts, Some(inventory)) {
         Ok(Step::Done(prepared)) => prepared.plan,
         _ => panic!("there is no plan"),
     }

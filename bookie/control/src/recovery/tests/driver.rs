@@ -8,7 +8,7 @@ use inkfast_protocol::{BookieId, EntryId};
 
 use super::model::{Bookie, Cluster};
 use crate::recovery::decide::{Step, decide};
-use crate::recovery::facts::{Facts, Listing, Need, Peer, Response, Target, WhichMirror};
+use crate::recovery::facts::{ClusterInventory, Facts, Need, Peer, Response, Target, WhichMirror};
 use crate::recovery::relocation::Stored;
 use crate::recovery::{Plan, Prepared, Request};
 
@@ -24,10 +24,10 @@ impl Cluster {
     /// Runs a recovery against the model, answering each of its requests. Returns `None` if it is refused without a
     /// plan.
     pub(super) fn recover(&self, request: &Request) -> Option<Outcome> {
-        let (mut facts, mut listing) = (Facts::default(), None);
+        let (mut facts, mut inventory) = (Facts::default(), None);
         let (mut respondents, mut fenced_below) = (BTreeSet::new(), None);
         loop {
-            match decide(request, &facts, listing.take()).ok()? {
+            match decide(request, &facts, inventory.take()).ok()? {
                 Step::Gather(Need::Responses(targets)) => {
                     targets.into_iter().for_each(|it| self.connect(&mut facts, it))
                 }
@@ -45,9 +45,9 @@ impl Cluster {
                         .mirrors
                         .insert(which, Snapshot::clone(mirror.unwrap()));
                 }
-                Step::Gather(Need::Listing { bookies, fence_below }) => {
+                Step::Gather(Need::Inventory { bookies, fence_below }) => {
                     fenced_below = fence_below;
-                    respondents = listing
+                    respondents = inventory
                         .insert(self.list(&mut facts, &bookies, fence_below))
                         .is_complete
                         .keys()
@@ -88,19 +88,19 @@ impl Cluster {
         facts: &mut Facts,
         bookies: &BTreeSet<BookieId>,
         fenced_below: Option<u64>,
-    ) -> Listing {
-        let mut listing = Listing { fenced_below, ..Listing::default() };
+    ) -> ClusterInventory {
+        let mut inventory = ClusterInventory { fenced_below, ..ClusterInventory::default() };
         for bookie in bookies.iter().map(|id| self.bookie(*id)) {
             if bookie.fails {
                 facts.failures.insert(bookie.address(), "failed".to_owned());
                 continue;
             }
-            listing.is_complete.insert(bookie.id, !bookie.is_refilling);
+            inventory.is_complete.insert(bookie.id, !bookie.is_refilling);
             for (ledger, replica) in &bookie.replicas {
-                listing.ledgers.entry(*ledger).or_default().insert(bookie.id, replica.clone());
+                inventory.ledgers.entry(*ledger).or_default().insert(bookie.id, replica.clone());
             }
         }
-        listing
+        inventory
     }
 
     fn complete(&self, plan: &mut Plan) {
