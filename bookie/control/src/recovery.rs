@@ -56,7 +56,7 @@ use decide::{Step, decide};
 use facts::Need;
 use gather::Gatherer;
 
-pub use facts::Outline;
+pub use facts::SnapshotSummary;
 pub use plan::{LOST_AND_FOUND, Plan};
 pub use report::{InForce, Report};
 
@@ -82,7 +82,7 @@ pub struct Request {
     /// The keys of a backup, if there is one.
     pub backup: Snapshot,
     /// The other sources, if there are several.
-    pub outlines: Vec<Outline>,
+    pub summaries: Vec<SnapshotSummary>,
     /// The addresses of bookies. Further ones are taken from the catalog.
     pub bookies: Vec<String>,
     /// The first number of the new metastore, unless the bookies have seen a higher one. A restore without the bookies

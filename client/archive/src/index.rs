@@ -1,4 +1,4 @@
-//! The index of an archived log, which is a part or an outline of its folder's listing. It decides which objects a read takes, and does
+//! The index of an archived log, which is a part or a summary of its folder's listing. It decides which objects a read takes, and does
 //! no I/O. It can also have objects of the log's [origins](crate::lineage).
 //!
 //! After a rollback of the metastore, two epochs can have records at the same positions. If epoch 1 has 0..20 and epoch

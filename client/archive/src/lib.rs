@@ -108,7 +108,7 @@ pub mod internal {
     pub use crate::epochs::UsedIds;
     pub use crate::index::{Divergence, Index};
     pub use crate::lineage::{Lineage, Source};
-    pub use crate::listing::Outline;
+    pub use crate::listing::FolderSummary;
     pub use crate::names::{ObjectName, folder, folder_id};
     pub use crate::object::ObjectRecords;
     pub use crate::requests::PATIENCE;

@@ -16,7 +16,7 @@ use inkfast::internal::{Branch, LogIdentity, Origin};
 use crate::Archive;
 use crate::epochs::UsedIds;
 use crate::index::{Index, is_gap};
-use crate::listing::{FolderListing, Outline};
+use crate::listing::{FolderListing, FolderSummary};
 use crate::names::ObjectName;
 use crate::object::ObjectRecords;
 use crate::requests::is_denial;
@@ -58,7 +58,7 @@ pub struct Lineage {
 
 #[derive(Debug)]
 struct Folder {
-    outline: Outline,
+    summary: FolderSummary,
     origin: Option<Origin>,
     /// The Unix time of the last record in milliseconds, or 0 if that is unknown.
     time_ms: u64,
@@ -68,8 +68,8 @@ struct Folder {
 
 impl Folder {
     fn empty(log: &LogIdentity, origin: Option<Origin>) -> Self {
-        let outline = Outline::of(Index::new(log.clone(), Vec::new(), Vec::new()));
-        Self { outline, origin, time_ms: 0, refusal: None }
+        let summary = FolderSummary::of(Index::new(log.clone(), Vec::new(), Vec::new()));
+        Self { summary, origin, time_ms: 0, refusal: None }
     }
 }
 
@@ -162,21 +162,21 @@ impl Lineage {
             return Ok(());
         }
 
-        // The outline summarizes the listing, and has the names of its last objects.
-        let mut outline = if self.is_skimmed {
-            FolderListing::open(archive, log).await?.into_outline()
+        // The summary has the names of the last objects.
+        let mut summary = if self.is_skimmed {
+            FolderListing::open(archive, log).await?.into_summary()
         } else {
-            archive.outline(log).await?
+            archive.folder_summary(log).await?
         };
-        let mut sample = first_usable(archive, log, outline.last.clone().into()).await?;
+        let mut sample = first_usable(archive, log, summary.last.clone().into()).await?;
         // A skim lists only the oldest objects, which a lifecycle rule moves to cold storage first. If the bucket
         // refuses them, list the whole folder and try the newest objects.
         if matches!(sample, Sample::Refused(_)) && self.is_skimmed {
-            outline = archive.outline(log).await?;
-            sample = first_usable(archive, log, outline.last.clone().into()).await?;
+            summary = archive.folder_summary(log).await?;
+            sample = first_usable(archive, log, summary.last.clone().into()).await?;
         }
 
-        let mut folder = Folder { outline, origin: None, time_ms: 0, refusal: None };
+        let mut folder = Folder { summary, origin: None, time_ms: 0, refusal: None };
         match sample {
             Sample::Usable(records) => {
                 folder.origin = records.origin();
@@ -215,7 +215,7 @@ impl Lineage {
             if let Some(why) = &folder.refusal {
                 warnings.push(format!("the origin and the times of log {name} are unknown: {why}"));
             }
-            if let Some((count, file)) = &folder.outline.ignored {
+            if let Some((count, file)) = &folder.summary.ignored {
                 warnings.push(format!(
                     "the folder of log {name} has files that are no objects ({count}), such as {file}, so records may \
                      be missing"
@@ -228,9 +228,9 @@ impl Lineage {
         warnings
     }
 
-    /// Returns the outline of one of the logs, without its origins.
-    pub fn outline(&self, log: &LogIdentity) -> &Outline {
-        &self.folders[log].outline
+    /// Returns the summary of one of the logs, without its origins.
+    pub fn folder_summary(&self, log: &LogIdentity) -> &FolderSummary {
+        &self.folders[log].summary
     }
 
     /// Returns where the records of one of the logs are. `branch` chooses among two histories.
@@ -245,7 +245,7 @@ impl Lineage {
     fn refused_origins(&self, log: &LogIdentity) -> Option<RefusedOrigins> {
         let (oldest, end) = match self.origins(log).last() {
             Some(origin) => (origin.log, origin.end),
-            None => (log.clone(), self.folders.get(log)?.outline.index.positions().end),
+            None => (log.clone(), self.folders.get(log)?.summary.index.positions().end),
         };
         let refusal = match self.unlisted.get(&oldest) {
             Some(refusal) => refusal,
@@ -260,7 +260,7 @@ impl Lineage {
         archive: &Archive,
         log: &LogIdentity,
     ) -> Result<Option<SystemTime>, Error> {
-        let first = first_usable(archive, log, self.outline(log).first.clone()).await?;
+        let first = first_usable(archive, log, self.folder_summary(log).first.clone()).await?;
         let Sample::Usable(mut records) = first else { return Ok(None) };
         Ok(records.next().map(|record| record.time))
     }
@@ -268,7 +268,8 @@ impl Lineage {
     /// Returns all archived records of one of the logs: its own, and those of its origins before the end of each link.
     /// `branch` chooses among two histories.
     pub fn index(&self, log: &LogIdentity, mut branch: Option<Branch>) -> Index {
-        let resolved = |log: &LogIdentity, branch| self.outline(log).index.clone().resolve(branch);
+        let resolved =
+            |log: &LogIdentity, branch| self.folder_summary(log).index.clone().resolve(branch);
         let mut index = resolved(log, branch);
         for origin in self.origins(log) {
             branch = origin.branch.or(branch);
@@ -307,14 +308,14 @@ impl Lineage {
 
     /// Returns the position of the first record in a log's own folder, or 0 if only the gap of a restore precedes that.
     pub(crate) fn own_first(&self, log: &LogIdentity) -> u64 {
-        let first_record = self.outline(log).index.positions().start;
+        let first_record = self.folder_summary(log).index.positions().start;
         let was_restored_empty = self.origins(log).any(|origin| origin.end == 0);
         if was_restored_empty && is_gap(&(0..first_record)) { 0 } else { first_record }
     }
 
     /// Returns whether a log has objects of its own.
     pub fn has_objects(&self, log: &LogIdentity) -> bool {
-        self.folders.get(log).is_some_and(|folder| !folder.outline.index.is_empty())
+        self.folders.get(log).is_some_and(|folder| !folder.summary.index.is_empty())
     }
 
     /// Returns the Unix time of a log's last record in milliseconds, or 0 if that is unknown.
@@ -326,14 +327,14 @@ impl Lineage {
     pub fn used_ids(&self) -> UsedIds {
         let mut used = UsedIds::default();
         for folder in self.folders.values() {
-            used.add_index(&folder.outline.index);
+            used.add_index(&folder.summary.index);
         }
         used
     }
 
     /// Returns the position after the last record that any of the logs has.
     pub fn used_end(&self) -> u64 {
-        self.folders.values().map(|folder| folder.outline.index.positions().end).max().unwrap_or(0)
+        self.folders.values().map(|folder| folder.summary.index.positions().end).max().unwrap_or(0)
     }
 }
 
@@ -391,7 +392,10 @@ pub(crate) mod tests {
             let mut index = index(Some((first, end, id)).filter(|_| first < end).as_slice());
             index.log = log(id);
             let origin = origin.map(|(id, end)| Origin { log: log(id), end, branch: None });
-            (log(id), Folder { outline: Outline::of(index), origin, time_ms: id, refusal: None })
+            (
+                log(id),
+                Folder { summary: FolderSummary::of(index), origin, time_ms: id, refusal: None },
+            )
         };
         Lineage { folders: logs.iter().map(folder).collect(), ..Lineage::default() }
     }

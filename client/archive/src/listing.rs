@@ -1,7 +1,7 @@
 //! Lists the folder of a log, which can have millions of objects.
 //!
 //! A read needs a [window](FolderListing::window) around its position. Names sort by position, so a few pages find that,
-//! however long the history is. An [`Outline`] takes all pages, but keeps only the ranges that their objects cover.
+//! however long the history is. A [`FolderSummary`] takes all pages, but keeps only the ranges that their objects cover.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,11 +17,11 @@ use crate::object::OBJECT_RECORDS_MAX;
 
 /// The entries on a page of S3.
 const PAGE: usize = 1000;
-/// The entries on a page of an outline. A directory is read in full for each page.
+/// The entries on a page of a summary. A directory is read in full for each page.
 pub(crate) const LARGE_PAGE: usize = 100_000;
 /// A folder with up to this many objects is listed once, as a whole.
 const SMALL_FOLDER: usize = 3000;
-/// How many objects an outline keeps of each end, in case some are unusable.
+/// How many objects a summary keeps of each end, in case some are unusable.
 pub(crate) const SAMPLES: usize = 8;
 
 /// The beginning of a folder's listing.
@@ -38,7 +38,7 @@ pub(crate) struct FolderListing {
 
 /// A summary of a whole folder.
 #[derive(Clone, Debug)]
-pub struct Outline {
+pub struct FolderSummary {
     /// The positions that its objects have.
     pub index: Index,
     /// The number of objects.
@@ -104,13 +104,13 @@ impl FolderListing {
         Ok(())
     }
 
-    /// Returns the outline of the objects that were listed.
-    pub(crate) fn into_outline(self) -> Outline {
-        let mut outline = Outline::of(Index::new(self.log, self.listed.clone(), Vec::new()));
+    /// Returns the summary of the objects that were listed.
+    pub(crate) fn into_summary(self) -> FolderSummary {
+        let mut summary = FolderSummary::of(Index::new(self.log, self.listed.clone(), Vec::new()));
         for object in &self.listed {
-            outline.count(object, 0);
+            summary.count(object, 0);
         }
-        Outline { ignored: self.ignored, ..outline }
+        FolderSummary { ignored: self.ignored, ..summary }
     }
 
     /// Returns an index of the objects around a position, and the later position up to which that index is complete.
@@ -201,13 +201,13 @@ impl FolderListing {
 #[doc(hidden)]
 impl Archive {
     /// Lists a whole folder, in constant memory.
-    pub async fn outline(&self, log: &LogIdentity) -> Result<Outline, Error> {
+    pub async fn folder_summary(&self, log: &LogIdentity) -> Result<FolderSummary, Error> {
         // Read the marker first, so that a missing or hung archive is detected before the long listing.
         self.id().await?;
 
         let mut pages = Pages::of(self, log, LARGE_PAGE);
         let mut starts = Vec::new();
-        let mut outline = Outline::of(Index::new(log.clone(), Vec::new(), Vec::new()));
+        let mut summary = FolderSummary::of(Index::new(log.clone(), Vec::new(), Vec::new()));
         // Adjacent objects of an epoch are merged: 0..10 and 10..25 become one `ObjectName` for the range 0..25.
         // `growing_ranges` holds the latest range of each epoch.
         let mut ranges = Vec::new();
@@ -215,10 +215,10 @@ impl Archive {
         while let Some(page) = pages.next().await? {
             for entry in page {
                 let bytes = entry.bytes.unwrap_or(0);
-                let Some(object) = classify(entry, &mut starts, &mut outline.ignored) else {
+                let Some(object) = classify(entry, &mut starts, &mut summary.ignored) else {
                     continue;
                 };
-                outline.count(&object, bytes);
+                summary.count(&object, bytes);
 
                 if let Some(range) = growing_ranges.get_mut(&object.epoch)
                     && object.first <= range.end
@@ -233,7 +233,7 @@ impl Archive {
             }
         }
         ranges.extend(growing_ranges.into_values());
-        Ok(Outline { index: Index::new(log.clone(), ranges, starts), ..outline })
+        Ok(FolderSummary { index: Index::new(log.clone(), ranges, starts), ..summary })
     }
 
     /// Lists the objects of a folder.
@@ -251,8 +251,8 @@ impl Archive {
     }
 }
 
-impl Outline {
-    /// Returns an outline with this index, in which no object is counted yet.
+impl FolderSummary {
+    /// Returns a summary with this index, in which no object is counted yet.
     pub(crate) const fn of(index: Index) -> Self {
         Self {
             index,

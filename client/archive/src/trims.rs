@@ -101,7 +101,7 @@ impl TrimNotes {
             let Some(notes) = self.0.get(&noted_log) else { continue };
             // Beyond the end of its link, an origin had other records than the log has.
             let restored_end = end.min(shared_end);
-            let folder = &lineage.outline(&noted_log).index;
+            let folder = &lineage.folder_summary(&noted_log).index;
             for &note in notes.iter().rev() {
                 if is_reached(note, &index, restored_end) && !has_two_histories(note, folder) {
                     first = first.max(note.first);

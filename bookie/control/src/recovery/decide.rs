@@ -252,7 +252,7 @@ fn ignore_foreign_tombstones(inventory: &mut ClusterInventory, sources: &Sources
 fn has_foreign_source(request: &Request, sources: &Sources<'_>) -> bool {
     let history = sources.catalog.history();
     let is_backup_foreign = !history.includes(request.backup.history().point());
-    is_backup_foreign || request.outlines.iter().any(|outline| !history.includes(outline.point))
+    is_backup_foreign || request.summaries.iter().any(|summary| !history.includes(summary.point))
 }
 
 /// Returns the highest revision or generation that the chosen catalog or any responding bookie has seen.

@@ -108,14 +108,14 @@ pub(super) struct ClusterInventory {
 
 /// The state of a catalog, and the bookies that may have confirmed records under it.
 #[derive(Clone, Debug)]
-pub struct Outline {
+pub struct SnapshotSummary {
     pub(super) point: HistoryPoint,
     /// The bookies that are not decommissioned, each with its addresses.
     pub(super) bookies: Vec<(BookieId, Vec<String>)>,
 }
 
-impl Outline {
-    /// Returns the outline of a backup or a mirror.
+impl SnapshotSummary {
+    /// Returns the summary of a backup or a mirror.
     pub fn of(snapshot: &Snapshot) -> Self {
         let bookies = snapshot.addresses().filter(|(id, _)| !snapshot.is_decommissioned(*id));
         Self { point: snapshot.history().point(), bookies: bookies.collect() }

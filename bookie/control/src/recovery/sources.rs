@@ -1,7 +1,7 @@
 //! Chooses the catalog that a recovery starts from: the newest mirror, unless the backup continues its history.
 //!
 //! # Terms
-//! - A *point* names one state of the catalog. An *outline* is a catalog's point, and its bookies with their addresses.
+//! - A *point* names one state of the catalog. A *summary* is a catalog's point, and its bookies with their addresses.
 //! - A *survey* is what a bookie reports about itself, such as the revision of its mirror.
 //! - A *foreign* bookie has followed another history than the recovered one, which is *our* history.
 //! - A bookie *sets aside* its mirror, in a separate file, when an older backup is restored without the bookies.
@@ -60,7 +60,7 @@ use inkfast_catalog::mirror::Snapshot;
 use inkfast_protocol::BookieId;
 
 use super::Request;
-use super::facts::{Facts, Need, Outline, Peer, Response, Target, WhichMirror};
+use super::facts::{Facts, Need, Peer, Response, SnapshotSummary, Target, WhichMirror};
 
 /// The catalogs that a recovery uses.
 pub(super) struct Sources<'a> {
@@ -93,8 +93,8 @@ struct MirrorLocation<'a> {
 impl<'a> Sources<'a> {
     /// Chooses the sources. An error is not a failure: it names the fact that the choice needs next.
     pub(super) fn choose(request: &'a Request, facts: &'a Facts) -> Result<Self, Need> {
-        let outlines = all_outlines(request, facts);
-        let unasked = next_bookies_to_ask(request, facts, &outlines);
+        let summaries = all_summaries(request, facts);
+        let unasked = next_bookies_to_ask(request, facts, &summaries);
         if !unasked.is_empty() {
             return Err(Need::Responses(unasked));
         }
@@ -105,7 +105,7 @@ impl<'a> Sources<'a> {
             mirror_bookie: chosen.bookie,
             mirrors_before_restores: mirrors_before_restores(chosen.catalog, facts)?,
             foreign: foreign_bookies(&chosen.history, facts),
-            named_by_other_history: named_by_other_history(&chosen.history, &outlines),
+            named_by_other_history: named_by_other_history(&chosen.history, &summaries),
         })
     }
 
@@ -134,21 +134,25 @@ impl<'a> Candidate<'a> {
     }
 }
 
-/// Returns the outlines of all catalogs that we have so far: the operator's sources, and the mirrors that were read.
-fn all_outlines(request: &Request, facts: &Facts) -> Vec<Outline> {
-    let mut outlines = request.outlines.clone();
+/// Returns the summaries of all catalogs that we have so far: the operator's sources, and the mirrors that were read.
+fn all_summaries(request: &Request, facts: &Facts) -> Vec<SnapshotSummary> {
+    let mut summaries = request.summaries.clone();
     for response in facts.responses.values() {
         for mirror in response.mirrors.values() {
-            outlines.push(Outline::of(mirror));
+            summaries.push(SnapshotSummary::of(mirror));
         }
     }
-    outlines.push(Outline::of(&request.backup));
-    outlines
+    summaries.push(SnapshotSummary::of(&request.backup));
+    summaries
 }
 
 /// Returns the bookies to ask next, or none if all were asked. The addresses that the operator has given come first.
 /// Afterwards we ask every other bookie that a catalog names, because it may have a newer mirror.
-fn next_bookies_to_ask(request: &Request, facts: &Facts, outlines: &[Outline]) -> Vec<Target> {
+fn next_bookies_to_ask(
+    request: &Request,
+    facts: &Facts,
+    summaries: &[SnapshotSummary],
+) -> Vec<Target> {
     let mut unasked = BTreeSet::new();
     for address in &request.bookies {
         // The operator gives only an address, so the id is unknown until the bookie responds.
@@ -161,8 +165,8 @@ fn next_bookies_to_ask(request: &Request, facts: &Facts, outlines: &[Outline]) -
         return unasked.into_iter().collect();
     }
 
-    for outline in outlines {
-        for (id, addresses) in &outline.bookies {
+    for summary in summaries {
+        for (id, addresses) in &summary.bookies {
             let target = Target { id: Some(*id), addresses: addresses.clone() };
             if !facts.asked.contains(&target) && !facts.responses.contains_key(id) {
                 unasked.insert(target);
@@ -261,11 +265,14 @@ fn foreign_bookies(our_history: &History, facts: &Facts) -> BTreeSet<BookieId> {
 }
 
 /// Returns the bookies of all catalogs with changes that `our_history`, the one being recovered, lacks.
-fn named_by_other_history(our_history: &History, outlines: &[Outline]) -> BTreeSet<BookieId> {
+fn named_by_other_history(
+    our_history: &History,
+    summaries: &[SnapshotSummary],
+) -> BTreeSet<BookieId> {
     let mut bookies = BTreeSet::new();
-    for outline in outlines {
-        if !our_history.includes(outline.point) {
-            bookies.extend(outline.bookies.iter().map(|(id, _addresses)| *id));
+    for summary in summaries {
+        if !our_history.includes(summary.point) {
+            bookies.extend(summary.bookies.iter().map(|(id, _addresses)| *id));
         }
     }
     bookies

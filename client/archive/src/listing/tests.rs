@@ -111,9 +111,9 @@ async fn a_window_shows_a_divergence_that_has_begun_far_before_it() {
     let unmarked = folder(all(), &[]);
     assert!(find(&unmarked, 5005).await.0.starts_with("diverged 5005.."));
     let archive = Archive::new(unmarked, "names");
-    let outline = archive.outline(&crate::lineage::tests::log(1)).await.unwrap();
+    let summary = archive.folder_summary(&crate::lineage::tests::log(1)).await.unwrap();
     assert_eq!(
-        (outline.objects, outline.index.divergences()[0].positions.clone()),
+        (summary.objects, summary.index.divergences()[0].positions.clone()),
         (30_010, 5000..30_000)
     );
 }

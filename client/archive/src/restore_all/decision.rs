@@ -58,7 +58,7 @@ pub(super) fn decide(facts: &Facts) -> Result<Decision, Error> {
     let id = facts.shared.selection.id.as_deref();
     if facts.live.is_none() {
         for log in facts.folders {
-            lineage.outline(log).check_names()?;
+            lineage.folder_summary(log).check_names()?;
         }
     }
 
@@ -236,7 +236,7 @@ fn check_nothing_is_hidden(
     let may_lack_records = begins_late || !lineage.has_objects(log);
     for log in lineage.origins(log).map(|origin| origin.log).chain([log.clone()]) {
         contents.all_named(&log.name)?;
-        lineage.outline(&log).check_names()?;
+        lineage.folder_summary(&log).check_names()?;
         if may_lack_records {
             contents.check_not_renamed(&log)?;
         }
@@ -257,7 +257,7 @@ fn summarize(
     let mut longer_origin = None;
     if let Some(origin) = lineage.origins(&source).next()
         && origin.log.name == source.name
-        && origin.end < lineage.outline(&origin.log).index.positions().end
+        && origin.end < lineage.folder_summary(&origin.log).index.positions().end
     {
         longer_origin = Some(origin.log);
     }

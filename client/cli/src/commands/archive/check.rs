@@ -9,7 +9,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use inkfast::Error;
 use inkfast::internal::LogIdentity;
 use inkfast_archive::Archive;
-use inkfast_archive::internal::{Divergence, ObjectName, Outline, folder, folder_id};
+use inkfast_archive::internal::{Divergence, FolderSummary, ObjectName, folder, folder_id};
 use serde::Serialize;
 use tokio::sync::Semaphore;
 
@@ -95,8 +95,8 @@ impl CheckArgs {
 
             let mut logs =
                 stream::iter(&contents.logs).map(|log| check.log(log)).buffer_unordered(LOGS_MAX);
-            while let Some((outline, problems)) = logs.next().await {
-                view.add(outline.as_ref(), problems);
+            while let Some((summary, problems)) = logs.next().await {
+                view.add(summary.as_ref(), problems);
             }
             Ok::<_, CommandError>(())
         };
@@ -118,23 +118,23 @@ impl CheckArgs {
 }
 
 impl Check<'_> {
-    /// Checks one log, and returns its outline (the summary of its folder's listing) and its problems. The outline is
+    /// Checks one log, and returns the summary of its folder and its problems. The summary is
     /// `None` if the listing fails. An error becomes a problem, so that it does not stop the check of other logs.
-    async fn log(&self, log: &LogIdentity) -> (Option<Outline>, Vec<Problem>) {
+    async fn log(&self, log: &LogIdentity) -> (Option<FolderSummary>, Vec<Problem>) {
         // The range `0..0` means that the affected positions are unknown.
         let unreadable = |error: Error| Problem::new(log, "unreadable", 0..0, error.to_string());
-        let outline = match self.archive.outline(log).await {
-            Ok(outline) => outline,
+        let summary = match self.archive.folder_summary(log).await {
+            Ok(summary) => summary,
             Err(error) => return (None, vec![unreadable(error)]),
         };
-        self.listed.fetch_add(outline.objects, Ordering::Relaxed);
+        self.listed.fetch_add(summary.objects, Ordering::Relaxed);
 
-        let mut problems = Problem::of_listing(&outline);
-        let verified = self.verify_all(log, outline.index.positions().end, &mut problems).await;
+        let mut problems = Problem::of_listing(&summary);
+        let verified = self.verify_all(log, summary.index.positions().end, &mut problems).await;
         if let Err(error) = verified {
             problems.push(unreadable(error));
         }
-        (Some(outline), problems)
+        (Some(summary), problems)
     }
 
     /// Verifies the objects of a log that begin before the position `end`, and adds to `problems`. Gives up with an
@@ -198,16 +198,16 @@ impl Check<'_> {
 }
 
 impl CheckView {
-    /// Adds the result of one log. `outline` summarizes its folder, and is `None` if that could not be listed.
-    fn add(&mut self, outline: Option<&Outline>, problems: Vec<Problem>) {
+    /// Adds the result of one log. `summary` is `None` if the log's folder could not be listed.
+    fn add(&mut self, summary: Option<&FolderSummary>, problems: Vec<Problem>) {
         self.logs += 1;
         self.problems.extend(problems);
 
-        let Some(outline) = outline else { return };
-        self.objects += outline.objects;
-        self.bytes += outline.bytes;
-        if let Some((count, example)) = &outline.ignored {
-            self.ignore(&folder(&outline.index.log), *count, example);
+        let Some(summary) = summary else { return };
+        self.objects += summary.objects;
+        self.bytes += summary.bytes;
+        if let Some((count, example)) = &summary.ignored {
+            self.ignore(&folder(&summary.index.log), *count, example);
         }
     }
 
@@ -238,18 +238,18 @@ impl Problem {
     }
 
     /// Returns the problems that the names in a folder show, without fetching any object.
-    fn of_listing(outline: &Outline) -> Vec<Self> {
-        let log = &outline.index.log;
+    fn of_listing(summary: &FolderSummary) -> Vec<Self> {
+        let log = &summary.index.log;
         let mut problems = Vec::new();
-        for hole in outline.index.holes() {
+        for hole in summary.index.holes() {
             problems.push(Self::new(log, "hole", hole, "no object has these records".to_owned()));
         }
-        for Divergence { positions, epochs: [lower, higher] } in outline.index.divergences() {
+        for Divergence { positions, epochs: [lower, higher] } in summary.index.divergences() {
             let why = format!("the epochs {lower} and {higher} have different histories");
             problems.push(Self::new(log, "divergence", positions.clone(), why));
         }
         // This fails if the folder's objects all seem to have been renamed. Their positions are unknown, hence `0..0`.
-        if let Err(why) = outline.check_names() {
+        if let Err(why) = summary.check_names() {
             problems.push(Self::new(log, "unreadable", 0..0, why.to_string()));
         }
         problems

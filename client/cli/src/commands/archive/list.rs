@@ -7,7 +7,7 @@ use futures::stream::{self, StreamExt};
 use inkfast::Error;
 use inkfast::internal::LogIdentity;
 use inkfast_archive::Archive;
-use inkfast_archive::internal::{Lineage, Outline, folder, folder_id};
+use inkfast_archive::internal::{FolderSummary, Lineage, folder, folder_id};
 use serde::Serialize;
 
 use super::{LOGS_MAX, OptionalUrlArg, find, while_listing};
@@ -108,7 +108,7 @@ impl LogView {
         let newest_candidates = lineage.newest(&with_objects);
         let mut views = Vec::new();
         for log in logs {
-            let Outline { index, objects, bytes, .. } = lineage.outline(log);
+            let FolderSummary { index, objects, bytes, .. } = lineage.folder_summary(log);
             // The time is 0 if it is unknown.
             let last_time_ms = lineage.time_ms(log);
             let may_be_newest = newest_candidates.contains(&log);

@@ -109,7 +109,7 @@ pub(super) fn start_in_origins(
     branch: Option<Branch>,
     end: Option<u64>,
 ) -> Option<u64> {
-    let own_start = lineage.outline(log).index.positions().start;
+    let own_start = lineage.folder_summary(log).index.positions().start;
     if end? > own_start {
         return None;
     }

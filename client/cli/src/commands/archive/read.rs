@@ -51,7 +51,7 @@ impl ReadArgs {
             Some(last) => last.saturating_add(1),
             None => until.unwrap_or(u64::MAX),
         };
-        let own_start = lineage.outline(&log).index.positions().start;
+        let own_start = lineage.folder_summary(&log).index.positions().start;
         let from = match self.from.or(since) {
             Some(from) => from,
             None => start_in_origins(&lineage, &log, branch, Some(end)).unwrap_or(own_start),
@@ -96,7 +96,7 @@ async fn explain_nothing(
     let lineage = Lineage::read(archive, std::slice::from_ref(log)).await?;
     let name = &log.name;
     let archived = lineage.index(log, branch).positions();
-    lineage.outline(log).check_names().map_err(with_advice)?;
+    lineage.folder_summary(log).check_names().map_err(with_advice)?;
 
     if archived.is_empty() {
         note(format_args!("warning: the archive has no object of log {name}"));

@@ -54,9 +54,9 @@ struct LogView {
 pub(super) async fn run(source: PathBuf, output: &Output) -> Result<(), CommandError> {
     let no_backup =
         || CommandError::Failed(format!("no backup in {} can be read", source.display()));
-    // Only a recovery needs the outlines that `best_of` collects.
-    let mut unused_outlines = Vec::new();
-    let Sources { best, unreadable } = best_of(vec![source.clone()], &mut unused_outlines).await?;
+    // Only a recovery needs the summaries that `best_of` collects.
+    let mut unused_summaries = Vec::new();
+    let Sources { best, unreadable } = best_of(vec![source.clone()], &mut unused_summaries).await?;
     check_superseded(&unreadable, best.as_ref().map(Backup::as_chosen))?;
     let backup = best.ok_or_else(no_backup)?;
 

@@ -109,7 +109,7 @@ impl RecoverArgs {
         };
 
         let progress = Progress::spinner("asking the bookies".to_owned());
-        let Sources { best, unreadable } = best_of(sources, &mut request.outlines).await?;
+        let Sources { best, unreadable } = best_of(sources, &mut request.summaries).await?;
         let chosen = best.as_ref().map(Backup::as_chosen);
         let mut backup_path = None;
         if let Some(Backup { path, summary, snapshot, .. }) = best {

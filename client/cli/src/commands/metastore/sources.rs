@@ -8,7 +8,7 @@ use inkfast::internal::LogIdentity;
 use inkfast_catalog::LEDGER_IDS;
 use inkfast_catalog::backup::Backup as Settings;
 use inkfast_catalog::mirror::Snapshot;
-use inkfast_control::recovery::Outline;
+use inkfast_control::recovery::SnapshotSummary;
 use inkfast_metastore_server::{BackupContents, BackupSummary, read_backup};
 use tokio::task::spawn_blocking;
 use uuid::Uuid;
@@ -105,10 +105,10 @@ pub(super) struct Sources {
 
 /// Reads all sources, and finds the newest. Fails if they belong to several clusters.
 ///
-/// Adds an outline of each source to `outlines`: the state of its catalog, and the bookies that may have its records.
+/// Adds a summary of each source to `summaries`: the state of its catalog, and the bookies that may have its records.
 pub(super) async fn best_of(
     sources: Vec<PathBuf>,
-    outlines: &mut Vec<Outline>,
+    summaries: &mut Vec<SnapshotSummary>,
 ) -> Result<Sources, CommandError> {
     let mut best = None::<Backup>;
     let mut unreadable = Vec::new();
@@ -125,7 +125,7 @@ pub(super) async fn best_of(
                 backup.path.display()
             )));
         }
-        outlines.push(Outline::of(&backup.snapshot));
+        summaries.push(SnapshotSummary::of(&backup.snapshot));
         if best.as_ref().is_none_or(|best| backup.rank() > best.rank()) {
             best = Some(backup);
         }
