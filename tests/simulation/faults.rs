@@ -8,7 +8,7 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use crate::cluster::{Cluster, Shape};
-use crate::world::Pace;
+use crate::world::CpuSpeed;
 
 mod bad_links;
 pub(crate) mod bit_rot;
@@ -74,10 +74,10 @@ const KINDS: [(&str, usize, NewFault); 17] = [
     ("rollback", 1, |_, shape| Box::new(rollback::Rollback::new(shape))),
     ("slow disk", 2, |random, shape| Box::new(slow_disk::SlowDisk::new(random, shape))),
     ("slow machine", 1, |random, shape| {
-        Box::new(lost_time::LostTime::new(random, shape, Pace::Tenth))
+        Box::new(lost_time::LostTime::new(random, shape, CpuSpeed::Tenth))
     }),
     ("suspension", 2, |random, shape| {
-        Box::new(lost_time::LostTime::new(random, shape, Pace::Suspended))
+        Box::new(lost_time::LostTime::new(random, shape, CpuSpeed::Suspended))
     }),
     (SWAPPED_DISKS, 1, |random, shape| Box::new(swapped_disks::SwappedDisks::new(random, shape))),
     ("sync error", 1, |random, shape| Box::new(sync_error::SyncError::new(random, shape))),

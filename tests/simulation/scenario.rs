@@ -20,7 +20,7 @@ use uuid::Uuid;
 use crate::cluster::{Cluster, Shape};
 use crate::oracle::{Event, Oracle};
 use crate::workloads::{self, Session, payload};
-use crate::world::{LinkFaults, Pace, elapsed};
+use crate::world::{CpuSpeed, LinkFaults, elapsed};
 
 /// The machine of the metastore, or of its first member.
 pub(crate) const METASTORE: usize = 0;
@@ -49,18 +49,18 @@ impl Scenario {
         metastores: usize,
         bookies: usize,
     ) -> (Self, [usize; CLIENTS]) {
-        Self::start_at(Pace::Full, metastores, bookies)
+        Self::start_at(CpuSpeed::Full, metastores, bookies)
     }
 
-    /// As [`start_with`](Self::start_with), with all machines at this pace.
+    /// As [`start_with`](Self::start_with), with all machines at this speed.
     pub(crate) fn start_at<const CLIENTS: usize>(
-        pace: Pace,
+        cpu_speed: CpuSpeed,
         metastores: usize,
         bookies: usize,
     ) -> (Self, [usize; CLIENTS]) {
         Self::start_after(metastores, bookies, |cluster| {
             for machine in &mut cluster.world.machines {
-                machine.pace = pace;
+                machine.cpu_speed = cpu_speed;
             }
         })
     }

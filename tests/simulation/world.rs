@@ -18,7 +18,7 @@ mod uncounted_disk;
 mod volume;
 
 pub(crate) use machine::{
-    Machine, Pace, ProcessEnd, current_machine, processes_started, stall, suspended,
+    CpuSpeed, Machine, ProcessEnd, current_machine, processes_started, stall, suspended,
 };
 pub(crate) use network::{LinkFaults, Network};
 pub(crate) use system::{elapsed, ticks};

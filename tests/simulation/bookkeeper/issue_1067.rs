@@ -7,7 +7,7 @@ use inkfast::Replication;
 
 use crate::process::simulate;
 use crate::scenario::Scenario;
-use crate::world::{Pace, elapsed};
+use crate::world::{CpuSpeed, elapsed};
 
 #[test]
 fn a_hung_bookie_does_not_delay_a_recovery() {
@@ -16,7 +16,7 @@ fn a_hung_bookie_does_not_delay_a_recovery() {
         let (ledger, [hung, _, _]) = scenario.create(old, Replication::DEFAULT);
         scenario.append(ledger, 10).unwrap();
 
-        scenario.cluster.machine(hung).pace = Pace::Suspended;
+        scenario.cluster.machine(hung).cpu_speed = CpuSpeed::Suspended;
         // One read may still wait for it.
         let begun = elapsed();
         assert_eq!(scenario.recover(new, ledger), 10);

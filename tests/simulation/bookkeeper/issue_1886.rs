@@ -5,7 +5,7 @@ use inkfast::Replication;
 
 use crate::process::simulate;
 use crate::scenario::{METASTORE, Scenario};
-use crate::world::Pace;
+use crate::world::CpuSpeed;
 
 #[test]
 fn a_replacement_may_fail_before_it_is_confirmed() {
@@ -14,8 +14,8 @@ fn a_replacement_may_fail_before_it_is_confirmed() {
         let (ledger, [one, _, three]) = scenario.create(old, Replication::DEFAULT);
 
         // A bookie hangs, and the writer asks a slow metastore for another one.
-        scenario.cluster.machine(METASTORE).pace = Pace::Suspended;
-        scenario.cluster.machine(one).pace = Pace::Suspended;
+        scenario.cluster.machine(METASTORE).cpu_speed = CpuSpeed::Suspended;
+        scenario.cluster.machine(one).cpu_speed = CpuSpeed::Suspended;
         scenario.append(ledger, 10).unwrap();
         scenario.run_for(4);
 
@@ -23,10 +23,10 @@ fn a_replacement_may_fail_before_it_is_confirmed() {
         for bookie in scenario.cluster.shape.bookies().filter(|it| ![one, three].contains(it)) {
             scenario.cluster.kill(bookie, None);
         }
-        scenario.cluster.machine(one).pace = Pace::Full;
+        scenario.cluster.machine(one).cpu_speed = CpuSpeed::Full;
         let appends = scenario.begin_append(ledger, 100);
         scenario.run_for(4);
-        scenario.cluster.machine(METASTORE).pace = Pace::Full;
+        scenario.cluster.machine(METASTORE).cpu_speed = CpuSpeed::Full;
         scenario.finish(appends).unwrap();
 
         // The entries are where the metadata says, so one bookie may be missing.

@@ -7,7 +7,7 @@ use inkfast::{LedgerId, Replication};
 
 use crate::process::simulate;
 use crate::scenario::Scenario;
-use crate::world::Pace;
+use crate::world::CpuSpeed;
 
 #[test]
 fn a_writer_continues_though_a_bookie_fails_twice() {
@@ -19,10 +19,10 @@ fn a_writer_continues_though_a_bookie_fails_twice() {
         for _ in 0..3 {
             // One of its bookies answers no longer, then it is gone, then it is back.
             let [failing, _, _] = scenario.ensemble(new, ledger);
-            scenario.cluster.machine(failing).pace = Pace::Suspended;
+            scenario.cluster.machine(failing).cpu_speed = CpuSpeed::Suspended;
             one_by_one(&mut scenario, ledger);
             scenario.cluster.kill(failing, None);
-            scenario.cluster.machine(failing).pace = Pace::Full;
+            scenario.cluster.machine(failing).cpu_speed = CpuSpeed::Full;
             one_by_one(&mut scenario, ledger);
             scenario.cluster.start(failing);
             one_by_one(&mut scenario, ledger);

@@ -5,7 +5,7 @@ use inkfast::Replication;
 
 use crate::process::simulate;
 use crate::scenario::{METASTORE, Scenario};
-use crate::world::Pace;
+use crate::world::CpuSpeed;
 
 #[test]
 fn a_deleted_ledger_takes_no_entries() {
@@ -14,7 +14,7 @@ fn a_deleted_ledger_takes_no_entries() {
         let (ledger, [_, _, _]) = scenario.create(old, Replication::DEFAULT);
         scenario.append(ledger, 1).unwrap();
 
-        scenario.cluster.machine(old).pace = Pace::Suspended;
+        scenario.cluster.machine(old).cpu_speed = CpuSpeed::Suspended;
         assert_eq!(scenario.recover(new, ledger), 1);
         scenario.delete(new, ledger);
         scenario.run_for(5);
@@ -22,7 +22,7 @@ fn a_deleted_ledger_takes_no_entries() {
 
         // Only the bookies can tell the old writer.
         scenario.cut(old, METASTORE, true);
-        scenario.cluster.machine(old).pace = Pace::Full;
+        scenario.cluster.machine(old).cpu_speed = CpuSpeed::Full;
         assert!(scenario.append(ledger, 1).is_err());
     });
 }

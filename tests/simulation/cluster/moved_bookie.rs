@@ -27,7 +27,7 @@ impl Cluster {
         self.world.machines.swap(bookie, spare);
         // What has befallen the machine of the bookie ends at the machine with this number.
         if let Ok([moved, original]) = self.world.machines.get_disjoint_mut([bookie, spare]) {
-            mem::swap(&mut moved.pace, &mut original.pace);
+            mem::swap(&mut moved.cpu_speed, &mut original.cpu_speed);
             mem::swap(&mut moved.wall_clock_ahead, &mut original.wall_clock_ahead);
         }
     }

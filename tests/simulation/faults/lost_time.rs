@@ -5,26 +5,26 @@ use fastrand::Rng;
 
 use super::{Fault, some};
 use crate::cluster::{Cluster, Shape};
-use crate::world::Pace;
+use crate::world::CpuSpeed;
 
 #[derive(Debug)]
 pub(super) struct LostTime {
     machines: Vec<usize>,
-    pace: Pace,
+    cpu_speed: CpuSpeed,
 }
 
 impl LostTime {
-    pub(super) fn new(random: &mut Rng, shape: &Shape, pace: Pace) -> Self {
-        Self { machines: some(random, shape.all()), pace }
+    pub(super) fn new(random: &mut Rng, shape: &Shape, cpu_speed: CpuSpeed) -> Self {
+        Self { machines: some(random, shape.all()), cpu_speed }
     }
 }
 
 impl Fault for LostTime {
     fn begin(&mut self, cluster: &mut Cluster) {
-        self.machines.iter().for_each(|index| cluster.machine(*index).pace = self.pace);
+        self.machines.iter().for_each(|index| cluster.machine(*index).cpu_speed = self.cpu_speed);
     }
 
     fn end(&mut self, cluster: &mut Cluster) {
-        self.machines.iter().for_each(|index| cluster.machine(*index).pace = Pace::Full);
+        self.machines.iter().for_each(|index| cluster.machine(*index).cpu_speed = CpuSpeed::Full);
     }
 }

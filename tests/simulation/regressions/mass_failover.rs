@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::overload::leases;
 use crate::process::simulate;
 use crate::scenario::{METASTORE, Scenario};
-use crate::world::{Pace, elapsed};
+use crate::world::{CpuSpeed, elapsed};
 
 /// A process that campaigns for logs, and appends a record to each that it wins.
 #[derive(Default)]
@@ -76,7 +76,7 @@ fn fail_over(
     scenario: &mut Scenario,
     (leader, standbys): (&[usize], &[usize]),
     logs: usize,
-    pace: Pace,
+    cpu_speed: CpuSpeed,
 ) -> Duration {
     /// The longest time without a further log: a takeover has many steps, and each waits for a time slice.
     const STALL_MAX: Duration = Duration::from_secs(60);
@@ -86,7 +86,7 @@ fn fail_over(
     let work = |scenario: &Scenario| -> Duration {
         scenario.cluster.world.machines.iter().map(|machine| machine.work).sum()
     };
-    scenario.cluster.world.machines.iter_mut().for_each(|machine| machine.pace = pace);
+    scenario.cluster.world.machines.iter_mut().for_each(|machine| machine.cpu_speed = cpu_speed);
     let idle_from = work(scenario);
     scenario.run_for(IDLE_SECONDS.into());
     let (before, killed_at) = (work(scenario), elapsed());
@@ -105,7 +105,12 @@ fn fail_over(
     let idle = (before - idle_from).mul_f64((won_at - killed_at).as_secs_f64()) / IDLE_SECONDS;
     println!("{logs} logs after {:?}, with {idle:?} of idle work", won_at - killed_at);
     // The bookies verify their replicas.
-    scenario.cluster.world.machines.iter_mut().for_each(|machine| machine.pace = Pace::Full);
+    scenario
+        .cluster
+        .world
+        .machines
+        .iter_mut()
+        .for_each(|machine| machine.cpu_speed = CpuSpeed::Full);
     scenario.run_for(6);
     work(scenario) - before - idle
 }
@@ -122,8 +127,8 @@ fn a_slow_failover_needs_no_more_work_than_a_fast_one() {
             Service::lead(&mut scenario, first, LOGS);
             let registered = leases(&mut scenario, observer);
             let (second, third) = standbys.split_at(2);
-            let fast = fail_over(&mut scenario, (&[first], second), LOGS, Pace::Full);
-            let slow = fail_over(&mut scenario, (second, third), LOGS, Pace::Fiftieth);
+            let fast = fail_over(&mut scenario, (&[first], second), LOGS, CpuSpeed::Full);
+            let slow = fail_over(&mut scenario, (second, third), LOGS, CpuSpeed::Fiftieth);
             println!("work: {fast:?} at full speed, {slow:?} at a fiftieth");
             assert!(slow <= fast * 3 / 2, "{slow:?} of work instead of {fast:?}");
             assert_eq!(leases(&mut scenario, observer), registered, "a lease has expired");
@@ -175,14 +180,14 @@ fn a_campaign_leaves_a_leader_that_has_announced_itself_again() {
                 let writer = scenario.finish(scenario.begin(first, own.campaign("first"))).unwrap();
                 let standby = scenario.begin(second, other.campaign("second"));
                 scenario.run_for(3);
-                scenario.cluster.machine(first).pace = Pace::Suspended;
+                scenario.cluster.machine(first).cpu_speed = CpuSpeed::Suspended;
                 let mut leaders = scenario.finish(scenario.begin(observer, async move {
                     let mut leaders = observed.leaders();
                     while leaders.try_next().await.unwrap().unwrap().announcement.is_some() {}
                     sleep(Duration::from_millis(delay_ms)).await;
                     leaders
                 }));
-                scenario.cluster.machine(first).pace = Pace::Full;
+                scenario.cluster.machine(first).cpu_speed = CpuSpeed::Full;
                 let (client, ledger) =
                     (scenario.client(observer), LedgerId::new(writer.epoch()).unwrap());
                 let is_back = scenario.finish(scenario.begin(observer, async move {
@@ -217,8 +222,9 @@ fn takeovers_wait_for_slow_bookies_in_turn_and_make_way_for_others_if_those_are_
             spare.into_iter().for_each(|bookie| scenario.cluster.start(bookie));
             scenario.run_for(2);
             scenario.cluster.kill(first, None);
-            old.into_iter()
-                .for_each(|bookie| scenario.cluster.machine(bookie).pace = Pace::Suspended);
+            old.into_iter().for_each(|bookie| {
+                scenario.cluster.machine(bookie).cpu_speed = CpuSpeed::Suspended
+            });
 
             let (client, began_at) = (scenario.client(second), elapsed());
             let logs = Vec::from_iter((0..LOGS).map(|number| client.log(&format!("log-{number}"))));

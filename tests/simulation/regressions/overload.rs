@@ -8,7 +8,7 @@ use inkfast_metastore::{LeaseId, Metastore, Scan};
 use crate::process::simulate;
 use crate::scenario::Scenario;
 use crate::workloads::metastore;
-use crate::world::{Pace, elapsed};
+use crate::world::{CpuSpeed, elapsed};
 
 const MEMBERS: usize = 3;
 const CLIENTS: usize = 8;
@@ -16,7 +16,7 @@ const CLIENTS: usize = 8;
 #[test]
 fn a_slow_cluster_elects_leaders_and_confirms_records() {
     simulate("regressions::overload::a_slow_cluster_elects_leaders_and_confirms_records", || {
-        let (mut scenario, clients) = Scenario::start_at::<CLIENTS>(Pace::Fiftieth, MEMBERS, 3);
+        let (mut scenario, clients) = Scenario::start_at::<CLIENTS>(CpuSpeed::Fiftieth, MEMBERS, 3);
         wait_for_leader(&mut scenario, clients[0], 300);
         let end = elapsed() + Duration::from_secs(300);
         while !scenario.cluster.shape.bookies().all(|it| scenario.cluster.is_serving(it)) {
@@ -40,7 +40,7 @@ fn a_slow_cluster_elects_leaders_and_confirms_records() {
         assert!(failures.is_empty(), "{failures:?}");
 
         // The timeouts return to normal.
-        scenario.cluster.world.machines.iter_mut().for_each(|it| it.pace = Pace::Full);
+        scenario.cluster.world.machines.iter_mut().for_each(|it| it.cpu_speed = CpuSpeed::Full);
         scenario.run_for(5);
         let leader = wait_for_leader(&mut scenario, clients[0], 1);
         scenario.cluster.kill(leader, None);

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use crate::process::simulate;
 use crate::scenario::Scenario;
-use crate::world::{LinkFaults, Pace, elapsed};
+use crate::world::{CpuSpeed, LinkFaults, elapsed};
 
 #[test]
 fn a_lagging_tail_delivers_all_entries_before_a_loss() {
@@ -99,14 +99,14 @@ fn reads_leave_a_silent_bookie_quickly_and_fail_by_their_deadline_if_all_are_sil
             let reads = async move { try_join_all((0..count).map(EntryId::new).map(read)).await };
             (scenario.finish(scenario.begin(machine, reads)), elapsed() - since)
         };
-        scenario.cluster.machine(1).pace = Pace::Suspended;
+        scenario.cluster.machine(1).cpu_speed = CpuSpeed::Suspended;
         // These are more than a bookie's window holds, and far more than the budget of hedges.
         let (read, took) = read_each(&mut scenario, 1000);
         assert!(read.is_ok() && took < Duration::from_millis(300), "{took:?}: {:?}", read.err());
 
         [2, 3]
             .into_iter()
-            .for_each(|bookie| scenario.cluster.machine(bookie).pace = Pace::Suspended);
+            .for_each(|bookie| scenario.cluster.machine(bookie).cpu_speed = CpuSpeed::Suspended);
         let (read, took) = read_each(&mut scenario, 1);
         assert!(matches!(read, Err(Error::Unreadable { .. })), "{:?}", read.err());
         assert!((30..35).contains(&took.as_secs()), "{took:?}");

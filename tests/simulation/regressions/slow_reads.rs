@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::process::simulate;
 use crate::scenario::Scenario;
-use crate::world::{Pace, elapsed};
+use crate::world::{CpuSpeed, elapsed};
 
 /// 5 Mbit/s.
 const BYTES_PER_SECOND: u64 = 625_000;
@@ -174,9 +174,9 @@ fn a_read_keeps_a_partial_entry_while_a_slow_link_stalls() {
         let read =
             scenario.begin(slow, async move { reader.read(..).try_collect::<Vec<_>>().await });
         scenario.run_for(5);
-        scenario.cluster.machine(1).pace = Pace::Suspended;
+        scenario.cluster.machine(1).cpu_speed = CpuSpeed::Suspended;
         scenario.run_for(2);
-        scenario.cluster.machine(1).pace = Pace::Full;
+        scenario.cluster.machine(1).cpu_speed = CpuSpeed::Full;
         assert_eq!(scenario.finish(read).unwrap().len(), 1);
         let sent = scenario.cluster.sent_bytes(1) - sent_before;
         assert!(sent < 6 * MIB as u64, "{sent} bytes");

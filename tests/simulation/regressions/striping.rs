@@ -6,7 +6,7 @@ use inkfast::{EntryId, LedgerId, Replication};
 
 use crate::process::simulate;
 use crate::scenario::Scenario;
-use crate::world::{Pace, VolumeLimits, elapsed};
+use crate::world::{CpuSpeed, VolumeLimits, elapsed};
 
 #[test]
 fn ensemble_changes_and_a_recovery_inside_runs_keep_every_entry() {
@@ -75,7 +75,8 @@ fn assert_tail_keeps_up(
             bytes_per_second: 1 << 30,
             iops: 100_000,
         });
-        machine.pace = if is_impaired && is_frozen { Pace::Suspended } else { Pace::Full };
+        machine.cpu_speed =
+            if is_impaired && is_frozen { CpuSpeed::Suspended } else { CpuSpeed::Full };
     };
 
     let mut lags = Vec::new();

@@ -14,7 +14,7 @@ use crate::cluster::security::is_secured;
 use crate::cluster::{Cluster, Shape};
 use crate::oracle::Oracle;
 use crate::workloads::replay::{self, Logs};
-use crate::world::{Pace, elapsed};
+use crate::world::{CpuSpeed, elapsed};
 
 /// How long a phase may take. The slowest disks need a third of it.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -72,7 +72,7 @@ pub(crate) fn run(seed: u64, _: Option<&[usize]>) -> Report {
     });
     run.wait("the replay", TIMEOUT, |cluster| {
         if let Some(bookie) = frozen.filter(|_| elapsed() >= freeze_at) {
-            cluster.machine(bookie).pace = Pace::Suspended;
+            cluster.machine(bookie).cpu_speed = CpuSpeed::Suspended;
         }
         replays.iter().all(|replay| replay.is_finished())
     });

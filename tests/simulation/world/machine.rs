@@ -37,7 +37,7 @@ pub(crate) struct Machine {
     pub(crate) name: String,
     pub(crate) address: IpAddr,
     pub(crate) disks: MachineDisks,
-    pub(crate) pace: Pace,
+    pub(crate) cpu_speed: CpuSpeed,
     /// How many seconds the machine's wall clock is ahead of the others.
     pub(crate) wall_clock_ahead: i64,
     /// How long processes were suspended here, all together.
@@ -54,7 +54,7 @@ pub(crate) struct Machine {
 
 /// How much of the time a process runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pace {
+pub(crate) enum CpuSpeed {
     Full,
     /// In turns with others, which get nine times as much.
     Tenth,
@@ -102,7 +102,7 @@ impl Machine {
             name: name.to_owned(),
             address: IpAddr::V4(Ipv4Addr::new(10, 0, 0, number)),
             disks: MachineDisks::default(),
-            pace: Pace::Full,
+            cpu_speed: CpuSpeed::Full,
             wall_clock_ahead: 0,
             suspended: Duration::ZERO,
             memory_bytes_max: 0,
@@ -178,11 +178,11 @@ impl Machine {
     /// has ended if it did so by itself.
     pub(super) fn run(&mut self, now: Duration) -> Option<ProcessEnd> {
         let process = self.process.as_mut()?;
-        let runs = match self.pace {
-            Pace::Full => true,
-            Pace::Tenth => now.as_millis() % SLOW_PERIOD_MS < SLOW_PERIOD_MS / 10,
-            Pace::Fiftieth => self.slice.is_running(now),
-            Pace::Suspended => false,
+        let runs = match self.cpu_speed {
+            CpuSpeed::Full => true,
+            CpuSpeed::Tenth => now.as_millis() % SLOW_PERIOD_MS < SLOW_PERIOD_MS / 10,
+            CpuSpeed::Fiftieth => self.slice.is_running(now),
+            CpuSpeed::Suspended => false,
         };
         if !runs || STALLS.with_borrow(|all| all.get(&self.name).is_some_and(|end| now < *end)) {
             self.suspended += TICK;
@@ -194,7 +194,7 @@ impl Machine {
         SUSPENDED.set(self.suspended);
         NAME.with_borrow_mut(|name| name.clone_from(&self.name));
         system::set_wall_clock_ahead(self.wall_clock_ahead);
-        let is_slow = self.pace == Pace::Fiftieth;
+        let is_slow = self.cpu_speed == CpuSpeed::Fiftieth;
         disks::set_slowness(self.disks.slowness().at_least(if is_slow {
             cpu::SLOWNESS
         } else {
