@@ -1,4 +1,6 @@
 //! Checks whether bookies have every confirmed entry of their [replicas](inkfast_protocol::replica).
+//!
+//! A *refusal* is any error of a request to a bookie, including a timeout. A *place* is an index in an ensemble.
 
 use std::collections::{BTreeMap, BTreeSet};
 

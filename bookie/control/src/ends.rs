@@ -1,4 +1,6 @@
 //! Asks how far many open ledgers have got, with a few requests to each bookie.
+//!
+//! A *place* is an index in an ensemble.
 
 use std::collections::{BTreeMap, BTreeSet};
 

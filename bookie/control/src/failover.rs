@@ -10,6 +10,8 @@
 //!
 //! The check does not cover ACLs, or options that a program passes to its next takeover. The JSON field `blocked_logs`
 //! of `inkfast status` counts the logs that fail it, and those whose open segment has [lost its end](Obstacle::LostEnd).
+//!
+//! An *obstacle* is the reason why a takeover of a log would fail. A *place* is an index in an ensemble.
 
 use std::collections::HashMap;
 use std::fmt;

@@ -13,6 +13,8 @@
 //! again, and judges them by the ledgers and logs of the last scan. A recheck is no evidence that replicas are complete,
 //! so no command uses one.
 //!
+//! An *obstacle* is the reason why a takeover of a log would fail.
+//!
 //! # Unhealthy
 //! * Ledgers are under-replicated, because a bookie is down or is missing entries.
 //! * A log that is not sealed could not be taken over (see `failover`), or new logs could not be created. A bookie that

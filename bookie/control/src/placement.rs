@@ -6,6 +6,8 @@
 //!
 //! A fragment moves only if all its bookies are running. Without a rack rule, they must also all have a rack label, so
 //! a cluster can be labelled during a rolling restart. A ledger without a log stays misplaced until it is closed.
+//!
+//! A correction is *due* if a scan has found it necessary.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

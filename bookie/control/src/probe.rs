@@ -1,4 +1,6 @@
 //! The health probe of a bookie.
+//!
+//! A *refusal* is any error of a request to a bookie, including a timeout.
 
 use inkfast::internal::{Connections, refusal, unreachable};
 use inkfast_catalog::Registration;

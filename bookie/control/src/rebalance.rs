@@ -1,4 +1,6 @@
 //! Plans a rebalance, and hands its moves to their targets.
+//!
+//! An *obstacle* is the reason why a move cannot proceed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

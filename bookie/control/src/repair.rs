@@ -6,6 +6,8 @@
 //!
 //! A round lists the ledgers of the leaving bookies, and reads only those that this bookie owns and has yet to plan.
 //! It plans a ledger again if the list shows that it has become more urgent, as when a drained replica is marked.
+//!
+//! A ledger is *due* if it must be repaired.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,6 @@
 //! Finds misplaced ledgers.
+//!
+//! A *place* is an index in an ensemble.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
 //! Determines what would break if an operator made a bookie read-only, or drained it.
+//!
+//! An *obstacle* is the reason why a takeover of a log would fail.
 
 use std::collections::BTreeMap;
 

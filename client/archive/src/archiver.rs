@@ -3,6 +3,8 @@
 //! A pass finds the logs, and [`copy`] copies one of them.
 //!
 //! A log *stalls* if its bookies do not respond in time. A *probe* then reads the log in the background.
+//!
+//! A *note* is an empty object whose name records a trim or a gap of a log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

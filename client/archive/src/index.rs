@@ -4,6 +4,8 @@
 //! After a rollback of the metastore, two epochs can have records at the same positions. If epoch 1 has 0..20 and epoch
 //! 3 begins at 10, then 10..20 is a *divergence*. A *branch* chooses one of the two histories. A *part* is a range of
 //! positions in one object.
+//!
+//! An *obstacle* is the error at which a read must stop, such as a hole in the archive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -2,6 +2,9 @@
 //!
 //! A *part* is a range of positions in one object. A *branch* chooses one history where two epochs have records at the
 //! same positions.
+//!
+//! An *obstacle* is the error at which a read must stop, such as a hole in the archive. A *refusal* is a permanent
+//! error of the bucket.
 
 use std::collections::VecDeque;
 use std::mem;

@@ -3,6 +3,8 @@
 //! A program trims its log after it has appended a snapshot. So a trim is justified by records that come after it, and
 //! may come back only with them. A backup of the metastore does not tell which records these are. The archiver therefore
 //! stores a [note](TrimNote) of each first position that it sees, with the end that the log had after that trim.
+//!
+//! A *note* is an empty object whose name records a trim or a gap of a log.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,6 @@
 //! Request coalescing: calls that arrive while a request is in flight share the next one.
+//!
+//! The *turn* is the lock that a call holds while its request is in flight.
 
 use std::mem;
 use std::sync::Arc;

@@ -1,4 +1,6 @@
 //! Decides when a bookie may erase its entries of a ledger that still exists.
+//!
+//! A *holder* of a ledger is a bookie that has a replica of it.
 
 use std::collections::BTreeSet;
 

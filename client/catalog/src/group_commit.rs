@@ -3,6 +3,8 @@
 //!
 //! When a bookie fails, a client changes the ensembles of all its open ledgers at the same moment.
 //! A transaction for each would be thousands of entries in the metastore's log.
+//!
+//! The *turn* is the lock that is held while a group's transaction is in flight.
 
 use std::collections::VecDeque;
 use std::mem;

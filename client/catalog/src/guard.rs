@@ -10,6 +10,9 @@
 //! The guard also checks the structure of a transaction. It refuses unknown keys, values that cannot be decoded, and a
 //! log that adopts an existing ledger. Only an admin can delete a segment without its log, and a bookie can trim only a
 //! log that has a retention policy.
+//!
+//! An *objection* is the reason why a transaction is not allowed, or could not be judged. An *era* is the part of the
+//! catalog's history that one leader of the metastore begins.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

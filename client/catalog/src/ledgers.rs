@@ -1,4 +1,6 @@
 //! Ledgers, and the keys that are created and deleted with them.
+//!
+//! A replica is *marked* if the catalog records it as incomplete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Once};

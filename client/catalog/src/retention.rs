@@ -4,6 +4,8 @@
 //! of the log and of the policy. The policy's version also stands for the cursors, because the
 //! [guard](crate::guard) rewrites the policy whenever a cursor is created or moved back in a way that could hold back
 //! a trim.
+//!
+//! In a *visit*, a bookie reads one log and enforces its policy.
 
 use std::collections::BTreeSet;
 

@@ -2,6 +2,8 @@
 //! cluster does not depend on the number of open pages.
 //!
 //! A scan scans all ledgers. Where that is rare or slow, rechecks of the daemons run beside the scans.
+//!
+//! A *visit* is a request from an open page.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,6 @@
 //! Finds the logs that could not be taken over, and groups them by the cause.
+//!
+//! An *obstacle* is the reason why a takeover of a log would fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 

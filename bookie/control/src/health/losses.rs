@@ -2,6 +2,8 @@
 //!
 //! A loss is *proven* if each bookie of some entry has reported that it lacks the entry, or is decommissioned. Only then
 //! does a finding advise to accept the loss. A mark, an unfinished comparison, a timeout and an outage prove nothing.
+//!
+//! A replica is *marked* if the catalog records it as incomplete. A *place* is an index in an ensemble.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

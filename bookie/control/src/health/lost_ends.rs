@@ -2,6 +2,8 @@
 //!
 //! A recovery ends a ledger at an entry that enough bookies report as absent. A bookie in limbo never reports that. It
 //! leaves the limbo once the ledger is closed, or its writer has reconnected and told it what to refill.
+//!
+//! A *place* is an index in an ensemble.
 
 use std::collections::BTreeSet;
 

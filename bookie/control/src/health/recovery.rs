@@ -1,4 +1,6 @@
 //! What concerns a recovery of the metastore: whether one is needed, would be exact, or can bring records back.
+//!
+//! The *doubt* of a recovery is the set of bookies that are down, or may have lost entries.
 
 use std::collections::BTreeSet;
 

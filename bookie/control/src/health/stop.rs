@@ -11,6 +11,10 @@
 //! * Each log that can be taken over now can still be, and new logs with the default options can still be created.
 //!
 //! Warnings and the state of the named daemons do not matter, so a dead bookie may stop if the others are healthy.
+//!
+//! The *objections* to a stop are the reasons against it, and the warnings about it. An *obstacle* is the reason why a
+//! takeover of a log would fail. A *holder* of a ledger is a bookie that has a replica of it. A *place* is an index in
+//! an ensemble.
 
 use std::collections::{BTreeMap, BTreeSet};
 

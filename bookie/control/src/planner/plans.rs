@@ -1,4 +1,6 @@
 //! Chooses the moves of a ledger's replicas, from the roster and the ledger's metadata.
+//!
+//! A *place* is an index in an ensemble.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -5,6 +5,7 @@
 //! - A *holding* is what one bookie stores of one ledger: entries, or a tombstone. Its *sample* has the ids of some of
 //!   these entries.
 //! - A mirror is *set aside* if its bookie has kept it when an older backup was restored.
+//! - A *refusal* is any error of a request to a bookie, including a timeout.
 
 use std::time::Duration;
 

@@ -4,6 +4,7 @@
 //! - An *inventory* is what all responding bookies store of each ledger: their *holdings*.
 //! - A bookie's *survey* is what it has reported about its state.
 //! - A mirror is *set aside* if its bookie has kept it when an older backup was restored.
+//! - An *era* is the part of the catalog's history that one leader of the metastore begins.
 
 use std::collections::{BTreeMap, BTreeSet};
 

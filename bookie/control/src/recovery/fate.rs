@@ -2,6 +2,7 @@
 //!
 //! # Terms
 //! - A *snapshot* is the catalog at one revision: a backup, or a bookie's mirror.
+//! - A ledger's *fate* is that decision: the ledger is kept, deleted or forgotten.
 
 /// What the snapshot and the bookies say about a ledger.
 #[derive(Clone, Copy, Debug, Default)]

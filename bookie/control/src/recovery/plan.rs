@@ -15,6 +15,7 @@
 //! - An *orphan* is a ledger that the recovery puts in the namespace `lost+found`, outside any log.
 //! - A *relocation* corrects a ledger's ensembles, so that they name the bookies which store its entries.
 //! - A *closing* finds the end of an unclosed ledger.
+//! - The *doubt* of a recovery is the set of bookies that are down, or may have lost entries.
 
 use std::collections::BTreeMap;
 

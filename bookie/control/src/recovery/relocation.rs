@@ -9,6 +9,8 @@
 //! - An *alternative* is the same ledger's metadata in another copy of the catalog, such as an older mirror.
 //! - A *holding* is a bookie's summary of what it stores of the ledger. A bookie *lists* entries by sending their ids.
 //! - An *unsure* bookie may have entries that it has not reported, for example because it is down.
+//! - A *holder* of a ledger is a bookie that has a replica of it.
+//! - A bookie's *standing* is the class that the recovery assigns to it, which says how far its reports can be trusted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

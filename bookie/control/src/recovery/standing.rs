@@ -16,6 +16,8 @@
 //! - A rollback of the metastore leaves two *histories*. A *foreign* bookie has followed the one that is not recovered.
 //! - An *undo* brings back what an earlier restore from a backup has left out.
 //! - A *silent* address is one that the operator has given, and at which no bookie has responded.
+//! - A bookie's *standing* is the class that the recovery assigns to it, which says how far its reports can be trusted.
+//! - The *doubt* of a recovery is the set of bookies that are down, or may have lost entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 

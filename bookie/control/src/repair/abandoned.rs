@@ -1,4 +1,6 @@
 //! Recovers the open ledgers that block a repair, once they have had no writer for a while.
+//!
+//! A *place* is an index in an ensemble.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;

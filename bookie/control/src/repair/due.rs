@@ -1,4 +1,6 @@
 //! Decides which bookies are lost, which ledgers a bookie repairs in which order, and which moves it cancels.
+//!
+//! A ledger is *due* if it must be repaired. A replica is *marked* if the catalog records it as incomplete.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,6 @@
 //! Reads how urgent the due ledgers are, and the logs that a drain needs. It reads no key of any other ledger or log.
+//!
+//! A ledger is *due* if it must be repaired. A replica is *marked* if the catalog records it as incomplete.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,7 @@
 //! Schedules the [visits](super::visit) of logs, and remembers what they have found.
+//!
+//! A *visit* reads one log and enforces its retention policy. A *sweep* visits all logs that have a policy. A log is
+//! *due* if it awaits a visit. An *obstacle* is the reason why a policy cannot be enforced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;

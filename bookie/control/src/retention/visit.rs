@@ -1,4 +1,6 @@
 //! Reads one log, and carries out what is [decided](super::decision) for it.
+//!
+//! This is a *visit* of the log. An *obstacle* is the reason why its retention policy cannot be enforced.
 
 use std::time::Duration;
 

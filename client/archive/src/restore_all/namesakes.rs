@@ -4,6 +4,8 @@
 //! newest, so a restore chooses it, as it must if the name was reused on purpose. Only the user knows which is the
 //! case. So the restore reports log 12: as [`Namesakes::Saved`] if the backup is older than the deletion, and as
 //! [`Namesakes::Deleted`] otherwise.
+//!
+//! The *holder* is the log that has the name after the restore.
 
 use std::cmp::Reverse;
 

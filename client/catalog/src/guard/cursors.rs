@@ -2,6 +2,8 @@
 //!
 //! A cursor that only an admin has written has no owner. Any client that may read the log can delete it, or move it and
 //! so become its owner.
+//!
+//! An *objection* is the reason why a transaction is not allowed, or could not be judged.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
 //! Changes of ledgers, and of the keys that belong to them.
+//!
+//! An *objection* is the reason why a transaction is not allowed, or could not be judged.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
 //! The moves of one ledger, and what they make of its metadata.
+//!
+//! A *place* is an index in an ensemble.
 
 use std::collections::BTreeSet;
 

@@ -3,6 +3,8 @@
 //! No single clock deletes. A segment's age counts from its close time, which is the *latest* of the bookies' clocks
 //! after the close, and is measured by the *earliest* of their clocks. As long as one of the clocks that were read is
 //! right, no record expires early.
+//!
+//! A *holder* is a cursor that keeps expired records from being deleted.
 
 use std::collections::BTreeSet;
 

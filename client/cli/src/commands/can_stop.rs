@@ -1,4 +1,6 @@
 //! `inkfast can-stop`: whether daemons, which are bookies and metastore members, may be stopped now.
+//!
+//! The *objections* to a stop are the reasons against it, and the warnings about it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,4 +1,6 @@
 //! What a repair or a drain waits for. The bookies plan the moves on their own, so this is derived from a scan.
+//!
+//! A *holder* of a ledger is a bookie that has a replica of it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! The metadata of a ledger, as JSON and as text.
+//!
+//! The *doubt* of a forced end is the admin's description of what may be missing.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,6 @@
 //! The retention policy of a log, as JSON and as text.
+//!
+//! An *obstacle* is something that keeps the policy from deleting expired records.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,6 +1,8 @@
 //! Whether a bookie has the entries that it missed before its start.
 //!
 //! The check reads only the bookie's own ledgers, except at the bookie's first start.
+//!
+//! A replica is *marked* if the catalog records it as incomplete.
 
 use std::collections::{BTreeMap, BTreeSet};
 

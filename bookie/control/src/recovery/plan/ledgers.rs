@@ -10,6 +10,8 @@
 //!   is not recovered.
 //! - An *undo* brings back what an earlier restore from a backup alone has left out.
 //! - An *orphan* is a ledger that the recovery puts in the namespace `lost+found`, outside any log.
+//! - A bookie's *standing* is the class that the recovery assigns to it, which says how far its reports can be trusted.
+//! - A ledger's *fate* is the decision whether the recovery keeps it.
 
 use std::collections::BTreeSet;
 

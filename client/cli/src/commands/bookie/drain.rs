@@ -1,4 +1,6 @@
 //! `inkfast bookie drain` and `decommission`: taking a bookie out of service.
+//!
+//! An *obstacle* is the reason why a drain cannot proceed.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,4 +1,6 @@
 //! The demo's ledger: striping, an ensemble change, and a recovery.
+//!
+//! A *place* is an index in an ensemble.
 
 use std::path::Path;
 use std::time::Instant;

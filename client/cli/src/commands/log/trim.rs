@@ -1,4 +1,6 @@
 //! `inkfast log trim`.
+//!
+//! The *holder* is the cursor or archiver that keeps `--consumed` from deleting more.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
