@@ -92,8 +92,12 @@ impl UsedIds {
     /// Decides how far `own_cluster` leaps. Its own ids need no leap, because they only rise.
     ///
     /// If a lost cluster has archived epoch 39, the new one continues at 39 + 2^32, which leaves room for the epochs
-    /// that were never archived. If the lost cluster's metastore was recovered a minute ago, its ids are only 123
-    /// million below the clock number, and the new cluster continues at the clock number.
+    /// that were never archived.
+    ///
+    /// The leap is shorter if it would pass `clock_number`, the id at which a metastore would continue if it were
+    /// restored now. That number rises by 2,048 per millisecond. Suppose that the lost cluster's metastore was recovered
+    /// a minute ago. Its ids are then only 123 million below `clock_number`, which is less than 2^32. So the new
+    /// cluster continues at `clock_number`.
     ///
     /// A leap cannot be undone. So an id far beyond the clock number, as in a corrupt name, is ignored: it could use
     /// up all ids of the cluster.

@@ -76,7 +76,8 @@ struct RunningScan {
 }
 
 impl Catalog {
-    /// Follows the changes after a history that was just read.
+    /// Returns a feed of the catalog's changes. The feed begins after the revision of `history`, which the caller has
+    /// just read from the metastore.
     pub fn mirror_feed(&self, history: History) -> MirrorFeed {
         MirrorFeed {
             catalog: self.clone(),

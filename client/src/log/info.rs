@@ -73,7 +73,8 @@ pub struct SegmentInfo {
     pub epoch: u64,
     /// When it was created, by the writer's clock.
     pub created_at: SystemTime,
-    /// The metadata of its ledger, with its size and its bookies. `None` if the ledger was deleted without it.
+    /// The metadata of its ledger, with its size and its bookies. It is `None` if the ledger was deleted although
+    /// the log still lists this segment.
     pub metadata: Option<LedgerMetadata>,
 }
 

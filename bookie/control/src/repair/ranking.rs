@@ -24,7 +24,8 @@ pub(super) struct Leaving {
     pub(super) marked: BTreeMap<LedgerId, BTreeSet<BookieId>>,
 }
 
-/// Lists the replicas on the leaving bookies. Their marks are the values of the listed keys, so they cost no read.
+/// Lists the replicas on the leaving bookies. The scan of their keys also returns which replicas are incomplete, so
+/// ranking needs no further read for that.
 pub(super) async fn list(catalog: &Catalog, roles: &Roles) -> Result<Leaving, CatalogError> {
     let mut leaving = Leaving::default();
     for bookie in roles.leaving() {

@@ -27,7 +27,8 @@ use crate::recovery::fate::{self, Evidence, Fate};
 use crate::recovery::standing::{Followed, Standing};
 use crate::recovery::undo::Undo;
 
-/// What the ledgers that only the bookies know mean for the logs.
+/// The bookies may store ledgers that are missing from the snapshot. This is what the plan needs to know about them to
+/// extend the logs.
 #[derive(Default)]
 pub(super) struct NewLedgers {
     pub(super) links: Links,
