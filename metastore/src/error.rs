@@ -52,7 +52,7 @@ pub enum Error {
     /// addresses and the certificates.
     ///
     /// Only [`cluster`](crate::Metastore::cluster) returns this, before the first connection. Later
-    /// refusals are reported as [`Unavailable`](Self::Unavailable), because they can be temporary
+    /// rejections are reported as [`Unavailable`](Self::Unavailable), because they can be temporary
     /// during a certificate rotation.
     #[error("no metastore at the configured addresses accepts this process: {why}")]
     Refused {

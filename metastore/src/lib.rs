@@ -217,7 +217,8 @@ pub trait Metastore: Send + Sync {
         String::new()
     }
 
-    /// Returns the id of the [era](guard::Guard::begin_era) of this client's latest commit, or 0 if it is unknown.
+    /// Returns the random id that the leader of this client's latest commit has drawn when it began to lead, or 0 if it is
+    /// unknown. See [`Guard::begin_era`](guard::Guard::begin_era).
     fn latest_era(&self) -> u64 {
         0
     }

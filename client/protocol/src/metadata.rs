@@ -97,7 +97,7 @@ pub struct Fragment {
     pub first: EntryId,
     /// The total payload size of all entries before the fragment, in bytes.
     pub length_before: u64,
-    /// The bookies, indexed by place.
+    /// The bookies, in the order in which the entries are striped over them.
     pub ensemble: Vec<BookieId>,
 }
 

@@ -14,7 +14,7 @@ pub const ENSEMBLE_MAX: usize = 64;
 /// 1 <= Qa <= Qw <= E <= [`ENSEMBLE_MAX`].
 ///
 /// Entries are striped over the ensemble: the write sets of consecutive entries start at consecutive
-/// places.
+/// bookies.
 ///
 /// ```
 /// use inkfast_protocol::Replication;
@@ -67,7 +67,7 @@ impl Replication {
         self.ensemble > self.write_quorum
     }
 
-    /// Returns the places whose bookies store an entry, starting at place `entry` mod E.
+    /// Returns the ensemble indexes of the bookies that store an entry, starting at index `entry` mod E.
     pub fn write_set(&self, entry: u64) -> impl Iterator<Item = usize> + use<> {
         let ensemble = self.ensemble;
         // The remainder is below the ensemble's size, so it fits.

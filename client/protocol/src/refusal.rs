@@ -4,7 +4,7 @@ use crate::messages::Refused;
 
 /// The reason why a request to a bookie failed.
 ///
-/// Only [`Absent`](Self::Absent) proves that the bookie never stored an entry. All other refusals are
+/// Only [`Absent`](Self::Absent) proves that the bookie never stored an entry. All other errors are
 /// inconclusive.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, thiserror::Error)]
 pub enum Refusal {
@@ -58,20 +58,20 @@ impl Refusal {
             || [Self::in_limbo(), Self::moved()].contains(self)
     }
 
-    /// Returns the refusal of an entry that a bookie may have lost with a disk.
+    /// Returns the error for an entry that a bookie may have lost with a disk.
     #[doc(hidden)]
     pub fn in_limbo() -> Self {
         let why = "the data directory was replaced or rolled back, and may have lost entries of the ledger";
         Self::Unknown(why.to_owned())
     }
 
-    /// Returns the refusal of an entry that a bookie may have erased after a move.
+    /// Returns the error for an entry that a bookie may have erased after a move.
     #[doc(hidden)]
     pub fn moved() -> Self {
         Self::Unknown("the ledger's entries were moved to other bookies".to_owned())
     }
 
-    /// Converts the refusal to its wire format.
+    /// Converts the error to its wire format.
     #[doc(hidden)]
     pub fn to_message(&self) -> Refused {
         // The codes are part of the wire protocol, and must match those in `from_message`.
@@ -89,7 +89,7 @@ impl Refusal {
         Refused { code, why: why.to_owned() }
     }
 
-    /// Converts a refusal from its wire format. Unrecognized codes map to [`Unknown`](Self::Unknown), which is
+    /// Converts an error from its wire format. Unrecognized codes map to [`Unknown`](Self::Unknown), which is
     /// inconclusive.
     #[doc(hidden)]
     pub fn from_message(message: Refused) -> Self {

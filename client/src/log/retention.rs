@@ -132,14 +132,14 @@ impl Log {
     ///
     /// # Bounds
     /// Running and idle writers follow a new policy at once. They start a segment at a quarter of each limit if that is
-    /// lower than their [options](super::LogOptions), but not below 64 KiB and 1 s. A bookie *sweeps* over all policies
+    /// lower than their [options](super::LogOptions), but not below 64 KiB and 1 s. A bookie checks all policies
     /// every 5 s, or up to every 60 s if there are many.
     ///
     /// | Limit | A log keeps at least | and at most |
     /// |---|---|---|
     /// | B bytes | the newest B bytes | B plus two segments (1.5 B), plus about 2 s of writes |
-    /// | age A, live writer | the records younger than A | A plus the age limit of a segment (1.25 A), plus one sweep |
-    /// | age A, writer gone | the same | that, plus the grace period and two more sweeps |
+    /// | age A, live writer | the records younger than A | A plus the age limit of a segment (1.25 A), plus one check interval |
+    /// | age A, writer gone | the same | that, plus the grace period and two more check intervals |
     ///
     /// If no bookie has seen the writer for a *grace period*, a bookie recovers the last segment, which fences that
     /// writer. The period is a quarter of the age limit, between 10 s and 10 minutes, or 10 minutes without an age

@@ -70,7 +70,7 @@ pub(crate) enum BookieCommand {
     /// ledgers still move once there is a spare, unless the bookie has returned by then.
     ///
     /// The command first checks the cluster as it would be without the bookie. It always fails if no other bookie is
-    /// writable, and --force overrides the refusals below. In a script, which means that standard input is not a
+    /// writable, and --force overrides the checks below. In a script, which means that standard input is not a
     /// terminal, some of them are only warnings.
     ///
     /// If a log could not be taken over, or new logs could not be created, it refuses at a terminal. It only warns in a

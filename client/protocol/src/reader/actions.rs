@@ -49,6 +49,6 @@ pub struct Request {
 pub struct UnreadableEntry {
     /// The entry's id.
     pub entry: EntryId,
-    /// The refusal of each bookie.
+    /// The error of each bookie.
     pub refusals: Vec<(BookieId, Refusal)>,
 }

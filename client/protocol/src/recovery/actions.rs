@@ -72,7 +72,7 @@ pub enum RecoveryAction {
 
 /// An error from a recovery. A retry may succeed.
 ///
-/// Each variant lists the latest refusal of each bookie involved, including bookies that have not
+/// Each variant lists the latest error of each bookie involved, including bookies that have not
 /// responded.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum RecoveryError {
