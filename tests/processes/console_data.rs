@@ -41,7 +41,7 @@ fn integral(series: &Value) -> f64 {
 fn a_record_counts_once_with_all_replicas_and_without_one() {
     let mut cluster = Cluster::start_with_short_leases(3);
     let http = restart_with_http(&mut cluster.metastore, &[]);
-    await_json(&http, "/overview", "a first survey", |it| it["totals"].is_object());
+    await_json(&http, "/overview", "a first scan", |it| it["totals"].is_object());
     let mut writer = cluster.cli.start(&["log", "write", "orders", "--confirmations"]);
     let mut append = |from: u64, to: u64| {
         writer.send(lines(from..to));

@@ -31,7 +31,7 @@ mod rates;
 mod sizes;
 mod totals;
 
-/// The first stage of a scan: the health, and the metadata.
+/// The first stage of a [`ClusterScan`]: the health, and the metadata.
 pub struct MetadataScan {
     /// The health.
     pub health: Arc<Health>,

@@ -1,5 +1,5 @@
-//! The index of an archived log, which is a part or a summary of its folder's listing. It decides which objects a read takes, and does
-//! no I/O. It can also have objects of the log's [origins](crate::lineage).
+//! The index of an archived log, which is a part or a summary of its folder's listing. It decides which objects a read
+//! takes, and does no I/O. It can also have objects of the log's [origins](crate::lineage).
 //!
 //! After a rollback of the metastore, two epochs can have records at the same positions. If epoch 1 has 0..20 and epoch
 //! 3 begins at 10, then 10..20 is a *divergence*. A *branch* chooses one of the two histories. A *part* is a range of

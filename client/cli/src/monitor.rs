@@ -1,7 +1,7 @@
 //! Samples the cluster in the background, and keeps the last hour. Pages read these samples, so the load on the
 //! cluster does not depend on the number of open pages.
 //!
-//! A scan scans all ledgers. Where that is rare or slow, rechecks of the daemons run beside the scans.
+//! A *scan* reads all ledgers. Where that is rare or slow, rechecks of the daemons run beside the scans.
 //!
 //! A *visit* is a request from an open page.
 

@@ -78,7 +78,7 @@ pub(super) async fn scan(
     let is_admin = client.certificate_name().role == Role::Admin;
     let store = config::metastore(if is_admin { User::Admin } else { User::Client }, config)?;
 
-    // A metadata scan has the health and the metadata. `complete` turns it into a scan, given the previous one, if any.
+    // A metadata scan has the health and the metadata. `complete` adds the sizes, and the rates since a previous scan.
     let first_scan = MetadataScan::read(client, &store).await?.complete(client, None).await?;
     let Some(interval) = interval else { return Ok(first_scan) };
 
