@@ -9,6 +9,7 @@
 //! - [`serve`] accepts connections and hands their streams to a [`Service`].
 //! - [`Endpoint`] owns the UDP socket that both of them use.
 //! - [`CertificateAuthority`] issues the certificates that a process loads as its [`Identity`].
+//! - [`StallTimer`] tells a slow link from a dead peer, here and in the crates above.
 //!
 //! The *client* of a connection is the process that opened it, and the *server* the process that
 //! accepted it. A bookie or a metastore is both. The purpose of a process in the cluster is its
@@ -185,6 +186,7 @@ mod send_turns;
 mod serve;
 mod silence;
 mod source_ports;
+mod stall;
 mod stored_certificate;
 mod stream;
 pub mod sync;
@@ -213,6 +215,7 @@ pub use pem_text::normalise_pem;
 pub use remote::{Remote, Target};
 pub use send_turns::SendTurns;
 pub use serve::{Service, serve, serve_with};
+pub use stall::{StallTimer, unless_stalled, until_stalled};
 pub use stored_certificate::{Signer, StoredCertificate};
 pub use stream::{FrameReceiver, FrameSender, Stream};
 pub use validity::{says_expired, says_not_valid_yet};

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod chains;
+mod golden;
 mod handshake;
 mod hostile;
 mod identity;
