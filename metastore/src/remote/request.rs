@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use inkfast_wire::sync::Mutex;
 use inkfast_wire::{
-    Connection, Deadline, Error as WireError, Frame, OnTransfer, Stream, Window, denied,
+    Connection, Error as WireError, Frame, OnTransfer, StallTimer, Stream, Window, denied,
+    unless_stalled,
 };
 use tokio::time::{Instant, timeout};
 
@@ -251,9 +253,10 @@ impl PendingRequest {
         window: Option<&Window>,
         time_left: Duration,
     ) -> Result<Reply, Error> {
-        let deadline = Deadline::after(time_left);
+        let timer = Mutex::new(StallTimer::start(time_left, Instant::now()));
         let on_transfer = |transfer_time| {
-            deadline.extend(transfer_time);
+            // A transfer is no progress here, because a leader that refuses every attempt would keep the request alive.
+            timer.lock().exclude(transfer_time);
             if let Some(window) = window {
                 window.note_progress();
             }
@@ -264,7 +267,8 @@ impl PendingRequest {
             if self.changes { time_left.max(WRITE_TIMEOUT_MAX) } else { Duration::MAX };
         let outcome = {
             let attempts = pin!(self.retry(leader, &on_transfer));
-            timeout(total_time_max, deadline.run(attempts)).await
+            let expires_at = || timer.lock().expires_at(None);
+            timeout(total_time_max, unless_stalled(attempts, expires_at)).await
         };
 
         let mut expired_timeout = self.timeout;

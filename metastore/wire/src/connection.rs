@@ -8,8 +8,10 @@ use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use crate::net::canonical;
+use crate::sync::Mutex;
 use crate::{
-    Deadline, Error, Frame, PeerName, Stream, cluster::Origin, congestion, error::CLOSE_DONE,
+    Error, Frame, PeerName, StallTimer, Stream, cluster::Origin, congestion, error::CLOSE_DONE,
+    unless_stalled,
 };
 
 /// A request up to this size crosses any usable link quickly, so its delivery is not observed.
@@ -106,8 +108,8 @@ impl Connection {
         Arc::weak_count(&self.streams) > 0
     }
 
-    /// Sends one frame on a new stream, and waits up to `deadline` for the response. The time in which the request or
-    /// the response crosses the link [does not count](Deadline).
+    /// Sends one frame on a new stream, and waits for the response. `deadline` is the timeout of a [`StallTimer`]: a part
+    /// of the response is progress, and the delivery of a large request is link progress.
     ///
     /// If the request fails or its future is dropped, the stream is reset in both directions. The
     /// server may still have executed the request.
@@ -124,9 +126,14 @@ impl Connection {
         priority: i32,
         on_transfer: OnTransfer<'_>,
     ) -> Result<Frame, Error> {
-        let deadline = Deadline::after(limit);
-        let on_transfer = |transfer_time| {
-            deadline.extend(transfer_time);
+        let timer = Mutex::new(StallTimer::start(limit, Instant::now()));
+        let link_progressed_at = Mutex::new(None);
+        let on_response_part = |transfer_time| {
+            timer.lock().on_progress(Instant::now());
+            on_transfer(transfer_time);
+        };
+        let on_delivery = |transfer_time| {
+            *link_progressed_at.lock() = Some(Instant::now());
             on_transfer(transfer_time);
         };
         let request = pin!(async {
@@ -136,18 +143,19 @@ impl Connection {
                 stream.sender.set_priority(priority);
             }
             if frame.body.len() <= SMALL_REQUEST_BYTES_MAX {
-                return exchange(&mut stream, &frame, &on_transfer).await;
+                return exchange(&mut stream, &frame, &on_response_part).await;
             }
 
             // This future is boxed, so that small requests do not take its memory.
-            let reports = Box::pin(self.report_delivery(stream.sender.abandoned(), &on_transfer));
+            let reports = Box::pin(self.report_delivery(stream.sender.abandoned(), &on_delivery));
             tokio::select! {
                 biased;
-                response = exchange(&mut stream, &frame, &on_transfer) => response,
+                response = exchange(&mut stream, &frame, &on_response_part) => response,
                 never = reports => match never {},
             }
         });
-        deadline.run(request).await.ok_or_else(|| {
+        let expires_at = || timer.lock().expires_at(*link_progressed_at.lock());
+        unless_stalled(request, expires_at).await.ok_or_else(|| {
             let role = self.peer.name.role;
             let address = self.address();
             Error::TimedOut {

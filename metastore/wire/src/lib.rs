@@ -120,7 +120,7 @@
 //! | frame: kind and body | 16 MiB + 64 KiB; in the first release 2 MiB |
 //! | receiving each 16 KiB of a client's frame; waiting for memory before that | 10 s; 10 s |
 //! | silence within a server's frame | 10 s |
-//! | transfer time that a request's [`Deadline`] does not count | 10 min |
+//! | wait of a request, or any [`StallTimer`], while the link may be moving only other data | 2 min |
 //! | received and unread data: a stream / a connection | 8 MiB / 32 MiB |
 //! | partially received frames per certificate, over all connections to a server | 512 MiB |
 //! | partially received messages of several frames, likewise | 256 MiB |
@@ -159,7 +159,6 @@ mod connect;
 mod connection;
 mod credentials;
 mod crypto;
-mod deadline;
 mod denial;
 mod dialer;
 mod endpoint;
@@ -201,7 +200,6 @@ pub use certificate_state::{CertificateState, certificate_warning};
 pub use congestion::LossLimit;
 pub use connection::{Connection, OnTransfer, Peer};
 pub use crypto::crypto_provider;
-pub use deadline::Deadline;
 pub use denial::{AUDIT, denial, denied};
 pub use endpoint::{Endpoint, ServerConfig, check_listen_address};
 pub use error::Error;
