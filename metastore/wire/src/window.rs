@@ -2,7 +2,7 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use crate::sync::Mutex;
+use crate::{StallTimer, sync::Mutex, unless_stalled};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::Instant,
@@ -50,18 +50,10 @@ impl Window {
         awaited: impl Future<Output = T>,
     ) -> Option<(T, Duration)> {
         let called_at = Instant::now();
-        let time_without_progress = || called_at.max(*self.progressed_at.lock()).elapsed();
-
-        let mut awaited = pin!(awaited);
-        loop {
-            let time_left = timeout.saturating_sub(time_without_progress());
-            match tokio::time::timeout(time_left, &mut awaited).await {
-                Ok(output) => return Some((output, time_without_progress())),
-                Err(_) if time_left.is_zero() => return None,
-                // Some work may have succeeded meanwhile, which restarts the timeout.
-                Err(_) => {}
-            }
-        }
+        let progressed_at = || called_at.max(*self.progressed_at.lock());
+        let expires_at = || StallTimer::start(timeout, progressed_at()).expires_at(None);
+        let output = unless_stalled(pin!(awaited), expires_at).await?;
+        Some((output, progressed_at().elapsed()))
     }
 
     /// Notes that some work has succeeded.
