@@ -19,7 +19,6 @@ use access::LedgerAccess;
 use connected::Connected;
 use outbox::ConnectionReads;
 use read_memory::ReadMemory;
-use sending::send;
 use writers::Writers;
 
 pub(crate) mod access;
@@ -35,7 +34,6 @@ mod read;
 mod read_memory;
 mod replicas;
 mod restore;
-mod sending;
 mod tail;
 pub(crate) mod writers;
 
@@ -247,7 +245,7 @@ async fn finish(sender: &mut FrameSender, result: Result<(), Refusal>) -> Served
     if let Err(refusal) = result {
         let mut frames = FrameBatch::default();
         frames.push(kind::REFUSED, &refusal.to_message().encode_to_vec().into());
-        send(sender, &mut frames).await?;
+        sender.send_response(frames.take()).await?;
     }
     sender.finish();
     Ok(())

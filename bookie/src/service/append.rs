@@ -168,7 +168,8 @@ impl AddStream {
             }
             self.submit().await?;
 
-            let part_due_at = self.large_entry.as_ref().map(|entry| entry.due_at);
+            let part_due_at =
+                self.large_entry.as_mut().map(|entry| entry.rate.wait_until(Instant::now()));
             let part_timeout = OptionFuture::from(part_due_at.map(sleep_until));
 
             // Only the last branch yields a frame. It is disabled while too many entries wait for their stores, which

@@ -8,12 +8,11 @@ use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use inkfast_protocol::messages::{RUN_COUNT_BYTES, kind};
 use inkfast_protocol::{LedgerId, Refusal};
-use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch, FrameSender, SendTurns};
+use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch, FrameSender, MinimumRate, SendTurns};
 use tokio::sync::mpsc;
 use tokio::time::{Duration, sleep};
 
 use super::read_memory::{ReadMemory, Reservation};
-use super::sending::{SEND_TIMEOUT, send_chunks};
 use super::{Served, finish};
 use crate::store::{LocatedRun, ReadOptions, ReadPart, Store, next_read};
 
@@ -62,7 +61,7 @@ pub(super) async fn serve<'a, F: Future<Output = Ended>>(
     let responding = respond(Outbox { queue, memory: &reads.memory });
     let sending = async {
         while let Some(chunks) = queued.recv().await {
-            reads.turns.run(pin!(send_chunks(&mut sender, chunks))).await?;
+            reads.turns.run(pin!(sender.send_response(chunks))).await?;
         }
         Ok(())
     };
@@ -75,7 +74,7 @@ pub(super) async fn serve<'a, F: Future<Output = Ended>>(
     };
     finish(&mut sender, ended).await?;
     // The client may still cancel the read, because another bookie has responded first.
-    sender.reset_if_abandoned(SEND_TIMEOUT).await;
+    sender.reset_if_abandoned(MinimumRate::MESSAGE.timeout()).await;
     Ok(())
 }
 

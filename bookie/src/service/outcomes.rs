@@ -9,7 +9,7 @@ use inkfast_wire::{Error, FrameBatch, FrameSender};
 use prost::Message;
 use tokio::sync::{mpsc, watch};
 
-use super::{Served, send};
+use super::Served;
 use crate::store::Outcome;
 
 /// The most outcomes that are sent at once.
@@ -49,8 +49,8 @@ pub(super) async fn send_outcomes(
         encode_and_free(&mut received, &mut backlog);
 
         // While these frames are being sent, we keep receiving, so that new outcomes free their budget.
-        let mut frames = mem::take(&mut backlog);
-        let mut sending = pin!(send(sender, &mut frames));
+        let frames = mem::take(&mut backlog).take();
+        let mut sending = pin!(sender.send_response(frames));
         backlog_count = 0;
         loop {
             tokio::select! {

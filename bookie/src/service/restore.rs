@@ -12,7 +12,7 @@ use inkfast_protocol::{Entry, EntryId, LedgerId, Refusal};
 use inkfast_wire::{Endpoint, FRAME_HEADER_BYTES, Frame, FrameBatch, Stream};
 use tokio::time::timeout;
 
-use super::{BookieService, Served, bad_request, decode, send};
+use super::{BookieService, Served, bad_request, decode};
 use crate::directories::LedgerStore;
 use crate::directories::mirror_file::{MirrorReader, list_set_aside, point};
 use crate::directories::numbers::REFUSED_ROLLBACK;
@@ -121,7 +121,7 @@ impl BookieService {
                 for batch in &batches {
                     frames.push(kind::MIRROR_BATCH, batch);
                 }
-                send(&mut stream.sender, &mut frames).await?;
+                stream.sender.send_response(frames.take()).await?;
             }
         }
         stream.sender.finish();

@@ -18,7 +18,6 @@ use tokio::time::{Duration, timeout};
 use uuid::Uuid;
 
 use super::outbox::{ReadSource, push_entries};
-use super::sending::SEND_TIMEOUT;
 use super::*;
 use crate::directories::OpenedDirectories;
 use crate::directories::ownership::Directory;
@@ -29,6 +28,7 @@ mod append;
 mod slow_disk;
 mod unread;
 
+const SEND_TIMEOUT: Duration = inkfast_wire::MinimumRate::MESSAGE.timeout();
 const LEDGER: u64 = 7;
 const JOURNAL: Uuid = Uuid::from_u128(9);
 /// The size of a large entry.

@@ -15,8 +15,8 @@ const ARRIVING_BYTES_MAX: usize = 256 << 20;
 /// What has already arrived of the frames that wait for a part of that.
 const WAITING_BYTES_MAX: usize = 256 << 20;
 
-/// How long a message that arrives in several frames waits for its memory.
-const MESSAGE_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long a frame or a message waits for its memory.
+const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Shorter frames are not counted. They take no more than their streams do anyway.
 const UNCOUNTED_BYTES_MAX: usize = 4 << 10;
@@ -48,13 +48,7 @@ impl FrameBudget {
 
     /// Waits until there is memory for a message that arrives in several frames.
     pub(crate) async fn reserve_message(&self, bytes: u32) -> Result<OwnedSemaphorePermit, Error> {
-        let reserving = Arc::clone(&self.messages).acquire_many_owned(bytes);
-        let Ok(permit) = timeout(MESSAGE_WAIT_MAX, reserving).await else {
-            let what =
-                "waiting for memory held by large messages from clients with this certificate";
-            return Err(Error::TimedOut { what: format!("{what} (limit {MESSAGE_WAIT_MAX:?})") });
-        };
-        Ok(permit.expect("the semaphore is never closed"))
+        acquire(&self.messages, bytes, "large messages").await
     }
 
     /// Waits until the rest of a frame may arrive. Returns none for a frame that is not counted.
@@ -82,8 +76,23 @@ impl FrameBudget {
         let _waiting = self.waiting.try_acquire_many(received_permits).map_err(|_| {
             Error::lost("too many partially received frames from clients with this certificate")
         })?;
-        let permit = Arc::clone(&self.arriving).acquire_many_owned(frame_permits).await;
-        Ok(Some(permit.expect("the semaphore is never closed")))
+        acquire(&self.arriving, frame_permits, "slow frames").await.map(Some)
+    }
+}
+
+/// Waits for a part of some memory. `holders` says in the error what has that memory.
+async fn acquire(
+    memory: &Arc<Semaphore>,
+    bytes: u32,
+    holders: &str,
+) -> Result<OwnedSemaphorePermit, Error> {
+    match timeout(WAIT_MAX, Arc::clone(memory).acquire_many_owned(bytes)).await {
+        Ok(permit) => Ok(permit.expect("the semaphore is never closed")),
+        Err(_) => Err(Error::TimedOut {
+            what: format!(
+                "waiting for memory held by {holders} from clients with this certificate (limit {WAIT_MAX:?})"
+            ),
+        }),
     }
 }
 

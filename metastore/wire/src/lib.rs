@@ -118,7 +118,8 @@
 //! | subject | limit |
 //! |---|---|
 //! | frame: kind and body | 16 MiB + 64 KiB; in the first release 2 MiB |
-//! | receiving each 16 KiB of a client's frame; waiting for memory before that | 10 s; 10 s |
+//! | each 16 KiB of a client's frame; of a longer message or a response ([`MinimumRate`]) | 10 s; 30 s |
+//! | waiting for the memory for a client's frame or message | 10 s |
 //! | silence within a server's frame | 10 s |
 //! | wait of a request, or any [`StallTimer`], while the link may be moving only other data | 2 min |
 //! | received and unread data: a stream / a connection | 8 MiB / 32 MiB |
@@ -169,6 +170,7 @@ mod frame_decoder;
 mod handshake;
 mod identity;
 mod loopback;
+mod minimum_rate;
 mod names;
 mod net;
 mod pem_text;
@@ -207,6 +209,7 @@ pub use frame::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, FrameBatch};
 pub use handshake::PROTOCOL_VERSIONS;
 pub use identity::Identity;
 pub use loopback::loopback_warning;
+pub use minimum_rate::MinimumRate;
 pub use names::{IdentityError, PeerName, Role, check_label, check_no_key};
 pub use net::{Net, SocketFactory, socket_buffer_bytes};
 pub use pem_text::normalise_pem;

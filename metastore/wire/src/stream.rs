@@ -2,6 +2,7 @@
 
 use std::{
     net::SocketAddr,
+    slice,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -14,21 +15,16 @@ use tokio::{
 };
 
 use crate::{
-    Error, FRAME_BYTES_MAX, Frame, FrameBatch, frame_budget::FrameBudget,
+    Error, FRAME_BYTES_MAX, Frame, FrameBatch, MinimumRate, frame_budget::FrameBudget,
     frame_decoder::FrameDecoder,
 };
-
-/// How long a frame that has arrived in part may make no progress. Without a deadline, a peer that
-/// stalls within frames could make us hold their memory forever.
-const FRAME_DEADLINE: Duration = Duration::from_secs(10);
-
-/// How much of a client's frame counts as progress. A trickle of bytes does not reach it within the deadline, whereas
-/// each of 300 frames that share 5 Mbit/s does.
-const CLIENT_PROGRESS_BYTES: usize = 16 << 10;
 
 /// A large frame is passed to QUIC in pieces of this size, because a piece occupies the send window until all of it is
 /// acknowledged. Eight whole frames of 2 MiB would block all other streams for 27 s at 5 Mbit/s.
 const PIECE_BYTES: usize = 16 << 10;
+
+/// The same for responses. QUIC searches the unacknowledged pieces for each packet, so long reads need larger ones.
+const RESPONSE_PIECE_BYTES: usize = 64 << 10;
 
 /// The most chunks that are read from QUIC at a time.
 const CHUNKS_MAX: usize = 32;
@@ -58,7 +54,7 @@ impl Stream {
             receiver: FrameReceiver {
                 stream: receiver,
                 decoder: FrameDecoder::default(),
-                progress: None,
+                rate: MinimumRate::FRAME,
                 budget: None,
                 reserved: None,
                 peer_address: None,
@@ -139,18 +135,39 @@ impl FrameSender {
     /// A frame may span several slices. It may also span several calls, if nothing else is awaited between them.
     /// [`FrameBatch`] makes slices of a good size.
     pub async fn send_encoded(&mut self, frames: &mut [Bytes]) -> Result<(), Error> {
+        self.begin_send()?;
+        self.stream.write_all_chunks(frames).await.map_err(send_error)?;
+        self.is_broken = false;
+        Ok(())
+    }
+
+    /// Like [`send_encoded`](Self::send_encoded), for a server: fails if the client reads more slowly than the
+    /// [`MinimumRate`].
+    pub async fn send_response(&mut self, chunks: Vec<Bytes>) -> Result<(), Error> {
+        let timed_out = |_| Error::TimedOut { what: "waiting for the client to read".to_owned() };
+        self.begin_send()?;
+        let mut rate = MinimumRate::MESSAGE;
+        for mut chunk in chunks {
+            while !chunk.is_empty() {
+                let mut piece = chunk.split_to(chunk.len().min(RESPONSE_PIECE_BYTES));
+                while !piece.is_empty() {
+                    // QUIC takes what fits into its window from the front of the piece.
+                    let writing = self.stream.write_chunks(slice::from_mut(&mut piece));
+                    let written = timeout_at(rate.wait_until(Instant::now()), writing).await;
+                    rate.on_bytes(written.map_err(timed_out)?.map_err(send_error)?.bytes);
+                }
+            }
+        }
+        self.is_broken = false;
+        Ok(())
+    }
+
+    /// Marks the stream as broken. It stays so if the send is dropped or fails.
+    fn begin_send(&mut self) -> Result<(), Error> {
         if self.is_broken {
             return Err(Error::lost("an earlier frame was only partially sent on this stream"));
         }
-
-        // The flag stays set if this future is dropped or fails.
         self.is_broken = true;
-        self.stream.write_all_chunks(frames).await.map_err(|error| match error {
-            WriteError::Stopped(_) => Error::lost("the peer stopped reading this stream"),
-            WriteError::ConnectionLost(error) => Error::connection_lost(error),
-            other => Error::lost(other.to_string()),
-        })?;
-        self.is_broken = false;
         Ok(())
     }
 
@@ -204,13 +221,21 @@ impl Drop for FrameSender {
     }
 }
 
+fn send_error(error: WriteError) -> Error {
+    match error {
+        WriteError::Stopped(_) => Error::lost("the peer stopped reading this stream"),
+        WriteError::ConnectionLost(error) => Error::connection_lost(error),
+        other => Error::lost(other.to_string()),
+    }
+}
+
 /// Receives frames. Dropping it early tells the peer to stop sending.
 #[derive(Debug)]
 pub struct FrameReceiver {
     stream: RecvStream,
     decoder: FrameDecoder,
-    /// The wait for more of a frame that has arrived in part.
-    progress: Option<AwaitedProgress>,
+    /// Limits the wait for more of a frame that has arrived in part, and so holds memory.
+    rate: MinimumRate,
     /// The memory for incomplete frames. Clients do not limit their servers.
     budget: Option<Arc<FrameBudget>>,
     /// The part of it that the current frame has.
@@ -218,13 +243,6 @@ pub struct FrameReceiver {
     peer_address: Option<SocketAddr>,
     /// See [`Stream::counted_by`].
     _count: Weak<()>,
-}
-
-/// What has arrived of a frame since its deadline last started.
-#[derive(Debug)]
-struct AwaitedProgress {
-    since: Instant,
-    received_bytes: usize,
 }
 
 impl FrameReceiver {
@@ -254,16 +272,10 @@ impl FrameReceiver {
             self.stream.read_chunks(&mut chunks).await
         } else {
             self.reserve_frame_memory().await?;
-            // The start time is kept across calls, so that a trickle of bytes from a client extends no deadline.
-            let progress = self.progress.get_or_insert_with(|| AwaitedProgress {
-                since: Instant::now(),
-                received_bytes: 0,
-            });
             let read = self.stream.read_chunks(&mut chunks);
-            timeout_at(progress.since + FRAME_DEADLINE, read).await.map_err(|_| {
-                Error::TimedOut {
-                    what: format!("receiving the rest of a frame (limit {FRAME_DEADLINE:?})"),
-                }
+            timeout_at(self.rate.wait_until(Instant::now()), read).await.map_err(|_| {
+                let limit = self.rate.timeout();
+                Error::TimedOut { what: format!("receiving the rest of a frame (limit {limit:?})") }
             })?
         };
 
@@ -284,15 +296,14 @@ impl FrameReceiver {
         Ok(true)
     }
 
-    /// Restarts the deadline of the current frame if it has made progress.
-    fn note_received(&mut self, bytes: usize) {
-        let Some(progress) = &mut self.progress else { return };
-        progress.received_bytes += bytes;
-        // Any number of a server's frames may share a slow link, so only its silence counts.
+    /// Counts bytes of the current frame.
+    const fn note_received(&mut self, bytes: usize) {
         // Only the streams that a server has accepted from its clients have a budget.
-        let is_from_server = self.budget.is_none();
-        if is_from_server || progress.received_bytes >= CLIENT_PROGRESS_BYTES {
-            self.progress = None;
+        if self.budget.is_some() {
+            self.rate.on_bytes(bytes);
+        } else {
+            // Any number of a server's frames may share a slow link, so only its silence counts.
+            self.rate = MinimumRate::FRAME;
         }
     }
 
@@ -317,13 +328,7 @@ impl FrameReceiver {
             && self.reserved.is_none()
             && let Some((frame_bytes, received_bytes)) = self.decoder.incomplete_frame()
         {
-            let reserving = budget.reserve(frame_bytes, received_bytes);
-            let reservation = timeout(FRAME_DEADLINE, reserving).await.map_err(|_| {
-                let what =
-                    "waiting for memory held by slow frames from clients with this certificate";
-                Error::TimedOut { what: format!("{what} (limit {FRAME_DEADLINE:?})") }
-            })?;
-            self.reserved = reservation?;
+            self.reserved = budget.reserve(frame_bytes, received_bytes).await?;
         }
         Ok(())
     }
@@ -341,7 +346,7 @@ impl FrameReceiver {
     pub fn next_buffered(&mut self) -> Result<Option<Frame>, Error> {
         let frame = self.decoder.next()?;
         if frame.is_some() {
-            self.progress = None;
+            self.rate = MinimumRate::FRAME;
             self.reserved = None;
         }
         Ok(frame)

@@ -1,25 +1,18 @@
 //! Assembles an entry that arrives in parts, between the frames of other sessions.
 
-use std::time::Duration;
-
 use bytes::{Bytes, BytesMut};
 use inkfast_protocol::messages::decode_number;
 use inkfast_protocol::{ENTRY_BYTES_MAX, Refusal};
-use inkfast_wire::FrameReceiver;
+use inkfast_wire::{FrameReceiver, MinimumRate};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::Instant;
 
 use crate::service::bad_request;
-
-/// An entry must grow by one step within this time. A client that has stalled must not hold the entry's memory.
-const STEP_TIMEOUT: Duration = Duration::from_secs(30);
-const STEP_BYTES: usize = 64 << 10;
 
 /// The part of a large entry that has arrived. A stream has at most one.
 pub(super) struct LargeEntry {
     pub(super) session: u32,
-    /// When the stream is refused unless another step is complete.
-    pub(super) due_at: Instant,
+    /// A client that has stalled must not hold the entry's memory, so its stream is refused.
+    pub(super) rate: MinimumRate,
     received: BytesMut,
     length: usize,
     _memory: Option<OwnedSemaphorePermit>,
@@ -40,7 +33,7 @@ impl LargeEntry {
         let memory = memory.map_err(|error| Refusal::Unknown(error.to_string()))?;
         Ok(Self {
             session,
-            due_at: Instant::now() + STEP_TIMEOUT,
+            rate: MinimumRate::MESSAGE,
             received: BytesMut::with_capacity(length as usize),
             length: length as usize,
             _memory: memory,
@@ -55,11 +48,8 @@ impl LargeEntry {
         if part.is_empty() || self.received.len() + part.len() > self.length {
             return Err(bad_request("a part is empty, or exceeds the length of its entry"));
         }
-        let steps_before = self.received.len() / STEP_BYTES;
         self.received.extend_from_slice(part);
-        if self.received.len() / STEP_BYTES > steps_before {
-            self.due_at = Instant::now() + STEP_TIMEOUT;
-        }
+        self.rate.on_bytes(part.len());
         if self.received.len() < self.length {
             return Ok(None);
         }

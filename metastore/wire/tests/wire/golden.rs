@@ -1,18 +1,24 @@
-//! Golden scripts of the timers. All times are in seconds, and each command prints when the timer expires.
+//! Golden scripts of the timers. All times are in seconds, and the output says when the timer expires.
 //!
 //! Run the test with `UPDATE_GOLDENFILES=1` to record the output again, and review the difference like code.
 
 use std::{error::Error, path::Path, time::Duration};
 
 use goldenscript::Command;
-use inkfast_wire::StallTimer;
+use inkfast_wire::{MinimumRate, StallTimer};
 use test_each_file::test_each_path;
 use tokio::time::Instant;
 
 test_each_path! { in "./metastore/wire/testscripts/stall" as stall_timer => run_stall_timer }
+test_each_path! { in "./metastore/wire/testscripts/minimum_rate" as minimum_rate => run_minimum_rate }
 
 fn run_stall_timer(script: &Path) {
     let mut runner = Stall { zero: Instant::now(), timer: None, link_progressed_at: None };
+    goldenscript::run(&mut runner, script).unwrap();
+}
+
+fn run_minimum_rate(script: &Path) {
+    let mut runner = Rate { zero: Instant::now(), rate: MinimumRate::FRAME };
     goldenscript::run(&mut runner, script).unwrap();
 }
 
@@ -47,8 +53,35 @@ impl goldenscript::Runner for Stall {
     }
 }
 
+/// Runs `bytes COUNT` and `wait AT` for a frame, or for a message after `message`. Only `wait` prints a time.
+struct Rate {
+    zero: Instant,
+    rate: MinimumRate,
+}
+
+impl goldenscript::Runner for Rate {
+    type Command = Command;
+
+    fn run(
+        &mut self,
+        command: &Command,
+        _: &goldenscript::Context,
+    ) -> Result<String, Box<dyn Error>> {
+        match command.name.as_str() {
+            "message" => self.rate = MinimumRate::MESSAGE,
+            "bytes" => self.rate.on_bytes(number(command)?.try_into()?),
+            "wait" => {
+                let now = self.zero + seconds(command)?;
+                return Ok(describe(self.rate.wait_until(now) - self.zero));
+            }
+            other => return Err(format!("unknown command {other}").into()),
+        }
+        Ok(String::new())
+    }
+}
+
 fn number(command: &Command) -> Result<u64, Box<dyn Error>> {
-    Ok(command.args.first().ok_or("the command needs a number")?.value.parse()?)
+    Ok(command.consume_args().next_pos().ok_or("the command needs a number")?.parse()?)
 }
 
 fn seconds(command: &Command) -> Result<Duration, Box<dyn Error>> {
