@@ -5,7 +5,8 @@ use std::sync::{Arc, Weak};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use inkfast_wire::sync::Mutex;
-use tokio::time::{Duration, Instant, sleep, sleep_until};
+use inkfast_wire::{StallTimer, until_stalled};
+use tokio::time::{Duration, Instant, sleep};
 
 /// How often a running process looks at the clock.
 const TICK: Duration = Duration::from_millis(250);
@@ -20,13 +21,10 @@ const GRACE: Duration = Duration::from_secs(1);
 /// slow.
 const SUSPENSIONS_MAX: usize = 64;
 
-/// Longer deadlines are cut to a century, so that their end can be represented.
-const DEADLINE_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
-
 /// A clock that notices when the process was suspended, and extends the deadlines that were
 /// running. Clones are the same clock.
 ///
-/// A deadline costs nothing more when it begins. The clock is asked only when it ends.
+/// A *deadline* is a [`StallTimer`] that never makes progress.
 #[derive(Clone)]
 pub(crate) struct Clock(Arc<Mutex<State>>);
 
@@ -60,9 +58,19 @@ impl Clock {
         later.map(|suspension| (suspension.noticed_at - since).min(suspension.length) + GRACE).sum()
     }
 
+    /// Returns when a timer [expires](StallTimer::expires_at), unless the process is suspended again.
+    pub(crate) fn expires_at(
+        &self,
+        timer: StallTimer,
+        link_progressed_at: Option<Instant>,
+    ) -> Instant {
+        let suspended_for = self.suspended_since(timer.running_since(link_progressed_at));
+        timer.expires_at(link_progressed_at) + suspended_for
+    }
+
     /// Returns when a deadline that began at `since` ends, unless the process is suspended again.
     pub(crate) fn end(&self, since: Instant, deadline: Duration) -> Instant {
-        since + deadline.min(DEADLINE_MAX) + self.suspended_since(since)
+        self.expires_at(StallTimer::start(deadline, since), None)
     }
 
     /// Returns whether a deadline that began at `since` has passed.
@@ -72,16 +80,7 @@ impl Clock {
 
     /// Waits until a deadline that began at `since` has passed.
     pub(crate) async fn passed(&self, since: Instant, deadline: Duration) {
-        let mut end = since + deadline.min(DEADLINE_MAX);
-        loop {
-            sleep_until(end).await;
-            // A suspension of the process moves the end, so the sleep may have been too short.
-            let extended_end = self.end(since, deadline);
-            if extended_end <= end {
-                return;
-            }
-            end = extended_end;
-        }
+        until_stalled(|| self.end(since, deadline)).await;
     }
 
     /// Waits for `work`, but no longer than a deadline that begins now. Returns none if that has
