@@ -1,4 +1,4 @@
-//! Detects that a bookie's responses are waiting for the link. That time extends the deadlines of a read.
+//! Detects that a bookie's responses are waiting for the link. That is the link progress for the stall timers of reads.
 //!
 //! A bookie sends a frame only when it has all of it. So a stream that keeps ending in the middle of a frame is limited
 //! by the link, and not by a disk. The bookie's other responses to this client queue behind the same link.
@@ -47,6 +47,11 @@ impl Connections {
     pub(crate) fn congested_at(&self, bookie: BookieId, progressed_at: Instant) -> Option<Instant> {
         let congested_at = self.read_load().window(bookie).congested_at()?;
         Some(congested_at.min(progressed_at + LINK_WAIT_MAX))
+    }
+
+    /// Returns when the responses of a bookie last waited for the link.
+    pub(crate) fn link_progressed_at(&self, bookie: BookieId) -> Option<Instant> {
+        self.read_load().window(bookie).congested_at()
     }
 
     /// Returns whether the responses of any bookie have waited for the link since a time.

@@ -1,7 +1,9 @@
 //! One request of a range read: a push stream with a last entry, whose credit is never renewed.
 //!
-//! A request waits for a slot in its bookie's [window](super::read_load). Its deadlines count the time in which the
-//! bookie has sent this client nothing for any request, so neither that wait nor a busy bookie causes a timeout.
+//! A request waits for a slot in its bookie's [window](super::read_load). Two stall timers watch it. The short one
+//! restarts whenever the bookie sends this client anything, so neither that wait nor a busy bookie causes a timeout.
+//! The long one restarts only with the request's own progress, because a bookie serves other requests while one disk
+//! hangs. With shorter timeouts, the same two timers decide when to *hedge*: to ask another bookie too.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -11,9 +13,9 @@ use inkfast_protocol::messages::{OpenTail, kind};
 use inkfast_protocol::reader::{Request, RequestId};
 use inkfast_protocol::{LedgerIdentity, Refusal, RunSlice};
 use inkfast_wire::sync::Mutex;
-use inkfast_wire::{Frame, FrameReceiver, Stream};
+use inkfast_wire::{Frame, FrameReceiver, StallTimer, Stream, until_stalled};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Duration, Instant, sleep_until};
+use tokio::time::{Duration, Instant};
 
 use super::congestion::CongestionDetector;
 use super::connections::{Connections, no_response, unreachable};
@@ -54,16 +56,11 @@ pub(crate) struct RangeStream {
     partial_bytes: Arc<AtomicUsize>,
 }
 
-/// How long a request waits for something.
-#[derive(Clone, Copy)]
-struct Patience {
-    /// The limit while the bookie sends nothing at all.
-    silent: Duration,
-    /// The limit while the request has its slot but gets no entry. A bookie may serve other requests while one disk
-    /// hangs.
-    busy: Duration,
-    /// Whether [congestion](super::congestion) restarts both limits.
-    waits_for_link: bool,
+/// When a timer expires if nothing more arrives, and its timeout. The earlier expiry is the lesser one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Expiry {
+    at: Instant,
+    timeout: Duration,
 }
 
 impl RangeStream {
@@ -100,19 +97,12 @@ impl RangeStream {
     /// Runs the request to its end. It needs its own task: if it were not polled, it would block the requests that wait
     /// for its slot.
     pub(crate) async fn run(self) {
-        let deadlines = self.connections.deadlines();
-        // A bookie that still serves other requests (`busy`) gets at least as long as one that sends nothing
-        // (`silent`). On a slow link, a large entry or the responses before it take longer than any deadline.
-        let patience = Patience {
-            silent: deadlines.read,
-            busy: deadlines.quorum.max(deadlines.read),
-            waits_for_link: true,
-        };
-
         let last_event = tokio::select! {
             biased;
             outcome = self.fetch() => outcome.unwrap_or_else(RangeEvent::Unresponsive),
-            limit = self.wait_for_timeout(patience) => RangeEvent::Unresponsive(no_response(limit)),
+            () = until_stalled(|| self.failure().at) => {
+                RangeEvent::Unresponsive(no_response(self.failure().timeout))
+            }
             // `hedge` only reports that the request is late, and never returns.
             never = self.hedge() => match never {},
         };
@@ -210,16 +200,9 @@ impl RangeStream {
     ///
     /// A hedge asks a second bookie for the same entries. The budget limits this extra load.
     async fn hedge(&self) -> Infallible {
-        // The request is late if the bookie sends nothing for the hedging delay, or no whole entry for a read timeout.
-        // The congestion of this bookie alone is no excuse here: the slow link may be that of the bookie.
-        let patience = Patience {
-            silent: self.hedging_delay,
-            busy: self.connections.deadlines().read,
-            waits_for_link: false,
-        };
         let mut progress = self.progressed_at.subscribe();
         loop {
-            self.wait_for_timeout(patience).await;
+            until_stalled(|| self.lateness().at).await;
 
             // A request that was sent needs a permit from the hedge budget. Dropping the permit returns it. Moving a
             // queued request adds no load, and so needs none.
@@ -230,14 +213,14 @@ impl RangeStream {
                 None
             };
 
-            let (late_at, limit) = self.first_timeout(patience);
+            let lateness = self.lateness();
             // The bookie may have responded during the wait for the hedge budget.
-            if late_at > Instant::now() {
+            if lateness.at > Instant::now() {
                 continue;
             }
 
             progress.mark_unchanged();
-            self.connections.on_late_read(self.request.bookie, &no_response(limit));
+            self.connections.on_late_read(self.request.bookie, &no_response(lateness.timeout));
             self.report(RangeEvent::Late).await;
 
             // The request is not reported again before it has made progress.
@@ -250,58 +233,53 @@ impl RangeStream {
         }
     }
 
-    /// Waits until a limit has passed, and returns that limit.
-    async fn wait_for_timeout(&self, patience: Patience) -> Duration {
-        loop {
-            let (end, limit) = self.first_timeout(patience);
-            if end <= Instant::now() {
-                return limit;
-            }
-            sleep_until(end).await;
-        }
+    /// Returns when the request fails.
+    fn failure(&self) -> Expiry {
+        let deadlines = self.connections.deadlines();
+        let transit_time = self.connections.read_transit_time(self.request.bookie);
+        let link_progressed_at = self.window.congested_at().filter(|at| *at > self.began);
+        let expiry = |timeout, since| self.expiry(timeout, transit_time, since, link_progressed_at);
+
+        let factor = if link_progressed_at.is_some() { CONGESTED_SILENCE_FACTOR } else { 1 };
+        let silence = expiry(deadlines.read.saturating_mul(factor), self.heard_at());
+        // A queued request waits for the requests that have the slots, and their waits are limited.
+        let Some(progressed_at) = *self.progressed_at.borrow() else { return silence };
+        let received_at = progressed_at.max(*self.partial_at.lock());
+        silence.min(expiry(deadlines.quorum.max(deadlines.read), received_at))
     }
 
-    /// Returns when the request times out if nothing more arrives, and the length of the limit that passes then.
-    fn first_timeout(&self, patience: Patience) -> (Instant, Duration) {
-        let clock = self.connections.clock();
-        let mut earliest_start = self.began;
-        let mut silent_limit = patience.silent;
-        // A queued request waits for the requests that have the slots, and their waits are limited.
-        let progressed_at = *self.progressed_at.borrow();
-        let received_at = progressed_at.unwrap_or_else(Instant::now).max(*self.partial_at.lock());
-        if patience.waits_for_link
-            && let Some(congested_at) =
-                self.connections.congested_at(self.request.bookie, received_at)
-            && congested_at > self.began
-        {
-            earliest_start = congested_at;
-            silent_limit = silent_limit.saturating_mul(CONGESTED_SILENCE_FACTOR);
-        }
-
+    /// Returns when the request is late: the bookie has sent nothing for the hedging delay, or no whole entry for the
+    /// read deadline. Link progress is no excuse here, because the slow link may be that of the bookie.
+    fn lateness(&self) -> Expiry {
+        let read_deadline = self.connections.deadlines().read;
+        let mut hedging_delay = self.hedging_delay;
+        let mut transit_time = Duration::ZERO;
         // On the client's own full link, a lost packet or the queue outlasts the hedging delay, and a hedge would only
         // take bandwidth from the other requests.
-        let mut transit_time = Duration::ZERO;
-        if patience.waits_for_link || self.connections.read_load().is_own_link_full() {
-            silent_limit = silent_limit.max(self.connections.deadlines().read);
+        if self.connections.read_load().is_own_link_full() {
+            hedging_delay = read_deadline;
             transit_time = self.connections.read_transit_time(self.request.bookie);
         }
-        let timeout =
-            |since, limit: Duration| (clock.end(since, limit.saturating_add(transit_time)), limit);
 
-        // The `silent` limit restarts whenever the bookie sends anything, for any request. Silence from before this
-        // request does not count.
-        let silent_since = earliest_start.max(self.window.heard_at());
-        let silent_timeout = timeout(silent_since, silent_limit);
+        let silence = self.expiry(hedging_delay, transit_time, self.heard_at(), None);
+        let Some(progressed_at) = *self.progressed_at.borrow() else { return silence };
+        silence.min(self.expiry(read_deadline, transit_time, progressed_at, None))
+    }
 
-        // Responses to other requests do not restart the `busy` limit.
-        let Some(progressed_at) = progressed_at else {
-            // The request is still queued.
-            return silent_timeout;
-        };
-        let busy_timeout = timeout(progressed_at.max(earliest_start), patience.busy);
+    /// Returns when the bookie last sent anything for any request. Silence from before this request does not count.
+    fn heard_at(&self) -> Instant {
+        self.began.max(self.window.heard_at())
+    }
 
-        // The pairs are compared by their instants first, so this is the earlier timeout.
-        busy_timeout.min(silent_timeout)
+    fn expiry(
+        &self,
+        timeout: Duration,
+        transit_time: Duration,
+        progressed_at: Instant,
+        link_progressed_at: Option<Instant>,
+    ) -> Expiry {
+        let timer = StallTimer::start(timeout.saturating_add(transit_time), progressed_at);
+        Expiry { at: self.connections.clock().expires_at(timer, link_progressed_at), timeout }
     }
 
     async fn report(&self, event: RangeEvent) {
