@@ -9,7 +9,7 @@ use inkfast_protocol::messages::{READ_ENTRIES_MAX, Read, decode_run, kind};
 use inkfast_protocol::{
     BookieId, Entry, EntryError, EntryId, LedgerId, LedgerIdentity, Refusal, Run, RunSlice,
 };
-use inkfast_wire::{Frame, FrameReceiver, FrameSender};
+use inkfast_wire::{Frame, FrameReceiver, FrameSender, StallTimer, until_stalled};
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant};
 
@@ -80,13 +80,14 @@ async fn serve(
 
     let mut received = Vec::new();
     let mut congestion = CongestionDetector::new(connections, stream.bookie);
-    let mut waiting_since = Instant::now();
-    // Unlike `waiting_since`, this ignores the congestion of other streams.
-    let mut progressed_at = waiting_since;
+    let mut progressed_at = Instant::now();
     let mut is_queue_closed = false;
     while !is_queue_closed || !outstanding.is_empty() {
-        let limit = deadline.saturating_add(connections.read_transit_time(stream.bookie));
-        let silence = connections.clock().passed(waiting_since, limit);
+        let silence = until_stalled(move || {
+            let timeout = deadline.saturating_add(connections.read_transit_time(stream.bookie));
+            let timer = StallTimer::start(timeout, progressed_at);
+            connections.clock().expires_at(timer, connections.link_progressed_at(stream.bookie))
+        });
         tokio::select! {
             entries = requests.recv(), if !is_queue_closed => {
                 let Some(entries) = entries else {
@@ -95,8 +96,7 @@ async fn serve(
                 };
                 // The time in which the bookie owed no response does not count towards its deadline.
                 if outstanding.is_empty() {
-                    waiting_since = Instant::now();
-                    progressed_at = waiting_since;
+                    progressed_at = Instant::now();
                 }
                 outstanding.extend(&entries);
                 connections.within(deadline, send(&mut wire.sender, stream, &entries)).await?;
@@ -114,13 +114,9 @@ async fn serve(
                 }
                 outcome?;
                 congestion.on_received(&wire.receiver);
-                waiting_since = Instant::now();
-                progressed_at = waiting_since;
+                progressed_at = Instant::now();
             }
-            () = silence, if !outstanding.is_empty() => match connections.congested_at(stream.bookie, progressed_at) {
-                Some(congested_at) if congested_at > waiting_since => waiting_since = congested_at,
-                _ => return Err(no_response(deadline)),
-            },
+            () = silence, if !outstanding.is_empty() => return Err(no_response(deadline)),
         }
     }
     Ok(())
