@@ -15,10 +15,6 @@ use super::read_load::ReadWindow;
 /// For how long all parts of a stream must end in the middle of a frame.
 const CONGESTED_AFTER: Duration = Duration::from_millis(250);
 
-/// For how long congestion excuses a read that receives nothing itself. A disk may hang while other reads fill the
-/// link. At 5 Mbit/s, this covers a wait behind 70 MiB.
-const LINK_WAIT_MAX: Duration = Duration::from_secs(120);
-
 /// Watches how one stream arrives.
 pub(super) struct CongestionDetector {
     window: Arc<ReadWindow>,
@@ -42,13 +38,6 @@ impl CongestionDetector {
 }
 
 impl Connections {
-    /// Returns when the responses of a bookie last waited for the link, but at most [`LINK_WAIT_MAX`] after the
-    /// caller's own last progress.
-    pub(crate) fn congested_at(&self, bookie: BookieId, progressed_at: Instant) -> Option<Instant> {
-        let congested_at = self.read_load().window(bookie).congested_at()?;
-        Some(congested_at.min(progressed_at + LINK_WAIT_MAX))
-    }
-
     /// Returns when the responses of a bookie last waited for the link.
     pub(crate) fn link_progressed_at(&self, bookie: BookieId) -> Option<Instant> {
         self.read_load().window(bookie).congested_at()

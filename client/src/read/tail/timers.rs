@@ -5,6 +5,7 @@
 //! link may be the cause, it gets the [lateness](crate::read::stripe::Stripe::lateness) of its stripe: a second or more.
 
 use inkfast_protocol::EntryId;
+use inkfast_wire::StallTimer;
 use tokio::time::{Duration, Instant};
 
 use super::{Response, TailDriver};
@@ -31,14 +32,16 @@ pub(super) struct Awaited {
     asked_at: Instant,
     /// When to check whether that bookie is late.
     late_at: Instant,
-    /// When the whole write set is asked once more.
-    overdue_at: Instant,
+    /// When this expires, the whole write set is asked once more.
+    overdue: StallTimer,
+    /// When the responses of the ensemble last waited for the link, as of the last alarm.
+    link_progressed_at: Option<Instant>,
 }
 
 impl TailDriver {
     /// Returns when the next timer ends.
     pub(super) fn alarm_at(&self) -> Instant {
-        let awaited = self.awaited.map(|awaited| awaited.late_at.min(awaited.overdue_at));
+        let awaited = self.awaited.map(|awaited| awaited.late_at.min(awaited.overdue_at()));
         let due = self.retry_at.into_iter().chain(awaited);
         due.fold(self.quiet_since + QUIET, Instant::min)
     }
@@ -51,14 +54,14 @@ impl TailDriver {
             self.tail.on_retry();
         }
 
-        self.postpone_overdue();
+        self.note_link_progress();
 
         // If the entry is late, another bookie is tried. If it is overdue, its whole write set is asked once more.
         if let Some(awaited) = &mut self.awaited {
-            if awaited.overdue_at <= now {
+            if awaited.overdue_at() <= now {
                 // Restart both timers, so that the entry does not also count as late: if this process was suspended,
                 // the entry may be among the queued events.
-                awaited.overdue_at = now + OVERDUE;
+                awaited.overdue = StallTimer::start(OVERDUE, now);
                 awaited.restart(now);
                 self.tail.on_overdue();
             } else if awaited.late_at <= now {
@@ -117,14 +120,15 @@ impl TailDriver {
     }
 
     /// Keeps the awaited entry from becoming overdue, and so unreadable, while it may be waiting for the link.
-    fn postpone_overdue(&mut self) {
+    fn note_link_progress(&mut self) {
         let Some(awaited) = &mut self.awaited else { return };
         for bookie in &self.reader.metadata().fragment_of(awaited.entry).ensemble {
-            if let Some(congested_at) =
-                self.reader.connections.congested_at(*bookie, awaited.partial_at)
-            {
-                awaited.overdue_at = awaited.overdue_at.max(congested_at + OVERDUE);
-            }
+            let progressed_at = self.reader.connections.link_progressed_at(*bookie);
+            awaited.link_progressed_at = awaited.link_progressed_at.max(progressed_at);
+        }
+        // Each change of the bookie begins the entry again, so its parts are progress only on a full link.
+        if let Some(link_progressed_at) = awaited.link_progressed_at {
+            awaited.overdue.on_progress(awaited.partial_at.min(link_progressed_at));
         }
     }
 
@@ -171,7 +175,8 @@ impl TailDriver {
             partial_at: now,
             asked_at: now,
             late_at: now + self.silence_min(),
-            overdue_at: now + OVERDUE,
+            overdue: StallTimer::start(OVERDUE, now),
+            link_progressed_at: None,
         });
     }
 
@@ -200,6 +205,10 @@ impl TailDriver {
 }
 
 impl Awaited {
+    fn overdue_at(&self) -> Instant {
+        self.overdue.expires_at(self.link_progressed_at)
+    }
+
     /// Begins the wait for a bookie.
     fn restart(&mut self, now: Instant) {
         self.asked_at = now;
