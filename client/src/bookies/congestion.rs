@@ -43,8 +43,8 @@ impl Connections {
         self.read_load().window(bookie).congested_at()
     }
 
-    /// Returns whether the responses of any bookie have waited for the link since a time.
-    pub fn was_congested_since(&self, since: Instant) -> bool {
-        self.read_load().congested_at().is_some_and(|at| at > since)
+    /// Returns when the responses of any bookie last waited for the link.
+    pub fn any_link_progressed_at(&self) -> Option<Instant> {
+        self.read_load().congested_at()
     }
 }

@@ -11,7 +11,7 @@
 //! unless the bucket refuses it.
 
 use std::collections::BTreeSet;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -24,7 +24,8 @@ use inkfast_catalog::cursors::archive_cursor;
 use inkfast_metastore::Version;
 use inkfast_protocol::log::{LogMetadata, RestoreCause, VersionedLog};
 use inkfast_wire::sync::Mutex;
-use tokio::time::{Instant, timeout};
+use inkfast_wire::{StallTimer, unless_stalled};
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::probes::probe;
@@ -38,9 +39,6 @@ use crate::object::ObjectBuilder;
 
 /// How often a pass starts a log again, because the cursor was created or has changed.
 const TRIES_MAX: usize = 8;
-
-/// For how long a full link excuses a read. The link may be full of other logs while this one's bookies are down.
-const LINK_WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// One log in one pass.
 pub(super) struct LogCopy<'a> {
@@ -272,22 +270,13 @@ impl LogCopy<'_> {
         }
     }
 
-    /// Awaits a read from the bookies. Returns `None` if it takes longer than `patience`, not counting the time in
-    /// which the link is full, up to [`LINK_WAIT_MAX`]. Another log would be no faster then.
+    /// Awaits a read from the bookies. Returns `None` if it stalls for `patience`. A full link is an excuse, because
+    /// another log would be no faster then.
     async fn unless_stalled<T>(&self, read: impl Future<Output = T>) -> Option<T> {
         let Some(patience) = self.patience else { return Some(read.await) };
         let connections = self.archiver.client.bookies().connections();
-        let mut read = std::pin::pin!(read);
-        let excused_until = Instant::now() + LINK_WAIT_MAX;
-        loop {
-            let began = Instant::now();
-            if let Ok(output) = timeout(patience, &mut read).await {
-                return Some(output);
-            }
-            if !connections.was_congested_since(began) || Instant::now() >= excused_until {
-                return None;
-            }
-        }
+        let timer = StallTimer::start(patience, Instant::now());
+        unless_stalled(pin!(read), || timer.expires_at(connections.any_link_progressed_at())).await
     }
 
     /// Reads the cursor, or creates it at 0. The log's first position would not do, because a trim may change it at any

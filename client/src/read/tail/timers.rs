@@ -102,9 +102,9 @@ impl TailDriver {
     /// no other bookie is likely to do better.
     fn silence_max(&self, awaited: &Awaited, now: Instant) -> Duration {
         let connections = &self.reader.connections;
-        let is_link_slow = awaited.partial_at > awaited.since
-            || connections
-                .was_congested_since(now.checked_sub(SLOW_LINK_MEMORY).unwrap_or(awaited.since));
+        let was_congested =
+            connections.any_link_progressed_at().is_some_and(|at| now - at < SLOW_LINK_MEMORY);
+        let is_link_slow = awaited.partial_at > awaited.since || was_congested;
         let is_running = |bookie| connections.registry().is_responsive(bookie);
         let source = self.tail.replaceable_source(awaited.stripe, is_running);
         // The transit time is zero until the bookie is connected.
