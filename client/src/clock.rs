@@ -49,7 +49,7 @@ impl Clock {
     }
 
     /// Returns by how much a deadline that began at `since` is extended.
-    pub(crate) fn suspended_since(&self, since: Instant) -> Duration {
+    fn suspended_since(&self, since: Instant) -> Duration {
         let mut state = self.0.lock();
         state.look(Instant::now());
         let later = state.suspensions.iter().filter(|suspension| suspension.noticed_at > since);

@@ -308,7 +308,7 @@ impl WriterDriver {
         }
 
         if !self.in_flight.is_empty() {
-            self.check_link(now);
+            self.check_link();
             match self.timers.check_overdue(now) {
                 // At the first timeout, the writer rereads the metadata. At the second, it gives up the ledger.
                 Some(Overdue::Ledger) => self.writer.on_overdue(),

@@ -7,6 +7,7 @@
 
 use std::sync::atomic::Ordering;
 
+use inkfast_wire::StallTimer;
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant};
 
@@ -36,12 +37,10 @@ pub(super) struct Timers {
     announced_at: Instant,
     /// Whether the writer is that of a log, which can continue in another ledger.
     has_next_ledger: bool,
-    /// When the ledger has confirmed nothing for too long.
-    overdue_at: Instant,
-    /// When the appends to a log fail, in whichever ledger they are.
-    fail_at: Instant,
-    /// Suspensions of the process before this time are already added to both.
-    extended_at: Instant,
+    /// When this expires, the ledger has confirmed nothing for too long.
+    ledger: StallTimer,
+    /// When this expires, the appends to a log fail, in whichever ledger they are.
+    appends: StallTimer,
     /// Whether the writer counts as active in the client.
     is_active: bool,
 }
@@ -69,6 +68,7 @@ impl Timers {
     /// writer of a log, which can continue in another ledger.
     pub(super) fn new(bookies: Bookies, wake: watch::Sender<()>, has_next_ledger: bool) -> Self {
         let now = Instant::now();
+        let quorum_deadline = bookies.connections().deadlines().quorum;
         Self {
             bookies,
             wake,
@@ -76,9 +76,8 @@ impl Timers {
             appended_at: now,
             announced_at: now,
             has_next_ledger,
-            overdue_at: now,
-            fail_at: now,
-            extended_at: now,
+            ledger: StallTimer::start(quorum_deadline, now),
+            appends: StallTimer::start(quorum_deadline.saturating_add(LAST_CHANCE), now),
             is_active: false,
         }
     }
@@ -87,7 +86,7 @@ impl Timers {
     pub(super) fn on_append(&mut self, is_first: bool) {
         self.appended_at = Instant::now();
         if is_first {
-            self.begin_wait(self.appended_at);
+            self.on_progress(self.appended_at);
         }
     }
 
@@ -100,13 +99,13 @@ impl Timers {
     /// again.
     pub(super) fn on_confirm(&mut self) -> Instant {
         let now = Instant::now();
-        self.begin_wait(now);
+        self.on_progress(now);
         now
     }
 
     /// Notes that the log continues in another ledger. The appends do not get more time for that.
     pub(super) fn on_next_ledger(&mut self) {
-        self.overdue_at = Instant::now() + self.ledger_deadline();
+        self.ledger = StallTimer::start(self.ledger_deadline(), Instant::now());
     }
 
     /// Returns whether it is time to send the last add confirmed. Starts that timer again if so.
@@ -120,29 +119,18 @@ impl Timers {
 
     /// Returns what has waited for too long. A ledger is overdue again after a last chance.
     pub(super) fn check_overdue(&mut self, now: Instant) -> Option<Overdue> {
-        if self.deadline() <= now {
-            // A suspended process has not waited for any bookie, so extend the deadlines by the suspensions during this
-            // wait. Those before `extended_at` were already added.
-            let uncounted_since = self.waiting_since().max(self.extended_at);
-            let suspended_for = self.bookies.connections().clock().suspended_since(uncounted_since);
-            self.overdue_at += suspended_for;
-            self.fail_at += suspended_for;
-            self.extended_at = now;
-        }
-
-        if self.has_next_ledger && self.fail_at <= now {
+        if self.appends_expiry_by(now).is_some() {
             return Some(Overdue::Appends);
         }
-        if self.overdue_at > now {
-            return None;
-        }
-        self.overdue_at = now + LAST_CHANCE;
+        self.expiry_by(self.ledger, now)?;
+        self.ledger = StallTimer::start(LAST_CHANCE, now);
         Some(Overdue::Ledger)
     }
 
     /// Returns how long the writer of a log may take to determine the outcome of its records.
     pub(super) fn time_to_settle(&self) -> Duration {
-        self.fail_at.saturating_duration_since(Instant::now()) + LAST_CHANCE
+        let fail_at = self.bookies.connections().clock().expires_at(self.appends, None);
+        fail_at.saturating_duration_since(Instant::now()) + LAST_CHANCE
     }
 
     /// Wakes the task, whatever it waits for.
@@ -159,7 +147,7 @@ impl Timers {
 
         let is_in_time = |run_at: Instant| {
             if waiting.has_unconfirmed {
-                run_at <= self.deadline()
+                run_at <= self.earlier_of_expiry_and(run_at)
             } else if waiting.is_followed {
                 run_at <= self.idle_at(waiting)
             } else {
@@ -190,7 +178,7 @@ impl Timers {
         let idle_at = self.idle_at(waiting);
         let mut run_at = if idle_at > now { idle_at } else { now + self.idle_time() };
         if waiting.has_unconfirmed {
-            run_at = run_at.min(self.deadline());
+            run_at = self.earlier_of_expiry_and(run_at);
         }
         self.scheduled_at = Some(run_at);
         self.scheduled_at
@@ -222,28 +210,42 @@ impl Timers {
         }
     }
 
-    /// Returns when the deadlines of the unconfirmed appends began.
-    pub(super) fn waiting_since(&self) -> Instant {
-        self.fail_at - LAST_CHANCE - self.quorum_deadline()
+    /// Returns when the unconfirmed appends last made progress.
+    pub(super) fn progressed_at(&self) -> Instant {
+        self.appends.running_since(None)
     }
 
-    /// Gives the appends, and their ledger, the whole time.
-    pub(super) fn begin_wait(&mut self, now: Instant) {
-        self.fail_at = now + self.quorum_deadline() + LAST_CHANCE;
-        self.overdue_at = now + self.ledger_deadline();
+    /// Gives the appends, and their ledger, the whole time again.
+    pub(super) fn on_progress(&mut self, at: Instant) {
+        self.appends.on_progress(at);
+        self.ledger = StallTimer::start(self.ledger_deadline(), at);
     }
 
-    /// Returns when something has waited for too long, unless an entry is confirmed before.
-    fn deadline(&self) -> Instant {
-        if self.has_next_ledger { self.overdue_at.min(self.fail_at) } else { self.overdue_at }
+    /// Returns `limit`, or the time at which something has waited for too long if that is earlier.
+    fn earlier_of_expiry_and(&self, limit: Instant) -> Instant {
+        let ledger_at = self.expiry_by(self.ledger, limit).unwrap_or(limit);
+        let appends_at = self.appends_expiry_by(limit).unwrap_or(limit);
+        ledger_at.min(appends_at)
+    }
+
+    /// Returns when the appends to a log fail, unless that is after `limit`. Those to a plain ledger fail with it.
+    fn appends_expiry_by(&self, limit: Instant) -> Option<Instant> {
+        if self.has_next_ledger { self.expiry_by(self.appends, limit) } else { None }
+    }
+
+    /// Returns when a timer expires, unless that is after `limit`.
+    fn expiry_by(&self, timer: StallTimer, limit: Instant) -> Option<Instant> {
+        // Every append gets here, so the clock, which has a lock, is asked only if its extension can matter.
+        if timer.expires_at(None) > limit {
+            return None;
+        }
+        let expires_at = self.bookies.connections().clock().expires_at(timer, None);
+        (expires_at <= limit).then_some(expires_at)
     }
 
     fn ledger_deadline(&self) -> Duration {
-        self.quorum_deadline() / if self.has_next_ledger { 3 } else { 1 }
-    }
-
-    fn quorum_deadline(&self) -> Duration {
-        self.bookies.connections().deadlines().quorum
+        let quorum_deadline = self.bookies.connections().deadlines().quorum;
+        quorum_deadline / if self.has_next_ledger { 3 } else { 1 }
     }
 }
 

@@ -1,12 +1,12 @@
 //! Keeps the time in which a writer's entries wait for a full link out of its deadlines.
+//!
+//! The ledgers of a client take turns, so whatever crosses the link brings an entry's turn closer. That is progress for
+//! the writer's stall timers, and has no limit.
 
-use tokio::time::{Duration, Instant};
+use tokio::time::Instant;
 
 use super::WriterDriver;
 use crate::Error;
-
-/// A writer asks about the link only once it has waited this long for a confirmation.
-const SLOW_FROM: Duration = Duration::from_millis(50);
 
 impl WriterDriver {
     /// Returns when the link last made progress while the oldest unconfirmed entry waited for it.
@@ -22,16 +22,12 @@ impl WriterDriver {
 
     /// Restarts the deadlines of the appends if they wait for the link. Fails the writer if the link has taken the whole
     /// quorum deadline for one entry.
-    pub(super) fn check_link(&mut self, now: Instant) {
-        let waiting_since = self.timers.waiting_since();
-        if now < waiting_since + SLOW_FROM {
-            return;
-        }
+    pub(super) fn check_link(&mut self) {
         let Some(progressed_at) = self.link_progressed_at() else { return };
-        if progressed_at <= waiting_since {
+        if progressed_at <= self.timers.progressed_at() {
             return;
         }
-        self.timers.begin_wait(progressed_at);
+        self.timers.on_progress(progressed_at);
 
         let Some(transfer) = self.send_queue.awaited_transfer() else { return };
         let connections = self.bookies.connections();
