@@ -14,6 +14,7 @@ use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::WriteError;
 use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId, MetadataVersion, PAYLOAD_BYTES_MAX};
 use inkfast_wire::sync::Mutex;
+use inkfast_wire::{StallTimer, until_stalled};
 use tokio::sync::{Notify, RwLock};
 use tokio::task::AbortHandle;
 use tokio::task::coop::{consume_budget, has_budget_remaining};
@@ -481,16 +482,13 @@ impl LedgerWriter {
         &self,
         close: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let timeout = async {
-            let mut since = Instant::now();
-            loop {
-                self.connections.clock().passed(since, self.connections.deadlines().close).await;
-                match self.driver.lock().link_progressed_at() {
-                    Some(progressed_at) if progressed_at > since => since = progressed_at,
-                    _ => return,
-                }
+        let mut timer = StallTimer::start(self.connections.deadlines().close, Instant::now());
+        let timeout = until_stalled(|| {
+            if let Some(progressed_at) = self.driver.lock().link_progressed_at() {
+                timer.on_progress(progressed_at);
             }
-        };
+            self.connections.clock().expires_at(timer, None)
+        });
 
         tokio::select! {
             biased;
