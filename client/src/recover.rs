@@ -8,7 +8,7 @@ use inkfast_metastore::Condition;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::recovery::{Recovery, RecoveryAction};
 use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata, LedgerState, Places};
-use inkfast_wire::Backoff;
+use inkfast_wire::{Backoff, StallTimer, until_stalled};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
@@ -23,7 +23,6 @@ use streams::{Event, Streams, WriteTarget};
 pub(crate) mod forced_end;
 mod losses;
 mod streams;
-mod unanswered;
 
 /// How many requests may wait for one bookie, and how many events for the driver. The protocol
 /// reads or writes back at most 1024 entries at once, each at 64 bookies or fewer.
@@ -62,7 +61,8 @@ pub(crate) async fn recover(
 ) -> Result<VersionedLedger, Error> {
     let connections = bookies.connections();
     let begun_at = Instant::now() - turn.as_ref().map(|turn| turn.waited).unwrap_or_default();
-    let metadata = StoredMetadata { connections, ledger, begun_at };
+    let timer = StallTimer::start(connections.deadlines().recovery, begun_at);
+    let metadata = StoredMetadata { connections, ledger, timer };
     let known = metadata.read().await?;
     let mut recovery = Recovery::new(known.version, known.value.clone());
     let (sender, mut events) = mpsc::channel(QUEUE_MAX);
@@ -95,8 +95,6 @@ pub(crate) async fn recover(
         }
         driver.leave_turn_if_stuck();
         let retry_at = driver.retry_at;
-        // One large entry can take longer than the deadline. Its stream ends with an event in any case.
-        let is_transferring = driver.streams.is_transferring(driver.metadata.deadline());
         tokio::select! {
             Some(mut event) = events.recv() => {
                 driver.check_denial(&mut event, goal).await?;
@@ -115,7 +113,7 @@ pub(crate) async fn recover(
                 driver.streams.retries += 1;
                 recovery.on_retry();
             }
-            () = driver.metadata.deadline_passed(), if !is_transferring => recovery.on_deadline(),
+            () = until_stalled(|| driver.expires_at()) => recovery.on_deadline(),
         }
     }
 }
@@ -136,6 +134,18 @@ struct RecoveryDriver<'a> {
 }
 
 impl RecoveryDriver<'_> {
+    /// Returns when the recovery gives up.
+    ///
+    /// One large entry can take longer than the deadline, so a transfer counts as progress for as long as its stream
+    /// lasts. A stream that was opened after the deadline does not count, or retries could keep the recovery alive.
+    fn expires_at(&self) -> Instant {
+        let mut timer = self.metadata.timer;
+        if let Some(transferred_at) = self.streams.transferred_at(self.metadata.deadline()) {
+            timer.on_progress(transferred_at);
+        }
+        self.metadata.connections.clock().expires_at(timer, None)
+    }
+
     /// Lets another takeover run while this one waits for bookies that are down or refuse its requests. If the bookies
     /// are only slow, it keeps its turn, because more takeovers would add to their load.
     fn leave_turn_if_stuck(&mut self) {
@@ -179,7 +189,7 @@ impl RecoveryDriver<'_> {
         {
             return;
         }
-        self.metadata.begun_at = Instant::now();
+        self.metadata.timer.on_progress(Instant::now());
         if let Some(turn) = &self.turn {
             turn.note_progress();
         }
@@ -191,7 +201,7 @@ impl RecoveryDriver<'_> {
         let Some(turn) = &mut self.turn else { return };
         let time_left = self.metadata.deadline().saturating_duration_since(Instant::now());
         let extension = turn.resume(time_left).await;
-        self.metadata.begun_at += extension;
+        self.metadata.timer.exclude(extension);
     }
 
     /// Fails if an event is a denial that the metastore confirms. Makes any other denial a temporary refusal.
@@ -356,8 +366,8 @@ fn on_event(recovery: &mut Recovery, event: Event) {
 struct StoredMetadata<'a> {
     connections: &'a Connections,
     ledger: LedgerId,
-    /// When the deadline has begun: at the start of the recovery, or at its last progress.
-    begun_at: Instant,
+    /// The timer of the recovery deadline.
+    timer: StallTimer,
 }
 
 impl StoredMetadata<'_> {
@@ -379,21 +389,16 @@ impl StoredMetadata<'_> {
 
     /// Fails once the recovery deadline has passed.
     fn check_deadline(&self) -> Result<(), Error> {
-        let deadline = self.connections.deadlines().recovery;
-        if !self.connections.clock().has_passed(self.begun_at, deadline) {
+        if Instant::now() < self.deadline() {
             return Ok(());
         }
+        let deadline = self.connections.deadlines().recovery;
         let what = format!("recovering ledger {} ({deadline:?}); try again", self.ledger);
         Err(Error::TimedOut { what })
     }
 
     fn deadline(&self) -> Instant {
-        self.connections.clock().end(self.begun_at, self.connections.deadlines().recovery)
-    }
-
-    async fn deadline_passed(&self) {
-        let deadline = self.connections.deadlines().recovery;
-        self.connections.clock().passed(self.begun_at, deadline).await;
+        self.connections.clock().expires_at(self.timer, None)
     }
 }
 

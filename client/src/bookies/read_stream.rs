@@ -3,12 +3,14 @@
 use std::collections::VecDeque;
 use std::mem;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use inkfast_protocol::messages::{READ_ENTRIES_MAX, Read, decode_run, kind};
 use inkfast_protocol::{
     BookieId, Entry, EntryError, EntryId, LedgerId, LedgerIdentity, Refusal, Run, RunSlice,
 };
+use inkfast_wire::sync::Mutex;
 use inkfast_wire::{Frame, FrameReceiver, FrameSender, StallTimer, until_stalled};
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant};
@@ -36,6 +38,20 @@ pub(crate) struct ReadResponse {
     pub(crate) is_unresponsive: bool,
 }
 
+/// When a stream last received a part of a response, or waited for the link behind other responses. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct TransferTime(Arc<Mutex<Option<Instant>>>);
+
+impl TransferTime {
+    pub(crate) fn get(&self) -> Option<Instant> {
+        *self.0.lock()
+    }
+
+    pub(crate) fn set(&self, at: Option<Instant>) {
+        *self.0.lock() = at;
+    }
+}
+
 /// Reads the entries that are requested through a queue. Each gets exactly one answer, in the order
 /// of the requests. The stream ends when the queue is closed, or when the bookie does not answer in
 /// time.
@@ -47,9 +63,11 @@ pub(crate) async fn run(
     stream: ReadStream,
     mut requests: mpsc::Receiver<Vec<EntryId>>,
     responses: mpsc::Sender<Vec<ReadResponse>>,
+    transferred_at: TransferTime,
 ) {
     let mut outstanding = VecDeque::new();
-    let outcome = serve(&connections, stream, &mut requests, &mut outstanding, &responses).await;
+    let output = Output { responses: &responses, transferred_at: &transferred_at };
+    let outcome = serve(&connections, stream, &mut requests, &mut outstanding, output).await;
     let Err(refusal) = outcome else { return };
 
     // Requests that were queued meanwhile get an answer too.
@@ -65,6 +83,12 @@ pub(crate) async fn run(
     let _ = responses.send(outstanding.into_iter().map(failure_of).collect()).await;
 }
 
+/// What a stream tells its recovery.
+struct Output<'a> {
+    responses: &'a mpsc::Sender<Vec<ReadResponse>>,
+    transferred_at: &'a TransferTime,
+}
+
 /// Sends requests and forwards responses, until the request queue is closed and every entry has a response. After an
 /// error, `outstanding` holds the entries that have none.
 async fn serve(
@@ -72,7 +96,7 @@ async fn serve(
     stream: ReadStream,
     requests: &mut mpsc::Receiver<Vec<EntryId>>,
     outstanding: &mut VecDeque<EntryId>,
-    responses: &mpsc::Sender<Vec<ReadResponse>>,
+    Output { responses, transferred_at }: Output<'_>,
 ) -> Result<(), Refusal> {
     let deadline = stream.deadline;
     let opening = connections.open_reads(stream.bookie, stream.ledger.id.get());
@@ -86,7 +110,11 @@ async fn serve(
         let silence = until_stalled(move || {
             let timeout = deadline.saturating_add(connections.read_transit_time(stream.bookie));
             let timer = StallTimer::start(timeout, progressed_at);
-            connections.clock().expires_at(timer, connections.link_progressed_at(stream.bookie))
+            let link_progressed_at = connections.link_progressed_at(stream.bookie);
+            if link_progressed_at > Some(progressed_at) {
+                transferred_at.set(link_progressed_at);
+            }
+            connections.clock().expires_at(timer, link_progressed_at)
         });
         tokio::select! {
             entries = requests.recv(), if !is_queue_closed => {
@@ -115,6 +143,9 @@ async fn serve(
                 outcome?;
                 congestion.on_received(&wire.receiver);
                 progressed_at = Instant::now();
+                if !wire.receiver.is_between_frames() {
+                    transferred_at.set(Some(progressed_at));
+                }
             }
             () = silence, if !outstanding.is_empty() => return Err(no_response(deadline)),
         }

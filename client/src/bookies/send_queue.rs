@@ -88,6 +88,8 @@ struct Shared {
     last_add_confirmed: Option<EntryId>,
     /// When the link last made progress while the oldest unconfirmed entry waited for it.
     link_progressed_at: Option<Instant>,
+    /// Whether the entries are copies, which nobody confirms.
+    has_copies: bool,
     /// By place. It stays empty unless the writer [reports](SendQueue::acknowledge) acknowledgements.
     acknowledged: Vec<Option<EntryId>>,
 }
@@ -121,6 +123,7 @@ impl SendQueue {
             replica_count: 0,
             last_add_confirmed: None,
             link_progressed_at: None,
+            has_copies: false,
             acknowledged: Vec::new(),
         })))
     }
@@ -164,7 +167,8 @@ impl SendQueue {
 
     /// Adds an entry that was read from a bookie to a queue with a single place.
     pub fn push_copy(&self, entry: Entry) {
-        let Shared { copies, replicas, .. } = &mut *self.0.lock();
+        let Shared { copies, replicas, has_copies, .. } = &mut *self.0.lock();
+        *has_copies = true;
         if let Some(replica) = &mut replicas[0] {
             copies.push_entry(entry, |run| replica.runs.push_back(run));
             replica.ready.set();
@@ -194,7 +198,7 @@ impl SendQueue {
         }
     }
 
-    /// Returns when the link last made progress while the oldest unconfirmed entry waited for it.
+    /// Returns when the link last made progress while the oldest unconfirmed entry, or any copy, waited for it.
     pub(crate) fn link_progressed_at(&self) -> Option<Instant> {
         self.0.lock().link_progressed_at
     }
@@ -354,7 +358,7 @@ impl ReplicaQueue {
     /// Notes that an entry has not reached the bookie, and when the link last made progress.
     pub(super) fn on_link_wait(&self, entry: EntryId, progressed_at: Instant) {
         let mut shared = self.shared.lock();
-        if entry <= EntryId::after(shared.last_add_confirmed) {
+        if shared.has_copies || entry <= EntryId::after(shared.last_add_confirmed) {
             shared.link_progressed_at = shared.link_progressed_at.max(Some(progressed_at));
         }
     }

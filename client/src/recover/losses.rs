@@ -144,5 +144,9 @@ pub(super) async fn read(
             }
         }
     };
-    tokio::join!(read_stream::run(connections.clone(), stream, request_receiver, sender), visiting);
+    // Only a recovery's deadline depends on the time of a transfer.
+    let transferred_at = read_stream::TransferTime::default();
+    let reading =
+        read_stream::run(connections.clone(), stream, request_receiver, sender, transferred_at);
+    tokio::join!(reading, visiting);
 }

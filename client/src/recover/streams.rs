@@ -11,8 +11,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::QUEUE_MAX;
-use super::unanswered::Unanswered;
-use crate::bookies::read_stream::{self, ReadResponse, ReadStream};
+use crate::bookies::read_stream::{self, ReadResponse, ReadStream, TransferTime};
 use crate::bookies::{AddEvent, Bookies, SendQueue};
 
 /// A bookie's response, or the end of its stream.
@@ -43,7 +42,18 @@ pub(super) struct WriteTarget {
     pub(super) tenure: Tenure,
 }
 
-type ReadQueue = mpsc::Sender<Vec<EntryId>>;
+/// The read stream of a place.
+struct OpenReads {
+    requests: mpsc::Sender<Vec<EntryId>>,
+    opened_at: Instant,
+    transferred_at: TransferTime,
+}
+
+/// The add session of a target.
+struct OpenWrites {
+    queue: SendQueue,
+    opened_at: Instant,
+}
 
 /// The streams to the bookies. They end when this is dropped.
 pub(super) struct Streams {
@@ -51,10 +61,10 @@ pub(super) struct Streams {
     ledger: LedgerIdentity,
     events: mpsc::Sender<Event>,
     /// The requests to each place of a round.
-    reads: BTreeMap<(Round, usize), (ReadQueue, Unanswered)>,
+    reads: BTreeMap<(Round, usize), OpenReads>,
     /// The entries to request next. A bookie fences the ledger for each request, not for each entry.
     pub(super) to_read: BTreeMap<(Round, usize, BookieId), Vec<EntryId>>,
-    writes: BTreeMap<WriteTarget, (SendQueue, Unanswered)>,
+    writes: BTreeMap<WriteTarget, OpenWrites>,
     /// The highest entry that each place has acknowledged in this round, in any tenure.
     last_written: BTreeMap<usize, EntryId>,
     /// How often bookies were asked again.
@@ -124,9 +134,8 @@ impl Streams {
 
     /// Requests entries on the read stream of a place. Opens a new stream if there is none that accepts the request.
     fn read(&mut self, round: Round, place: usize, bookie: BookieId, mut entries: Vec<EntryId>) {
-        if let Some((requests, unanswered)) = self.reads.get_mut(&(round, place)) {
-            unanswered.insert(&entries);
-            match requests.try_send(entries) {
+        if let Some(reads) = self.reads.get(&(round, place)) {
+            match reads.requests.try_send(entries) {
                 Ok(()) => return,
                 // The stream has ended, or its queue is full. The error hands the entries back.
                 Err(error) => entries = error.into_inner(),
@@ -138,12 +147,20 @@ impl Streams {
         let stream = ReadStream { bookie, ledger: self.ledger, fence: true, deadline };
         let (sender, mut responses) = mpsc::channel(1);
         let (requests, request_receiver) = mpsc::channel(QUEUE_MAX);
-        let mut unanswered = Unanswered::new(deadline);
-        unanswered.insert(&entries);
         // The send cannot fail, because the queue is new.
         let _ = requests.try_send(entries);
-        self.reads.insert((round, place), (requests, unanswered));
-        self.spawn(read_stream::run(connections, stream, request_receiver, sender));
+        let transferred_at = TransferTime::default();
+        self.spawn(read_stream::run(
+            connections,
+            stream,
+            request_receiver,
+            sender,
+            transferred_at.clone(),
+        ));
+        self.reads.insert(
+            (round, place),
+            OpenReads { requests, opened_at: Instant::now(), transferred_at },
+        );
 
         // A second task forwards the responses as events, until the stream or the recovery ends.
         let events = self.events.clone();
@@ -160,7 +177,7 @@ impl Streams {
 
     /// Writes an entry back to a bookie. The first entry for a target opens its add session.
     pub(super) fn write(&mut self, target: WriteTarget, bookie: BookieId, entry: &Entry) {
-        let (queue, unanswered) = self.writes.entry(target).or_insert_with(|| {
+        let writes = self.writes.entry(target).or_insert_with(|| {
             let events = self.events.clone();
             let request = OpenSession::of_recovery(self.ledger);
             let queue = self.bookies.write_back(bookie, request, move |event| {
@@ -172,12 +189,11 @@ impl Streams {
                     AddEvent::Ended(refusal) => Event::NotWritten { target, refusal },
                 });
             });
-            (queue, Unanswered::new(self.bookies.connections().deadlines().add))
+            OpenWrites { queue, opened_at: Instant::now() }
         });
 
         // No error handling is needed: a session that has ended has already sent `NotWritten`.
-        queue.push_copy(entry.clone());
-        unanswered.insert(&[entry.id()]);
+        writes.queue.push_copy(entry.clone());
     }
 
     /// Notes that a place has acknowledged an entry. Returns whether that is its highest so far.
@@ -189,20 +205,13 @@ impl Streams {
         is_highest
     }
 
-    /// Notes which entries an event responds to.
+    /// Forgets the transfer that an event has ended.
     pub(super) fn on_event(&mut self, event: &Event) {
         match event {
-            Event::Fenced { .. } => {}
-            Event::Read { round, place, response } => {
-                let last_copied =
-                    response.copy.as_ref().ok().and_then(|copy| copy.ids().end.previous());
-                if let Some((_, unanswered)) = self.reads.get_mut(&(*round, *place)) {
-                    unanswered.remove(response.entry..=last_copied.unwrap_or(response.entry));
-                }
-            }
-            Event::Written { target, entries } => {
-                if let Some((_, unanswered)) = self.writes.get_mut(target) {
-                    unanswered.remove(entries.clone());
+            Event::Fenced { .. } | Event::Written { .. } => {}
+            Event::Read { round, place, .. } => {
+                if let Some(reads) = self.reads.get(&(*round, *place)) {
+                    reads.transferred_at.set(None);
                 }
             }
             Event::NotWritten { target, .. } => {
@@ -211,9 +220,15 @@ impl Streams {
         }
     }
 
-    /// Returns whether any stream [is transferring](Unanswered::is_transferring) entries.
-    pub(super) fn is_transferring(&self, deadline: Instant) -> bool {
-        self.reads.values().any(|(_, unanswered)| unanswered.is_transferring(deadline))
-            || self.writes.values().any(|(_, unanswered)| unanswered.is_transferring(deadline))
+    /// Returns when an entry last waited for a link that was moving, on any stream that was opened before a time.
+    pub(super) fn transferred_at(&self, opened_before: Instant) -> Option<Instant> {
+        let mut latest = None;
+        for reads in self.reads.values().filter(|reads| reads.opened_at < opened_before) {
+            latest = latest.max(reads.transferred_at.get());
+        }
+        for writes in self.writes.values().filter(|writes| writes.opened_at < opened_before) {
+            latest = latest.max(writes.queue.link_progressed_at());
+        }
+        latest
     }
 }
