@@ -68,19 +68,9 @@ impl Clock {
         timer.expires_at(link_progressed_at) + suspended_for
     }
 
-    /// Returns when a deadline that began at `since` ends, unless the process is suspended again.
-    pub(crate) fn end(&self, since: Instant, deadline: Duration) -> Instant {
-        self.expires_at(StallTimer::start(deadline, since), None)
-    }
-
     /// Returns whether a deadline that began at `since` has passed.
     pub(crate) fn has_passed(&self, since: Instant, deadline: Duration) -> bool {
-        self.end(since, deadline) <= Instant::now()
-    }
-
-    /// Waits until a deadline that began at `since` has passed.
-    pub(crate) async fn passed(&self, since: Instant, deadline: Duration) {
-        until_stalled(|| self.end(since, deadline)).await;
+        self.expires_at(StallTimer::start(deadline, since), None) <= Instant::now()
     }
 
     /// Waits for `work`, but no longer than a deadline that begins now. Returns none if that has
@@ -90,10 +80,11 @@ impl Clock {
         deadline: Duration,
         work: impl Future<Output = T>,
     ) -> Option<T> {
+        let timer = StallTimer::start(deadline, Instant::now());
         tokio::select! {
             biased;
             output = work => Some(output),
-            () = self.passed(Instant::now(), deadline) => None,
+            () = until_stalled(|| self.expires_at(timer, None)) => None,
         }
     }
 }

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use inkfast_protocol::{EntryId, Refusal};
+use inkfast_wire::StallTimer;
 use tokio::time::{Duration, Instant};
 
 use super::send_window::SendWindow;
@@ -116,7 +117,9 @@ impl Watchdog {
         sessions.prefer(&behind_for);
 
         if let Some(since) = window.awaited_since() {
-            verdict.is_stalled = self.has_expired(since.max(self.heard_at), now);
+            let mut timer = StallTimer::start(self.deadlines.add, since);
+            timer.on_progress(self.heard_at);
+            verdict.is_stalled = self.has_expired(timer, now);
         }
         window.forget_receipts(self.deadlines.add.clamp(RECEIPT_AGE_MIN, RECEIPT_AGE_MAX), now);
         verdict
@@ -158,8 +161,11 @@ impl Watchdog {
         now: Instant,
     ) -> Result<(), Refusal> {
         if let Some(sent_at) = session.unacknowledged.oldest() {
-            let since = self.after_lookup(session, window.deadline_start(sent_at));
-            if self.has_expired(since, now) {
+            let mut timer = StallTimer::start(self.deadlines.add, sent_at);
+            if let Some(received_at) = window.received_ahead_of(sent_at) {
+                timer.on_progress(received_at);
+            }
+            if self.has_expired(self.after_lookup(session, timer), now) {
                 return Err(late(self.deadlines.add));
             }
         }
@@ -167,8 +173,8 @@ impl Watchdog {
         // Receiving a large entry is progress, so only the entries after it count.
         let due = if session.large_entry == Some(missing) { missing.next() } else { missing };
         if let Some(since) = session.lag.behind_since(due) {
-            let since = self.after_lookup(session, since);
-            if self.has_expired(since, now) {
+            let timer = StallTimer::start(self.deadlines.add, since);
+            if self.has_expired(self.after_lookup(session, timer), now) {
                 let deadline = self.deadlines.add;
                 return Err(Refusal::Unknown(format!(
                     "more than {deadline:?} behind the other bookies"
@@ -178,22 +184,20 @@ impl Watchdog {
         Ok(())
     }
 
-    /// Returns when a deadline begins that would otherwise begin at `since`.
-    ///
-    /// A new session may wait while the bookie asks the metastore, which is not the bookie's fault. Its deadline then
-    /// counts from the bookie's last notice, but is extended by one metastore timeout at most.
-    fn after_lookup(&self, session: &ActiveSession, since: Instant) -> Instant {
-        match self.lookup_noticed_at {
-            Some(noticed_at) if session.is_new => {
-                noticed_at.clamp(since, since + self.deadlines.metastore)
-            }
-            _ => since,
+    /// Restarts the timer of a new session that waits while the bookie asks the metastore, which is not the bookie's
+    /// fault. The bookie's last notice counts as progress, but for one metastore timeout at most.
+    fn after_lookup(&self, session: &ActiveSession, mut timer: StallTimer) -> StallTimer {
+        if session.is_new
+            && let Some(noticed_at) = self.lookup_noticed_at
+        {
+            timer.on_progress(noticed_at.min(timer.running_since(None) + self.deadlines.metastore));
         }
+        timer
     }
 
-    /// Returns whether a deadline that began at `since` has passed. If it has not, the next check is due by its end.
-    fn has_expired(&mut self, since: Instant, now: Instant) -> bool {
-        let due_at = self.clock.end(since, self.deadlines.add);
+    /// Returns whether a timer has expired. If it has not, the next check is due by then.
+    fn has_expired(&mut self, timer: StallTimer, now: Instant) -> bool {
+        let due_at = self.clock.expires_at(timer, None);
         if due_at <= now {
             return true;
         }

@@ -152,15 +152,11 @@ impl SendWindow {
         self.receipts.back().is_some_and(|receipt| receipt.request.sent_at > sent_at)
     }
 
-    /// Returns when the bookie's time for an entry begins: when the entry was sent, or when the bookie last received
-    /// bytes that were ahead of it. Bytes behind the entry extend nothing, because a bookie whose disk hangs still
-    /// receives.
-    pub(super) fn deadline_start(&self, sent_at: Instant) -> Instant {
+    /// Returns when the bookie last received bytes that were ahead of an entry. Bytes behind the entry are no progress
+    /// for it, because a bookie whose disk hangs still receives.
+    pub(super) fn received_ahead_of(&self, sent_at: Instant) -> Option<Instant> {
         let ahead = self.receipts.partition_point(|receipt| receipt.request.sent_at <= sent_at);
-        match self.receipts.range(..ahead).next_back() {
-            Some(receipt) => receipt.arrived_at.max(sent_at),
-            None => sent_at,
-        }
+        self.receipts.range(..ahead).next_back().map(|receipt| receipt.arrived_at)
     }
 
     fn resize(&mut self, bytes: u64, now: Instant) {
@@ -196,13 +192,13 @@ mod tests {
         let ahead = window.on_send(TURN_BYTES_MAX, start).unwrap();
         let sent_at = start + SECOND;
         let behind = window.on_send(TURN_BYTES_MAX, start + 2 * SECOND).unwrap();
-        assert_eq!(window.deadline_start(sent_at), sent_at);
+        assert_eq!(window.received_ahead_of(sent_at), None);
 
         window.on_receipt(ahead, Duration::ZERO, start + 3 * SECOND);
         assert!(!window.has_arrived(sent_at));
         window.on_receipt(behind, Duration::ZERO, start + 4 * SECOND);
         assert!(window.has_arrived(sent_at));
-        assert_eq!(window.deadline_start(sent_at), start + 3 * SECOND);
+        assert_eq!(window.received_ahead_of(sent_at), Some(start + 3 * SECOND));
     }
 
     #[test]
