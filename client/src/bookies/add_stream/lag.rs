@@ -5,14 +5,14 @@ use tokio::time::Instant;
 
 /// How far the other bookies were at the times when an add session was found to be behind them.
 #[derive(Default)]
-pub(super) struct Lag(Vec<Sample>);
+pub(super) struct SessionLag(Vec<Sample>);
 
 struct Sample {
     others_have: EntryId,
     at: Instant,
 }
 
-impl Lag {
+impl SessionLag {
     /// Notes the first entry that the bookie lacks, and the last that the others have.
     pub(super) fn sample(&mut self, missing: EntryId, others_have: Option<EntryId>, now: Instant) {
         self.0.retain(|sample| sample.others_have >= missing);

@@ -19,7 +19,7 @@ use inkfast_wire::{FRAME_HEADER_BYTES, FrameBatch};
 use prost::Message;
 use tokio::time::{Duration, Instant};
 
-use super::lag::Lag;
+use super::lag::SessionLag;
 use super::unacknowledged::Unacknowledged;
 use super::{AddSession, OnAddEvent};
 use crate::bookies::backlog::Backlog;
@@ -76,7 +76,7 @@ pub(super) struct ActiveSession {
     owner: Footprint,
     pub(super) queue: ReplicaQueue,
     pub(super) unacknowledged: Unacknowledged,
-    pub(super) lag: Lag,
+    pub(super) lag: SessionLag,
     /// The last entry that was begun in parts.
     pub(super) large_entry: Option<EntryId>,
     /// Whether the bookie has acknowledged nothing yet.
@@ -120,7 +120,7 @@ impl Sessions {
             owner,
             queue,
             unacknowledged: Unacknowledged::default(),
-            lag: Lag::default(),
+            lag: SessionLag::default(),
             large_entry: None,
             is_new: true,
         };
