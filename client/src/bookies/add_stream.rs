@@ -3,7 +3,7 @@
 //! With a stream for each ledger, each entry would cost a packet and a wake-up of its own wherever
 //! many ledgers have few entries at a time. So each ledger has an *add session* on a shared stream.
 //!
-//! One task sends and receives. It sends no more than the [`send_window`] permits, and regularly checks the
+//! One task sends and receives. It sends no more than the [`send_window`] permits, and regularly [`check`]s the
 //! [`deadlines`] of the bookie.
 //!
 //! Locks are taken in this order: a writer, the streams of the client, the sessions of one stream,
@@ -35,12 +35,15 @@ use super::ready_list::ReadyList;
 use super::send_queue::{SendQueue, TurnLimits};
 use crate::metrics::BookieMetrics;
 
+use check::PeriodicCheck;
 use deadlines::{Watchdog, late};
 use send_window::{SendWindow, TURN_BYTES_MAX};
 use sessions::{ActiveSession, Bulk, Sessions};
 
+mod check;
 mod deadlines;
 mod lag;
+mod link_waits;
 mod send_window;
 mod sessions;
 mod unacknowledged;
@@ -390,14 +393,14 @@ impl Shared {
         connection: &Connection,
         receiver: &mut FrameReceiver,
     ) -> Result<(), Refusal> {
-        let mut watchdog = Watchdog::new(self.connections.clock(), self.connections.deadlines());
+        let mut check = PeriodicCheck::new(self.connections.clock(), self.connections.deadlines());
         let mut frames = VecDeque::new();
         loop {
             let frame = tokio::select! {
                 biased;
                 frame = receiver.next() => frame.map_err(unreachable)?,
-                () = sleep_until(watchdog.check_at) => {
-                    self.check_deadlines(&mut watchdog)?;
+                () = sleep_until(check.due_at) => {
+                    self.run_check(&mut check)?;
                     self.close_if_idle();
                     // The backlog also changes while the bookie does not respond.
                     self.publish_backlog(self.backlog.bytes());
@@ -408,7 +411,7 @@ impl Shared {
             frames.push_back(frame.ok_or_else(stream_closed)?);
 
             let now = Instant::now();
-            watchdog.heard_at = now;
+            check.watchdog.heard_at = now;
             while let Some(frame) = frames.pop_front() {
                 // Look a few frames ahead, so that their writers are in the CPU cache when the frames are handled.
                 while frames.len() < LOOKAHEAD
@@ -419,7 +422,7 @@ impl Shared {
                 }
                 match frame.kind {
                     kind::RECEIPT => self.on_receipt(&frame, connection.idle_round_trip(), now)?,
-                    _ => self.on_frame(&frame, &mut watchdog, now)?,
+                    _ => self.on_frame(&frame, &mut check.watchdog, now)?,
                 }
             }
             self.publish_backlog(self.backlog.bytes());
@@ -496,24 +499,28 @@ impl Shared {
         Ok(())
     }
 
-    /// Ends the sessions in which the bookie has failed. Returns an error if it has stopped reading the stream.
-    fn check_deadlines(&self, watchdog: &mut Watchdog) -> Result<(), Refusal> {
-        let verdict = {
-            let state = &mut *self.state.lock();
-            let verdict =
-                watchdog.check(&mut state.sessions, &mut state.window, &self.ready, state.used_at);
-            state.lag = verdict.lag;
-            verdict
+    /// Ends the sessions in which the bookie has failed, and helps those that wait for the link. Returns an error if the
+    /// bookie has stopped reading the stream.
+    fn run_check(&self, check: &mut PeriodicCheck) -> Result<(), Refusal> {
+        let (findings, lag) = {
+            let State { sessions, window, used_at, lag, .. } = &mut *self.state.lock();
+            let findings = check.run(sessions, window, &self.ready, *used_at);
+            let now = Instant::now();
+            link_waits::notify_writers(&findings.link_waits, sessions, window);
+            link_waits::order_turns(&findings.link_waits, sessions, window, now);
+            *lag = link_waits::lag(&findings.link_waits, sessions, window, now);
+            window.forget_receipts(check.receipt_age_max, now);
+            (findings, *lag)
         };
 
-        self.precedence.claim(verdict.lag, Instant::now());
-        for (session, refusal) in verdict.failed_sessions {
+        self.precedence.claim(lag, Instant::now());
+        for (session, refusal) in findings.failed_sessions {
             self.end_session(session, &refusal);
         }
-        if verdict.is_stalled {
-            return Err(late(self.deadline()));
+        match findings.stream_failure {
+            Some(refusal) => Err(refusal),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     fn close_if_idle(&self) {

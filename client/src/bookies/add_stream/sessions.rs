@@ -191,6 +191,10 @@ impl Sessions {
         self.active.get_mut(&number)
     }
 
+    pub(super) fn get(&self, number: u32) -> Option<&ActiveSession> {
+        self.active.get(&number)
+    }
+
     /// Returns the sessions that have unacknowledged entries, each with the time when the oldest was sent.
     pub(super) fn unacknowledged(&self) -> impl Iterator<Item = (u32, Instant)> {
         let sessions = self.active.iter();
