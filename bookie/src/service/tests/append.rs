@@ -251,7 +251,7 @@ async fn requests_without_entries_are_bounded() {
         adds.on_frame(session_frame(kind::SESSION, 0)).await.unwrap();
         let body = Bytes::copy_from_slice(&encode_number(confirmed));
         adds.on_frame(Frame { kind: kind::CONFIRMED, body }).await.unwrap();
-        assert!(adds.requests.values().map(Vec::len).sum::<usize>() <= FRAMES_MAX);
+        assert!(adds.requests().count() <= FRAMES_MAX);
     }
 }
 
@@ -270,8 +270,7 @@ async fn entries_that_arrive_together_belong_to_their_sessions() {
         let body = entry(ledger, 0, 10).encoded().clone();
         adds.on_frame(Frame { kind: kind::ENTRY, body }).await.unwrap();
     }
-    let requests = adds.requests.values().flatten();
-    assert!(requests.map(|request| request.session).eq([0, 1]));
+    assert!(adds.requests().map(|request| request.session).eq([0, 1]));
 }
 
 #[tokio::test]
