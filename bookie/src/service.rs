@@ -30,11 +30,11 @@ mod load;
 mod outbox;
 mod outcomes;
 mod probe;
+mod push;
 mod read;
 mod read_memory;
 mod replicas;
 mod restore;
-mod tail;
 pub(crate) mod writers;
 
 /// Serves the streams of one connection.
@@ -91,7 +91,7 @@ impl Service for BookieService {
                 kind::FENCE => {
                     respond(stream, kind::FENCE_STATUS, bookie.fence(&frame).await).await
                 }
-                kind::OPEN_TAIL => bookie.serve_tail(&frame, stream).await,
+                kind::OPEN_TAIL => bookie.serve_push(&frame, stream).await,
                 kind::CHECK_REPLICAS => {
                     respond(stream, kind::REPLICAS_PROGRESS, bookie.check_replicas(&frame).await)
                         .await

@@ -227,7 +227,7 @@ async fn entries_are_read_while_others_are_sent() {
         let served = tokio::spawn(async move {
             match first.kind {
                 kind::READ => serving.serve_reads(first, server).await,
-                _ => serving.serve_tail(&first, server).await,
+                _ => serving.serve_push(&first, server).await,
             }
         });
         // With the clock paused, this returns when no task can make progress.
@@ -268,7 +268,7 @@ async fn stream_ends_if_its_client_does_not_read() {
             match first.kind {
                 kind::OPEN_SESSION => bookie.serve_adds(first, server).await,
                 kind::READ => bookie.serve_reads(first, server).await,
-                _ => bookie.serve_tail(&first, server).await,
+                _ => bookie.serve_push(&first, server).await,
             }
         };
         let served = timeout(2 * SEND_TIMEOUT, serving).await.expect("the stream ends in time");

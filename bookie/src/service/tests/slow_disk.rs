@@ -36,7 +36,7 @@ async fn push() -> (MemoryDisk, Pair, Stream, JoinHandle<Served>) {
     let first = Frame::message(kind::OPEN_TAIL, &open);
     let (pair, client, server) = Pair::streams(&first).await;
     let bookie = BookieService::new(directories, LedgerAccess::default());
-    (disk, pair, client, tokio::spawn(async move { bookie.serve_tail(&first, server).await }))
+    (disk, pair, client, tokio::spawn(async move { bookie.serve_push(&first, server).await }))
 }
 
 #[tokio::test]
