@@ -4,6 +4,7 @@
 mod addresses;
 mod busy_metastore;
 mod clocks;
+mod commits;
 mod contracts;
 mod control_plane;
 mod copied_disks;

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use futures::stream::{StreamExt, TryStreamExt};
 use inkfast_metastore::{KeyValue, Transaction, Version};
-use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::VersionedLog;
+use inkfast_protocol::{LedgerId, Versioned};
 use uuid::Uuid;
 
 use crate::proto::CursorOwner;
-use crate::store::{at, provided, unchanged};
+use crate::store::{at, provided, store_version, unchanged};
 use crate::value::{Value, encode_number};
 use crate::{Catalog, CatalogError, Key, Kind};
 
@@ -100,6 +100,21 @@ impl Catalog {
             None => transaction.delete(key),
         };
         self.commit(transaction).await
+    }
+
+    /// Moves a cursor that has this version, if its log has not changed since it was read. So the caller need not read
+    /// the log again to know that it still exists.
+    pub async fn move_cursor_of_unchanged_log(
+        &self,
+        (log_name, log): (&str, &Versioned<LedgerId>),
+        name: &str,
+        version: Version,
+        position: u64,
+    ) -> Result<Version, CatalogError> {
+        let key = Key::Cursor(log.value, name.to_owned());
+        let log_is_unchanged = at(Key::Log(log_name.to_owned()), Some(store_version(log.version)));
+        let transaction = provided([at(key.clone(), Some(version)), log_is_unchanged]);
+        self.commit(transaction.put(key, encode_number(position))).await
     }
 
     /// Moves the cursors of a log's archives back to `position_max`. An earlier cursor keeps its position, but gets a

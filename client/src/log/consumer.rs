@@ -94,7 +94,7 @@ impl Consumer {
 
         // The handle no longer needs the log's id. Each commit is conditional on the cursor's version, so it cannot
         // change a cursor of a later log with the same name.
-        let cursor = log.cursor(name);
+        let cursor = cursor.of_any_log();
         Ok(Self {
             log,
             id: known.value.id,

@@ -1,9 +1,12 @@
 //! Cursors: the stored positions of a log's consumers.
 
+use std::sync::Arc;
+
 use inkfast_catalog::CatalogError;
 use inkfast_metastore::Version;
-use inkfast_protocol::LedgerId;
 use inkfast_protocol::log::VersionedLog;
+use inkfast_protocol::{LedgerId, Versioned};
+use inkfast_wire::sync::Mutex;
 
 use super::Log;
 use crate::Error;
@@ -48,6 +51,15 @@ pub struct Cursor {
     name: String,
     /// The id of the only log that this handle uses; none for whichever log has the name.
     id: Option<LedgerId>,
+    /// The log as this handle or a clone has last read it.
+    known_log: Arc<Mutex<Option<KnownLog>>>,
+}
+
+/// What a move of the cursor needs of its log's metadata.
+#[derive(Clone, Debug)]
+struct KnownLog {
+    id: Versioned<LedgerId>,
+    last_segment_start: u64,
 }
 
 /// The version of a cursor, for compare-and-set with [`Cursor::set`]. It converts to and from a number.
@@ -73,12 +85,17 @@ impl From<CursorVersion> for u64 {
 
 impl Cursor {
     pub(super) fn new(log: Log, name: &str) -> Self {
-        Self { log, name: name.to_owned(), id: None }
+        Self { log, name: name.to_owned(), id: None, known_log: Arc::default() }
     }
 
     /// Returns a handle whose calls fail with [`Error::LogDeleted`] once another log has the name.
     pub(super) fn of_log(self, id: LedgerId) -> Self {
         Self { id: Some(id), ..self }
+    }
+
+    /// Undoes [`of_log`](Self::of_log).
+    pub(super) fn of_any_log(self) -> Self {
+        Self { id: None, ..self }
     }
 
     /// Returns the position, and the version to pass to [`set`](Self::set). A cursor that was never set is at
@@ -99,8 +116,13 @@ impl Cursor {
     ///
     /// The name of a new cursor must not be empty, or contain control characters.
     pub async fn set(&self, position: u64, version: CursorVersion) -> Result<CursorVersion, Error> {
-        let moved =
-            self.log.client.runtime().run(self.change(Some(position), Some(version))).await?;
+        let change = async {
+            match self.move_in_known_log(position, version).await? {
+                Some(moved) => Ok(moved),
+                None => self.change(Some(position), Some(version)).await,
+            }
+        };
+        let moved = self.log.client.runtime().run(change).await?;
         Ok(CursorVersion(Some(moved)))
     }
 
@@ -118,9 +140,40 @@ impl Cursor {
                 format!("the cursor's name is too long: {bytes} bytes, limit {NAME_BYTES_MAX}");
             return Err(Error::Invalid(why));
         }
-        match self.id {
-            Some(id) => self.log.metadata_of(id).await,
-            None => self.log.metadata().await,
+        let log = match self.id {
+            Some(id) => self.log.metadata_of(id).await?,
+            None => self.log.metadata().await?,
+        };
+        *self.known_log.lock() = Some(KnownLog {
+            id: Versioned { version: log.version, value: log.value.id },
+            last_segment_start: log.value.last().first,
+        });
+        Ok(log)
+    }
+
+    /// Moves an existing cursor with a single request, if its log is as it was last read. Returns `None` if the cursor
+    /// has certainly not moved. The log's current metadata then decides.
+    async fn move_in_known_log(
+        &self,
+        position: u64,
+        expected: CursorVersion,
+    ) -> Result<Option<Version>, Error> {
+        let known_log = self.known_log.lock().clone();
+        let (Some(log), CursorVersion(Some(version))) = (known_log, expected) else {
+            return Ok(None);
+        };
+        let is_new = false;
+        if self.check(position, is_new, log.last_segment_start).is_err() {
+            return Ok(None);
+        }
+
+        let catalog = self.log.client.catalog();
+        let log = (self.log.name(), &log.id);
+        match catalog.move_cursor_of_unchanged_log(log, &self.name, version, position).await {
+            Ok(moved) => Ok(Some(moved)),
+            // The cursor of a deleted log has no owner, so a denial may only mean that the log is gone.
+            Err(CatalogError::Conflict { .. } | CatalogError::PermissionDenied(_)) => Ok(None),
+            Err(error) => Err(error.into()),
         }
     }
 
