@@ -22,6 +22,7 @@ use hyper_util::rt::TokioExecutor;
 use inkfast_text::file::read_bytes;
 use inkfast_wire::normalise_pem;
 use inkfast_wire::sync::Mutex;
+use inkfast_wire::{StallTimer, unless_stalled};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
@@ -29,7 +30,7 @@ use object_store::{ClientConfigKey, ClientOptions};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use super::rejection::Rejection;
 use crate::object::OBJECT_BYTES_MAX;
@@ -132,16 +133,10 @@ impl HttpService for Service {
         let upload = Upload { rest: request_body, moved_at: Arc::clone(&moved_at) };
         // The empty body is a placeholder, which `map` replaces.
         let request = HttpRequest::from_parts(head, Bytes::new().into()).map(|_| upload);
-        let mut response = pin!(self.0.request(request));
-        let (mut head, body) = loop {
-            let deadline = *moved_at.lock() + stall_timeout;
-            match timeout_at(deadline, &mut response).await {
-                Ok(response) => break response.map_err(failure)?.into_parts(),
-                // The upload has made progress meanwhile, which extends the deadline.
-                Err(_) if *moved_at.lock() + stall_timeout > deadline => {}
-                Err(_) => return Err(stalled(stall_timeout)),
-            }
-        };
+        let expires_at = || StallTimer::start(stall_timeout, *moved_at.lock()).expires_at(None);
+        let response = unless_stalled(pin!(self.0.request(request)), expires_at).await;
+        let response = response.ok_or_else(|| stalled(stall_timeout))?;
+        let (mut head, body) = response.map_err(failure)?.into_parts();
         let body = download(body).await?;
 
         // Check that a listing is one: `object_store` would parse any other XML or HTML page as an empty listing.
