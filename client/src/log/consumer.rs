@@ -92,8 +92,8 @@ impl Consumer {
             }
         };
 
-        // The handle no longer needs the log's id. Each commit is conditional on the cursor's version, so it cannot
-        // change a cursor of a later log with the same name.
+        // A commit to a later log with the same name is to fail with `CursorMoved`, and not with `LogDeleted`. It is
+        // conditional on the version of this log's cursor.
         let cursor = cursor.of_any_log();
         Ok(Self {
             log,
@@ -173,7 +173,12 @@ impl Consumer {
                     }
 
                     // If an earlier commit of this consumer has moved the cursor after all, continue from there.
-                    let (stored_position, version) = self.cursor.get().await?;
+                    let own_cursor = self.cursor.clone().of_log(self.id);
+                    let (stored_position, version) = match own_cursor.get().await {
+                        // The cursor of a later log with the same name may be at such a position by chance.
+                        Err(Error::LogDeleted(_)) => return Err(moved),
+                        stored => stored?,
+                    };
                     if version == CursorVersion::UNSET {
                         // The cursor was deleted.
                         return Err(moved);

@@ -70,10 +70,11 @@ fn a_commit_fails_for_a_deleted_or_replaced_log() {
             let outcome = consumer.commit_at(2).await;
             assert!(matches!(outcome, Err(Error::LogNotFound(_))), "{outcome:?}");
 
-            let _successor = open_consumer(&client).await;
+            // The new log's cursor gets the position of the commits that have failed. That does not make it theirs.
+            open_consumer(&client).await.commit_at(2).await.unwrap();
             let outcome = consumer.commit_at(3).await;
             assert!(matches!(outcome, Err(Error::CursorMoved(_))), "{outcome:?}");
-            assert_eq!(log.cursors().await.unwrap()["billing"], 0);
+            assert_eq!(log.cursors().await.unwrap()["billing"], 2);
         }));
     });
 }
