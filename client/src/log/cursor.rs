@@ -171,8 +171,7 @@ impl Cursor {
         let log = (self.log.name(), &log.id);
         match catalog.move_cursor_of_unchanged_log(log, &self.name, version, position).await {
             Ok(moved) => Ok(Some(moved)),
-            // The cursor of a deleted log has no owner, so a denial may only mean that the log is gone.
-            Err(CatalogError::Conflict { .. } | CatalogError::PermissionDenied(_)) => Ok(None),
+            Err(CatalogError::Conflict { .. }) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
