@@ -27,6 +27,8 @@ const IMMEDIATE_ATTEMPTS_MAX: u32 = 3;
 /// The first deadline of a request that any member can answer. It doubles after each round through
 /// all members.
 const ANY_MEMBER_DEADLINE: Duration = Duration::from_secs(1);
+/// The most time that the transfers of all attempts add to the timeout of a read.
+const READ_TRANSFERS_MAX: Duration = Duration::from_secs(600);
 
 /// A stream after its first answer, on which more answers follow.
 pub(super) struct OpenedStream {
@@ -263,8 +265,11 @@ impl PendingRequest {
         };
         // However slow the link is, a write must end while the metastore remembers its id. Only writes that are safe to
         // repeat have a longer timeout.
-        let total_time_max =
-            if self.changes { time_left.max(WRITE_TIMEOUT_MAX) } else { Duration::MAX };
+        let total_time_max = if self.changes {
+            time_left.max(WRITE_TIMEOUT_MAX)
+        } else {
+            time_left.saturating_add(READ_TRANSFERS_MAX)
+        };
         let outcome = {
             let attempts = pin!(self.retry(leader, &on_transfer));
             let expires_at = || timer.lock().expires_at(None);
