@@ -236,8 +236,8 @@ class ServerOperator(Operator):
         await self._require_found_by_writers(bookies)
 
     async def _swap(self, daemons: list[Daemon]) -> None:
-        first, second = daemons
-        addresses = [(second.host, second.port), (first.host, first.port)]
+        """Each daemon gets the address of the next one, and the last daemon that of the first."""
+        addresses = [(daemon.host, daemon.port) for daemon in (*daemons[1:], daemons[0])]
         await self._move(daemons, addresses, self.random.choice([signal.SIGTERM, signal.SIGKILL]))
 
     async def _move(self, daemons: list[Daemon], addresses: list[tuple[str, int]], number: signal.Signals) -> None:
