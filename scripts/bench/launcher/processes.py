@@ -112,8 +112,12 @@ class Process:
 
     async def finish(self, stdin: bytes = b"", seconds: float = DEADLINE) -> bytes:
         """Sends all input, and requires a successful exit. Returns the output, if that is a pipe."""
-        exchange = asyncio.gather(self._send_all(stdin), self._receive_all(), self.child.wait())
-        _, output, _ = await within(f"the exit of {self.name}", exchange, seconds)
+
+        async def exchange() -> bytes:
+            _, output, _ = await asyncio.gather(self._send_all(stdin), self._receive_all(), self.child.wait())
+            return output
+
+        output = await within(f"the exit of {self.name}", exchange(), seconds)
         require(self.child.returncode == 0, f"{self.describe_exit()} {output[-1500:].decode(errors='replace')}")
         return output
 
