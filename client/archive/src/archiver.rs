@@ -18,9 +18,10 @@ use inkfast::{Client, Error, LedgerId, Role};
 use inkfast_catalog::history::ROLLED_BACK;
 use inkfast_metastore::Version;
 use inkfast_protocol::log::check_name;
+use inkfast_wire::RateLimiter;
 use inkfast_wire::sync::Mutex;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::Archive;
@@ -37,19 +38,14 @@ const CHECKS_MAX: usize = 32;
 const COPIES_MAX: usize = 4;
 /// How long a log may hold its slot while no record arrives.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How far the copies may be ahead of the rate limit, or make up for a pause.
-const BURST: Duration = Duration::from_millis(20);
-const CATCH_UP: Duration = Duration::from_millis(200);
 
 /// Copies logs to an archive.
 pub struct Archiver {
     client: Client,
     archive: Archive,
     patterns: Vec<Pattern>,
-    /// The limit in bytes per second, or 0.
-    rate: u64,
-    /// The time at which the rate limit will have allowed all bytes that were read so far.
-    paid_at: Mutex<Instant>,
+    /// The limit of the bytes that all copies read, if there is one.
+    rate_limiter: Option<RateLimiter>,
     copies: Semaphore,
     /// What this process has last done to each log, by its name.
     written: Mutex<BTreeMap<String, Written>>,
@@ -135,8 +131,7 @@ impl Archiver {
             client,
             archive,
             patterns,
-            rate,
-            paid_at: Mutex::new(Instant::now()),
+            rate_limiter: if rate == 0 { None } else { Some(RateLimiter::new(rate)) },
             copies: Semaphore::new(COPIES_MAX),
             written: Mutex::default(),
             noted: Mutex::default(),
@@ -239,31 +234,6 @@ impl Archiver {
         }
         pass.unconfirmed = mem::take(&mut unconfirmed.lock());
         Ok(pass)
-    }
-
-    /// Waits until these bytes are within the rate limit.
-    ///
-    /// At 1000 bytes per second, 500 bytes cost half a second. Each call adds its cost to `paid_at`, the time at which
-    /// the limit allows all bytes so far.
-    async fn pace(&self, bytes: usize) {
-        if self.rate == 0 {
-            return;
-        }
-
-        let now = Instant::now();
-        let cost = Duration::from_secs_f64(bytes as f64 / self.rate as f64);
-        let allowed_at = {
-            let mut paid_at = self.paid_at.lock();
-            // A pause earns credit for at most `CATCH_UP`.
-            let earliest = now.checked_sub(CATCH_UP).unwrap_or(now);
-            *paid_at = earliest.max(*paid_at) + cost;
-            *paid_at
-        };
-
-        // A lead of up to `BURST` is tolerated, so that not every small record causes a sleep.
-        if allowed_at > now + BURST {
-            sleep_until(allowed_at).await;
-        }
     }
 }
 

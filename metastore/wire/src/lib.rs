@@ -178,6 +178,7 @@ mod pem_text;
 #[expect(unreachable_pub, reason = "it is generated")]
 mod proto;
 mod quic_config;
+mod rate_limiter;
 mod receive_buffer;
 mod refusals;
 mod remote;
@@ -213,6 +214,7 @@ pub use minimum_rate::MinimumRate;
 pub use names::{IdentityError, PeerName, Role, check_label, check_no_key};
 pub use net::{Net, SocketFactory, socket_buffer_bytes};
 pub use pem_text::normalise_pem;
+pub use rate_limiter::RateLimiter;
 pub use remote::{Remote, Target};
 pub use send_turns::SendTurns;
 pub use serve::{Service, serve, serve_with};

@@ -392,7 +392,9 @@ impl LogCopy<'_> {
             match records.next().await {
                 Some(Ok(record)) => {
                     object.push(&record);
-                    self.archiver.pace(record.bytes.len()).await;
+                    if let Some(rate_limiter) = &self.archiver.rate_limiter {
+                        rate_limiter.acquire(record.bytes.len() as u64).await;
+                    }
                 }
                 Some(Err(error)) => break StreamState::Failed(error),
                 None => break StreamState::Ended,
