@@ -12,8 +12,9 @@ use std::ops::Range;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use inkfast_protocol::{EntryId, LedgerId, Refusal};
+use inkfast_wire::RateLimiter;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::corruption::{CorruptEntries, CorruptRanges};
 use crate::index::{EntryLocation, Index, JournalFileInfo};
@@ -138,7 +139,7 @@ pub(super) fn scan(
 
 pub(crate) struct Scrub {
     store: Store,
-    bytes_per_second: NonZeroU64,
+    rate_limiter: RateLimiter,
     began: Instant,
     /// The same moment, in Unix milliseconds.
     began_ms: u64,
@@ -155,7 +156,7 @@ impl Scrub {
     pub(crate) fn new(store: Store, bytes_per_second: NonZeroU64, now_ms: u64) -> Self {
         Self {
             store,
-            bytes_per_second,
+            rate_limiter: RateLimiter::new(bytes_per_second.get()),
             began: Instant::now(),
             began_ms: now_ms,
             checkpoint_at: Instant::now(),
@@ -255,7 +256,6 @@ impl Scrub {
             }
 
             // `corruption` moves to the executor for each step, and comes back with the result.
-            let began = Instant::now();
             let reader = self.store.reader.clone();
             let admission = reader.throttle().admit(ReadKind::Scan, STEP_BYTES).await;
             let step_bytes = admission.bytes();
@@ -271,11 +271,8 @@ impl Scrub {
             // A file that cannot be opened now is not corrupt.
             next_offset = scanned.map_err(|error| Refusal::Unknown(error.to_string()))?;
 
-            // We wait for the rest of the time that these bytes take at the scrub's rate.
             let scanned_bytes = u64::from(next_offset.unwrap_or(end) - offset);
-            let step_time =
-                Duration::from_micros(scanned_bytes * 1_000_000 / self.bytes_per_second);
-            sleep_until(began + step_time).await;
+            self.rate_limiter.acquire(scanned_bytes).await;
         }
         Ok(Some(corruption))
     }

@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::time::Duration;
 
 use bytes::BytesMut;
 use inkfast_protocol::gate::Record;
 use inkfast_protocol::{EntryId, LedgerId, Refusal, Run};
+use inkfast_wire::RateLimiter;
 use smallvec::SmallVec;
-use tokio::time::{Instant, sleep_until};
 
 use crate::index::{Index, IndexError, JournalFileInfo};
 use crate::journal::{self, JournalFileNumber, ReadError, RecordLocation, ScanItem};
@@ -37,6 +36,7 @@ pub(super) async fn run(
     // The offset is `None` at the end of the journal file. We alternate between scanning and copying, to bound the
     // memory.
     let mut next_offset = Some(0);
+    let rate_limiter = RateLimiter::new(COPIED_PER_SECOND);
     while next_offset.is_some() {
         let mut live = LiveRecords::default();
         while let Some(offset) = next_offset
@@ -50,7 +50,7 @@ pub(super) async fn run(
         live.entries.sort_unstable();
         let mut rest = &live.entries[..];
         while !rest.is_empty() {
-            rest = copy_some(store, rest).await?;
+            rest = copy_some(store, rest, &rate_limiter).await?;
         }
 
         // A ledger's state consists of its writer, its fence and its tombstone.
@@ -124,8 +124,8 @@ async fn scan_part(
 async fn copy_some<'a>(
     store: &Store,
     records: &'a [LiveEntries],
+    rate_limiter: &RateLimiter,
 ) -> Result<&'a [LiveEntries], Refusal> {
-    let began = Instant::now();
     // Like any source of writes, compaction queues at most its share.
     let bytes_max = COPY_BYTES.min(store.share_bytes() as u64);
     let mut count = 0;
@@ -155,8 +155,7 @@ async fn copy_some<'a>(
     }
 
     store.copy_entries(copies.into_iter().collect()).await?;
-    // We wait for the rest of the time that these bytes take at the limited rate.
-    sleep_until(began + Duration::from_micros(bytes * 1_000_000 / COPIED_PER_SECOND)).await;
+    rate_limiter.acquire(bytes).await;
     Ok(rest)
 }
 
