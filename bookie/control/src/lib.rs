@@ -35,6 +35,8 @@
 //!
 //! The first three only write intents, through a [`planner`]. No entry passes through them.
 //!
+//! The [`pacer`] has the rates of all background scans, also those of a bookie and of the console.
+//!
 //! # Moves
 //! Repairs, drains, placement and rebalancing all move a replica from a *source* to a *target* bookie:
 //! 1. *Plan.* A planner writes an intent, by a compare-and-set. It copies nothing, so it may be paused, duplicated or
@@ -68,6 +70,7 @@ pub mod health;
 pub mod listing;
 pub mod logs;
 mod open_ledgers;
+pub mod pacer;
 pub mod permissions;
 pub mod placement;
 pub mod planner;

@@ -23,15 +23,12 @@ use inkfast_protocol::{BookieId, LedgerId, LedgerMetadata};
 use inkfast_wire::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::pacer;
 use crate::planner::Planner;
 use crate::planner::plans::{self, Targets};
 use crate::repair::{INTERVAL, LEDGERS_MAX};
 use crate::topology::{Misplacement, Topology};
 
-/// The shortest time between two scans, unless the sites change or logs have rolled.
-const SCAN_INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// What each ledger adds to the time between two scans. This bounds the metastore's load.
-const SCAN_INTERVAL_PER_LEDGER: Duration = Duration::from_millis(2);
 /// The backoff between requests to roll one log. Its writer may be unable to reach the better bookies.
 const ROLL_BACKOFF: Backoff = Backoff::from_millis(20_000, 3_600_000);
 /// How long a writer gets to roll its log. It is shorter than the time after which a bookie would fence the writer.
@@ -48,7 +45,7 @@ struct Corrections {
 /// The corrections that a scan has found necessary.
 #[derive(Debug, Default)]
 pub(crate) struct Due {
-    ledger_count: u32,
+    ledger_count: usize,
     pub(crate) moves: Vec<LedgerId>,
     /// The last segment of each log that should roll.
     pub(crate) rolls: BTreeMap<String, (LedgerId, Misplacement)>,
@@ -77,11 +74,10 @@ pub async fn run(planner: Planner, bookie: BookieId) {
         let has_new_site = sites.iter().any(|site| !previous_sites.contains(site));
         let is_scan_due = || !sites.is_empty() && Instant::now() >= next_scan_at;
         if has_new_site || is_scan_due() {
-            let delay = corrections.round(&topology).await.unwrap_or_else(|error| {
+            next_scan_at = corrections.round(&topology).await.unwrap_or_else(|error| {
                 tracing::debug!(%error, "cannot determine the misplaced ledgers, retrying");
-                SCAN_INTERVAL_MIN
+                pacer::PLACEMENT.due_at(Instant::now(), 0)
             });
-            next_scan_at = Instant::now() + delay;
         }
     }
 }
@@ -99,7 +95,7 @@ fn is_scanner(roster: &Roster, bookie: BookieId) -> bool {
 impl Due {
     /// Decides what a ledger needs.
     pub(crate) fn observe(&mut self, topology: &Topology, ledger: &LedgerMetadata) {
-        self.ledger_count = self.ledger_count.saturating_add(1);
+        self.ledger_count += 1;
         let Some(misplacement) = topology.misplacement(ledger) else { return };
 
         // A fragment is fixed once it cannot grow any more.
@@ -122,8 +118,8 @@ impl Due {
 
 impl Corrections {
     /// Scans all ledgers, rolls the misplaced logs, and plans the moves of the misplaced ledgers.
-    /// Returns the time until the next round.
-    async fn round(&mut self, topology: &Topology) -> Result<Duration, Error> {
+    /// Returns when the next round is due.
+    async fn round(&mut self, topology: &Topology) -> Result<Instant, Error> {
         let mut due = Due::default();
         let mut observe = |versioned: VersionedLedger| due.observe(topology, &versioned.value);
         self.planner.client.catalog().for_each_ledger(&mut observe).await?;
@@ -147,9 +143,9 @@ impl Corrections {
 
         // The segments that have just ended can move now, so we scan again at once.
         if rolled > 0 {
-            return Ok(Duration::ZERO);
+            return Ok(Instant::now());
         }
-        Ok(SCAN_INTERVAL_MIN.max(SCAN_INTERVAL_PER_LEDGER * ledger_count))
+        Ok(pacer::PLACEMENT.due_at(Instant::now(), ledger_count))
     }
 
     /// Writes the intent of a ledger, unless it has one. Returns whether it has written one.

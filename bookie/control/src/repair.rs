@@ -27,6 +27,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::logs::Logs;
+use crate::pacer;
 use crate::planner::Planner;
 use crate::planner::plans::{self, Targets};
 use crate::topology::Topology;
@@ -44,9 +45,6 @@ mod ranking;
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 /// How many ledgers are planned at once.
 pub(crate) const LEDGERS_MAX: usize = 64;
-/// What each key that a round would read again adds to the time before the next one, for each running bookie. So all
-/// bookies together reread at most 20,000 keys per second, as long as no bookie changes its role.
-const PAUSE_PER_KEY: Duration = Duration::from_micros(50);
 /// About how many keys are read to rank and to plan one ledger.
 const KEYS_PER_PLAN: usize = 4;
 
@@ -147,8 +145,8 @@ impl Repairs {
                     backoff.reset();
                 }
                 let cluster_keys = key_count.saturating_mul(roles.running.len());
-                let pause = PAUSE_PER_KEY * u32::try_from(cluster_keys).unwrap_or(u32::MAX);
-                next_at = Instant::now() + backoff.next_delay().max(pause);
+                let now = Instant::now();
+                next_at = pacer::REPAIR.due_at(now, cluster_keys).max(now + backoff.next_delay());
                 before = roles;
                 due_before = due_count;
                 Ok::<_, Error>(())

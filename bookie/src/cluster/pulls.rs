@@ -15,6 +15,7 @@ use inkfast::Error;
 use inkfast_catalog::Catalog;
 use inkfast_catalog::moves::{Intent, Intents, Move, Outcome};
 use inkfast_catalog::roster::Roster;
+use inkfast_control::pacer;
 use inkfast_control::planner::Planner;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::{BookieId, LedgerId, MetadataVersion, Versioned};
@@ -32,8 +33,6 @@ const LEDGERS_MAX: usize = 64;
 /// A pull begins only while the running pulls of at least its urgency have fewer bytes than this. So large ledgers are
 /// pulled one after the other.
 const BYTES_MAX: u64 = 16 << 20;
-/// What each intent adds to the time between two looks at all of them.
-const PAUSE_PER_INTENT: Duration = Duration::from_micros(20);
 /// The time before a pull is repeated, because the metadata has changed.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(50);
 /// From this many conflicts of one ledger on, each doubling of their number is logged.
@@ -96,9 +95,9 @@ pub(crate) async fn run(
     let abandoned = &abandoned;
     let mut tasks = FuturesUnordered::new();
     let mut latest_roster: Option<Arc<Roster>> = None;
-    // When the intents are examined next, if anything has changed since the last time.
-    let mut examine_at = None;
-    let mut pause = Duration::ZERO;
+    // The intents are examined at this time, or later once anything has changed.
+    let mut examine_at = Instant::now();
+    let mut has_changed = false;
     loop {
         while let Some(pull) = pulls.next() {
             // The intent may have been removed since the pull was queued.
@@ -140,7 +139,7 @@ pub(crate) async fn run(
             }
             Ok(()) = intents.changed() => {}
             changed = roster.next() => latest_roster = Some(changed),
-            () = sleep_until(examine_at.unwrap_or_else(Instant::now)), if examine_at.is_some() => {
+            () = sleep_until(examine_at), if has_changed => {
                 let intents = intents.borrow_and_update();
                 // A process can store and publish entries only while it is registered.
                 if let Some(roster) = &latest_roster
@@ -153,15 +152,12 @@ pub(crate) async fn run(
                     let share = share(&intents, pulls.bookie, running);
                     replicas.fetcher.set_rate(roster.repair.rate().saturating_mul(share));
                 }
-                // Each examination goes through all intents, so the more there are, the less often we do it.
-                pause = PAUSE_PER_INTENT * u32::try_from(intents.all.len()).unwrap_or(u32::MAX);
-                examine_at = None;
+                examine_at = pacer::PULLS.due_at(Instant::now(), intents.all.len());
+                has_changed = false;
                 continue;
             }
         }
-        if examine_at.is_none() {
-            examine_at = Some(Instant::now() + pause);
-        }
+        has_changed = true;
     }
 }
 

@@ -22,6 +22,7 @@ use inkfast_catalog::history::HistoryPoint;
 use inkfast_catalog::incomplete::ReplicaUpdate;
 use inkfast_catalog::subscription::{Subscription, Update};
 use inkfast_control::audit::confirmed_ends;
+use inkfast_control::pacer;
 use inkfast_protocol::{EntryId, LedgerId, LedgerMetadata, LedgerState};
 use inkfast_wire::Backoff;
 use tokio::sync::{Notify, mpsc, watch};
@@ -32,12 +33,8 @@ use super::refill_order::by_urgency;
 use super::replica_listing::{self, Listed};
 use crate::store::Store;
 
-/// The shortest time between two rounds of checks. Changes of that time are handled together.
-const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// After a slow round, the pause is this many times as long, up to a maximum. So the checks yield to takeovers on a busy
-/// cluster, and more of them share a request.
-const PAUSE_FACTOR: u32 = 9;
-const PAUSE_MAX: Duration = Duration::from_secs(3);
+/// How often the bookie takes in the changes of its ledgers, between two rounds of checks.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the bookie looks for writers that have connected or left.
 const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// How long a ledger is without its writer before it is checked. A takeover usually closes it before.
@@ -130,13 +127,12 @@ impl Checks {
         loop {
             let begun_at = Instant::now();
             self.round().await;
-            // A slow round earns a longer pause, so that the checks yield to other work on a busy cluster.
-            let pause = (begun_at.elapsed() * PAUSE_FACTOR).clamp(ROUND_INTERVAL_MIN, PAUSE_MAX);
-            let resume_at = Instant::now() + pause;
+            let round_ms = pacer::milliseconds(begun_at.elapsed());
+            let resume_at = pacer::REPLICA_CHECKS.due_at(Instant::now(), round_ms);
             // Each request of a watch returns a limited number of changes. With one request per pause, the checks would
             // fall further and further behind a busy metastore.
             while Instant::now() < resume_at {
-                sleep(ROUND_INTERVAL_MIN).await;
+                sleep(UPDATE_INTERVAL).await;
                 // We wait for one update, and then take all others that are ready.
                 let mut wait = ROUND_INTERVAL_MAX;
                 while timeout(wait, self.take_input(&mut updates)).await.is_ok() {

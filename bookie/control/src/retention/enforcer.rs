@@ -21,15 +21,11 @@ use tokio::time::{Instant, timeout_at};
 
 use super::visit::{Cleanup, Findings, SizeState, Visit};
 use crate::clocks;
+use crate::pacer;
 use crate::roster::RosterWatch;
 
 /// How long changes are collected before their logs are visited.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
-/// The range of the interval between two sweeps over the logs with a policy.
-const SWEEP_INTERVAL_MIN: Duration = Duration::from_secs(5);
-const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// Within that range, sweeps take one part in this many of the time.
-const SWEEP_SHARE: u32 = 20;
 /// The interval between two visits of all logs, which also remove the keys of deleted logs.
 const FULL_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long the visits of a log must keep failing before that is reported.
@@ -124,7 +120,7 @@ impl Enforcer {
         if is_sweep {
             // If the planning fails, these two values remain: the sweep is retried soon, and what we know counts as
             // outdated until then.
-            self.sweep_at = begun_at + SWEEP_INTERVAL_MIN;
+            self.sweep_at = pacer::RETENTION.due_at(begun_at, 0);
             self.is_current = false;
             self.plan_sweep().await?;
             self.is_current = true;
@@ -145,8 +141,8 @@ impl Enforcer {
         if is_sweep {
             // Slow sweeps run less often: at 1 s each, every 20 s. A single slow one may only have met a stall.
             let previous_time = mem::replace(&mut self.sweep_time, begun_at.elapsed());
-            let interval = self.sweep_time.min(previous_time) * SWEEP_SHARE;
-            self.sweep_at = begun_at + interval.clamp(SWEEP_INTERVAL_MIN, SWEEP_INTERVAL_MAX);
+            let sweep_ms = pacer::milliseconds(self.sweep_time.min(previous_time));
+            self.sweep_at = pacer::RETENTION.due_at(begun_at, sweep_ms);
         }
         Ok(())
     }

@@ -13,14 +13,13 @@ use inkfast_catalog::incomplete::UnverifiedReplica;
 use inkfast_catalog::roster::Roster;
 use inkfast_metastore::limits::PAGE_ENTRIES_MAX;
 use inkfast_protocol::{BookieId, LedgerId};
-use tokio::time::{Duration, Instant};
+use tokio::time::Instant;
 
 use crate::audit::{self, BATCH_LEDGERS, audited_bookies};
 use crate::bookies::{Bookie, Bookies};
+use crate::pacer;
 use crate::text::counted;
 
-/// A check that has failed is repeated after this time for each replica that it has read: 3 s for 30,000.
-const PAUSE_PER_REPLICA: Duration = Duration::from_micros(100);
 const NOT_CHECKED: &str = "the bookie's replicas could not be checked";
 
 /// The result of the last check.
@@ -68,9 +67,9 @@ impl CatchUp {
             Ok(Some(why)) => why,
             Err(error) => error.to_string(),
         };
-        let pause = PAUSE_PER_REPLICA * u32::try_from(check.replicas_read).unwrap_or(u32::MAX);
+        let recheck_at = pacer::READINESS.due_at(Instant::now(), check.replicas_read);
         let awaited = to_await(check.incomplete, is_early);
-        *self = Self::Behind { why: why.clone(), recheck_at: Instant::now() + pause, awaited };
+        *self = Self::Behind { why: why.clone(), recheck_at, awaited };
         Err(why)
     }
 }
