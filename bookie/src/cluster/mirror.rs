@@ -20,7 +20,7 @@ use crate::directories::LedgerDirectories;
 use crate::directories::mirror_file::MirrorWriter;
 use crate::directories::open_directory::OpenDirectory;
 
-use lag::Lag;
+use lag::MirrorLag;
 
 mod lag;
 
@@ -82,7 +82,7 @@ struct Mirror<'a> {
     /// The file of the running scan.
     new: Option<OpenMirror<'a>>,
     next_write_at: Instant,
-    lag: Option<Lag>,
+    lag: Option<MirrorLag>,
 }
 
 struct OpenMirror<'a> {
@@ -180,9 +180,9 @@ impl<'a> Mirror<'a> {
         }
 
         if is_connected && self.current.is_some() {
-            self.lag = Lag::measure(self.lag, self.feed.point().revision, history.revision);
+            self.lag = MirrorLag::measure(self.lag, self.feed.point().revision, history.revision);
             self.feed.report_progress_at(self.lag.map(|_| Instant::now() + LAG_INTERVAL));
-            self.directories.set_mirror_current(!self.lag.is_some_and(Lag::is_excessive));
+            self.directories.set_mirror_current(!self.lag.is_some_and(MirrorLag::is_excessive));
         }
 
         let is_bloated = self.current.as_ref().is_some_and(|file| file.writer.is_bloated());

@@ -11,7 +11,7 @@ pub(super) const LAG_MAX: Duration = Duration::from_secs(30);
 
 /// The lag of a mirror that has not reached the metastore's revision.
 #[derive(Clone, Copy)]
-pub(super) struct Lag {
+pub(super) struct MirrorLag {
     /// The time from which the lag counts.
     since: Instant,
     /// The revision that is being timed, and when the metastore had it.
@@ -19,7 +19,7 @@ pub(super) struct Lag {
     target_seen_at: Instant,
 }
 
-impl Lag {
+impl MirrorLag {
     /// Returns the lag of a mirror at the revision `mirrored`; none if it has the metastore's `latest` one.
     pub(super) fn measure(previous: Option<Self>, mirrored: u64, latest: u64) -> Option<Self> {
         if mirrored >= latest {
@@ -51,9 +51,13 @@ mod tests {
             let mut lag = None;
             // The metastore has one revision per second.
             for second in 0..200 {
-                lag = Lag::measure(lag, second, second + seconds_behind);
+                lag = MirrorLag::measure(lag, second, second + seconds_behind);
                 if second > LAG_MAX.as_secs() {
-                    assert_eq!(lag.is_some_and(Lag::is_excessive), expected, "{seconds_behind}");
+                    assert_eq!(
+                        lag.is_some_and(MirrorLag::is_excessive),
+                        expected,
+                        "{seconds_behind}"
+                    );
                 }
                 advance(Duration::from_secs(1)).await;
             }
