@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 use inkfast::{Client, Error};
 use inkfast_control::cluster_scan::{ClusterScan, MetadataScan};
 use inkfast_control::health::{Health, Members};
+use inkfast_control::pacer;
 use inkfast_metastore::RemoteMetastore;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -24,7 +25,7 @@ use events::Events;
 use gauges::{ClusterGauges, Outcome};
 use history::History;
 use loads::{LoadReader, Loads};
-use round_timer::{BACKGROUND_INTERVAL, RoundTimer, times};
+use round_timer::{BACKGROUND_INTERVAL, RoundTimer};
 use schedule::Schedule;
 use tasks::Tasks;
 
@@ -39,13 +40,6 @@ mod schedule;
 pub(crate) mod tasks;
 mod waits;
 
-/// The shortest interval between samples.
-const INTERVAL_MIN: Duration = Duration::from_secs(2);
-/// What each bookie and each ledger add to the interval between rounds.
-const SCAN_COST_PER_BOOKIE: Duration = Duration::from_millis(50);
-const SCAN_COST_PER_LEDGER: Duration = Duration::from_millis(1);
-/// What each bookie adds to the interval between requests for the loads.
-const LOAD_COST_PER_BOOKIE: Duration = Duration::from_millis(20);
 /// The timeout of a recheck, which may wait for an election and then for a disk that hangs.
 const RECHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a request waits for the first scan.
@@ -132,8 +126,8 @@ impl Monitor {
     fn round_interval(&self, scan: Option<&ClusterScan>) -> Duration {
         let (bookies, ledgers) =
             scan.map_or((0, 0), |it| (it.health.bookies.iter().len(), it.ledgers.count()));
-        let cost = times(SCAN_COST_PER_BOOKIE, bookies) + times(SCAN_COST_PER_LEDGER, ledgers);
-        self.timer.limit(cost.max(INTERVAL_MIN))
+        let units = ledgers + bookies * pacer::CONSOLE_LEDGERS_PER_BOOKIE;
+        self.timer.limit(pacer::CONSOLE.interval(units))
     }
 
     /// Sets the metrics of the whole cluster, if the daemon exports them.
@@ -268,9 +262,9 @@ impl Monitor {
         loop {
             let began = self.timer.next_round().await;
             let loads = reader.read(client).await;
-            let cost = times(LOAD_COST_PER_BOOKIE, loads.bookies.len());
+            let interval = pacer::BOOKIE_LOADS.interval(loads.bookies.len());
             self.state().on_loads(loads);
-            self.timer.pause(began, self.timer.limit(cost.max(INTERVAL_MIN))).await;
+            self.timer.pause(began, self.timer.limit(interval)).await;
             if self.timer.is_idle() {
                 reader = LoadReader::default();
                 self.state().on_loads(Loads::default());

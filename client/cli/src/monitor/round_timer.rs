@@ -9,8 +9,6 @@ use tokio::time::{Instant, sleep_until};
 
 /// The interval while no page is open.
 pub(super) const BACKGROUND_INTERVAL: Duration = Duration::from_secs(15);
-/// The longest interval of a daemon that samples only for a page.
-const VISITED_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// The pause after a round that has overrun its interval. Rates over a shorter time would be noise.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// How long a page counts as open after its last request.
@@ -50,9 +48,9 @@ impl RoundTimer {
         !self.is_continuous() && !self.is_visited()
     }
 
-    /// Limits the interval for an open page.
+    /// Limits the interval for an open page, which must not be longer than the one without a page.
     pub(super) fn limit(&self, interval: Duration) -> Duration {
-        interval.min(if self.is_continuous() { BACKGROUND_INTERVAL } else { VISITED_INTERVAL_MAX })
+        if self.is_continuous() { interval.min(BACKGROUND_INTERVAL) } else { interval }
     }
 
     /// Waits while sampling rests. Returns the beginning of the round.
@@ -84,28 +82,25 @@ impl RoundTimer {
     }
 }
 
-pub(super) fn times(cost: Duration, count: usize) -> Duration {
-    cost.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX))
-}
-
 fn is_recent(visited_at: &Option<Instant>) -> bool {
     visited_at.is_some_and(|at| at.elapsed() < VISIT)
 }
 
 #[cfg(test)]
 mod tests {
+    use inkfast_control::pacer;
     use tokio::time::{sleep, timeout};
 
     use super::*;
 
     /// Counts the rounds in ten minutes, while some pages send a request every second.
-    async fn rounds(sampling: Sampling, interval_s: u64, pages: usize) -> usize {
+    async fn rounds(sampling: Sampling, ledgers: usize, pages: usize) -> usize {
         let (timer, mut rounds) = (RoundTimer::new(sampling), 0);
         let sample = async {
             loop {
                 let began = timer.next_round().await;
                 rounds += 1;
-                timer.pause(began, timer.limit(Duration::from_secs(interval_s))).await;
+                timer.pause(began, timer.limit(pacer::CONSOLE.interval(ledgers))).await;
             }
         };
         let visit = async {
@@ -122,14 +117,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_number_of_pages_does_not_change_the_load() {
         for (pages, of_bookie, of_member) in [(0, 0, 40), (1, 300, 300), (50, 300, 300)] {
-            assert_eq!(rounds(Sampling::WhileVisited, 2, pages).await, of_bookie);
-            assert_eq!(rounds(Sampling::Continuous, 2, pages).await, of_member);
+            assert_eq!(rounds(Sampling::WhileVisited, 10, pages).await, of_bookie);
+            assert_eq!(rounds(Sampling::Continuous, 10, pages).await, of_member);
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_page_adds_nothing_to_a_member_of_a_large_cluster() {
-        assert_eq!(rounds(Sampling::Continuous, 100, 1).await, 40);
-        assert_eq!(rounds(Sampling::WhileVisited, 100, 1).await, 10);
+        assert_eq!(rounds(Sampling::Continuous, 100_000, 1).await, 40);
+        assert_eq!(rounds(Sampling::WhileVisited, 100_000, 1).await, 10);
     }
 }

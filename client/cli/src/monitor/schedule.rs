@@ -6,12 +6,11 @@
 
 use std::time::Duration;
 
+use inkfast_control::pacer;
 use tokio::time::Instant;
 
-use super::round_timer::{BACKGROUND_INTERVAL, times};
+use super::round_timer::BACKGROUND_INTERVAL;
 
-/// What each key adds to the interval between scans. A key takes about 100 bytes, so scans average 0.35 MB/s.
-const INTERVAL_PER_KEY: Duration = Duration::from_micros(300);
 /// How much more often an unhealthy cluster is scanned. With a million ledgers, a problem that has resolved then
 /// disappears before the five minutes after which its alert fires.
 const URGENT_SPEEDUP: u32 = 8;
@@ -34,7 +33,7 @@ pub(super) struct Schedule {
 impl Schedule {
     /// Returns the interval between the scans of a healthy cluster, or `None` if every round scans.
     pub(super) fn interval(&self) -> Option<Duration> {
-        let interval = times(INTERVAL_PER_KEY, self.keys);
+        let interval = pacer::HEALTH.interval(self.keys);
         if interval > BACKGROUND_INTERVAL { Some(interval) } else { None }
     }
 
