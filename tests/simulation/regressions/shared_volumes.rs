@@ -6,10 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use futures::future::join_all;
-use inkfast::{Log, LogOptions, Replication};
+use futures::future::{join_all, try_join_all};
+use inkfast::{CreateOptions, LedgerId, Log, LogOptions, Replication};
+use inkfast_catalog::repair::RepairSettings;
 use parking_lot::Mutex;
-use tokio::time::{interval, timeout};
+use tokio::task::JoinHandle;
+use tokio::time::{interval, sleep, timeout};
 
 use crate::invariants::consumers_catch_up::{self, CatchUp};
 use crate::invariants::floods_add_bounded_delay::{self, Floods};
@@ -92,6 +94,15 @@ fn log_on_all_bookies(scenario: &Scenario, client: usize, name: &str) -> Log {
 
 fn begin_steady_load(scenario: &mut Scenario, client: usize, load: SteadyLoad) -> Progress {
     let log = log_on_all_bookies(scenario, client, load.log);
+    begin_steady_load_on(scenario, client, load, log)
+}
+
+fn begin_steady_load_on(
+    scenario: &mut Scenario,
+    client: usize,
+    load: SteadyLoad,
+    log: Log,
+) -> Progress {
     let writer =
         scenario.finish(scenario.begin(client, async move { log.take_over().await.unwrap() }));
     let progress = Progress::default();
@@ -203,6 +214,108 @@ fn append_beside_floods(count: usize) {
     let seen = Floods { volume: VOLUME, rates, usual_latency, median, longest };
     println!("{seen:?}");
     floods_add_bounded_delay::check(&seen).unwrap();
+}
+
+/// Writes and closes a ledger of about this size, with three replicas.
+fn write_ledger(scenario: &mut Scenario, client: usize, bytes: usize) -> LedgerId {
+    let connected = scenario.client(client);
+    scenario.finish(scenario.begin(client, async move {
+        let options = CreateOptions::default().with_replication(Replication::new(3, 3, 3).unwrap());
+        let writer = connected.create_ledger(options).await.unwrap();
+        let mut appends = Vec::new();
+        for _ in 0..bytes / FLOOD_RECORD_BYTES {
+            appends.push(writer.append(vec![7; FLOOD_RECORD_BYTES]).await.unwrap());
+        }
+        try_join_all(appends).await.unwrap();
+        writer.close().await.unwrap();
+        writer.id()
+    }))
+}
+
+/// Starts the repair of a ledger whose bookie is down. The task ends when another bookie has the replica.
+fn begin_repair(
+    scenario: &mut Scenario,
+    client: usize,
+    ledger: LedgerId,
+    rate: u64,
+) -> JoinHandle<()> {
+    let bookies_before = scenario.as_admin(client, async move |admin| {
+        let settings = RepairSettings { delay_ms: Some(1000), bytes_per_second: Some(rate) };
+        admin.catalog().set_repair_settings(&settings).await.unwrap();
+        admin.ledger_metadata(ledger).await.unwrap().bookies()
+    });
+    let connected = scenario.client(client);
+    scenario.begin(client, async move {
+        while connected.ledger_metadata(ledger).await.unwrap().bookies() == bookies_before {
+            sleep(Duration::from_millis(100)).await;
+        }
+    })
+}
+
+/// Two bookies serve a repair to a third, while two logs append to all three. The repair rate is far above the
+/// throughput of a volume, so it does not protect the appends.
+fn append_beside_a_repair() {
+    /// How long the target's volume takes to write the ledger. The repair takes about a minute.
+    const WRITE_SECONDS: u64 = 45;
+    const PERIOD_SECONDS: u64 = 5;
+    // A slower volume needs less data for a repair of a minute, and the simulated disks are in memory.
+    let volume = VolumeLimits { bytes_per_second: 10_000_000, ..VOLUME };
+    let ledger_bytes = usize::try_from(WRITE_SECONDS * volume.bytes_per_second).unwrap();
+
+    let (mut scenario, [client]) = Scenario::start_after(1, 4, |cluster| {
+        for bookie in cluster.shape.bookies() {
+            cluster.disk(bookie, 0).set_capacity_bytes(Some(4 << 30));
+        }
+    });
+    let ledger = write_ledger(&mut scenario, client, ledger_bytes);
+    let [lost, _, _] = scenario.ensemble(client, ledger);
+    scenario.cluster.stop(lost);
+    scenario.run_for(2);
+    scenario.cluster.destroy(lost);
+    for bookie in scenario.cluster.shape.bookies() {
+        scenario.cluster.machine(bookie).disks.set_limits(volume);
+    }
+
+    // The two sources can confirm an append of the first log. An append of the second log also waits for the target.
+    let [via_sources, via_target] = [2, 3].map(|ack_quorum| {
+        let options =
+            LogOptions::default().with_replication(Replication::new(3, 3, ack_quorum).unwrap());
+        let log =
+            scenario.client(client).log(&format!("ack-quorum-{ack_quorum}")).with_options(options);
+        begin_steady_load_on(&mut scenario, client, SMALL, log)
+    });
+    scenario.run_for(PERIOD_SECONDS);
+    let [usual_p90] = via_sources.take_percentiles([90]);
+    let [usual_longest] = via_target.take_percentiles([100]);
+
+    // A fetch has up to 4 MiB in flight, and an append also waits for the later arrivals in its own batch.
+    let longest_max = usual_longest + volume.service_time(5 << 20);
+    let p90_max = usual_p90 + volume.service_time(512 << 10);
+    let time_max = Duration::from_secs(2 * WRITE_SECONDS);
+
+    let since = elapsed();
+    let repair = begin_repair(&mut scenario, client, ledger, 10 * volume.bytes_per_second);
+    while !repair.is_finished() {
+        scenario.run_for(PERIOD_SECONDS);
+        let [p90] = via_sources.take_percentiles([90]);
+        let [longest] = via_target.take_percentiles([100]);
+        let time = elapsed() - since;
+        println!(
+            "after {time:?}: p90 {p90:?} of {p90_max:?}, longest {longest:?} of {longest_max:?}"
+        );
+        assert!(p90 <= p90_max, "the repair's reads delay the appends");
+        assert!(longest <= longest_max, "the repair's writes delay the appends");
+        assert!(time <= time_max, "the repair gets too little of the target's throughput");
+    }
+    scenario.finish(repair);
+}
+
+#[test]
+fn a_long_repair_adds_a_bounded_delay() {
+    simulate(
+        "regressions::shared_volumes::a_long_repair_adds_a_bounded_delay",
+        append_beside_a_repair,
+    );
 }
 
 #[test]
