@@ -1,5 +1,8 @@
 //! Fetches the missing entries of a replica from other bookies. Catch-up, refills, moves and the replacement of
 //! corrupt entries all copy in this way.
+//!
+//! The repair rate is only an upper limit. Appends are protected as from any other client: the sources read through
+//! their read throttle, and this bookie adds the entries to itself within the share of one add stream.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -13,15 +16,14 @@ use inkfast_protocol::log::{Link, LogMetadata, VersionedLedger};
 use inkfast_protocol::messages::{FragmentDescriptor, LedgerLabel, OpenSession};
 use inkfast_protocol::replica::Span;
 use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Refusal};
+use inkfast_wire::RateLimiter;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::store::{STEP_ENTRIES, Store};
 
-use pace::Pace;
 use transfer::Transfer;
 
-mod pace;
 mod transfer;
 
 /// How many small ranges are fetched at the same time. A large one is fetched alone.
@@ -43,18 +45,19 @@ pub(crate) struct Fetcher {
     client: Client,
     bookie: BookieId,
     slots: Arc<Semaphore>,
-    pace: Pace,
+    repair_rate: Arc<RateLimiter>,
     logs: Arc<Mutex<BTreeMap<String, LogMetadata>>>,
 }
 
 impl Fetcher {
     pub(crate) fn new(client: Client, bookie: BookieId) -> Self {
         let slots = Arc::new(Semaphore::new(RANGES_MAX as usize));
-        Self { client, bookie, slots, pace: Pace::new(DEFAULT_RATE), logs: Arc::default() }
+        let repair_rate = Arc::new(RateLimiter::new(DEFAULT_RATE));
+        Self { client, bookie, slots, repair_rate, logs: Arc::default() }
     }
 
     pub(super) fn set_rate(&self, bytes_per_second: u64) {
-        self.pace.set(bytes_per_second);
+        self.repair_rate.set_rate(bytes_per_second.max(1));
     }
 
     /// Copies a place's share of a range within one fragment, and returns when it is on disk. Unconfirmed entries may
@@ -82,14 +85,13 @@ impl Fetcher {
         let mut transfer = Transfer::new(self.client.bookies(), self.bookie, session);
         let mut has_read_all = false;
 
-        // The pace limits the rate of copying, and lowers it while the writes are slow.
         while !has_read_all || !transfer.are_written() {
             tokio::select! {
-                write_time = transfer.written() => self.pace.on_written(write_time?),
+                written = transfer.written() => written?,
                 entry = entries.next(), if !has_read_all && transfer.has_room() => match entry {
                     Some(entry) => {
                         let bytes = transfer.send(entry?);
-                        self.pace.take(bytes).await;
+                        self.repair_rate.acquire(bytes as u64).await;
                     }
                     None => has_read_all = true,
                 }
