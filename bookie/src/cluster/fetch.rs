@@ -1,6 +1,9 @@
 //! Fetches the missing entries of a replica from other bookies. Catch-up, refills, moves and the replacement of
 //! corrupt entries all copy in this way.
 //!
+//! A *range* is the part of a span that is fetched in one go. A ledger's *description* is the metadata that a bookie
+//! stores with the entries, so that a lost metastore can be recovered.
+//!
 //! The repair rate is only an upper limit. Appends are protected as from any other client: the sources read through
 //! their read throttle, and this bookie adds the entries to itself within the share of one add stream.
 
@@ -60,7 +63,7 @@ impl Fetcher {
         self.repair_rate.set_rate(bytes_per_second.max(1));
     }
 
-    /// Copies a place's share of a range within one fragment, and returns when it is on disk. Unconfirmed entries may
+    /// Copies a place's entries of a range within one fragment, and returns when it is on disk. Unconfirmed entries may
     /// be among them: such a copy is like a late add of the writer.
     pub(super) async fn fetch(
         &self,

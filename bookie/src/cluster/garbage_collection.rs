@@ -4,6 +4,8 @@
 //! and does not list it. Either alone proves nothing: a metastore that was restored from a backup
 //! has forgotten ledgers, and a record may have been written by mistake. The metastore must also have the
 //! bookie's [history](super::history), and the entries must be those of the record's writer.
+//!
+//! A *round* goes through all deletion records once, and then follows new ones until the next round begins.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

@@ -4,6 +4,9 @@
 //! ends a limbo or accepts the ledger of an unknown era, it checks that the metastore's
 //! [history](inkfast_catalog::history) includes what it has seen. Otherwise it refuses, until an admin restores the
 //! metastore.
+//!
+//! An *era* is the part of the history that one leader of the metastore begins. The bookie's *verdict* is its record on
+//! disk of whether its mirror has the original history, or a rolled-back one.
 
 use std::sync::Arc;
 use std::time::Duration;

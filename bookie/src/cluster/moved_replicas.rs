@@ -1,5 +1,9 @@
 //! [Erases](inkfast_catalog::erasure) the replicas that were moved to other bookies, and those of cancelled moves.
 //!
+//! A ledger has *departed* if its metadata no longer names this bookie, and its entries here may then be *spare*. A
+//! *round* decides about the departed ledgers in each store. A *claim* is a lock on one ledger, which keeps its pull
+//! and its erasure from running at the same time.
+//!
 //! Ledgers from before a metastore restore are kept: the restored metadata may list bookies that no
 //! longer store them.
 

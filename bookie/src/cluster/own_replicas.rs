@@ -6,7 +6,7 @@
 //! Corrupt entries that the scrub has found are replaced in the same way.
 //!
 //! The catalog has a *record* of each replica. A *mark* in it, the field `missing`, says that the replica is
-//! incomplete. A *span* is the part of a replica that lies in one fragment.
+//! incomplete.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

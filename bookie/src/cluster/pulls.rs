@@ -149,8 +149,8 @@ pub(crate) async fn run(
                 {
                     pulls.on_intents(&intents);
                     let running = roster.select(|entry| entry.is_running).count();
-                    let share = share(&intents, pulls.bookie, running);
-                    replicas.fetcher.set_rate(roster.repair.rate().saturating_mul(share));
+                    let multiple = rate_multiple(&intents, pulls.bookie, running);
+                    replicas.fetcher.set_rate(roster.repair.rate().saturating_mul(multiple));
                 }
                 examine_at = pacer::PULLS.due_at(Instant::now(), intents.all.len());
                 has_changed = false;
@@ -166,7 +166,7 @@ pub(crate) async fn run(
 ///
 /// For example, with 10 running bookies, 6 ledgers in repair and 2 targets, each target may use 3 times the rate. Every
 /// bookie may use at least the plain rate.
-fn share(intents: &Intents, bookie: BookieId, running_bookies: usize) -> u64 {
+fn rate_multiple(intents: &Intents, bookie: BookieId, running_bookies: usize) -> u64 {
     let mut ledgers_in_repair = 0;
     let mut targets = BTreeSet::new();
     for intent in intents.all.values() {

@@ -1,4 +1,6 @@
 //! Registration: the bookie's addresses, rack, group and disk space in the metastore, under a lease.
+//!
+//! The *room* of a bookie is the part of its free space that moves may use.
 
 use std::convert::Infallible;
 use std::path::Path;

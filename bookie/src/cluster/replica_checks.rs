@@ -6,8 +6,9 @@
 //! * After a start, a [listing](super::replica_listing) runs beside the checks, and reports the replicas that need one.
 //! * All ledgers are checked slowly after each start and every hour, for entries that a corrupt journal has lost.
 //!
-//! A replica is *final* once it has all entries and gets no more, and *pending* until a check has shown that. A round
-//! looks only at the pending ledgers that are *awake*. The others have a connected writer that sends all entries.
+//! A replica is *final* once it has all entries and gets no more, and *pending* until a check has shown that. A *round*
+//! makes the checks that are due. It looks only at the pending ledgers that are *awake*. The others have a connected
+//! writer that sends all entries.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

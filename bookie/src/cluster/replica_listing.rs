@@ -1,5 +1,8 @@
 //! Finds the bookie's replicas that are not proven complete, after a start and whenever changes may have been missed.
 //!
+//! One such search is a *listing*. A replica is *marked* if the catalog says that it is incomplete. The *evidence* that
+//! it is complete is the bookie's record in the catalog that it has verified the replica.
+//!
 //! Reading the metadata of a million ledgers takes long, so the [checks](super::replica_checks) get the results in
 //! parts, the most urgent first:
 //! 1. A scan of the replicas' records finds the marked ones.
