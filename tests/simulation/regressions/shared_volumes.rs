@@ -288,9 +288,12 @@ fn append_beside_a_repair() {
     let [usual_p90] = via_sources.take_percentiles([90]);
     let [usual_longest] = via_target.take_percentiles([100]);
 
-    // A fetch has up to 4 MiB in flight, and an append also waits for the later arrivals in its own batch.
-    let longest_max = usual_longest + volume.service_time(5 << 20);
-    let p90_max = usual_p90 + volume.service_time(512 << 10);
+    // The read throttle lets this much of any disk's reads ahead of a write.
+    let read_time = volume.service_time(512 << 10);
+    let p90_max = usual_p90 + read_time;
+    // A fetch has up to 2 MiB in flight. An append that just misses a batch with all of them waits for the next 2 MiB too.
+    let median_max = usual_longest + read_time + volume.service_time(2 << 20);
+    let longest_max = median_max + volume.service_time(2 << 20);
     let time_max = Duration::from_secs(2 * WRITE_SECONDS);
 
     let since = elapsed();
@@ -298,13 +301,14 @@ fn append_beside_a_repair() {
     while !repair.is_finished() {
         scenario.run_for(PERIOD_SECONDS);
         let [p90] = via_sources.take_percentiles([90]);
-        let [longest] = via_target.take_percentiles([100]);
+        let [median, longest] = via_target.take_percentiles([50, 100]);
         let time = elapsed() - since;
         println!(
-            "after {time:?}: p90 {p90:?} of {p90_max:?}, longest {longest:?} of {longest_max:?}"
+            "after {time:?}: p90 {p90:?} of {p90_max:?}, median {median:?} of {median_max:?}, longest {longest:?} of {longest_max:?}"
         );
         assert!(p90 <= p90_max, "the repair's reads delay the appends");
-        assert!(longest <= longest_max, "the repair's writes delay the appends");
+        assert!(median <= median_max, "the repair's writes delay the appends");
+        assert!(longest <= longest_max, "the repair's writes delay some append");
         assert!(time <= time_max, "the repair gets too little of the target's throughput");
     }
     scenario.finish(repair);

@@ -9,8 +9,9 @@ use inkfast_protocol::messages::OpenSession;
 use inkfast_protocol::{BookieId, Entry, EntryId};
 use tokio::sync::mpsc;
 
-/// The most bytes that were sent and are not written yet, apart from one entry.
-const UNWRITTEN_BYTES_MAX: usize = 4 << 20;
+/// The most bytes that were sent and are not written yet, apart from one entry. A fetch thus takes no larger share
+/// of a disk whose other work has raised its latency, and with that the shares.
+const UNWRITTEN_BYTES_MAX: usize = 2 << 20;
 
 pub(super) struct Transfer {
     queue: SendQueue,
