@@ -148,7 +148,8 @@ impl Consumer {
         self.records = None;
     }
 
-    /// Stores the [position](Self::position) in the cursor: all records returned so far count as processed.
+    /// Stores the [position](Self::position) in the cursor: all records returned so far count as processed. Sends no
+    /// request if the position is unchanged.
     ///
     /// It is safe to retry after a retryable error, and to cancel. After [`Error::CursorMoved`], another consumer
     /// uses the cursor or an operator has moved it: open a new consumer, or stop.
