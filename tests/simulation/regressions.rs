@@ -2,6 +2,7 @@
 //! nothing else notices them.
 
 mod addresses;
+mod append_limits;
 mod busy_metastore;
 mod clocks;
 mod commits;
@@ -10,6 +11,7 @@ mod control_plane;
 mod copied_disks;
 mod costs;
 mod drains;
+mod entry_parts;
 mod incomplete_round;
 mod losses;
 mod lost_fence;
@@ -26,6 +28,7 @@ mod open_ends;
 mod overload;
 mod passing_faults;
 mod placement;
+mod read_limits;
 mod readiness;
 mod reads;
 mod restores;

@@ -54,7 +54,7 @@ impl Service {
 }
 
 /// Lets the clients use only the logs that match a pattern.
-fn deny_by_default(scenario: &mut Scenario, machine: usize, pattern: &'static str) {
+pub(super) fn deny_by_default(scenario: &mut Scenario, machine: usize, pattern: &'static str) {
     let clients = scenario.cluster.shape.clients();
     let names: Vec<_> = clients.map(|it| scenario.cluster.machine(it).name.clone()).collect();
     scenario.as_admin(machine, async move |admin| {
