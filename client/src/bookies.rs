@@ -49,6 +49,8 @@ mod precedence;
 pub(crate) mod push_stream;
 pub(crate) mod range_stream;
 pub(crate) mod read_budget;
+#[cfg(test)]
+mod read_limit_tests;
 mod read_load;
 pub(crate) mod read_stream;
 mod ready_list;

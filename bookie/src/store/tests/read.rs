@@ -1,5 +1,7 @@
 //! Entries that have moved, or cannot be read.
 
+use futures::StreamExt;
+
 use super::*;
 
 mod repeated_adds;
@@ -95,4 +97,21 @@ async fn queries_of_the_index_take_a_bounded_number_of_threads() {
     let unknown = (1..).take(3 * QUERIES_MAX).map(|id| store.status(ledger(id)));
     futures::future::try_join_all(unknown).await.unwrap();
     assert_eq!(start.elapsed().as_secs(), 3, "a query takes one second of the paused clock");
+}
+
+#[tokio::test]
+async fn an_urgent_read_does_not_wait_for_the_throttle() {
+    let world = reopened(1).await;
+    let runs = into_runs(world.store.locate(ledger(7), vec![EntryId::FIRST]).await.unwrap());
+    // These stand for the reads of a replay, which take all threads.
+    let throttle = world.store.reader.throttle();
+    let mut admissions = Vec::new();
+    for _ in 0..journal::SHORT_READS_MAX {
+        admissions.push(throttle.admit(journal::ReadKind::Short, 1).await);
+    }
+
+    let options = ReadOptions { is_urgent: true, ..ReadOptions::default() };
+    let reading = world.store.read_runs(ledger(7), &runs, options).concat();
+    let mut parts = timeout(TIMEOUT, reading).await.expect("the read waits for the replay");
+    assert_eq!(decode(parts.remove(0).bytes.unwrap()), entry(7, 0, "payload"));
 }
