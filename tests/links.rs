@@ -1,4 +1,4 @@
-//! Checks that links, and the pages and messages that files name, exist.
+//! Checks that links, and the pages, messages and tests that files name, exist.
 #![expect(clippy::unwrap_used, reason = "a test")]
 
 use std::fs;
@@ -59,6 +59,25 @@ fn the_headings_of_troubleshooting_are_parts_of_messages() {
     assert!(messages.len() > 10, "the headings were not found");
     for message in messages {
         assert!(code.iter().any(|text| text.contains(message)), "no message has {message:?}");
+    }
+}
+
+#[test]
+fn every_test_that_the_page_on_timeouts_names_exists() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let code = Vec::from_iter(sources(root).map(|(_file, text)| text));
+    let page = fs::read_to_string(root.join("scripts/timeouts.md")).unwrap();
+    // The page names a test by its function, or a golden script by its file. It has no other name with underscores.
+    let quoted = prose(&page).flat_map(|line| line.split('`').skip(1).step_by(2));
+    let names = Vec::from_iter(quoted.filter(|name| name.contains('_') && !name.contains('.')));
+    assert!(names.len() > 40, "the names were not found");
+
+    let files = files(root);
+    for name in names {
+        let signature = format!("fn {name}()");
+        let is_function = code.iter().any(|text| text.contains(&signature));
+        let is_script = files.iter().any(|file| file.ends_with(name));
+        assert!(is_function || is_script, "no test is named {name}");
     }
 }
 
