@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use inkfast_protocol::messages::{OpenTail, kind};
 use inkfast_protocol::reader::{Request, RequestId};
-use inkfast_protocol::{EntryId, LedgerIdentity, Stripes};
+use inkfast_protocol::{BookieId, EntryId, LedgerIdentity, Stripes};
 use inkfast_wire::{Frame, Peer, Service, Stream};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
+use uuid::Uuid;
 
 use super::range_stream::{RangeEvent, RangeStream};
 use super::{Bookies, test_bookie};
@@ -121,4 +122,17 @@ async fn a_request_fails_although_its_bookie_stays_busy() {
     let mut setup = Setup::new(deadlines, true).await;
     setup.request(0, true, Duration::from_millis(100));
     assert_eq!(setup.hedges_before_failure().await, 1);
+}
+
+#[tokio::test]
+async fn a_request_is_not_hedged_early_on_the_clients_own_full_link() {
+    let deadlines = Deadlines::default();
+    let mut setup = Setup::new(deadlines, false).await;
+    let began = Instant::now();
+    for other_bookie in [7, 8].map(Uuid::from_u128).map(BookieId) {
+        setup.bookies.connections().read_load().window(other_bookie).on_congested();
+    }
+    setup.request(0, true, Duration::from_millis(10));
+    timeout(PATIENCE, setup.events.recv()).await.expect("the request is late or fails");
+    assert!(began.elapsed() >= deadlines.read, "{:?}", began.elapsed());
 }

@@ -525,3 +525,6 @@ impl TailDriver {
 fn credit_of(entries: &RunSlice) -> i64 {
     i64::try_from(entries.run().bytes().len()).unwrap_or(i64::MAX)
 }
+
+#[cfg(test)]
+mod tests;

@@ -58,11 +58,44 @@ impl Wake for Readiness {
 
 #[cfg(test)]
 mod tests {
-    use std::{future::pending, pin::pin};
+    use std::{cell::Cell, future::pending, pin::pin};
 
-    use tokio::time::{Instant, sleep_until};
+    use tokio::time::{Instant, sleep, sleep_until};
 
     use super::*;
+
+    /// As in QUIC, all sends are woken when the window has room, and the first that asks takes all of it.
+    #[tokio::test(start_paused = true)]
+    async fn a_long_send_does_not_starve_a_later_one() {
+        let turns = SendTurns::default();
+        let has_room = Cell::new(false);
+        let opened = Notify::new();
+        let send = async |mut pieces: usize| {
+            while pieces > 0 {
+                if has_room.replace(false) {
+                    pieces -= 1;
+                } else {
+                    opened.notified().await;
+                }
+            }
+        };
+        let link = async {
+            loop {
+                sleep(Duration::from_millis(10)).await;
+                has_room.set(true);
+                opened.notify_waiters();
+            }
+        };
+
+        let long = pin!(send(1000));
+        let short = pin!(send(10));
+        tokio::select! {
+            biased;
+            () = turns.run(long) => panic!("the short send has waited for all of the long one"),
+            () = turns.run(short) => {}
+            () = link => {}
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn paused_streams_do_not_delay_a_send() {

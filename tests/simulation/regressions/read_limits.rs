@@ -112,3 +112,24 @@ fn a_recovery_outlasts_a_disk_that_is_slower_than_the_read_deadline() {
         assert!(elapsed() - since > Duration::from_secs(2), "no read has timed out");
     });
 }
+
+#[test]
+fn a_read_outlasts_a_round_trip_that_exceeds_the_read_deadline() {
+    let test =
+        "regressions::read_limits::a_read_outlasts_a_round_trip_that_exceeds_the_read_deadline";
+    simulate(test, || {
+        let (mut scenario, [writing, reading]) = Scenario::start(1);
+        let ledger = scenario.create_ledger(writing, Replication::new(1, 1, 1).unwrap());
+        scenario.append(ledger, 1).unwrap();
+        scenario.recover(writing, ledger);
+        scenario.cluster.change_link(BOOKIE, reading, |link| link.distance_ms = 400);
+
+        let mut config = scenario.cluster.client_config(reading);
+        config.deadlines.read = Duration::from_millis(200);
+        let first = scenario.finish(scenario.begin(reading, async move {
+            let client = Client::connect(config).await.unwrap();
+            client.open_ledger(ledger).await.unwrap().read(..).next().await.unwrap()
+        }));
+        assert_eq!(first.unwrap().id(), EntryId::FIRST);
+    });
+}

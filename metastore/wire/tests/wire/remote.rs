@@ -184,6 +184,24 @@ async fn silent_connection_is_replaced_if_another_one_succeeds() {
     assert_answers(&remote).await;
 }
 
+/// A full queue can drop all packets of one connection for a moment. A replacement would discard its transfers.
+#[tokio::test]
+async fn silent_connection_gets_time_to_recover_on_a_full_link() {
+    let certs = Certs::new("main");
+    let (_server, address) = start(&certs).await;
+    let relay = UdpRelay::start(&address).await;
+    let remote = remote(&certs.client(), &relay.address);
+    let before = remote.connection().await.unwrap();
+    assert_answers(&remote).await;
+    relay.congest();
+    relay.cut_connections();
+    let cut_at = Instant::now();
+    before.request(frame(1, "x"), LONG).await.unwrap_err();
+    // The silence takes 0.3 s, the new handshake at least 0.4 s, and the grace period 2 s.
+    assert!(cut_at.elapsed() > Duration::from_millis(2700), "{:?}", cut_at.elapsed());
+    assert_answers(&remote).await;
+}
+
 #[tokio::test]
 async fn idle_connection_is_kept_alive() {
     let certs = Certs::new("main");

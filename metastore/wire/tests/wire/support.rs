@@ -365,6 +365,8 @@ pub(crate) struct UdpRelay {
     pub(crate) address: String,
     /// Whether to drop the packets of connections that existed when this was set.
     drops_known: Arc<AtomicBool>,
+    /// Whether the server's packets are delayed, as by a full queue.
+    is_congested: Arc<AtomicBool>,
 }
 
 impl UdpRelay {
@@ -372,18 +374,30 @@ impl UdpRelay {
         let front = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let back = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         back.connect(server).await.unwrap();
-        let relay =
-            Self { address: front.local_addr().unwrap().to_string(), drops_known: Arc::default() };
-        tokio::spawn(forward(front, back, Arc::clone(&relay.drops_known)));
+        let relay = Self {
+            address: front.local_addr().unwrap().to_string(),
+            drops_known: Arc::default(),
+            is_congested: Arc::default(),
+        };
+        let faults = [Arc::clone(&relay.drops_known), Arc::clone(&relay.is_congested)];
+        tokio::spawn(forward(Arc::new(front), back, faults));
         relay
     }
 
     pub(crate) fn cut_connections(&self) {
         self.drops_known.store(true, Ordering::SeqCst);
     }
+
+    pub(crate) fn congest(&self) {
+        self.is_congested.store(true, Ordering::SeqCst);
+    }
 }
 
-async fn forward(front: UdpSocket, back: UdpSocket, drops_known: Arc<AtomicBool>) {
+async fn forward(
+    front: Arc<UdpSocket>,
+    back: UdpSocket,
+    [drops_known, is_congested]: [Arc<AtomicBool>; 2],
+) {
     let mut from_client = vec![0; 1 << 16];
     let mut from_server = vec![0; 1 << 16];
     let mut client = None;
@@ -411,9 +425,18 @@ async fn forward(front: UdpSocket, back: UdpSocket, drops_known: Arc<AtomicBool>
                 if let Some(client) = client
                     && is_forwarded(&from_server[..bytes])
                 {
-                    front.send_to(&from_server[..bytes], client).await.unwrap();
+                    if is_congested.load(Ordering::SeqCst) {
+                        tokio::spawn(send_late(Arc::clone(&front), from_server[..bytes].to_vec(), client));
+                    } else {
+                        front.send_to(&from_server[..bytes], client).await.unwrap();
+                    }
                 }
             }
         }
     }
+}
+
+async fn send_late(socket: Arc<UdpSocket>, datagram: Vec<u8>, to: std::net::SocketAddr) {
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    socket.send_to(&datagram, to).await.unwrap();
 }
