@@ -95,9 +95,9 @@ pub(crate) async fn run(
     let abandoned = &abandoned;
     let mut tasks = FuturesUnordered::new();
     let mut latest_roster: Option<Arc<Roster>> = None;
-    // The intents are examined at this time, or later once anything has changed.
-    let mut examine_at = Instant::now();
-    let mut has_changed = false;
+    // When the intents are examined next, if anything has changed since the last time.
+    let mut examine_at = None;
+    let mut examined_count = 0;
     loop {
         while let Some(pull) = pulls.next() {
             // The intent may have been removed since the pull was queued.
@@ -139,7 +139,7 @@ pub(crate) async fn run(
             }
             Ok(()) = intents.changed() => {}
             changed = roster.next() => latest_roster = Some(changed),
-            () = sleep_until(examine_at), if has_changed => {
+            () = sleep_until(examine_at.unwrap_or_else(Instant::now)), if examine_at.is_some() => {
                 let intents = intents.borrow_and_update();
                 // A process can store and publish entries only while it is registered.
                 if let Some(roster) = &latest_roster
@@ -152,12 +152,14 @@ pub(crate) async fn run(
                     let multiple = rate_multiple(&intents, pulls.bookie, running);
                     replicas.fetcher.set_rate(roster.repair.rate().saturating_mul(multiple));
                 }
-                examine_at = pacer::PULLS.due_at(Instant::now(), intents.all.len());
-                has_changed = false;
+                examined_count = intents.all.len();
+                examine_at = None;
                 continue;
             }
         }
-        has_changed = true;
+        if examine_at.is_none() {
+            examine_at = Some(pacer::PULLS.due_at(Instant::now(), examined_count));
+        }
     }
 }
 
