@@ -160,7 +160,14 @@ impl Client {
     /// Returns a client with the same connections whose reads, tails and consumers take trimmed positions from an
     /// archive. The crate `inkfast-archive` opens one, and has an example.
     ///
-    /// All other calls still see only the bookies, and so does a read without a start position.
+    /// All other calls still see only the bookies, and so do a read without a start position and a new consumer. On the
+    /// bookies, restored records have the time of their restore.
+    ///
+    /// If the archive fails, a read fails with [`Error::ArchiveUnavailable`], which is retryable. If the archive refuses
+    /// the read, the error is [`Error::Invalid`].
+    ///
+    /// The earlier records of a restored log are in the archive of the log that it was restored from. A reader that may
+    /// not list that log's folder logs a warning, and gets [`Error::Trimmed`] or [`Error::Lost`] for those records.
     #[must_use]
     pub fn with_archive(self, archive: impl ArchiveSource) -> Self {
         Self { archive: Some(Arc::new(archive)), ..self }

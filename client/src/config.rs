@@ -151,7 +151,8 @@ pub struct Budgets {
     /// The number of connections to each bookie for appends, and again for reads. Default: 1.
     ///
     /// One core encrypts the traffic of a connection, so more of them let many busy logs use more cores. Each ledger
-    /// uses one. They are opened on demand, and each counts towards the bookie's `--max-clients`.
+    /// uses one. They are opened on demand, and each counts towards the bookie's `--max-clients`. A connection
+    /// closes after about five minutes without a writer, a read or a request.
     pub connections: NonZeroU8,
     /// The share of lost packets that appends tolerate before they slow down. Default: 1.65 %.
     pub loss_limit: LossLimit,
@@ -211,9 +212,10 @@ pub struct Deadlines {
     /// Default: 3 s.
     pub add: Duration,
     /// The timeout for a bookie to respond to a read. A bookie that is busy with other reads counts as responding. If
-    /// there is another replica, the client tries it much sooner. Default: 1 s.
+    /// there is another replica, the client tries it much sooner. Three round trips are added to this time. Default: 1 s.
     pub read: Duration,
-    /// The timeout for a metastore request, including retries on all members. Default: 10 s.
+    /// The timeout for a metastore request, including retries on all members. The transfer of a large message does not
+    /// count, but a write takes at most 30 s in all. Default: 10 s.
     pub metastore: Duration,
     /// How long appends wait while no entry is confirmed. The wait behind other entries on a slow link does not count,
     /// but the transfer of the entry itself does. Default: 30 s.

@@ -52,6 +52,9 @@ impl<T> Items<T> {
     /// they may have later ones. This is then true, and a warning is logged. To get them all, call
     /// [`recover_ledger`](crate::Client::recover_ledger) or [`take_over`](crate::Log::take_over), and read again. If
     /// it is false, the stream has returned every record of its range that was confirmed before the read began.
+    ///
+    /// The read waits a second or two for the writer before it gives up. This can also be true although the writer is
+    /// alive, if the reader cannot reach the metastore, or enough bookies, to verify the end.
     pub fn may_be_incomplete(&self) -> bool {
         self.incomplete.as_ref().is_some_and(|flag| flag.0.load(Ordering::SeqCst))
     }

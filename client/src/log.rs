@@ -141,7 +141,8 @@ impl Log {
     ///
     /// The outcome is never [undecided](Outcome::Undecided) after a later takeover. Fails with
     /// [`Error::LogDeleted`] if the writer's log no longer exists: there is no log with this name, or it is newer than
-    /// the epoch, as after a restore from an archive.
+    /// the epoch, as after a restore from an archive. In a restored log, read the position instead, and compare the
+    /// record.
     pub async fn outcome(&self, epoch: u64, position: u64) -> Result<Outcome, Error> {
         let epoch = parse_epoch(epoch)?;
         let look_up = async || match run(self, Lookup::new(epoch, position)).await? {

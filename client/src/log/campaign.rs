@@ -24,7 +24,7 @@ const BACKOFF: Backoff = Backoff::from_millis(100, 1000);
 /// It waits, without a timeout, while the log's writer has an announcement. Then it takes over, unless another
 /// candidate is faster. A writer without an announcement counts as no leader, and is fenced at once. A writer
 /// that announces itself again before that is left alone. A candidate also waits while its client reaches too few
-/// bookies to write.
+/// bookies to write, which a plain takeover does not check.
 ///
 /// Retryable errors are logged and retried, such as too few bookies. It fails only if retrying cannot help, for
 /// example with [`Error::Sealed`] or [`Error::PermissionDenied`]. Drop it to give up.

@@ -56,6 +56,11 @@ struct FrontPage;
 #[doc = include_str!("../../docs/ledgers.md")]
 struct LedgersPage;
 
+/// Compiles the examples of the client guide, and runs its test.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/guide.md")]
+struct GuidePage;
+
 /// Compiles the examples of the pages that the packages have.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
