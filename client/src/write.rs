@@ -2,16 +2,21 @@
 //!
 //! # The path of one append
 //! 1. [`LedgerWriter::append`], or a log's `append`, waits for its turn and for space in the in-flight budget.
-//! 2. The [`driver`] locks the protocol's state machine, which numbers and encodes the entry and determines its
-//!    write set. The entry goes into the writer's send queue.
-//! 3. The send queue marks the add sessions of the write set as ready. Each bookie has an add stream, shared by
-//!    many ledgers, whose task collects and sends the entries of all ready sessions.
-//! 4. The same task receives the acknowledgements and passes them to the driver. Once an ack quorum has the
+//! 2. The caller locks the [`driver`], whose state machine numbers the entry and *stages* it. Staged entries are
+//!    encoded together, so that small ones share a header.
+//! 3. The staged entries go into the writer's send queue. With fewer than four entries in flight, the caller puts them
+//!    there itself. Otherwise it wakes the writer's timer task, which first lets the other ready tasks append.
+//! 4. The send queue marks the add sessions of the write set as ready. Each bookie has an add stream, shared by
+//!    many ledgers, whose task collects the entries of all ready sessions. It sends them as far as the stream's send
+//!    window permits.
+//! 5. The same task receives the acknowledgements and passes them to the driver. Once an ack quorum has the
 //!    entry and every earlier one, the [`PendingAppend`] is woken.
 //!
-//! There is only one task between the caller and the network: the stream's, which batches the entries of many
-//! ledgers. The driver is a value behind a mutex rather than a task, because a task would cost one more wake-up
-//! for the entry and another for its acknowledgement.
+//! So a single append passes only one task on its way to the network, the stream's. The entries of a busy writer pass
+//! the timer task too, and share its wake-up. The driver is a value behind a mutex rather than a task, because a task
+//! would cost one more wake-up for each entry and another for its acknowledgement.
+//!
+//! `scripts/timeouts.md` follows an append past all deadlines, windows and budgets.
 
 pub(crate) use confirmations::{Confirmations, PendingAppend};
 pub(crate) use driver::group::Sending;
