@@ -25,19 +25,39 @@ const DIRECTORY: &str = "/tmp/tutorial";
 const TIMEOUT: Duration = Duration::from_secs(150);
 /// The shell prints this line after each command.
 const PROMPT: &str = "<prompt>";
+/// These steps leave the abandoned ledger that the page about ledgers assumes.
+const CRASH_OF_A_WRITER: &str = "```console
+$ inkfast start cluster --dir ink --bookies 5 2>cluster.log &
+...
+ready metastore 127.0.0.1:1 bookies 127.0.0.1:2 127.0.0.1:3 127.0.0.1:4 127.0.0.1:5 127.0.0.1:6
+$ export INKFAST_CONFIG=$PWD/ink/client.toml
+$ { seq 0 9; sleep 900; } | inkfast ledger write --ensemble 4 --namespace billing --metadata shard=7 --confirmations &
+ledger 0
+...
+confirmed 9
+$ inkfast ledger show 0
+ledger 0 open
+...
+namespace     billing
+...
+metadata      shard=7
+...
+$ kill -9 $!
+```";
 
 #[test]
 fn the_tutorial_prints_what_its_page_shows() {
     let steps = steps(include_str!("../client/docs/tutorial.md"));
     assert_eq!(steps.iter().filter(|(command, _)| command.starts_with("kill -9")).count(), 2);
+    assert!(steps.iter().any(|(command, _)| command.starts_with("kill -STOP")));
     follow(steps);
 }
 
 #[test]
-fn the_session_with_a_ledger_prints_what_its_page_shows() {
-    let steps = steps(include_str!("../client/docs/ledgers.md"));
-    assert_eq!(steps.iter().filter(|(command, _)| command.starts_with("kill -9")).count(), 2);
-    follow(steps);
+fn the_commands_for_ledgers_print_what_their_page_shows() {
+    let commands = steps(include_str!("../client/docs/ledgers.md"));
+    assert!(commands.iter().any(|(command, _)| command.contains("recover --abandoned")));
+    follow([steps(CRASH_OF_A_WRITER), commands].concat());
 }
 
 #[test]
