@@ -28,8 +28,8 @@
 //! bound the gates and locations.
 //!
 //! Besides that budget, a bookie uses up to 32 MiB for connections and repairs, and 2 to 20 MiB of I/O buffers per
-//! directory. Each client that reads adds up to 12 MiB that wait to be sent and 16 MiB that are not acknowledged, or
-//! more for the largest records.
+//! directory. The reads of all clients share a further budget, which is half of the configured memory and at least
+//! 128 MiB. `service/read_memory` divides it among the connections.
 //!
 //! # Files
 //! * `log-<number>` is a journal file, of up to 256 MiB. Small entries that a writer appends together are stored as

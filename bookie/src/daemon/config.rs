@@ -26,7 +26,8 @@ pub struct Config {
     /// The memory budget in bytes. Up to about two thirds hold entries in flight, recent entries
     /// and index caches, and the rest is headroom. It is not a hard limit: connections and the
     /// locations of entries that are not checkpointed yet are not counted. The default is 256 MiB,
-    /// and the minimum 32 MiB.
+    /// and the minimum 32 MiB. Reads have an additional budget of half this size, and of at least
+    /// 128 MiB.
     pub memory_bytes: Option<u64>,
     /// The rate at which the journal of each directory is verified in the background, in bytes per
     /// second. The default is 8 MiB; 0 disables scrubbing.

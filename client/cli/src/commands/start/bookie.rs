@@ -83,7 +83,8 @@ pub(crate) struct BookieSettings {
     #[arg(long, value_name = "BYTES|N%")]
     #[serde(deserialize_with = "bytes_or_percent")]
     min_free: Option<MinFree>,
-    /// The memory budget for pending writes, recent entries and indexes, in bytes. Connections use
+    /// The memory budget for pending writes, recent entries and indexes, in bytes. It also sizes the
+    /// budget for reads, which is added to it: half as much, and at least 128 MiB. Connections use
     /// additional memory [default: 268435456]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     #[serde(deserialize_with = "bytes")]
