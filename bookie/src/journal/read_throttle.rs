@@ -3,6 +3,10 @@
 //! A read first waits for a thread. It then waits until the reads at the disk are below the [`ReadLimit`], which follows
 //! the journal's write latency. Reads are admitted in order: the read that is next has the *turn*.
 //!
+//! One access is always admitted, and a record is read whole, so a write may wait for one large record. The limit ends
+//! about a quarter of a second after the last write, so a rarer append may wait behind about 4 MiB of reads. Recoveries
+//! bypass the throttle, and so does the scan of a compaction while free space is low.
+//!
 //! Threads help only while accesses wait. If the page cache serves them, there are fewer short reads with more
 //! accesses each, because many busy threads would take the processors from the writers.
 

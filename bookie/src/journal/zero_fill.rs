@@ -5,6 +5,7 @@
 //! batches are small, a batch that extends the file is followed by zeros, which the next batches overwrite.
 //!
 //! The zeros are part of the batch's own write. So they cannot race with a later batch, and need no further sync.
+//! At low load, one batch in 33 to 129 carries zeros, which delay its appends.
 
 use std::ops::Range;
 

@@ -3,6 +3,12 @@
 //! Entries hold their memory from before they are read until QUIC drops them: when the client has acknowledged them,
 //! or their stream is reset. The memory is divided into a *pool* for each kind of read, and each connection has an
 //! *account* with each pool.
+//!
+//! The more clients read, the less each account may hold, so a slow client does not delay the others. The exception is
+//! entries of more than 1 MiB, whose pool has three eighths of the memory. By default, that holds three entries of
+//! 16 MiB, and further ones wait.
+//!
+//! Beyond the pools, a connection may hold [`GUARANTEED_BYTES`] in each account, and the state of its streams.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -4,6 +4,9 @@
 //! retry from the same port is lost, and also keeps the entry alive. Once handshakes with an address keep failing, they
 //! therefore alternate between the endpoint's *main* socket and a *spare* one, whose port changes. The main socket stays
 //! in use, because a firewall may allow only its port. An established connection never changes its socket.
+//!
+//! A process keeps spare sockets after an outage: a client at most 16, a bookie 32, and a member 48. Each takes an
+//! estimated 2 MiB.
 
 use std::{
     collections::{BTreeMap, VecDeque},
