@@ -54,7 +54,7 @@ fn remove_disk(cluster: &mut Cluster, bookie: usize) -> String {
     fs::remove_dir_all(cluster.bookie_dir(bookie)).unwrap();
     wait_until("the registration has expired", || {
         let shown = cluster.cli.run(&["bookie", "show", &id]).expect_success();
-        String::from_utf8(shown).unwrap().contains("away")
+        String::from_utf8(shown).unwrap().contains(", down")
     });
     id
 }

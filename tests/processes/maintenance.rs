@@ -44,7 +44,9 @@ fn scripts_take_one_of_three_bookies_out_of_service_with_a_warning() {
     }
     cluster.bookies[0].kill();
     wait_until("the registration has expired", || {
-        String::from_utf8(run(&cluster, &["show", &id]).expect_success()).unwrap().contains("away")
+        String::from_utf8(run(&cluster, &["show", &id]).expect_success())
+            .unwrap()
+            .contains(", down")
     });
     run(&cluster, &["decommission", &id]).expect_success();
 }

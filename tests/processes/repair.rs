@@ -231,7 +231,7 @@ fn a_bookie_can_rejoin_with_an_empty_directory() {
     fs::remove_dir_all(cluster.bookie_dir(0)).unwrap();
     let show = ["bookie", "show", &id];
     let shown = || String::from_utf8(cluster.cli.run(&show).expect_success()).unwrap();
-    wait_until("the registration has expired", || shown().contains("away"));
+    wait_until("the registration has expired", || shown().contains(", down"));
     cluster.bookies[0].restart_with(&["--rejoin-empty", &id]);
     assert_eq!(cluster.bookies[0].id.as_ref(), Some(&id));
     // It does not call the entries of the open ledger absent.

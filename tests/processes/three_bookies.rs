@@ -20,7 +20,7 @@ fn a_log_is_taken_over_and_rolled_without_one_of_three_bookies() {
     library.run(append(&first, 0..100));
 
     cluster.bookies[0].kill();
-    wait_until_away(&cluster, 0);
+    wait_until_down(&cluster, 0);
     let second = library.run(take_over(&client));
     library.run(append(&second, 100..1000));
     let segments = library.run(client.log("orders").info()).unwrap().segments;
@@ -56,7 +56,7 @@ fn a_writer_that_has_not_appended_yet_is_not_fenced_by_repairs() {
     let mut complete = cluster.cli.writer(&[]);
     let between = abandon();
     cluster.bookies[0].kill();
-    wait_until_away(&cluster, 0);
+    wait_until_down(&cluster, 0);
     let mut incomplete = cluster.cli.writer(&[]);
     let after = cluster.cli.write(&["--leave-open"], lines(0..10));
     for abandoned in [before, between, after] {
@@ -93,10 +93,10 @@ fn records(numbers: Range<u64>) -> Vec<String> {
 }
 
 /// Waits until the metastore no longer lists a killed bookie among those that run.
-fn wait_until_away(cluster: &Cluster, bookie: usize) {
+fn wait_until_down(cluster: &Cluster, bookie: usize) {
     let id = cluster.bookies[bookie].id.clone().unwrap();
     wait_until("the registration has expired", || {
         let shown = cluster.cli.run(&["bookie", "show", &id]).expect_success();
-        String::from_utf8(shown).unwrap().contains("away")
+        String::from_utf8(shown).unwrap().contains(", down")
     });
 }

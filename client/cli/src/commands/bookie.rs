@@ -34,8 +34,8 @@ mod rebalance;
 pub(crate) enum BookieCommand {
     /// Lists the bookies that are running or have ledgers
     ///
-    /// The state `away` means that a bookie is down. The list is what the metastore knows: `inkfast status` also
-    /// asks the bookies.
+    /// The list is what the metastore knows: `inkfast status` also asks the bookies. In JSON, a bookie that is down
+    /// has the state `away`.
     List(Output),
     /// Prints a bookie's state, free space and data directories
     Show(ShowArgs),

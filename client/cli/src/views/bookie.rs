@@ -8,6 +8,9 @@ use serde::Serialize;
 
 use crate::output::or_dash;
 
+/// The released value of `state` for a bookie that is down.
+const DOWN_IN_JSON: &str = "away";
+
 /// All bookies that are running or have ledgers.
 #[derive(Serialize)]
 #[serde(transparent)]
@@ -72,7 +75,7 @@ impl BookieView {
         } else if bookie.entry.is_drained {
             "draining"
         } else if bookie.is_down() {
-            "away"
+            DOWN_IN_JSON
         } else if reason.is_some() {
             "read-only"
         } else {
@@ -102,6 +105,7 @@ impl fmt::Display for BookiesView {
         write!(f, "BOOKIE      LEDGERS    FREE GiB  RACK          ADDRESS, ID")?;
         for view in &self.0 {
             let BookieView { id, state, reason, address, rack, free_bytes, ledgers, .. } = view;
+            let state = if *state == DOWN_IN_JSON { "down" } else { state };
             let free_gib = or_dash(free_bytes.map(|bytes| bytes >> 30));
             let rack = rack.as_deref().unwrap_or("-");
             let address = address.as_deref().unwrap_or("-");

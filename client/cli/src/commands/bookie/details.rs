@@ -80,7 +80,7 @@ impl fmt::Display for BookieDetails {
         let Self { id, name, addresses, read_only, rack, ledgers, .. } = self;
         let state = match (addresses.as_slice(), read_only) {
             // A bookie has no addresses while it is down.
-            ([], _) => "away".to_owned(),
+            ([], _) => "down".to_owned(),
             (addresses, None) => format!("running at {}", addresses.join(", ")),
             (addresses, Some(why)) => format!("read-only at {}: {why}", addresses.join(", ")),
         };
