@@ -292,6 +292,12 @@ fn operators_see_and_steer_bookies() {
     });
     let problems = cluster.cli.run(&["status"]).expect_failure(1);
     assert!(problems.contains("new logs cannot be created"), "{problems}");
+    let printed = cluster.cli.run(&["status", "-o", "json"]).stdout;
+    let status: Value = serde_json::from_slice(&printed).unwrap();
+    let findings = status["findings"].as_array().unwrap();
+    let finding = findings.iter().find(|it| it["code"] == "needed_bookie_withdrawn").unwrap();
+    assert_eq!(finding["severity"], "unhealthy");
+    assert!(status["problems"].as_array().unwrap().contains(&finding["text"]), "{status}");
     cluster.cli.run(&["bookie", "read-only", &address, "off"]).expect_success();
     wait_until("the bookie takes ledgers", || {
         cluster.cli.run(&["ledger", "write"]).status == Some(0)

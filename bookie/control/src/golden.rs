@@ -18,7 +18,7 @@ use test_each_file::test_each_path;
 use tokio::time::Instant;
 
 use crate::audit::ReportedLedger;
-use crate::health::{Severity, causes, losses, stop};
+use crate::health::{Finding, causes, losses, stop};
 use crate::placement::Due;
 use crate::planner::plans::{self, Targets};
 use crate::recovery::fate::{self, Evidence};
@@ -76,8 +76,8 @@ impl Runner {
         let now_ms = option(command, "now").unwrap_or(0);
         let (findings, _) =
             causes::find(&cluster.members, &cluster.bookies(), &cluster.logs(), now_ms);
-        let line = |severity: Severity, text| format!("{severity:?}: {text}");
-        or("healthy", findings.into_iter().map(|it| line(it.severity, it.text)).collect())
+        let line = |it: Finding| format!("{:?} {}: {}", it.severity, it.code.name(), it.text);
+        or("healthy", findings.into_iter().map(line).collect())
     }
 
     /// `blocked`: the logs that could not be taken over.
@@ -104,7 +104,8 @@ impl Runner {
             }
         }
         let found = losses::find(&[ReportedLedger { metadata, progress }], &self.cluster.bookies());
-        losses::findings(&found, &self.cluster.logs()).into_iter().map(|it| it.text).collect()
+        let findings = losses::findings(&found, &self.cluster.logs());
+        findings.into_iter().map(|it| format!("{}: {}", it.code.name(), it.text)).collect()
     }
 
     /// `can-stop BOOKIE...`

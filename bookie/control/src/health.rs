@@ -15,31 +15,9 @@
 //!
 //! An *obstacle* is the reason why a takeover of a log would fail.
 //!
-//! # Unhealthy
-//! * Ledgers are under-replicated, because a bookie is down or is missing entries.
-//! * A log that is not sealed could not be taken over (see `failover`), or new logs could not be created. A bookie that
-//!   an operator has drained or made read-only counts only if it has this effect.
-//! * A ledger violates its placement rule, or may have lost entries.
-//! * A registered bookie does not respond: it is dead, frozen or unreachable, or its certificate is unusable.
-//! * A bookie's disk hangs, has failed, is nearly full, corrupt or missing, or is still being refilled.
-//! * The metastore has no leader, or a member is unreachable, not ready, low on disk space or too far from the others.
-//! * The metastore responds so late that a bookie cannot rule out a rollback.
-//! * A daemon's certificate has expired.
-//! * The metastore was rolled back. This finding replaces all others.
-//! * Logs with a gap wait for bookies that have not registered since a restore of the metastore.
-//!
-//! # Warnings
-//! * A certificate is due for renewal, or a daemon has rejected its new one. These warnings change the exit status of
-//!   `inkfast status`, so its JSON lists them in both `problems` and `warnings`.
-//! * A log has 5,000 segments or more, or its restore from an archive is unfinished.
-//! * A record has waited for the archiver for 25 hours, or a member's scheduled backups fail.
-//! * Retention is paused after a restore, a policy cannot be enforced, or the bookies' clocks differ by more than 10 s.
-//! * A ledger could be spread over more racks, even if the better bookie is down, or it has no group although one of
-//!   its bookies has.
-//! * A recovery of the metastore would not be exact, or could undo a restore.
-//! * A bookie without ledgers is down or not registered, or another bookie has replaced it at its address.
-//! * The cluster has no bookies, only some bookies of a group have a rack, two rack labels differ only in case, or the
-//!   metastore has exactly two voters.
+//! The result is a list of findings. [`Code`] has all their kinds, and [`Severity`] says which make a cluster unhealthy.
+//! A bookie that an operator has drained or made read-only is no finding, unless a takeover needs it. The finding about
+//! a metastore that was rolled back replaces all others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,6 +45,7 @@ use losses::Losses;
 pub use crate::logs::ArchivedLog;
 pub use crate::open_ledgers::OpenLedgers;
 pub use archive::ArchiveLag;
+pub use code::Code;
 pub use finding::{Finding, Severity};
 pub use members::{Member, Members};
 pub use readiness::Readiness;
@@ -75,6 +54,7 @@ pub use stop::{Daemons, Objections, StopCheck};
 mod archive;
 mod blocked;
 pub(crate) mod causes;
+mod code;
 mod finding;
 pub(crate) mod losses;
 mod lost_ends;
@@ -380,11 +360,12 @@ fn of_returned(scanned: &Bookies, now: &Bookies) -> Option<Finding> {
     if returned.is_empty() {
         return None;
     }
-    Some(Finding::warning(format!(
+    let text = format!(
         "{} up again, but may still be missing entries: wait for the next scan of the ledgers, or run \
          `inkfast status`",
         subject("bookie", &returned)
-    )))
+    );
+    Some(Finding::warning(Code::BookieReturned, text))
 }
 
 /// Returns why each bookie that responds at its last address is not registered.
@@ -443,5 +424,5 @@ async fn of_incomplete(
              if it has none",
         );
     }
-    Some(Finding::unhealthy(text).about(&sample))
+    Some(Finding::unhealthy(Code::ReplicasIncomplete, text).about(&sample))
 }

@@ -77,9 +77,10 @@ enum Command {
     /// Sends each daemon a request. Exits with 1 if the cluster is unhealthy, and prints one line per cause on
     /// standard error.
     ///
-    /// The cluster is unhealthy if a ledger is under-replicated, violates its placement rule or may have lost entries;
-    /// if a log could not be created or taken over; if a daemon does not respond, or has a disk fault or an expired
-    /// certificate; or if the metastore has no leader, has a member that is not ready, or was rolled back.
+    /// The cluster is unhealthy if it has lost redundancy or availability: for example, if a ledger is under-replicated,
+    /// a log could not be taken over, or a daemon does not respond or has a disk fault.
+    ///
+    /// With `-o json`, each of the `findings` has a `code` for scripts. See "Troubleshooting" in the manual for all codes.
     Status(status::StatusArgs),
     /// Checks whether bookies, metastore members or whole machines can be stopped now
     ///

@@ -5,6 +5,7 @@
 pub(crate) mod bookie;
 pub(crate) mod cluster;
 pub(crate) mod cursors;
+pub(crate) mod finding;
 pub(crate) mod key_values;
 pub(crate) mod ledger;
 pub(crate) mod log;

@@ -25,17 +25,25 @@ impl CertificateState {
     /// Returns what needs attention, and what to do. Each text is a predicate that continues "the
     /// certificate of bookie b1".
     pub fn warnings(&self, now_ms: u64) -> Vec<String> {
+        self.renewal_warning(now_ms).into_iter().chain(self.reload_warning()).collect()
+    }
+
+    /// Returns the warning about a certificate that has expired, or is due for renewal.
+    pub fn renewal_warning(&self, now_ms: u64) -> Option<String> {
         // The warning ends in "renew it", which this text continues.
-        let expiry_warning = self.expiry_warning(now_ms).map(|warning| {
-            format!("{warning} with `inkfast certs renew`, or renew its chain at your external CA")
-        });
-        let reload_warning = self.rejected.as_ref().map(|why| {
-            format!(
-                "was not reloaded, and the previous one stays in use: {why}; check the files with \
-                 `inkfast certs show`"
-            )
-        });
-        expiry_warning.into_iter().chain(reload_warning).collect()
+        let warning = self.expiry_warning(now_ms)?;
+        Some(format!(
+            "{warning} with `inkfast certs renew`, or renew its chain at your external CA"
+        ))
+    }
+
+    /// Returns the warning about a new certificate that was rejected.
+    pub fn reload_warning(&self) -> Option<String> {
+        let why = self.rejected.as_ref()?;
+        Some(format!(
+            "was not reloaded, and the previous one stays in use: {why}; check the files with \
+             `inkfast certs show`"
+        ))
     }
 
     /// Returns whether the certificate in use has expired, so that new connections fail.

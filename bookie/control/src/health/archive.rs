@@ -7,6 +7,7 @@ use inkfast::{Client, Error, Role};
 use inkfast_text::shell::CommandLine;
 use tokio::time::timeout;
 
+use super::code::Code;
 use super::finding::Finding;
 use crate::logs::{ArchivedLog, Logs};
 use crate::text::age;
@@ -85,7 +86,9 @@ impl ArchiveLag {
             age(self.age),
             command = CommandLine::new("log cursors").arg(log)
         );
-        (self.age >= WARNING_LAG)
-            .then(|| Finding { logs: vec![log.clone()], ..Finding::warning(text) })
+        (self.age >= WARNING_LAG).then(|| Finding {
+            logs: vec![log.clone()],
+            ..Finding::warning(Code::ArchiveBehind, text)
+        })
     }
 }

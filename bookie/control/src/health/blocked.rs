@@ -8,6 +8,7 @@ use inkfast_catalog::roster::Roster;
 use inkfast_protocol::{BookieId, Group};
 use inkfast_text::shell::CommandLine;
 
+use super::code::Code;
 use super::finding::Finding;
 use crate::bookies::Bookies;
 use crate::ends::OpenLedger;
@@ -113,17 +114,18 @@ impl Blocked {
     pub(super) fn findings(&self, bookies: &Bookies) -> impl Iterator<Item = Finding> {
         let of_other_causes =
             self.others.iter().take(FINDINGS_MAX).filter_map(|(obstacle, affected)| {
-                let advice = match obstacle {
-                    Obstacle::Full => "run `inkfast log trim`",
-                    Obstacle::Ensemble(_) => {
-                        "add bookies, or change the options with `inkfast log options`"
-                    }
+                let (code, advice) = match obstacle {
+                    Obstacle::Full => (Code::LogFull, "run `inkfast log trim`"),
+                    Obstacle::Ensemble(_) => (
+                        Code::NotEnoughBookies,
+                        "add bookies, or change the options with `inkfast log options`",
+                    ),
                     Obstacle::Recovery | Obstacle::LostEnd => {
-                        "see \"Unrecoverable ledger\" in the manual"
+                        (Code::LedgerUnrecoverable, "see \"Unrecoverable ledger\" in the manual")
                     }
                 };
                 let text = format!("{}: {obstacle}; {advice}", affected.describe()?);
-                Some(Finding::unhealthy(text).about(&affected.logs))
+                Some(Finding::unhealthy(code, text).about(&affected.logs))
             });
         self.of_withdrawal(bookies).into_iter().chain(of_other_causes)
     }
@@ -164,7 +166,7 @@ impl Blocked {
             causes.join(" and "),
             remedies.join(" or ")
         );
-        Some(Finding::unhealthy(text).about(&affected.logs))
+        Some(Finding::unhealthy(Code::NeededBookieWithdrawn, text).about(&affected.logs))
     }
 }
 

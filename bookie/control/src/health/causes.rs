@@ -7,6 +7,7 @@ use inkfast_text::shell::CommandLine;
 use inkfast_wire::CertificateState;
 
 use super::blocked::Blocked;
+use super::code::Code;
 use super::finding::Finding;
 use super::members::Members;
 use super::outage::Outage;
@@ -32,7 +33,7 @@ pub(crate) fn find(
     findings.extend(outage.findings(roster.repair.delay()));
 
     for bookie in bookies.iter() {
-        findings.extend(problems(bookie).into_iter().map(Finding::unhealthy));
+        findings.extend(of_faults(bookie));
         findings.extend(of_certificate(bookie, now_ms));
         findings.extend(of_replacement(bookie));
         if let Some(why) = &bookie.why_unregistered {
@@ -40,9 +41,9 @@ pub(crate) fn find(
             // An unregistered bookie counts as down. That is harmless only if no ledger or takeover needs it.
             let outage_blocks_logs = blocked.by_outage.describe().is_some();
             if bookie.ledgers.is_empty() && !outage_blocks_logs {
-                findings.push(Finding::warning(text));
+                findings.push(Finding::warning(Code::BookieUnregistered, text));
             } else {
-                findings.push(Finding::unhealthy(text));
+                findings.push(Finding::unhealthy(Code::BookieUnregistered, text));
             }
         }
     }
@@ -52,7 +53,7 @@ pub(crate) fn find(
     if bookies.iter().len() == 0 {
         let text = "the cluster has no bookies: run `inkfast start bookie`; if it had some, check that this is \
                     the right metastore, and see \"Disaster recovery\" in the manual";
-        findings.push(Finding::warning(text.to_owned()));
+        findings.push(Finding::warning(Code::NoBookies, text.to_owned()));
     }
     findings.extend(of_missing_racks(bookies));
     findings.extend(of_rack_labels(members, bookies));
@@ -60,7 +61,7 @@ pub(crate) fn find(
 }
 
 /// Returns why a bookie that responds is unhealthy, apart from its incomplete replicas.
-fn problems(bookie: &Bookie) -> Vec<String> {
+fn of_faults(bookie: &Bookie) -> Vec<Finding> {
     if bookie.is_down() {
         return Vec::new();
     }
@@ -70,24 +71,28 @@ fn problems(bookie: &Bookie) -> Vec<String> {
 
     // The registration and the probe may report the same problem, which the set lists once.
     let reported: BTreeSet<_> = registration.warnings.iter().chain(&bookie.faults).collect();
-    let mut problems: Vec<_> =
-        reported.iter().map(|problem| format!("bookie {name}: {problem}")).collect();
+    let mut findings = Vec::new();
+    for problem in reported {
+        let text = format!("bookie {name}: {problem}");
+        findings.push(Finding::unhealthy(Code::BookieFault, text));
+    }
 
     // We report the read-only state only if neither another problem nor an operator explains it.
     if let Some(reason) = &registration.read_only
-        && problems.is_empty()
+        && findings.is_empty()
         && !bookie.entry.is_withdrawn()
     {
-        problems.push(format!("bookie {name} is read-only: {reason}"));
+        let text = format!("bookie {name} is read-only: {reason}");
+        findings.push(Finding::unhealthy(Code::BookieReadOnly, text));
     }
 
     // If the bookie has incomplete replicas, the finding about those already covers the refill.
     if bookie.is_refilling && bookie.incomplete.is_empty() {
-        problems.push(format!(
-            "bookie {name} is still refilling a data directory: wait for it to finish"
-        ));
+        let text =
+            format!("bookie {name} is still refilling a data directory: wait for it to finish");
+        findings.push(Finding::unhealthy(Code::BookieRefilling, text));
     }
-    problems
+    findings
 }
 
 /// Names the bookies whose probes have waited for the metastore in vain.
@@ -97,11 +102,12 @@ fn of_slow_metastore(bookies: &Bookies) -> Option<Finding> {
     if names.is_empty() {
         return None;
     }
-    Some(Finding::unhealthy(format!(
+    let text = format!(
         "{} getting no timely response from the metastore: if this persists, check the members' load and disks, \
          and the network",
         subject("bookie", &names)
-    )))
+    );
+    Some(Finding::unhealthy(Code::MetastoreSlow, text))
 }
 
 /// Returns what is wrong with a bookie's certificate, such as its expiry. Only a current registration tells that.
@@ -129,10 +135,11 @@ fn of_replacement(bookie: &Bookie) -> Option<Finding> {
         command = CommandLine::new("bookie decommission").arg(id)
     );
     Some(match bookie.ledgers.len() {
-        0 => Finding::warning(format!("{cause}: {advice}")),
+        0 => Finding::warning(Code::BookieReplaced, format!("{cause}: {advice}")),
         count => {
             let ledgers = counted(count, "under-replicated ledger");
-            Finding::unhealthy(format!("{cause}, and has {ledgers}: {advice}"))
+            let text = format!("{cause}, and has {ledgers}: {advice}");
+            Finding::unhealthy(Code::BookieReplaced, text)
         }
     })
 }
@@ -149,10 +156,11 @@ fn of_missing_racks(bookies: &Bookies) -> Option<Finding> {
     };
     let names = Vec::from_iter(bookies.iter().filter(lacks_rack).map(Bookie::name));
     (!names.is_empty()).then(|| {
-        Finding::warning(format!(
+        let text = format!(
             "{} without a rack, unlike the others, so replicas may share one: restart each with --rack",
             subject("bookie", &names)
-        ))
+        );
+        Finding::warning(Code::RackMissing, text)
     })
 }
 
@@ -170,10 +178,11 @@ fn of_rack_labels(members: &Members, bookies: &Bookies) -> impl Iterator<Item = 
     }
 
     spellings.into_values().filter(|labels| labels.len() > 1).map(|labels| {
-        Finding::warning(format!(
+        let text = format!(
             "the rack labels {} differ only in case, and count as different racks: if they are one rack, \
              restart its daemons with the same --rack",
             Vec::from_iter(labels).join(", ")
-        ))
+        );
+        Finding::warning(Code::RackLabelsDiffer, text)
     })
 }

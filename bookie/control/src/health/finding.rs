@@ -2,11 +2,14 @@
 
 use inkfast_wire::CertificateState;
 
+use super::code::Code;
 use crate::text::Sample;
 
 /// Something that needs an operator's attention.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
+    /// What it is about.
+    pub code: Code,
     /// How urgent it is.
     pub severity: Severity,
     /// What is wrong with which daemon or log, and what to do.
@@ -27,12 +30,12 @@ pub enum Severity {
 }
 
 impl Finding {
-    pub(super) const fn unhealthy(text: String) -> Self {
-        Self { severity: Severity::Unhealthy, text, logs: Vec::new() }
+    pub(super) const fn unhealthy(code: Code, text: String) -> Self {
+        Self { code, severity: Severity::Unhealthy, text, logs: Vec::new() }
     }
 
-    pub(super) const fn warning(text: String) -> Self {
-        Self { severity: Severity::Warning, text, logs: Vec::new() }
+    pub(super) const fn warning(code: Code, text: String) -> Self {
+        Self { code, severity: Severity::Warning, text, logs: Vec::new() }
     }
 
     pub(super) fn about(self, named: &Sample) -> Self {
@@ -40,10 +43,23 @@ impl Finding {
     }
 
     pub(super) fn of_certificate(daemon: &str, state: &CertificateState, now_ms: u64) -> Vec<Self> {
-        let is_expired = state.is_expired(now_ms);
-        let severity = if is_expired { Severity::Unhealthy } else { Severity::Certificate };
-        let texts = state.warnings(now_ms).into_iter();
-        let texts = texts.map(|what| format!("the certificate of {daemon} {what}"));
-        texts.map(|text| Self { severity, text, logs: Vec::new() }).collect()
+        let (expiry_code, severity) = if state.is_expired(now_ms) {
+            (Code::CertificateExpired, Severity::Unhealthy)
+        } else {
+            (Code::CertificateExpiring, Severity::Certificate)
+        };
+        let finding = |code, warning| {
+            let text = format!("the certificate of {daemon} {warning}");
+            Self { code, severity, text, logs: Vec::new() }
+        };
+
+        let mut findings = Vec::new();
+        if let Some(warning) = state.renewal_warning(now_ms) {
+            findings.push(finding(expiry_code, warning));
+        }
+        if let Some(warning) = state.reload_warning() {
+            findings.push(finding(Code::CertificateRejected, warning));
+        }
+        findings
     }
 }

@@ -11,6 +11,7 @@ use std::ops::RangeInclusive;
 use inkfast_protocol::{BookieId, EntryId, Fragment, LedgerId, Places};
 use inkfast_text::shell::CommandLine;
 
+use super::code::Code;
 use super::finding::Finding;
 use crate::audit::ReportedLedger;
 use crate::bookies::Bookies;
@@ -162,7 +163,7 @@ fn of_undecided(losses: &Losses) -> Option<Finding> {
     let condition = if losses.replaced.is_empty() { "this persists" } else { "the disk is lost" };
     advice.push(format!("if {condition}, see \"are not verified yet\" in the manual"));
     let text = format!("the replicas of {ledgers} are not verified yet: {}", advice.join("; "));
-    Some(Finding::unhealthy(text).about(&sample))
+    Some(Finding::unhealthy(Code::ReplicasUnverified, text).about(&sample))
 }
 
 /// Describes the first losses, each with its positions and its command.
@@ -198,14 +199,18 @@ fn of_proven(losses: &BTreeMap<LedgerId, Loss>, logs: &Logs) -> Vec<Finding> {
              which shows the entries that no bookie has, and gives them up with --yes{archive_hint}",
             command = CommandLine::new("ledger recover").arg(ledger).flag("--accept-loss")
         );
-        findings.push(Finding { logs: log.iter().cloned().collect(), ..Finding::unhealthy(text) });
+        findings.push(Finding {
+            logs: log.iter().cloned().collect(),
+            ..Finding::unhealthy(Code::EntriesLost, text)
+        });
     }
 
     if losses.len() > NAMED_MAX {
-        findings.push(Finding::unhealthy(format!(
+        let text = format!(
             "there is no complete replica of {} either: see `inkfast ledger list --state under-replicated`",
             counted(losses.len() - NAMED_MAX, "other ledger")
-        )));
+        );
+        findings.push(Finding::unhealthy(Code::EntriesLost, text));
     }
     findings
 }

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use inkfast_protocol::{BookieId, LedgerState};
 
+use super::code::Code;
 use super::finding::Finding;
 use crate::audit::{LedgerInLimbo, ReportedLedger};
 use crate::ends::places;
@@ -55,7 +56,7 @@ pub(super) fn findings(lost: &[LedgerInLimbo]) -> Vec<Finding> {
             "{ledgers} cannot be recovered or taken over, because too many bookies have lost data to tell the \
              end: {condition} close each by force, see \"Unrecoverable ledger\" in the manual"
         );
-        findings.push(Finding::unhealthy(text).about(&sample));
+        findings.push(Finding::unhealthy(Code::LedgerUnrecoverable, text).about(&sample));
     }
     findings
 }

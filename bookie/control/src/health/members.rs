@@ -10,6 +10,7 @@ use inkfast_wire::Backoff;
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use super::code::Code;
 use super::finding::Finding;
 use crate::absence::IF_LOST;
 
@@ -122,7 +123,7 @@ impl Members {
     pub(super) fn findings_except(&self, omitted: &[&Member]) -> Vec<Finding> {
         let mut findings = Vec::new();
         if self.leader.is_none() {
-            findings.push(Finding::unhealthy(Self::NO_LEADER.to_owned()));
+            findings.push(Finding::unhealthy(Code::NoLeader, Self::NO_LEADER.to_owned()));
         }
 
         for member in &self.all {
@@ -131,32 +132,30 @@ impl Members {
             }
 
             let name = format!("metastore member {}", member.address);
-            let fault = match &member.report {
-                Err(why) => {
-                    Some(format!("{name} is unreachable: {why}; {}", self.advice_for(member)))
-                }
-                Ok(report) => report.not_ready.as_ref().map(|why| {
-                    format!("{name} is not ready: {why}; see `inkfast metastore status`")
-                }),
-            };
-            if let Some(fault) = fault {
-                findings.push(Finding::unhealthy(fault));
+            if let Err(why) = &member.report {
+                let text = format!("{name} is unreachable: {why}; {}", self.advice_for(member));
+                findings.push(Finding::unhealthy(Code::MemberUnreachable, text));
             }
-
+            if let Ok(MemberReport { not_ready: Some(why), .. }) = &member.report {
+                let text = format!("{name} is not ready: {why}; see `inkfast metastore status`");
+                findings.push(Finding::unhealthy(Code::MemberNotReady, text));
+            }
             if let Ok(MemberReport { backup_failure: Some(why), .. }) = &member.report {
                 let text = format!("the backups of {name} fail: {why}; check its --backup-dir");
-                findings.push(Finding::warning(text));
+                findings.push(Finding::warning(Code::BackupFailing, text));
             }
             if let Ok(MemberReport { certificate: Some(state), .. }) = &member.report {
                 findings.extend(Finding::of_certificate(&name, state, unix_time_ms()));
             }
         }
 
-        findings.extend(self.problems.iter().cloned().map(Finding::unhealthy));
+        for problem in &self.problems {
+            findings.push(Finding::unhealthy(Code::MemberFault, problem.clone()));
+        }
         if self.all.iter().filter(|member| member.is_voter).count() == 2 {
             let text = "the metastore has two voters, and fails with either: start a third with \
                         `inkfast start metastore --join`";
-            findings.push(Finding::warning(text.to_owned()));
+            findings.push(Finding::warning(Code::TwoVoters, text.to_owned()));
         }
         findings
     }

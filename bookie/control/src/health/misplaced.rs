@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use inkfast_protocol::{LedgerId, LedgerMetadata};
 
+use super::code::Code;
 use super::finding::Finding;
 use crate::text::Sample;
 use crate::topology::{Misplacement, Topology};
@@ -51,8 +52,14 @@ impl Search {
             );
 
             let finding = match kind {
-                Misplacement::Violation => Finding::unhealthy(format!("the placement rule is violated for {ledgers}: {advice}")),
-                Misplacement::Improvable => Finding::warning(format!("a better placement exists for {ledgers}: {advice}")),
+                Misplacement::Violation => {
+                    let text = format!("the placement rule is violated for {ledgers}: {advice}");
+                    Finding::unhealthy(Code::PlacementViolated, text)
+                }
+                Misplacement::Improvable => {
+                    let text = format!("a better placement exists for {ledgers}: {advice}");
+                    Finding::warning(Code::PlacementImprovable, text)
+                }
             };
             Some(finding.about(sample))
         })

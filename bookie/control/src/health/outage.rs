@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::blocked::Affected;
+use super::code::Code;
 use super::finding::Finding;
 use super::members::{Member, Members};
 use crate::absence::{Absence, IF_LOST};
@@ -97,7 +98,7 @@ impl<'a> Outage<'a> {
         if !self.members.is_empty() {
             advice += "; restart each member too";
         }
-        Some(self.finding(&cause, &self.bookies, format!("{advice}; {IF_LOST}")))
+        Some(self.finding(Code::BookieDown, &cause, &self.bookies, format!("{advice}; {IF_LOST}")))
     }
 
     /// Describes the bookies that have not responded, with the first few errors.
@@ -121,11 +122,11 @@ impl<'a> Outage<'a> {
         };
         let advice = "wait for a bookie that is restarting or overloaded; if this persists, check its certificate \
                       and that it is reachable at its address";
-        Some(self.finding(&cause, &self.unresponsive, advice.to_owned()))
+        Some(self.finding(Code::BookieUnresponsive, &cause, &self.unresponsive, advice.to_owned()))
     }
 
     /// Puts the effects of the absence of some bookies between its cause and the advice.
-    fn finding(&self, cause: &str, bookies: &[&Bookie], advice: String) -> Finding {
+    fn finding(&self, code: Code, cause: &str, bookies: &[&Bookie], advice: String) -> Finding {
         let ledgers: BTreeSet<_> =
             bookies.iter().flat_map(|bookie| bookie.ledgers.iter()).collect();
         let mut parts = Vec::new();
@@ -134,7 +135,7 @@ impl<'a> Outage<'a> {
         }
         parts.extend(self.blocked.describe());
         parts.push(advice);
-        Finding::unhealthy(format!("{cause}: {}", parts.join("; "))).about(&self.blocked.logs)
+        Finding::unhealthy(code, format!("{cause}: {}", parts.join("; "))).about(&self.blocked.logs)
     }
 
     /// Warns of the bookies that are down without any effect.
@@ -143,7 +144,7 @@ impl<'a> Outage<'a> {
         let is_rack_down = self.idle.iter().any(|bookie| self.is_in_a_rack_that_is_down(bookie));
         let rack_advice = if is_rack_down { "replace the rack and " } else { "" };
         let removal = format!("{rack_advice}see \"Remove a bookie\" in the manual");
-        Some(Finding::warning(if self.idle.len() == 1 {
+        let text = if self.idle.len() == 1 {
             format!(
                 "{cause}, and has no ledgers: start it, unless it is starting; if it will not return, {removal}"
             )
@@ -151,7 +152,8 @@ impl<'a> Outage<'a> {
             format!(
                 "{cause}, without any ledgers: start the bookies, unless they are starting; if they will not return, {removal}"
             )
-        }))
+        };
+        Some(Finding::warning(Code::IdleBookieDown, text))
     }
 
     /// Names some daemons, as in `rack c is down (c1:7001, c2:7001), and bookie a1:7001 is down`. `members` are listed

@@ -9,6 +9,7 @@ use inkfast_catalog::history::History;
 use inkfast_protocol::BookieId;
 use inkfast_protocol::log::RestoreCause;
 
+use super::code::Code;
 use super::finding::Finding;
 use crate::absence::IF_LOST;
 use crate::bookies::{Bookie, Bookies};
@@ -23,10 +24,11 @@ const RECOVER: &str = "stop all members, start all bookies, and run `inkfast met
 /// Returns the only finding that counts while the metastore is rolled back.
 pub(super) fn of_rollback(history: &History) -> Option<Finding> {
     history.is_rolled_back.then(|| {
-        Finding::unhealthy(format!(
+        let text = format!(
             "the metastore was rolled back, and lacks changes that a bookie has seen, so the bookies accept no \
              writer: {RECOVER}"
-        ))
+        );
+        Finding::unhealthy(Code::MetastoreRolledBack, text)
     })
 }
 
@@ -34,11 +36,12 @@ pub(super) fn of_rollback(history: &History) -> Option<Finding> {
 pub(super) fn of_missing(missing: &BTreeSet<BookieId>) -> Option<Finding> {
     let missing: Vec<_> = missing.iter().map(ToString::to_string).collect();
     (!missing.is_empty()).then(|| {
-        Finding::unhealthy(format!(
+        let text = format!(
             "the metastore was recovered or restored, and logs with a possible gap cannot be taken over until \
              these bookies have registered: {}; wait for those that are running, and start the others; {IF_LOST}",
             missing.join(", ")
-        ))
+        );
+        Finding::unhealthy(Code::BookieMissingSinceRestore, text)
     })
 }
 
@@ -71,7 +74,7 @@ pub(super) fn of_backup(bookies: &Bookies, logs: &Logs) -> Option<Finding> {
         "the metastore was restored from a backup alone, and the bookies can still recover the logs that were \
          created after it{later_records}: before you follow other advice, {RECOVER}"
     );
-    Some(Finding::warning(text).about(&awaiting_takeover))
+    Some(Finding::warning(Code::RestoredFromBackup, text).about(&awaiting_takeover))
 }
 
 /// Returns how a recovery would see a bookie if the metastore were lost now.
@@ -117,5 +120,5 @@ pub(super) fn of_doubt(bookies: &Bookies, logs: &Logs) -> Option<Finding> {
         affected.describe("log")?,
         subject("bookie", &names)
     );
-    Some(Finding::warning(text).about(&affected))
+    Some(Finding::warning(Code::RecoveryWouldLeaveGap, text).about(&affected))
 }

@@ -7,6 +7,7 @@ use inkfast_catalog::retention::expiry::ClockReading;
 use inkfast_protocol::messages::Load;
 use inkfast_protocol::{BookieId, EntryId, LedgerId};
 
+use super::code::Code;
 use super::finding::Finding;
 use crate::logs::Logs;
 use crate::text::{NAMED_MAX, REVIEW, Sample};
@@ -22,7 +23,7 @@ pub(super) fn of_logs(logs: &Logs) -> impl Iterator<Item = Finding> {
              grows without limit: trim the log, set a retention policy, or check `inkfast log cursors`",
             log.segments.len()
         );
-        Finding { logs: vec![name.to_owned()], ..Finding::warning(text) }
+        Finding { logs: vec![name.to_owned()], ..Finding::warning(Code::LogNearlyFull, text) }
     })
 }
 
@@ -40,9 +41,11 @@ pub(super) fn of_restores(logs: &Logs, open_ends: &BTreeMap<LedgerId, EntryId>) 
     }
 
     let of_running = running.warning(
+        Code::RestoreUnfinished,
         "takeovers fail until it has finished: if `inkfast archive restore` has stopped, repeat it",
     );
     let of_interrupted = interrupted.warning(
+        Code::RestoreInterrupted,
         "was interrupted: repeat `inkfast archive restore`, or a takeover ends it with a gap",
     );
     of_running.into_iter().chain(of_interrupted).collect()
@@ -58,13 +61,13 @@ struct Restores {
 
 impl Restores {
     /// Returns the warning about these restores, unless there are none.
-    fn warning(&self, advice: &str) -> Option<Finding> {
+    fn warning(&self, code: Code, advice: &str) -> Option<Finding> {
         let Self { logs, copied, records } = self;
         let names = logs.describe("log")?;
         let text = format!(
             "the restore of {names} has copied {copied} of {records} records, and {advice}"
         );
-        Some(Finding::warning(text).about(logs))
+        Some(Finding::warning(code, text).about(logs))
     }
 }
 
@@ -72,7 +75,8 @@ impl Restores {
 /// that enforces retention reports these reasons with its load.
 pub(super) fn of_retention(is_paused: bool, loads: &BTreeMap<BookieId, Load>) -> Vec<Finding> {
     if is_paused {
-        return vec![Finding::warning(format!("retention is paused since a restore: {REVIEW}"))];
+        let text = format!("retention is paused since a restore: {REVIEW}");
+        return vec![Finding::warning(Code::RetentionPaused, text)];
     }
 
     let mut by_reason = BTreeMap::<_, Vec<_>>::new();
@@ -87,7 +91,7 @@ pub(super) fn of_retention(is_paused: bool, loads: &BTreeMap<BookieId, Load>) ->
             "the retention policy of log {}{ellipsis} is not enforced: {why}",
             logs.join(", ")
         );
-        Finding { logs, ..Finding::warning(text) }
+        Finding { logs, ..Finding::warning(Code::RetentionNotEnforced, text) }
     };
     by_reason.into_iter().map(warning).collect()
 }
@@ -100,10 +104,11 @@ pub(super) fn of_clocks(clocks: &BTreeMap<BookieId, ClockReading>) -> Option<Fin
     let (slow_ms, slow_bookie, slow_host) = times().min()?;
     let (fast_ms, fast_bookie, fast_host) = times().max()?;
     (fast_ms - slow_ms > SKEW_MS_MAX).then(|| {
-        Finding::warning(format!(
+        let text = format!(
             "the clock of bookie {fast_bookie} at {fast_host} is {} s ahead of that of bookie {slow_bookie} at \
              {slow_host}, so records expire that much later: synchronize the clocks",
             (fast_ms - slow_ms) / 1000
-        ))
+        );
+        Finding::warning(Code::ClockSkew, text)
     })
 }

@@ -10,6 +10,7 @@ use inkfast_control::text::{RECOVER_ABANDONED, age, counted, mebibytes, up_to};
 use serde::Serialize;
 
 use super::bookie::BookiesView;
+use super::finding::FindingView;
 use super::metastore::StatusView;
 use crate::output::to_ms;
 
@@ -46,6 +47,8 @@ pub(crate) struct ClusterView {
     archive_lag_ms: Option<u64>,
     /// The age of the newest scheduled backup of the metastore. Null if no member knows one.
     backup_age_ms: Option<u64>,
+    /// All that needs attention, most severe first. The next two fields have only the texts.
+    findings: Vec<FindingView>,
     /// Why `inkfast status` exits with 1, most severe first. Includes the warnings about certificates.
     problems: Vec<String>,
     /// What needs attention, although it does not make the cluster unhealthy.
@@ -140,6 +143,7 @@ impl ClusterView {
                 .map(|it| it.to_string())
                 .collect(),
             metadata_mirrors: health.bookies.iter().filter(|it| it.has_mirror).count(),
+            findings: health.findings.iter().map(FindingView::new).collect(),
             // A finding of the third severity, `Certificate`, is in both lists.
             problems: findings_except(Severity::Warning),
             warnings: findings_except(Severity::Unhealthy),

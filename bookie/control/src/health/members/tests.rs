@@ -115,6 +115,6 @@ fn a_problem_of_several_members_is_reported_once() {
     responses.iter_mut().for_each(|it| status(it).warnings.push("too far apart".to_owned()));
     assert_eq!(
         Members::new(id(9), &responses).findings(),
-        [Finding::unhealthy("too far apart".into())]
+        [Finding::unhealthy(Code::MemberFault, "too far apart".into())]
     );
 }

@@ -1,12 +1,12 @@
 //! The state of the whole cluster, and its history.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use inkfast::BookieId;
 use inkfast_control::bookies::Bookie;
 use inkfast_control::cluster_scan::Totals;
-use inkfast_control::health::{Finding, Health, Severity};
+use inkfast_control::health::Health;
 use serde::Serialize;
 
 use super::{Json, Parameters, json};
@@ -16,6 +16,7 @@ use crate::monitor::loads::Rates;
 use crate::monitor::tasks::TaskView;
 use crate::output::{to_ms, to_unix_ms};
 use crate::views::bookie::BookieView;
+use crate::views::finding::FindingView;
 use crate::views::metastore::StatusView;
 
 #[derive(Serialize)]
@@ -57,15 +58,6 @@ struct Backups {
     behind_logs: usize,
     archive_lag_ms: Option<u64>,
     backup_age_ms: Option<u64>,
-}
-
-#[derive(Serialize)]
-struct FindingView {
-    /// `unhealthy` or `warning`.
-    severity: &'static str,
-    text: String,
-    /// The logs that the text names.
-    logs: BTreeSet<String>,
 }
 
 #[derive(Serialize)]
@@ -118,7 +110,7 @@ pub(super) fn overview(monitor: &Monitor) -> Json {
         checked_at_ms: state.checked.as_ref().map(|checked| checked.time_ms),
         continuous: monitor.is_continuous(),
         error: state.failure.as_ref().map(|failure| failure.error.as_str()),
-        findings: findings.into_iter().map(FindingView::new).collect(),
+        findings: findings.iter().map(FindingView::new).collect(),
         metastore: members.map(StatusView::new),
         member_loads: state.member_loads.iter().map(|(id, load)| (id.to_string(), *load)).collect(),
         member_racks: &state.member_racks,
@@ -151,12 +143,5 @@ impl Backups {
             archive_lag_ms: health.archive_lag.as_ref().map(|lag| to_ms(lag.age)),
             backup_age_ms: health.members.backup_age().map(to_ms),
         }
-    }
-}
-
-impl FindingView {
-    fn new(Finding { severity, text, logs }: Finding) -> Self {
-        let severity = if severity == Severity::Unhealthy { "unhealthy" } else { "warning" };
-        Self { severity, text, logs: logs.into_iter().collect() }
     }
 }
