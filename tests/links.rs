@@ -63,6 +63,25 @@ fn the_headings_of_troubleshooting_are_parts_of_messages() {
 }
 
 #[test]
+fn troubleshooting_lists_exactly_the_codes_of_the_findings() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let code = fs::read_to_string(root.join("bookie/control/src/health/code.rs")).unwrap();
+    let names = code.lines().filter_map(|line| line.split_once(" => \"")?.1.strip_suffix("\","));
+    let page = fs::read_to_string(root.join("bookie/docs/troubleshooting.md")).unwrap();
+    let (_, section) = page.split_once("\n## Codes of findings\n").unwrap();
+    assert_same_names(first_cells(section), names);
+}
+
+#[test]
+fn the_page_on_alerts_lists_exactly_the_alerts() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let rules = fs::read_to_string(root.join("scripts/monitoring/alerts.yml")).unwrap();
+    let names = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
+    let page = fs::read_to_string(root.join("bookie/docs/alerts.md")).unwrap();
+    assert_same_names(page.lines().filter_map(|line| line.strip_prefix("### ")), names);
+}
+
+#[test]
 fn every_test_that_the_page_on_timeouts_names_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let code = Vec::from_iter(sources(root).map(|(_file, text)| text));
@@ -87,6 +106,24 @@ fn links_and_headings_in_code_are_ignored() {
         "## Roles (ACLs), `a_b`\n[a](a.md#x) `[b](b.md)` [c](https://c)\n```sh\n# [d](d.md)\n```\n";
     assert_eq!(relative_links(text), ["a.md#x"]);
     assert_eq!(anchors(text), ["roles-acls-a_b"]);
+}
+
+/// Expects that a page lists each name once, in any order, and no other.
+fn assert_same_names<'a>(
+    listed: impl Iterator<Item = &'a str>,
+    names: impl Iterator<Item = &'a str>,
+) {
+    let mut listed = Vec::from_iter(listed);
+    let mut names = Vec::from_iter(names);
+    listed.sort_unstable();
+    names.sort_unstable();
+    assert!(names.len() > 20, "the names were not found");
+    assert_eq!(listed, names);
+}
+
+/// Returns the quoted names in the first column of the tables.
+fn first_cells(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().filter_map(|line| Some(line.strip_prefix("| `")?.split_once('`')?.0))
 }
 
 fn is_page(file: &Path) -> bool {
