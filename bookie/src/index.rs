@@ -228,7 +228,8 @@ impl Index {
     ) -> Result<Vec<(LedgerId, StoredLedger)>, IndexError> {
         let first_id = after.map_or(0, |after| after.get() + 1);
         self.0.read(|tables| {
-            let ledgers = tables.open_table(LEDGERS)?.range(first_id..)?.take(max).map(|row| {
+            let table = tables.open_table(LEDGERS)?;
+            let ledgers = table.range(first_id..)?.take(max).map(|row| {
                 let (id, row) = row?;
                 rows::ledger(id.value(), row.value())
             });

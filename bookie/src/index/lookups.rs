@@ -1,7 +1,7 @@
 //! Lookups of ledgers and entries, within one read transaction.
 
 use inkfast_protocol::{EntryId, LedgerId};
-use redb::{ReadOnlyTable, ReadTransaction};
+use redb::{ReadOnlyTable, ReadTransaction, ReadableTable};
 
 use super::checkpoint::StoredLedger;
 use super::error::IndexError;

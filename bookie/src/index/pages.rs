@@ -29,7 +29,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::{Buf, BufMut};
 use inkfast_disk::{BLOCK_BYTES, DiskFile};
 use parking_lot::Mutex;
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use uuid::Uuid;
 
 use super::error::IndexError;
@@ -294,13 +294,13 @@ impl FileHeader {
 pub(super) struct RedbBackend(pub(super) Arc<Pages>);
 
 impl StorageBackend for RedbBackend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.0.header.lock().len)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         if offset > 0 {
-            return self.0.read_pages(offset, out);
+            return Ok(self.0.read_pages(offset, out)?);
         }
         let header = self.0.header.lock();
         out.copy_from_slice(header.first_page.get(..out.len()).ok_or_else(not_whole_pages)?);
@@ -308,9 +308,9 @@ impl StorageBackend for RedbBackend {
     }
 
     /// Writes pages. Page 0 is part of the file's header, so it stays in memory until the next sync.
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         if offset > 0 {
-            return self.0.write_pages(offset, data);
+            return Ok(self.0.write_pages(offset, data)?);
         }
         let mut header = self.0.header.lock();
         let first_page = header.first_page.get_mut(..data.len()).ok_or_else(not_whole_pages)?;
@@ -322,7 +322,7 @@ impl StorageBackend for RedbBackend {
     /// A longer length becomes durable with the next sync that writes the header. A shorter one is
     /// synced at once: if redb found the file longer than it expects, it would read all of it at
     /// the next start.
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let mut header = self.0.header.lock();
         let is_shorter = len < header.len;
         header.len = len;
@@ -333,11 +333,11 @@ impl StorageBackend for RedbBackend {
             header.changed = true;
             self.0.sync(&mut header)?;
         }
-        self.0.file.set_len(file_bytes_for(len))
+        Ok(self.0.file.set_len(file_bytes_for(len))?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync(&mut self.0.header.lock())
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.0.sync(&mut self.0.header.lock())?)
     }
 }
 

@@ -22,7 +22,8 @@ fn open_file(disk: &MemoryDisk) -> RedbBackend {
 
 fn read(backend: &RedbBackend, page: u64, pages: u64) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; usize::try_from(pages * PAGE).unwrap()];
-    backend.read(page * PAGE, &mut bytes).map(|()| bytes)
+    backend.read(page * PAGE, &mut bytes)?;
+    Ok(bytes)
 }
 
 /// Returns the contents of pages, different for each page.

@@ -1,14 +1,13 @@
 //! The redb files of a member: how they are opened and created, and the metadata that each has.
 
 use std::fmt::{self, Debug, Formatter};
-use std::io;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use inkfast_disk::{Disk, DiskFile};
 use redb::{
-    Builder, Database, ReadableDatabase, StorageBackend, TableDefinition, TableError,
-    WriteTransaction,
+    BackendError, Builder, Database, ReadableDatabase, ReadableTable, StorageBackend,
+    TableDefinition, TableError, WriteTransaction,
 };
 
 use super::directory::remove_if_exists;
@@ -118,24 +117,24 @@ pub(crate) fn unseal<'v>(key: &[u8], sealed: &'v [u8]) -> Option<&'v [u8]> {
 struct Backend(Arc<dyn DiskFile>);
 
 impl StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
-        self.0.len_bytes()
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.0.len_bytes()?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.read_at(offset, out)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.0.read_at(offset, out)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.0.set_len(len)?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.0.sync_data()?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write_at(offset, data)
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.0.write_at(offset, data)?)
     }
 }
 

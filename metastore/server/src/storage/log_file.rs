@@ -123,7 +123,7 @@ impl LogFile {
         let mut last = purged;
         let mut next = first_index;
         let entries = transaction.open_table(ENTRIES).map_err(corrupt)?;
-        for row in entries.range::<u64>(..).map_err(corrupt)? {
+        for row in entries.range(..).map_err(corrupt)? {
             let (index, sealed) = row.map_err(corrupt)?;
             let entry = decode_entry(index.value(), sealed.value())?;
             if entry.log_id.index != next {
@@ -210,9 +210,9 @@ fn write_all(transaction: &WriteTransaction, changes: &[LogChange]) -> Result<()
                 }
             }
             // Retaining nothing in a range deletes that range.
-            LogChange::Truncate(from) => entries.retain_in::<u64, _>(from.., |_, _| false)?,
+            LogChange::Truncate(from) => entries.retain_in(from.., |_, _| false)?,
             LogChange::Purge(upto) => {
-                entries.retain_in::<u64, _>(..=upto.index, |_, _| false)?;
+                entries.retain_in(..=upto.index, |_, _| false)?;
                 set(&mut meta, META_PURGED, &upto.encode())?;
             }
             LogChange::Vote(vote) => set(&mut meta, META_VOTE, &vote.encode())?,

@@ -36,7 +36,7 @@ impl<T: ReadableTable<&'static [u8], &'static [u8]>> Rows for StateTable<T> {
         start: Bound<Vec<u8>>,
     ) -> Result<impl Iterator<Item = Result<(Vec<u8>, Bytes), StateError>>, StateError> {
         let start = start.as_ref().map(Vec::as_slice);
-        let rows = self.0.range::<&[u8]>((start, Bound::Unbounded)).map_err(state_error)?;
+        let rows = self.0.range((start, Bound::Unbounded)).map_err(state_error)?;
         Ok(rows.map(|row| {
             let (key, value) = row.map_err(state_error)?;
             Ok((key.value().to_vec(), Bytes::copy_from_slice(value.value())))
