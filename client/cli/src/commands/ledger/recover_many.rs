@@ -111,7 +111,7 @@ impl RecoverMany {
         self.print_text(if self.dry_run {
             format!("{} would be recovered", counted(ledgers.len(), "ledger"))
         } else {
-            format!("{closed} ledgers closed")
+            format!("{} closed", counted(closed, "ledger"))
         })?;
         self.mention(&left_open);
         if let Format::Json = self.output.format {
