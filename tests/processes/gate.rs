@@ -8,9 +8,10 @@ use tempfile::TempDir;
 
 const GATE: &str = include_str!("../../scripts/gate");
 
-/// A step fails if the file `target/failing` has its name.
+/// A step fails if the file `target/failing` has its name. Each run of the random seeds records one seed.
 const CHECK: &str = r#"#!/bin/sh
 echo "${1:-quick}" >>target/ran
+[ -z "$SEED_RECORD" ] || echo seed >>"$SEED_RECORD"
 ! grep -qx "${1:-quick}" target/failing
 "#;
 /// The file `target/report` has the output. The run fails if that is not empty.
@@ -84,6 +85,27 @@ fn the_gate_continues_with_the_steps_that_have_not_passed() {
     // A later failure on the same commit cancels the pass.
     repository.write("target/failing", "seeds\n");
     assert_eq!(repository.run_gate("seeds", 1), ["seeds"]);
+}
+
+#[test]
+fn the_seeds_that_have_passed_count_until_the_protocol_or_the_version_changes() {
+    let repository = Repository::new();
+    repository.write("target/failing", "random-seeds\n");
+    repository.write("tests/gate-seeds.tsv", "# 0.9.0 00000000\nfirst 700\nseed\n");
+    let seeds_after_a_run = || {
+        assert_eq!(repository.run_gate("random-seeds", 1), ["random-seeds"]);
+        let record = fs::read_to_string(repository.0.path().join("tests/gate-seeds.tsv")).unwrap();
+        assert_eq!(record.lines().nth(1), Some("first 700"));
+        record.lines().filter(|line| *line == "seed").count()
+    };
+    assert_eq!([seeds_after_a_run(), seeds_after_a_run()], [1, 2]);
+
+    repository.commit("bookie/src/store.rs", "a fix");
+    assert_eq!(seeds_after_a_run(), 3);
+    repository.commit("client/protocol/src/writer.rs", "a fix");
+    assert_eq!([seeds_after_a_run(), seeds_after_a_run()], [1, 2]);
+    repository.commit("Cargo.toml", "version = \"1.0.1\"\n");
+    assert_eq!(seeds_after_a_run(), 1);
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! Runs many seeds, each in a process of its own, and shortens the plan of one that fails.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::iter::once;
+use std::path::Path;
 use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 use crate::faults;
 use crate::process::{self, Outcome};
 use crate::run::Report;
+use crate::seed_record::SeedRecord;
 
 /// The tests that make the twelve runs of a seed.
 pub(crate) const GENERAL: &str = "random_faults_break_no_promise";
@@ -151,18 +153,23 @@ const DISASTER_EVENTS: [&str; 10] = [
     "unfinished logs not archived",
 ];
 
+/// How often each event has happened.
+type Counts = BTreeMap<String, u64>;
+
 /// The seeds of an exploration that are left, and what the others have shown.
 struct Exploration {
     seeds: Box<dyn Iterator<Item = u64> + Send>,
     runs: usize,
-    counts: BTreeMap<String, u64>,
+    counts: Counts,
     failed: Vec<(&'static str, u64)>,
+    record: Option<SeedRecord>,
 }
 
 /// The test of one kind of run. It makes that run for one fixed seed, unless the environment asks for others.
 ///
 /// `INKFAST_SEED` is a seed, or `random` for new ones each time. With `INKFAST_HOURS`, the seeds after it
-/// follow for this long. With either, the general test also makes the other runs of each seed.
+/// follow for this long. With `INKFAST_SEED_RECORD`, they follow until that file has `ALL_EVENTS_SEEDS` of them.
+/// With any of these variables, the general test also makes the other runs of each seed.
 pub(crate) fn test(name: &'static str, run: fn(u64, Option<&[usize]>) -> Report, fixed_seed: u64) {
     if process::is_alone(name, move || run_one(run)) {
         return;
@@ -173,33 +180,61 @@ pub(crate) fn test(name: &'static str, run: fn(u64, Option<&[usize]>) -> Report,
     });
     let hours = env::var("INKFAST_HOURS").ok().map(|hours| hours.parse::<f64>().unwrap());
     let tests: &[&str] = if name == GENERAL { &ALL_RUNS } else { &[name] };
-    match (first, hours) {
-        (first, Some(hours)) => {
-            let first = first.unwrap_or(0);
-            println!("running seeds from {first} on for {hours} hours");
-            let end = Instant::now() + Duration::from_secs_f64(hours * 3600.0);
-            explore(tests, (first..).take_while(move |_| Instant::now() < end));
-        }
-        (Some(seed), None) => explore(tests, once(seed)),
-        (None, None) => explore(&[name], once(fixed_seed)),
+
+    if let Some(path) = env::var_os("INKFAST_SEED_RECORD") {
+        complete(tests, SeedRecord::open(Path::new(&path), first.unwrap_or(0)));
+    } else if let Some(hours) = hours {
+        let first = first.unwrap_or(0);
+        println!("running seeds from {first} on for {hours} hours");
+        let end = Instant::now() + Duration::from_secs_f64(hours * 3600.0);
+        explore(tests, (first..).take_while(move |_| Instant::now() < end));
+    } else if let Some(seed) = first {
+        explore(tests, once(seed));
+    } else {
+        explore(&[name], once(fixed_seed));
     }
 }
 
 /// Makes some kinds of runs for each seed, and expects that none breaks a promise.
 pub(crate) fn explore(tests: &[&'static str], seeds: impl Iterator<Item = u64> + Send + 'static) {
+    let Exploration { runs, counts, .. } = run_all(tests, Box::new(seeds), None);
+    if runs >= ALL_EVENTS_SEEDS {
+        assert_all_have_happened(tests, &counts.into_keys().collect());
+    }
+}
+
+/// Runs the seeds that a record lacks, and expects that everything has happened in the seeds that it then has.
+fn complete(tests: &[&'static str], record: SeedRecord) {
+    let seeds = record.remaining(ALL_EVENTS_SEEDS);
+    println!("{} of {ALL_EVENTS_SEEDS} seeds remain: {seeds:?}", seeds.len());
+    let exploration = run_all(tests, Box::new(seeds.into_iter()), Some(record));
+    assert_all_have_happened(tests, &exploration.record.unwrap().events);
+}
+
+/// Runs the seeds on all processors, and expects that none fails.
+fn run_all(
+    tests: &[&'static str],
+    seeds: Box<dyn Iterator<Item = u64> + Send>,
+    record: Option<SeedRecord>,
+) -> Exploration {
     let started = Instant::now();
-    let (counts, failed) = (BTreeMap::new(), Vec::new());
-    let exploration = Mutex::new(Exploration { seeds: Box::new(seeds), runs: 0, counts, failed });
+    let exploration =
+        Exploration { seeds, runs: 0, counts: Counts::new(), failed: Vec::new(), record };
+    let exploration = Mutex::new(exploration);
     let workers = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| {
         for _ in 0..workers {
             scope.spawn(|| run_seeds(tests, &exploration));
         }
     });
-    let Exploration { runs, counts, failed, .. } = exploration.into_inner().unwrap();
+
+    let exploration = exploration.into_inner().unwrap();
+    let Exploration { runs, counts, failed, .. } = &exploration;
     let seconds = started.elapsed().as_secs_f64();
     println!("{runs} seeds in {seconds:.0} s, with:");
-    counts.iter().for_each(|(event, count)| println!("{count:>12} {event}"));
+    for (event, count) in counts {
+        println!("{count:>12} {event}");
+    }
     // Shortening repeats a run for each fault, which would hold up the suite for many minutes.
     if let Some((test, seed)) = failed.first()
         && env::var_os("INKFAST_HOURS").is_some()
@@ -207,29 +242,32 @@ pub(crate) fn explore(tests: &[&'static str], seeds: impl Iterator<Item = u64> +
         shorten(test, *seed);
     }
     assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
-    if runs >= ALL_EVENTS_SEEDS {
-        let general = faults::kinds().chain(EXPECTED_EVENTS).filter(|_| tests.contains(&GENERAL));
-        let retention = RETENTION_EVENTS.into_iter().filter(|_| tests.contains(&RETENTION));
-        let restore = RESTORE_EVENTS.into_iter().filter(|_| tests.contains(&RESTORE));
-        let service = SERVICE_EVENTS.into_iter().filter(|_| tests.contains(&SERVICE));
-        let racks = RACK_EVENTS.into_iter().filter(|_| tests.contains(&RACKS));
-        let failover = FAILOVER_EVENTS.into_iter().filter(|_| tests.contains(&FAILOVER));
-        let moves = MOVE_EVENTS.into_iter().filter(|_| tests.contains(&MOVES));
-        let archive = ARCHIVE_EVENTS.into_iter().filter(|_| tests.contains(&ARCHIVE));
-        let disasters = DISASTER_EVENTS.into_iter().filter(|_| tests.contains(&DISASTERS));
-        let network = faults::lasting::KINDS.into_iter().filter(|_| tests.contains(&NETWORK));
-        let expected = general
-            .chain(network)
-            .chain(disasters)
-            .chain(archive)
-            .chain(retention)
-            .chain(restore)
-            .chain(service)
-            .chain(racks)
-            .chain(failover)
-            .chain(moves);
-        let missing: Vec<_> = expected.filter(|event| !counts.contains_key(*event)).collect();
-        assert!(missing.is_empty(), "these never happened: {missing:?}");
+    exploration
+}
+
+/// Expects that each fault and each event that some kinds of runs rely on has happened.
+fn assert_all_have_happened(tests: &[&str], happened: &BTreeSet<String>) {
+    let mut missing = Vec::from_iter(tests.iter().flat_map(|test| expected_events(test)));
+    missing.retain(|event| !happened.contains(*event));
+    assert!(
+        missing.is_empty(),
+        "these never happened: {missing:?}; make them likelier, and delete any seed record"
+    );
+}
+
+fn expected_events(test: &str) -> Vec<&'static str> {
+    match test {
+        GENERAL => faults::kinds().chain(EXPECTED_EVENTS).collect(),
+        RETENTION => RETENTION_EVENTS.to_vec(),
+        RESTORE => RESTORE_EVENTS.to_vec(),
+        SERVICE => SERVICE_EVENTS.to_vec(),
+        RACKS => RACK_EVENTS.to_vec(),
+        FAILOVER => FAILOVER_EVENTS.to_vec(),
+        MOVES => MOVE_EVENTS.to_vec(),
+        ARCHIVE => ARCHIVE_EVENTS.to_vec(),
+        DISASTERS => DISASTER_EVENTS.to_vec(),
+        NETWORK => faults::lasting::KINDS.to_vec(),
+        _ => Vec::new(),
     }
 }
 
@@ -259,23 +297,38 @@ fn run_seeds(tests: &[&'static str], exploration: &Mutex<Exploration>) {
             exploration.runs += 1;
             seed
         };
-        tests.iter().for_each(|test| run_and_note(test, seed, exploration));
+        run_and_note(tests, seed, exploration);
     }
 }
 
-fn run_and_note(test: &'static str, seed: u64, exploration: &Mutex<Exploration>) {
-    let outcome = run_seed(test, seed);
-    let mut exploration = exploration.lock().unwrap();
-    for line in outcome.output.lines() {
-        if let Some((count, event)) = line.strip_prefix("count ").and_then(|it| it.split_once(' '))
-        {
-            *exploration.counts.entry(event.to_owned()).or_default() +=
-                count.parse::<u64>().unwrap();
+/// Makes the runs of one seed, and adds their results to the exploration.
+fn run_and_note(tests: &[&'static str], seed: u64, exploration: &Mutex<Exploration>) {
+    let mut counts = Counts::new();
+    let mut failed = Vec::new();
+    for test in tests {
+        let outcome = run_seed(test, seed);
+        for line in outcome.output.lines() {
+            if let Some((count, event)) =
+                line.strip_prefix("count ").and_then(|it| it.split_once(' '))
+            {
+                *counts.entry(event.to_owned()).or_default() += count.parse::<u64>().unwrap();
+            }
+        }
+        if !outcome.succeeded {
+            println!("seed {seed} has failed in {test}:\n{}", outcome.output);
+            failed.push((*test, seed));
         }
     }
-    if !outcome.succeeded {
-        println!("seed {seed} has failed in {test}:\n{}", outcome.output);
-        exploration.failed.push((test, seed));
+
+    let mut exploration = exploration.lock().unwrap();
+    if let Some(record) = &mut exploration.record
+        && failed.is_empty()
+    {
+        record.add(seed, counts.keys().cloned());
+    }
+    exploration.failed.extend(failed);
+    for (event, count) in counts {
+        *exploration.counts.entry(event).or_default() += count;
     }
 }
 

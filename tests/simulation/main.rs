@@ -30,6 +30,7 @@ mod process;
 mod regressions;
 mod run;
 mod scenario;
+mod seed_record;
 mod three_bookies;
 mod trace;
 mod workloads;

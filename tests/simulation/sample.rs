@@ -14,6 +14,7 @@ mod oracle;
 mod process;
 mod run;
 mod scenario;
+mod seed_record;
 mod trace;
 mod workloads;
 mod world;
