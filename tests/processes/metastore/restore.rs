@@ -121,6 +121,25 @@ fn a_restore_is_refused_while_the_metastore_runs_or_too_many_bookies_are_down() 
     assert!(String::from_utf8(report).unwrap().contains("possible gap (1): orders"));
 }
 
+/// Their readers get no error, so only this list tells the operator.
+#[test]
+fn a_recovery_names_every_ledger_that_may_lose_entries() {
+    let mut cluster = Cluster::start(3);
+    let ids = Vec::from_iter((0..21).map(|id| id.to_string()));
+    for _ in &ids {
+        run(&cluster, &["ledger", "write", "--leave-open"]);
+    }
+    run(&cluster, &["access", "block", "intruder"]);
+    await_mirror(&cluster, "intruder");
+    lose_metastore(&mut cluster);
+    cluster.bookies[0].kill();
+    cluster.bookies[2].kill();
+    let report = restore(&cluster, &["rebuild", "--accept-loss"]).expect_success();
+    let report = String::from_utf8(report).unwrap();
+    let list = format!("may lose confirmed entries (21): {}\n", ids.join(", "));
+    assert!(report.contains(&list), "{report}");
+}
+
 #[test]
 fn bookies_refuse_the_directory_of_an_earlier_restore() {
     let mut cluster = Cluster::start_with_short_leases(3);

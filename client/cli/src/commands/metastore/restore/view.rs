@@ -61,7 +61,8 @@ pub(super) fn print_prepared(
     print_list("ledgers whose deletion was completed", &report.deleted_ledgers)?;
     print_list("ledgers that no bookie stores any more", &report.vanished_ledgers)?;
     print_list("logs with a possible gap", &report.gaps)?;
-    print_list("ledgers that may lose confirmed entries", &report.uncertain_ledgers)?;
+    // The readers of these ledgers get no error, so the operator needs all of them.
+    print_up_to(usize::MAX, "ledgers that may lose confirmed entries", &report.uncertain_ledgers)?;
     print_list(
         "ledgers that cannot be rebuilt, because all their original bookies are lost",
         &report.unknown_ledgers,
@@ -145,12 +146,20 @@ fn print_list(
     title: &str,
     items: impl IntoIterator<Item = impl Display>,
 ) -> Result<(), CommandError> {
+    print_up_to(LISTED_MAX, title, items)
+}
+
+fn print_up_to(
+    listed_max: usize,
+    title: &str,
+    items: impl IntoIterator<Item = impl Display>,
+) -> Result<(), CommandError> {
     let mut remaining = items.into_iter();
-    let listed: Vec<_> = remaining.by_ref().take(LISTED_MAX).map(|item| item.to_string()).collect();
+    let listed: Vec<_> = remaining.by_ref().take(listed_max).map(|item| item.to_string()).collect();
     let count = listed.len() + remaining.count();
     if count > 0 {
         let names = listed.join(", ");
-        let more = if count > LISTED_MAX { ", ..." } else { "" };
+        let more = if count > listed_max { ", ..." } else { "" };
         print_line(format_args!("{title} ({count}): {names}{more}"))?;
     }
     Ok(())
