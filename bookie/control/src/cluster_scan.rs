@@ -1,5 +1,5 @@
 //! A scan of a whole cluster: its health, and the size, write rate and lag of every log. The console and
-//! `inkfast log stats` both report from it.
+//! `inkfast log stats` both report from it. The console's JSON calls a scan a *survey*.
 //!
 //! A scan adds little to the health evaluation, which reads all ledgers anyway. Rates are the growth of the ledgers
 //! since the previous scan, so a record counts once, however many replicas it has.
