@@ -63,19 +63,26 @@ def svg(height: int, parts: list[str]) -> str:
 
 
 def tables(samples: list[Sample]) -> str:
-    """Returns a table of the ratios, in which the rates that Inkfast loses are bold, and one of the rates."""
+    """Returns three tables: the ratios of the rates, in bold where Inkfast loses, those of the p99, and the rates."""
 
-    def compared(system: str, load: str) -> str:
+    def rate_ratio(system: str, load: str) -> str:
         if not (found := ratios(samples, system, load)):
             return ""
-        rate = f"**{figure(found.rate)}**" if found.rate < 1 else figure(found.rate)
-        return f"{rate}, {figure(found.p99)}" if found.p99 else rate
+        return f"**{figure(found.rate)}**" if found.rate < 1 else figure(found.rate)
+
+    def p99_ratio(system: str, load: str) -> str:
+        found = ratios(samples, system, load)
+        return figure(found.p99) if found and found.p99 else ""
 
     def rate(system: str, load: str) -> str:
         return rounded(found[0]) if (found := medians(samples, system, load)) else ""
 
     lines = []
-    for title, systems, cell in [("Load", peers(samples), compared), ("Records/s", [INKFAST, *peers(samples)], rate)]:
+    for title, systems, cell in [
+        ("Rate", peers(samples), rate_ratio),
+        ("p99 latency", peers(samples), p99_ratio),
+        ("Records/s", [INKFAST, *peers(samples)], rate),
+    ]:
         rows = [[title, *systems], *([load, *(cell(system, load) for system in systems)] for load in LOADS)]
         header, *body = ("| " + " | ".join(row) + " |" for row in rows)
         lines += [header, "|---" * (len(systems) + 1) + "|", *body, ""]
