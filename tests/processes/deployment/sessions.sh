@@ -9,4 +9,5 @@ for number in 1 2; do follow monitor.md "Check the health" $number; done
 for heading in "Restart the machines" "Add or remove a member" Repairs Racks; do follow operate.md "$heading"; done
 install_machine n4
 for number in 1 2; do follow operate.md "Add a bookie" $number; done
-for heading in "Give an application access" "Shut a client out"; do follow security.md "$heading"; done
+follow security.md "Give an application access"
+for number in 1 2; do follow security.md "Shut a client out" $number; done

@@ -49,7 +49,7 @@ pub enum Code {
     LogFull,
     /// A log approaches the limit of segments.
     LogNearlyFull,
-    /// Retention is paused since a recovery or restore of the metastore.
+    /// Retention is paused since a recovery or a restore.
     RetentionPaused,
     /// Retention policies cannot be enforced.
     RetentionNotEnforced,
