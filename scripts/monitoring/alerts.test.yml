@@ -247,7 +247,7 @@ tests:
           - exp_labels: {severity: warning, instance: b1, directory: d}
             exp_annotations:
               summary: b1 has less than 10 % free disk space
-              description: Trim or delete logs, or add a disk or a bookie, before the server rejects writes.
+              description: Delete ledgers, trim logs, or add a disk or a bookie, before the server rejects writes.
       - eval_time: 12m
         alertname: InkfastDiskNearlyFull
         exp_alerts: []
@@ -257,7 +257,7 @@ tests:
           - exp_labels: {severity: warning, instance: m1}
             exp_annotations:
               summary: m1 has less than 10 % free disk space
-              description: Trim or delete logs, or add a disk or a bookie, before the server rejects writes.
+              description: Delete ledgers, trim logs, or add a disk or a bookie, before the server rejects writes.
       - eval_time: 27m
         alertname: InkfastDiskNearlyFull
         exp_alerts: []

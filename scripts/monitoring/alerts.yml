@@ -92,7 +92,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has less than 10 % free disk space"
-          description: Trim or delete logs, or add a disk or a bookie, before the server rejects writes.
+          description: Delete ledgers, trim logs, or add a disk or a bookie, before the server rejects writes.
       - alert: InkfastDamagedEntries
         expr: inkfast_bookie_damaged_entries > 0
         for: 1h

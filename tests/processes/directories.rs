@@ -147,7 +147,7 @@ fn a_bookie_with_little_free_space_gets_no_new_ledgers() {
     let ledger = write_single_copy(&cluster, &[], lines(0..100));
     let other = add_bookie(&mut cluster, &["--dir", "b", "--min-free", "0"]);
     restart(&mut cluster, low, &["--dir", "a", "--min-free", "100%"]);
-    assert_unhealthy(&cluster, "the disk of a is nearly full: trim or delete logs");
+    assert_unhealthy(&cluster, "the disk of a is nearly full: delete ledgers, or trim logs");
     assert!(cluster.cli.read(&ledger) == lines(0..100));
     for _ in 0..LEDGERS {
         let ledger = write_single_copy(&cluster, &[], lines(0..100));

@@ -106,7 +106,7 @@ impl SpaceGauge {
         if !is_admitted {
             let dir = self.directory.path.display();
             let why = format!(
-                "the disk of {dir} is nearly full ({free} bytes free): trim or delete logs"
+                "the disk of {dir} is nearly full ({free} bytes free): delete ledgers, or trim logs"
             );
             return Err(Refusal::ReadOnly(why));
         }

@@ -121,7 +121,7 @@ pub(super) fn why_read_only(
     } else if has_writable() {
         None
     } else if directories.iter().any(OpenDirectory::is_low_on_space) {
-        Some("its disk is nearly full: trim or delete logs")
+        Some("its disk is nearly full: delete ledgers, or trim logs")
     } else {
         Some("its disk has failed")
     }

@@ -242,7 +242,7 @@ impl OpenDirectory {
     pub(super) fn space_warning(&self) -> Option<String> {
         let dir = self.path().display();
         let is_low = self.is_low_on_space() && self.fault().is_none();
-        is_low.then(|| format!("the disk of {dir} is nearly full: trim or delete logs"))
+        is_low.then(|| format!("the disk of {dir} is nearly full: delete ledgers, or trim logs"))
     }
 
     pub(super) fn publish_metrics(&self) {
