@@ -57,6 +57,12 @@ fn the_manual_brings_back_a_log_two_machines_and_the_cluster() {
 
 #[test]
 #[ignore = "slow"]
+fn the_manual_replaces_a_log_whose_archive_lacks_objects_without_a_loss() {
+    run(0, &["replacements"]);
+}
+
+#[test]
+#[ignore = "slow"]
 fn wiping_machines_after_can_stop_loses_no_record() {
     run(1, &["wipe", "can-stop"]);
 }
