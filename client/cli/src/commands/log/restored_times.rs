@@ -2,7 +2,7 @@
 //!
 //! On the bookies, the copied records have the time of the restore. Only the archive has their original times.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use inkfast::internal::Origin;
 use inkfast::{Client, Error, Log};
@@ -11,10 +11,13 @@ use inkfast_archive::internal::Lineage;
 use inkfast_protocol::log::GAP;
 use tokio::time::timeout;
 
-use crate::advice::LOOKUP_TIMEOUT;
 use crate::commands::archive::ArchiveOption;
 use crate::error::CommandError;
 use crate::output::note;
+
+/// How long an archive that only `INKFAST_ARCHIVE` names may take to respond. The position depends on its response, so
+/// this allows for a mount or a disk that has to wake up.
+const IMPLICIT_ARCHIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the position of the first record on the bookies whose original time is at or after `time`. If the original
 /// times are unknown, warns and returns an earlier position, so that no record of the period is skipped.
@@ -41,7 +44,7 @@ pub(super) async fn position_at(
     };
 
     // A bucket that the command was not asked to use must not hold it up. The search reports any other error.
-    if !is_explicit && timeout(LOOKUP_TIMEOUT, archive.id()).await.is_err() {
+    if !is_explicit && timeout(IMPLICIT_ARCHIVE_TIMEOUT, archive.id()).await.is_err() {
         warn(
             log,
             &origin,
