@@ -152,16 +152,15 @@ async fn serve_http(
     HttpServer::start(HttpConfig { hosts, ..config }).await.map(Some)
 }
 
-/// Loads a daemon's certificate, and waits while the clock is outside its dates, as it can be early in a boot.
+/// Loads a daemon's certificate. Under systemd, waits while the clock is outside its dates, as it can be early in a boot.
 ///
-/// An expired certificate is more often due to a missed renewal, so it is an error unless systemd has started the daemon.
-/// The units do not restart a daemon after that error.
+/// The units do not restart a daemon after that error. Without systemd, released scripts rely on the exit status.
 pub(super) async fn when_certificate_is_valid<T>(
     signals: &mut StopSignals,
     load: impl Fn() -> Result<T, CommandError>,
 ) -> Result<T, CommandError> {
     let is_unit = std::env::var_os("NOTIFY_SOCKET").is_some();
-    let may_pass = |why: &str| says_not_valid_yet(why) || (is_unit && says_expired(why));
+    let may_pass = |why: &str| is_unit && (says_not_valid_yet(why) || says_expired(why));
     let mut backoff = Backoff::from_millis(500, 5000);
     loop {
         match load() {
