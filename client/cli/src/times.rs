@@ -131,7 +131,8 @@ fn parse_iso_date(text: &str) -> Option<OffsetDateTime> {
 fn parse_date_with_weekday(text: &str) -> Option<OffsetDateTime> {
     let words: Vec<_> = text.split_whitespace().collect();
     let weekday = words.first()?.trim_end_matches(',');
-    if !["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"].contains(&weekday) {
+    let weekdays = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
+    if !weekdays.iter().any(|name| name.eq_ignore_ascii_case(weekday)) {
         return None;
     }
 
@@ -260,6 +261,7 @@ mod tests {
             "1970-01-02T01:00+01:00",
             "1970-01-02T01:00:00+01:00",
             "1970-01-02T01:00:00,000000000+01:00",
+            "fri Jan 2 01:00:00 1970 +0100",
             "1970-01-02T05:30:00+0530",
             "1970-01-01 20:30:00 -0330",
             "1970-01-01 16:00:00.000000-08",
