@@ -3,10 +3,10 @@
 //! Times never decrease within a log. So one timestamp that is a year ahead would be that of all records for a year.
 //!
 //! When this machine's clock jumps ahead, it may well be right: the machine was suspended, or all clocks were set. A
-//! backdated record would be trimmed too early, so appends then wait for a new reading of the bookies' clocks.
+//! backdated record would be trimmed too early, so entries then wait for a new reading of the bookies' clocks. They also
+//! wait if the reading that overrules this machine's clock is old, because the bookies' clocks may have been set since.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -37,8 +37,6 @@ pub(crate) struct BookieClocks {
     latest: Arc<Mutex<Option<Reading>>>,
     /// Whoever reads the clocks holds this lock, which has the time of the last attempt.
     attempted_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
-    /// This machine's clock had not jumped when it showed this time. Most appends of a busy writer check no more.
-    steady_at_ms: Arc<AtomicU64>,
 }
 
 /// The bookies' time at one instant.
@@ -60,8 +58,7 @@ impl Reading {
 impl BookieClocks {
     /// Reads the clocks of these bookies, unless some were read recently.
     pub(crate) async fn refresh(&self, connections: &Connections, bookies: &[BookieId]) {
-        let is_current = self.attempted_at.try_lock().is_ok_and(|at| !self.is_due(*at));
-        if !is_current {
+        if !self.is_current() {
             // The task fails only if the client has ended, which the caller's next step reports.
             let _ = self.spawn_refresh(connections, bookies, None).await;
         }
@@ -74,12 +71,11 @@ impl BookieClocks {
         bookies: &[BookieId],
         own_ms: u64,
     ) -> u64 {
-        let correction = self.correction(own_ms);
-        if correction.is_some() || self.latest.lock().is_none() {
+        if self.latest.lock().is_none() {
             self.refresh_in_background(connections, bookies);
         }
 
-        let Some(bookies_ms) = correction else { return own_ms };
+        let Some(bookies_ms) = self.correction(own_ms) else { return own_ms };
         let ahead_seconds = (own_ms - bookies_ms) / 1000;
         warn_once!(
             connections,
@@ -90,27 +86,28 @@ impl BookieClocks {
         bookies_ms
     }
 
+    /// Returns whether a [`timestamp`](Self::timestamp) needs a [`refresh`](Self::refresh) first.
+    pub(crate) fn is_in_doubt(&self, own_ms: u64) -> bool {
+        let is_disputed = self.correction(own_ms).is_some();
+        self.has_jumped(own_ms) || (is_disputed && !self.is_current())
+    }
+
+    /// Returns whether the clocks were read recently, and nobody is reading them.
+    fn is_current(&self) -> bool {
+        self.attempted_at.try_lock().is_ok_and(|at| !self.is_due(*at))
+    }
+
     /// Returns whether this machine's clock has jumped far ahead since the bookies' clocks were read.
-    pub(crate) fn has_jumped(&self) -> bool {
-        let own_ms = unix_time_ms();
-        if self.steady_at_ms.load(Ordering::Relaxed) == own_ms {
-            return false;
-        }
-        let mut has_jumped = false;
-        if let Some(reading) = &mut *self.latest.lock() {
-            let lead_ms = own_ms.saturating_sub(reading.now_ms());
-            // A lead that has been corrected must not hide the next jump.
-            reading.lead_ms = reading.lead_ms.min(lead_ms);
-            has_jumped = is_far_ahead(lead_ms, reading.lead_ms);
-        }
-        if !has_jumped {
-            self.steady_at_ms.store(own_ms, Ordering::Relaxed);
-        }
-        has_jumped
+    fn has_jumped(&self, own_ms: u64) -> bool {
+        let Some(reading) = &mut *self.latest.lock() else { return false };
+        let lead_ms = own_ms.saturating_sub(reading.now_ms());
+        // A lead that has been corrected must not hide the next jump.
+        reading.lead_ms = reading.lead_ms.min(lead_ms);
+        is_far_ahead(lead_ms, reading.lead_ms)
     }
 
     /// Begins a [`refresh`](Self::refresh), unless one is running.
-    pub(crate) fn refresh_in_background(&self, connections: &Connections, bookies: &[BookieId]) {
+    fn refresh_in_background(&self, connections: &Connections, bookies: &[BookieId]) {
         if let Ok(turn) = Arc::clone(&self.attempted_at).try_lock_owned()
             && self.is_due(*turn)
         {
@@ -146,7 +143,7 @@ impl BookieClocks {
     async fn read_or_forget(&self, connections: &Connections, bookies: &[BookieId]) {
         for _ in 0..ATTEMPTS_AFTER_JUMP {
             self.read(connections, bookies).await;
-            if !self.has_jumped() {
+            if !self.has_jumped(unix_time_ms()) {
                 return;
             }
         }
@@ -157,9 +154,10 @@ impl BookieClocks {
     }
 
     fn is_due(&self, attempted_at: Option<Instant>) -> bool {
-        let is_disputed = self.correction(unix_time_ms()).is_some();
+        let own_ms = unix_time_ms();
+        let is_disputed = self.correction(own_ms).is_some();
         let age_max = if is_disputed { DISPUTED_READING_AGE_MAX } else { READING_AGE_MAX };
-        self.has_jumped() || attempted_at.is_none_or(|at| at.elapsed() > age_max)
+        self.has_jumped(own_ms) || attempted_at.is_none_or(|at| at.elapsed() > age_max)
     }
 
     /// Returns the bookies' present time if `own_ms` is far ahead of it.

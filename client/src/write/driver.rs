@@ -37,6 +37,8 @@ pub(crate) struct WriterDriver {
     bookies: Bookies,
     send_queue: SendQueue,
     group: Option<Group>,
+    /// The payloads of the newest entries, which wait for their [timestamp](undated). `in_flight` counts them.
+    undated: Vec<Vec<u8>>,
     /// The tenure of each place's add session; none before the first entry.
     sessions: ByPlace<Option<Tenure>>,
     /// The places whose last acknowledgement said that a tail follows the ledger.
@@ -140,6 +142,7 @@ impl WriterDriver {
                 bookies: bookies.clone(),
                 send_queue: SendQueue::new(replication),
                 group: None,
+                undated: Vec::new(),
                 sessions: ByPlace::from_elem(None, places),
                 followed: Places::default(),
                 refused_by: BTreeMap::new(),
@@ -194,10 +197,13 @@ impl WriterDriver {
     }
 
     /// Returns the bytes of the appended entries. Once the writer has failed, only the confirmed ones count.
-    pub(super) const fn length(&self) -> u64 {
+    pub(super) fn length(&self) -> u64 {
         match self.failure {
             Some(_) => self.writer.confirmed_length(),
-            None => self.writer.appended_length(),
+            None => {
+                let undated_bytes: usize = self.undated.iter().map(Vec::len).sum();
+                self.writer.appended_length() + undated_bytes as u64
+            }
         }
     }
 
@@ -545,3 +551,4 @@ mod slow_link;
 pub(super) mod status;
 #[cfg(test)]
 mod tests;
+mod undated;

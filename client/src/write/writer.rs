@@ -12,7 +12,7 @@ use inkfast_catalog::unwritable::UnwritableBookie;
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::prefetch::Footprint;
 use inkfast_protocol::writer::WriteError;
-use inkfast_protocol::{BookieId, Entry, EntryId, LedgerId, MetadataVersion, PAYLOAD_BYTES_MAX};
+use inkfast_protocol::{Entry, EntryId, LedgerId, MetadataVersion, PAYLOAD_BYTES_MAX};
 use inkfast_wire::sync::Mutex;
 use inkfast_wire::{StallTimer, until_stalled};
 use tokio::sync::{Notify, RwLock};
@@ -26,8 +26,7 @@ use super::driver::group::Sending;
 use super::driver::{NewLedger, WriterDriver};
 use super::fence_watch::watch_fence;
 use super::{spans, tasks};
-use crate::bookies::{BookieClocks, Bookies, Charge, Connections, InFlightBudget, InFlightPermit};
-use crate::clock::unix_time_ms;
+use crate::bookies::{Bookies, Charge, Connections, InFlightBudget, InFlightPermit};
 use crate::error::ledger_target;
 use crate::items::entry_range;
 use crate::{Error, Items, LedgerReader};
@@ -43,7 +42,6 @@ const BUDGET_UNIT_BYTES: usize = 1 << 10;
 pub struct LedgerWriter {
     driver: Arc<Mutex<WriterDriver>>,
     connections: Connections,
-    clocks: BookieClocks,
     budget: InFlightBudget,
     changed: Arc<Notify>,
     failed: Arc<Notify>,
@@ -116,7 +114,6 @@ impl LedgerWriter {
         Self {
             driver,
             connections,
-            clocks: bookies.clocks().clone(),
             budget,
             changed,
             failed,
@@ -249,9 +246,6 @@ impl LedgerWriter {
     ) -> Result<PendingAppend, Error> {
         check_size(payload)?;
         let Some(charge) = self.try_charge(payload.len()) else {
-            if self.clocks.has_jumped() {
-                self.clocks.refresh_in_background(&self.connections, &self.last_ensemble());
-            }
             return Err(self.driver.lock().failure().unwrap_or(Error::BudgetFull));
         };
         self.driver.lock().append(payload, charge, spans::begin(payload.len()), sending)
@@ -260,9 +254,7 @@ impl LedgerWriter {
     /// Waits until the budget has room for an entry of this size.
     pub(crate) async fn reserve(&self, bytes: usize) -> Result<InFlightPermit, Error> {
         consume_budget().await;
-        let permit = self.with_permit(bytes, Ok).await?;
-        self.verify_clock().await;
-        Ok(permit)
+        self.with_permit(bytes, Ok).await
     }
 
     /// Appends an entry for which the budget has room.
@@ -273,12 +265,7 @@ impl LedgerWriter {
     ) -> Result<PendingAppend, Error> {
         check_size(payload)?;
         let span = spans::begin(payload.len());
-        let mut driver = self.driver.lock();
-        if self.clocks.has_jumped() {
-            // This call cannot wait for the bookies. A time that is too late at least lets no trim delete the entry early.
-            return driver.append_at(unix_time_ms(), payload, permit.into(), span, Sending::Prompt);
-        }
-        driver.append(payload, permit.into(), span, Sending::Prompt)
+        self.driver.lock().append(payload, permit.into(), span, Sending::Prompt)
     }
 
     fn try_charge(&self, bytes: usize) -> Option<Charge> {
@@ -288,20 +275,9 @@ impl LedgerWriter {
         self.budget.try_charge(bytes)
     }
 
-    /// Returns whether no other append waits for the budget, and the time for a new entry is known.
+    /// Returns whether no other append waits for the budget.
     fn is_next(&self) -> bool {
-        self.waiting.load(Ordering::SeqCst) == 0 && !self.clocks.has_jumped()
-    }
-
-    /// Reads the bookies' clocks if this machine's has jumped.
-    async fn verify_clock(&self) {
-        if self.clocks.has_jumped() {
-            Box::pin(self.clocks.refresh(&self.connections, &self.last_ensemble())).await;
-        }
-    }
-
-    fn last_ensemble(&self) -> Vec<BookieId> {
-        self.driver.lock().writer().metadata().last_fragment().ensemble.clone()
+        self.waiting.load(Ordering::SeqCst) == 0
     }
 
     /// Waits until the budget has room for an entry, and uses it before any later call does.
@@ -320,7 +296,6 @@ impl LedgerWriter {
         self.waiting.fetch_add(1, Ordering::SeqCst);
         let _waiting = Waiting(&self.waiting);
         let _turn = self.append_turn.lock().await;
-        self.verify_clock().await;
 
         // A writer with entries in flight waits for its own confirmations, so a stalled one takes no more.
         let try_admit = |driver: &WriterDriver| {

@@ -165,3 +165,62 @@ fn no_record_is_backdated_when_all_clocks_step() {
         assert!(time + Duration::from_secs(1) > began, "{time:?} is before {began:?}");
     });
 }
+
+#[test]
+fn no_record_is_backdated_when_the_bookies_follow_a_step() {
+    simulate(
+        "regressions::passing_faults::no_record_is_backdated_when_the_bookies_follow_a_step",
+        || {
+            let (mut scenario, [client]) = Scenario::start(3);
+            let writer = take_over(&mut scenario, client);
+            scenario.cluster.machine(client).wall_clock_ahead += DAY;
+            append(&mut scenario, client, &writer, 1);
+            for machine in 0..client {
+                scenario.cluster.machine(machine).wall_clock_ahead += DAY;
+            }
+            scenario.run_for(5);
+
+            let began = scenario.finish(scenario.begin(client, async { SystemTime::now() }));
+            append(&mut scenario, client, &writer, 1);
+            let time = records(&mut scenario, client)[1].time;
+            assert!(time + Duration::from_secs(1) > began, "{time:?} is before {began:?}");
+        },
+    );
+}
+
+#[test]
+fn appends_that_cannot_wait_succeed_after_a_step() {
+    simulate("regressions::passing_faults::appends_that_cannot_wait_succeed_after_a_step", || {
+        let (mut scenario, [stepping, right]) = Scenario::start(3);
+        let writer = take_over(&mut scenario, stepping);
+        let shared = Arc::clone(&writer);
+        let before_step = scenario.begin(stepping, async move {
+            let reserved = shared.reserve(1).await.unwrap().detach();
+            (shared.try_append("0").unwrap(), reserved)
+        });
+        let (first, reserved) = scenario.finish(before_step);
+        scenario.cluster.machine(stepping).wall_clock_ahead += DAY;
+
+        let after_step = scenario.begin(stepping, async move {
+            let later = [writer.try_append("1"), reserved.append("2"), writer.try_append("3")];
+            let mut positions = vec![first.await.unwrap()];
+            for append in later {
+                positions.push(append.unwrap().await.unwrap());
+            }
+            writer.close().await.unwrap();
+            positions
+        });
+        assert_eq!(scenario.finish(after_step), [0, 1, 2, 3]);
+
+        let now = scenario.finish(scenario.begin(right, async { SystemTime::now() }));
+        let records = records(&mut scenario, right);
+        assert_eq!(
+            Vec::from_iter(records.iter().map(|record| &record.bytes)),
+            ["0", "1", "2", "3"]
+        );
+        assert!(
+            records.iter().all(|record| record.time < now + Duration::from_secs(1)),
+            "{records:?}"
+        );
+    });
+}

@@ -6,7 +6,6 @@ use super::WriterDriver;
 use super::group::Sending;
 use crate::Error;
 use crate::bookies::Charge;
-use crate::clock::unix_time_ms;
 use crate::write::confirmations::PendingAppend;
 
 /// With fewer records in flight, an append is sent by its caller. Otherwise it is staged, and the writer's task
@@ -22,24 +21,10 @@ impl WriterDriver {
         span: Span,
         sending: Sending,
     ) -> Result<PendingAppend, Error> {
-        let mut now_ms = unix_time_ms();
-        // Only a time that advances the ledger's needs a check, which spares most appends of a busy writer.
-        if now_ms > self.writer.written_at_ms() {
-            now_ms =
-                self.bookies.timestamp(&self.writer.metadata().last_fragment().ensemble, now_ms);
-        }
-        self.append_at(now_ms, payload, charge, span, sending)
-    }
+        let Some(now_ms) = self.timestamp() else {
+            return self.append_undated(payload, charge, span);
+        };
 
-    /// Does the same with a timestamp that is not checked against the bookies' clocks.
-    pub(in crate::write) fn append_at(
-        &mut self,
-        now_ms: u64,
-        payload: &[u8],
-        charge: Charge,
-        span: Span,
-        sending: Sending,
-    ) -> Result<PendingAppend, Error> {
         let (in_flight, _) = self.in_flight.size();
         let had_staged = self.writer.has_staged();
         if in_flight == 0 {

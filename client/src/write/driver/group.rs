@@ -69,7 +69,7 @@ impl WriterDriver {
     }
 
     /// Sends the group, if there is one. The caller must run the writer's actions afterwards.
-    fn send_group(&mut self) {
+    pub(super) fn send_group(&mut self) {
         if self.group.take().is_some() {
             self.writer.flush();
             self.send_queue.wake();
