@@ -100,6 +100,12 @@ pub trait Guard: Debug + Send + Sync {
 
     /// Authorizes allocating numbers from a sequence.
     fn judge_sequence(&self, caller: &PeerName, name: &str) -> Verdict;
+
+    /// Returns whether each number of a sequence announces a commit that needs disk space. A metastore without room
+    /// refuses such numbers, and admits the commits of those that it has issued.
+    fn announces_commits(&self, _sequence: &str) -> bool {
+        false
+    }
 }
 
 /// The decision of a [`Guard`].

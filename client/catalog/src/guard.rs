@@ -166,6 +166,10 @@ impl Guard for CatalogGuard {
         let what = format!("allocate from the sequence '{name}'");
         Verdict::Refused(not_allowed(caller, &what, "admin"))
     }
+
+    fn announces_commits(&self, sequence: &str) -> bool {
+        sequence == LEDGER_IDS
+    }
 }
 
 /// A transaction that is being judged, and the state that it applies to.

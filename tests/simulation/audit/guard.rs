@@ -114,6 +114,10 @@ impl Guard for SimulatedGuard {
         Ok(added.put(SENDER_KEY, format!("{} {}", caller.name, elapsed().as_millis())))
     }
 
+    fn announces_commits(&self, sequence: &str) -> bool {
+        CatalogGuard.announces_commits(sequence)
+    }
+
     fn begin_era(&self, era: u64, read: &ReadKey<'_>) -> Result<Transaction, StateError> {
         CatalogGuard.begin_era(era, read)
     }

@@ -185,8 +185,10 @@ impl MetastoreService {
             Judgement::Allowed(audit_note) => {
                 // The guard may have added conditions and writes, so the limits are checked again.
                 check_operation(&operation)?;
-                if let Operation::NextSequence { count, .. } = operation {
-                    self.promise_space(caller.name.role, count)?;
+                if let Operation::NextSequence { name, count } = &operation
+                    && self.guard.is_some_and(|guard| guard.announces_commits(name))
+                {
+                    self.promise_space(caller.name.role, *count)?;
                 }
                 let audit = caller.audit(audit_note);
                 let outcome = self.change(request, operation).await;

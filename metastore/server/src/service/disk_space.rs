@@ -175,10 +175,11 @@ mod tests {
 
     use async_trait::async_trait;
     use inkfast_disk::{Executor, MemoryDisk, MinFree, Space};
+    use inkfast_metastore::guard::{Guard, ReadKey, Verdict};
     use inkfast_metastore::messages::Request;
     use inkfast_metastore::state::Answer;
     use inkfast_metastore::{LeaseId, Version};
-    use inkfast_wire::Frame;
+    use inkfast_wire::{Frame, PeerName};
     use uuid::Uuid;
 
     use super::*;
@@ -202,6 +203,29 @@ mod tests {
 
         async fn identify(&self, _: &str) -> Result<Uuid, String> {
             Err("there is no other member".into())
+        }
+    }
+
+    /// Allows everything, and has one sequence of ledger ids.
+    #[derive(Debug)]
+    struct Ledgers;
+
+    impl Guard for Ledgers {
+        fn judge(
+            &self,
+            _: &PeerName,
+            _: &Transaction,
+            _: &ReadKey<'_>,
+        ) -> Result<Verdict, StateError> {
+            Ok(Verdict::Allowed)
+        }
+
+        fn judge_sequence(&self, _: &PeerName, _: &str) -> Verdict {
+            Verdict::Allowed
+        }
+
+        fn announces_commits(&self, sequence: &str) -> bool {
+            sequence == "ledgers"
         }
     }
 
@@ -302,7 +326,8 @@ mod tests {
     #[test]
     fn a_roll_is_refused_at_its_ledger_id_and_not_at_its_commit() {
         block_on(async {
-            let service = start().await;
+            let mut service = start().await;
+            service.guard = Some(&Ledgers);
             set_free(&service, 10 * MIN_FREE);
             let log = commit(&service, Transaction::new().create("logs/1", "")).await.unwrap();
             let next_id = Operation::NextSequence { name: "ledgers".to_owned(), count: 1 };
@@ -310,6 +335,8 @@ mod tests {
 
             set_free(&service, MIN_FREE / 4 - 1);
             assert!(change(&service, next_id).await.unwrap_err().is_out_of_space());
+            let other = Operation::NextSequence { name: "tickets".to_owned(), count: 1 };
+            change(&service, other).await.unwrap();
             assert_eq!(service.promise_space(Role::Bookie, 1), Ok(()));
             let roll = |log, id| new_ledger(Transaction::new().replace("logs/1", log, ""), id);
             let log = commit(&service, roll(log, 1)).await.unwrap();
