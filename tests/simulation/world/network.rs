@@ -266,9 +266,9 @@ impl State {
         let now = system::elapsed();
         self.sent += 1;
         self.checksum = crc32c::crc32c_append(self.checksum, &now.as_nanos().to_le_bytes());
-        // Without the contents: ring asks the kernel itself for its random numbers.
-        let ends = format!("{} {} {}", datagram.from, datagram.to, datagram.contents.len());
+        let ends = format!("{} {}", datagram.from, datagram.to);
         self.checksum = crc32c::crc32c_append(self.checksum, ends.as_bytes());
+        self.checksum = crc32c::crc32c_append(self.checksum, &datagram.contents);
 
         let bytes = datagram.contents.len();
         let sender = self.interfaces.entry(datagram.from.ip()).or_default();

@@ -1,17 +1,18 @@
 //! Chance and time of the simulation's thread, in place of the operating system's.
 //!
-//! The executable defines libc's `getrandom` and `clock_gettime`, so that every random number, every
+//! The executable defines libc's `getrandom`, `syscall` and `clock_gettime`, so that every random number, every
 //! hash map and every clock of the process comes through here, those of all libraries included. Other
 //! threads get what the system says. It also defines `epoll_wait`, which shows when a runtime has nothing to
 //! do, and until when.
 #![expect(unsafe_code, reason = "libc's functions have raw pointers")]
 
 use std::cell::Cell;
-use std::ffi::{c_int, c_uint, c_void};
-use std::slice;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::ffi::{c_int, c_long, c_uint, c_void};
+use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
+use std::thread::LocalKey;
 use std::time::Duration;
+use std::{mem, ptr, slice};
 
 use fastrand::Rng;
 use rustix::rand::GetRandomFlags;
@@ -28,6 +29,8 @@ static TICKS: AtomicU64 = AtomicU64::new(0);
 thread_local! {
     /// The state of the random generator; none outside of a simulation.
     static RANDOM: Cell<Option<u64>> = const { Cell::new(None) };
+    /// The same for cryptography, so that a change of the handshakes leaves the other numbers of a seed as they are.
+    static SECRETS: Cell<Option<u64>> = const { Cell::new(None) };
     /// The time since the start of the simulation; none outside of one.
     static ELAPSED: Cell<Option<Duration>> = const { Cell::new(None) };
     /// How many seconds the wall clock of the current machine is ahead of the others.
@@ -50,6 +53,7 @@ enum RuntimeState {
 /// on a new thread.
 pub(crate) fn simulate(seed: u64) {
     RANDOM.set(Some(seed));
+    SECRETS.set(Some(!seed));
     ELAPSED.set(Some(Duration::ZERO));
     // This generator's own seed has the id of the thread in it.
     fastrand::seed(seed);
@@ -106,18 +110,70 @@ extern "C" fn epoll_wait(_: c_int, _: *mut c_void, _: c_int, timeout_ms: c_int) 
 /// The buffer must have this length.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: c_uint) -> isize {
+    // SAFETY: the requirement is the same.
+    unsafe { fill_from(&RANDOM, buffer, length, flags) }
+}
+
+/// As `syscall(2)`, through which ring gets its random numbers. These decide what a server makes of a packet that it
+/// cannot decrypt, and so whether it responds.
+///
+/// # Safety
+/// The arguments must be those of the system call. Linux passes them to a variadic function as to this one.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn syscall(
+    number: c_long,
+    a: usize,
+    b: usize,
+    c: usize,
+    d: usize,
+    e: usize,
+    f: usize,
+) -> c_long {
+    // A `OnceLock` would call this function to wait.
+    static OF_LIBC: AtomicPtr<c_void> = AtomicPtr::new(ptr::null_mut());
+
+    // An empty request only checks that the call exists, and its buffer may be null.
+    if number == libc::SYS_getrandom && b > 0 && SECRETS.get().is_some() {
+        // SAFETY: the first two arguments of this system call are a buffer and its length.
+        return unsafe { fill_from(&SECRETS, ptr::with_exposed_provenance_mut(a), b, 0) } as c_long;
+    }
+
+    let mut of_libc = OF_LIBC.load(Ordering::Relaxed);
+    if of_libc.is_null() {
+        // SAFETY: the name is a C string.
+        of_libc = unsafe { libc::dlsym(libc::RTLD_NEXT, c"syscall".as_ptr()) };
+        assert!(!of_libc.is_null(), "libc is linked dynamically");
+        OF_LIBC.store(of_libc, Ordering::Relaxed);
+    }
+    // SAFETY: this is the type of libc's function, and the caller vouches for the arguments.
+    unsafe {
+        let of_libc: unsafe extern "C" fn(c_long, ...) -> c_long = mem::transmute(of_libc);
+        of_libc(number, a, b, c, d, e, f)
+    }
+}
+
+/// Fills a buffer from one of the simulation's generators, or from the system outside of a simulation.
+///
+/// # Safety
+/// The buffer must have this length.
+unsafe fn fill_from(
+    generator: &'static LocalKey<Cell<Option<u64>>>,
+    buffer: *mut u8,
+    length: usize,
+    flags: c_uint,
+) -> isize {
     // SAFETY: the caller gives a buffer of this length. It may be uninitialised, and is only written.
     let buffer = unsafe {
         buffer.write_bytes(0, length);
         slice::from_raw_parts_mut(buffer, length)
     };
-    let Some(state) = RANDOM.get() else {
+    let Some(state) = generator.get() else {
         let flags = GetRandomFlags::from_bits_retain(flags);
         return rustix::rand::getrandom(buffer, flags).map_or(-1, usize::cast_signed);
     };
     let mut random = Rng::with_seed(state);
     random.fill(buffer);
-    RANDOM.set(Some(random.get_seed()));
+    generator.set(Some(random.get_seed()));
     length.cast_signed()
 }
 
