@@ -27,9 +27,10 @@ const SKEW_MAX_MS: u64 = 60_000;
 /// A new ledger gets a new reading of the bookies' clocks if the last one is older than this.
 const READING_AGE_MAX: Duration = Duration::from_secs(60);
 /// The same while this machine's clock disagrees. It may be the bookies whose clocks are about to be set.
+/// Entries wait for a new reading only at twice this age, which a busy writer never reaches.
 const DISPUTED_READING_AGE_MAX: Duration = Duration::from_secs(1);
 /// Each attempt lasts for at most the read deadline.
-const ATTEMPTS_AFTER_JUMP: usize = 5;
+const ATTEMPTS_IN_DOUBT: usize = 5;
 
 /// What a client knows about the clocks of the bookies. Clones share it.
 #[derive(Clone, Default)]
@@ -58,7 +59,8 @@ impl Reading {
 impl BookieClocks {
     /// Reads the clocks of these bookies, unless some were read recently.
     pub(crate) async fn refresh(&self, connections: &Connections, bookies: &[BookieId]) {
-        if !self.is_current() {
+        let is_current = self.attempted_at.try_lock().is_ok_and(|at| !self.is_due(*at));
+        if !is_current {
             // The task fails only if the client has ended, which the caller's next step reports.
             let _ = self.spawn_refresh(connections, bookies, None).await;
         }
@@ -71,11 +73,12 @@ impl BookieClocks {
         bookies: &[BookieId],
         own_ms: u64,
     ) -> u64 {
-        if self.latest.lock().is_none() {
+        let correction = self.correction(own_ms);
+        if correction.is_some() || self.latest.lock().is_none() {
             self.refresh_in_background(connections, bookies);
         }
 
-        let Some(bookies_ms) = self.correction(own_ms) else { return own_ms };
+        let Some(bookies_ms) = correction else { return own_ms };
         let ahead_seconds = (own_ms - bookies_ms) / 1000;
         warn_once!(
             connections,
@@ -88,13 +91,9 @@ impl BookieClocks {
 
     /// Returns whether a [`timestamp`](Self::timestamp) needs a [`refresh`](Self::refresh) first.
     pub(crate) fn is_in_doubt(&self, own_ms: u64) -> bool {
+        let is_old = |reading: Reading| reading.at.elapsed() > 2 * DISPUTED_READING_AGE_MAX;
         let is_disputed = self.correction(own_ms).is_some();
-        self.has_jumped(own_ms) || (is_disputed && !self.is_current())
-    }
-
-    /// Returns whether the clocks were read recently, and nobody is reading them.
-    fn is_current(&self) -> bool {
-        self.attempted_at.try_lock().is_ok_and(|at| !self.is_due(*at))
+        self.has_jumped(own_ms) || (is_disputed && self.latest.lock().is_some_and(is_old))
     }
 
     /// Returns whether this machine's clock has jumped far ahead since the bookies' clocks were read.
@@ -139,18 +138,20 @@ impl BookieClocks {
     }
 
     /// Reads the clocks. After a jump, the old reading is dropped even if that fails: silence is no evidence against
-    /// this machine's clock.
+    /// this machine's clock. A reading that has already shown this clock to be wrong is kept.
     async fn read_or_forget(&self, connections: &Connections, bookies: &[BookieId]) {
-        for _ in 0..ATTEMPTS_AFTER_JUMP {
+        for _ in 0..ATTEMPTS_IN_DOUBT {
             self.read(connections, bookies).await;
-            if !self.has_jumped(unix_time_ms()) {
+            if !self.is_in_doubt(unix_time_ms()) {
                 return;
             }
         }
-        *self.latest.lock() = None;
-        tracing::warn!(
-            "this machine's clock has jumped ahead, and no two bookies can verify it: check NTP"
-        );
+        if self.has_jumped(unix_time_ms()) {
+            *self.latest.lock() = None;
+            tracing::warn!(
+                "this machine's clock has jumped ahead, and no two bookies can verify it: check NTP"
+            );
+        }
     }
 
     fn is_due(&self, attempted_at: Option<Instant>) -> bool {

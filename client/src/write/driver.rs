@@ -522,7 +522,7 @@ impl Drop for WriterDriver {
     fn drop(&mut self) {
         self.warn_of_unconfirmed();
 
-        // Send the entries that are still staged.
+        // Send the entries that are still staged. Undated ones are dropped, because they would need a wait.
         self.writer.flush();
         while let Some(WriterAction::Send { run, places }) = self.writer.next_action() {
             self.send_queue.push(&run, places);

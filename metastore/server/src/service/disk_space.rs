@@ -76,7 +76,7 @@ impl MetastoreService {
 
     /// Fails if an operation needs more space than the members may still use.
     pub(super) async fn check_space(&self, operation: &Operation) -> Result<(), Error> {
-        // Only transactions are limited. Operations on leases always pass, and `promise_space` has checked sequences.
+        // Only transactions are limited. Leases and sequences pass, apart from the ids that `promise_space` has refused.
         let Operation::Commit(transaction) = operation else { return Ok(()) };
         let Some((level, why)) = self.consensus.space_shortage() else {
             // There is plenty of space. The bytes count as used until the next measurement, so that fast writers cannot
