@@ -3,8 +3,8 @@
 //! Times never decrease within a log. So one timestamp that is a year ahead would be that of all records for a year.
 //!
 //! When this machine's clock jumps ahead, it may well be right: the machine was suspended, or all clocks were set. A
-//! backdated record would be trimmed too early, so entries then wait for a new reading of the bookies' clocks. They also
-//! wait if the reading that overrules this machine's clock is old, because the bookies' clocks may have been set since.
+//! backdated record would be trimmed too early, so entries then wait for a new reading of the bookies' clocks. A writer
+//! whose clock is overruled also waits after a pause, because the bookies' clocks may have been set meanwhile.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -27,10 +27,9 @@ const SKEW_MAX_MS: u64 = 60_000;
 /// A new ledger gets a new reading of the bookies' clocks if the last one is older than this.
 const READING_AGE_MAX: Duration = Duration::from_secs(60);
 /// The same while this machine's clock disagrees. It may be the bookies whose clocks are about to be set.
-/// Entries wait for a new reading only at twice this age, which a busy writer never reaches.
 const DISPUTED_READING_AGE_MAX: Duration = Duration::from_secs(1);
 /// Each attempt lasts for at most the read deadline.
-const ATTEMPTS_IN_DOUBT: usize = 5;
+const ATTEMPTS_AFTER_JUMP: usize = 5;
 
 /// What a client knows about the clocks of the bookies. Clones share it.
 #[derive(Clone, Default)]
@@ -47,6 +46,8 @@ struct Reading {
     at: Instant,
     /// How far this machine's clock was ahead.
     lead_ms: u64,
+    /// When the last attempt to renew this reading has ended, or else when it was taken.
+    checked_at: Instant,
 }
 
 impl Reading {
@@ -90,8 +91,10 @@ impl BookieClocks {
     }
 
     /// Returns whether a [`timestamp`](Self::timestamp) needs a [`refresh`](Self::refresh) first.
-    pub(crate) fn is_in_doubt(&self, own_ms: u64) -> bool {
-        let is_old = |reading: Reading| reading.at.elapsed() > 2 * DISPUTED_READING_AGE_MAX;
+    pub(crate) fn is_in_doubt(&self, connections: &Connections, own_ms: u64) -> bool {
+        // A busy writer ends its next attempt within this time, even if the attempt times out.
+        let pause_max = connections.deadlines().read.saturating_add(2 * DISPUTED_READING_AGE_MAX);
+        let is_old = |reading: Reading| reading.checked_at.elapsed() > pause_max;
         let is_disputed = self.correction(own_ms).is_some();
         self.has_jumped(own_ms) || (is_disputed && self.latest.lock().is_some_and(is_old))
     }
@@ -140,18 +143,16 @@ impl BookieClocks {
     /// Reads the clocks. After a jump, the old reading is dropped even if that fails: silence is no evidence against
     /// this machine's clock. A reading that has already shown this clock to be wrong is kept.
     async fn read_or_forget(&self, connections: &Connections, bookies: &[BookieId]) {
-        for _ in 0..ATTEMPTS_IN_DOUBT {
+        for _ in 0..ATTEMPTS_AFTER_JUMP {
             self.read(connections, bookies).await;
-            if !self.is_in_doubt(unix_time_ms()) {
+            if !self.has_jumped(unix_time_ms()) {
                 return;
             }
         }
-        if self.has_jumped(unix_time_ms()) {
-            *self.latest.lock() = None;
-            tracing::warn!(
-                "this machine's clock has jumped ahead, and no two bookies can verify it: check NTP"
-            );
-        }
+        *self.latest.lock() = None;
+        tracing::warn!(
+            "this machine's clock has jumped ahead, and no two bookies can verify it: check NTP"
+        );
     }
 
     fn is_due(&self, attempted_at: Option<Instant>) -> bool {
@@ -189,10 +190,16 @@ impl BookieClocks {
             let Ok(Ok(Load { time_ms: Some(time_ms), .. })) = response else { continue };
             if is_seconded(time_ms, &times_ms) {
                 let lead_ms = asked_at_ms.saturating_sub(time_ms);
-                *self.latest.lock() = Some(Reading { time_ms, at: Instant::now(), lead_ms });
+                let at = Instant::now();
+                *self.latest.lock() = Some(Reading { time_ms, at, lead_ms, checked_at: at });
                 return;
             }
             times_ms.push(time_ms);
+        }
+
+        // Entries that waited for a further attempt would only get the same reading later.
+        if let Some(reading) = &mut *self.latest.lock() {
+            reading.checked_at = Instant::now();
         }
     }
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use futures::TryStreamExt;
 use inkfast::{Log, LogOptions, LogWriter, Record, Replication};
 use inkfast_disk::Disk;
+use tokio::time::{Instant, sleep};
 
 use crate::process::simulate;
 use crate::scenario::Scenario;
@@ -184,6 +185,40 @@ fn no_record_is_backdated_when_the_bookies_follow_a_step() {
             append(&mut scenario, client, &writer, 1);
             let time = records(&mut scenario, client)[1].time;
             assert!(time + Duration::from_secs(1) > began, "{time:?} is before {began:?}");
+        },
+    );
+}
+
+#[test]
+fn a_writer_with_a_wrong_clock_does_not_wait_for_a_silent_bookie() {
+    simulate(
+        "regressions::passing_faults::a_writer_with_a_wrong_clock_does_not_wait_for_a_silent_bookie",
+        || {
+            let (mut scenario, [ahead, right]) = Scenario::start(3);
+            scenario.cluster.machine(1).wall_clock_ahead -= DAY / 2;
+            scenario.cluster.machine(ahead).wall_clock_ahead += DAY;
+            let takeover = scenario.client(ahead).log("orders").take_over();
+            let writer = scenario.finish(scenario.begin(ahead, takeover)).unwrap();
+            // The other two bookies are an ack quorum, but their clocks disagree.
+            scenario.cut(ahead, 3, true);
+
+            let appends = scenario.begin(ahead, async move {
+                let mut longest = Duration::ZERO;
+                for _ in 0..100 {
+                    let began = Instant::now();
+                    writer.append("record").await.unwrap().await.unwrap();
+                    longest = longest.max(began.elapsed());
+                    sleep(Duration::from_millis(200)).await;
+                }
+                writer.close().await.unwrap();
+                longest
+            });
+            let longest = scenario.finish(appends);
+            assert!(longest < Duration::from_millis(500), "an append took {longest:?}");
+
+            let now = scenario.finish(scenario.begin(right, async { SystemTime::now() }));
+            let last = records(&mut scenario, right)[99].time;
+            assert!(last < now, "{last:?} is after {now:?}");
         },
     );
 }

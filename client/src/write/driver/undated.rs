@@ -27,7 +27,7 @@ impl WriterDriver {
         if own_ms <= self.writer.written_at_ms() {
             return Some(own_ms);
         }
-        if self.bookies.clocks().is_in_doubt(own_ms) {
+        if self.bookies.clocks().is_in_doubt(self.bookies.connections(), own_ms) {
             return None;
         }
         Some(self.bookies.timestamp(&self.writer.metadata().last_fragment().ensemble, own_ms))
