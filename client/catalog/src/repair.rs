@@ -24,7 +24,7 @@ const DELAY: Duration = Duration::from_secs(60);
 pub fn decommissioned(bookie: BookieId) -> String {
     format!(
         "bookie {bookie} was decommissioned: disable its service, or empty its data directories to \
-         start a new bookie"
+         start a new bookie; after --accept-loss, first copy them, because they may have the last replicas of entries"
     )
 }
 
