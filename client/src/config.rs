@@ -121,8 +121,8 @@ fn admin_identity(certs: &Path, client_name: Option<&str>) -> Result<Identity, E
     check_no_key("the path of the certificates", &certificate).map_err(invalid)?;
     if !certificate.exists() {
         return Err(Error::Invalid(format!(
-            "this requires an admin certificate, but {} is missing: copy it and its .key from the directory \
-             where `inkfast certs create` wrote them",
+            "this requires an admin certificate, but {} is missing: use an operator's configuration, whose \
+             `certs` directory has the admin's certificate and key from `inkfast certs create`",
             certificate.display()
         )));
     }

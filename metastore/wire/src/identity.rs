@@ -106,13 +106,18 @@ fn fail_if_named_certificates_exist(
     names.sort();
 
     let Some(first_name) = names.first() else { return Ok(()) };
+    // Only the daemons have an option for the name.
+    let by_option = if matches!(role, Role::Bookie | Role::Metastore) {
+        format!("with {}, or ", shell::option("--identity", first_name))
+    } else {
+        String::new()
+    };
     Err(IdentityError::bad(
         missing_path,
         format!(
-            "no such file, but there are certificates with these names: {}; choose one with \
-             {option}, or with `identity` in the configuration file",
+            "no such file, but there are certificates with these names: {}; choose one {by_option}\
+             with `identity` in the configuration file",
             names.join(", "),
-            option = shell::option("--identity", first_name)
         ),
     ))
 }

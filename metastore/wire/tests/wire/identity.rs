@@ -130,6 +130,11 @@ fn missing_certificate_leads_to_those_with_names() {
     fs::remove_file(certs.dir.path().join("bookie.pem")).unwrap();
     let error = load_error(Identity::load(certs.dir.path(), Role::Bookie, None));
     assert!(error.contains("names: b-1, b-2; choose one with --identity b-1"), "{error}");
+
+    authority.issue(Role::Client, Some("shop")).unwrap();
+    fs::remove_file(certs.dir.path().join("client.pem")).unwrap();
+    let error = load_error(Identity::load(certs.dir.path(), Role::Client, None));
+    assert!(error.contains("names: shop; choose one with `identity` in the"), "{error}");
 }
 
 #[test]
