@@ -28,12 +28,14 @@ const PAUSE_TIME: Duration = Duration::from_secs(8);
 const STALL_SLOWNESS: u32 = 1400;
 const STALL_TIME: Duration = Duration::from_secs(30);
 
+/// A client may get a ledger id before a restore, and use it afterwards. The new metastore must refuse that.
+fn is_of_an_old_ledger_id(denial: &str) -> bool {
+    denial.contains("an id from before the metastore's restore")
+}
+
 /// Repeats the procedure until the plan ends.
 pub(super) async fn run(operator: &mut Operator, told: Told) {
-    // A client may get a ledger id before a restore, and use it afterwards. The new metastore must refuse that.
-    denials_are_intended::intend(|denial| {
-        denial.contains("an id from before the metastore's restore")
-    });
+    denials_are_intended::intend(is_of_an_old_ledger_id);
     let mut backups = vec![Snapshot::default()];
     while elapsed() < operator.plan.end {
         operator.wait_until_healthy().await;
@@ -106,6 +108,11 @@ async fn roll_back(operator: &mut Operator, told: &Told, mut copies: Vec<MemoryD
     let restarted: Vec<_> = shape.bookies().filter(|_| random.u8(..3) == 0).collect();
     let down = random.bool().then(|| random.usize(shape.bookies()));
     told.history().is_rolled_back = true;
+    // A metastore that was rolled back grants lease ids again. It must refuse their earlier holders.
+    denials_are_intended::intend(|denial| {
+        is_of_an_old_ledger_id(denial)
+            || denial.contains("belongs to a process with another certificate")
+    });
     let roll_back = move |cluster: &mut Cluster| {
         restarted.iter().chain(&down).for_each(|bookie| cluster.kill(*bookie, None));
         cluster.roll_back_metastore(copies);
