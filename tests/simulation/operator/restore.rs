@@ -35,9 +35,10 @@ fn is_of_an_old_ledger_id(denial: &str) -> bool {
 
 /// Repeats the procedure until the plan ends.
 pub(super) async fn run(operator: &mut Operator, told: Told) {
-    denials_are_intended::intend(is_of_an_old_ledger_id);
     let mut backups = vec![Snapshot::default()];
     while elapsed() < operator.plan.end {
+        // The further denials that a rollback causes end with its recovery.
+        denials_are_intended::intend(is_of_an_old_ledger_id);
         operator.wait_until_healthy().await;
         for _ in 0..operator.plan.random.usize(1..3) {
             operator.idle(4000).await;
