@@ -264,8 +264,8 @@ pub struct NetworkError(#[doc(hidden)] pub inkfast_wire::Error);
 impl From<inkfast_metastore::Error> for Error {
     fn from(error: inkfast_metastore::Error) -> Self {
         match error.denial() {
-            Some(why) => Self::PermissionDenied(why.to_owned()),
-            None => Self::Metastore(MetastoreError(error)),
+            Some(why) if !error.is_lease_lost() => Self::PermissionDenied(why.to_owned()),
+            _ => Self::Metastore(MetastoreError(error)),
         }
     }
 }

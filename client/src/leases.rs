@@ -192,7 +192,7 @@ async fn renew(
                 delay = until_next_renewal();
                 backoff = METASTORE_BACKOFF;
             }
-            Err(error) if error.is_lease_ended() => {
+            Err(error) if error.is_lease_lost() => {
                 // The writers must move to another lease, and nothing is left to revoke.
                 is_retired.send_replace(true);
                 return;

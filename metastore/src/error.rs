@@ -8,6 +8,9 @@ use crate::keys::Version;
 pub(crate) const BUSY: &str = "busy: too many requests are waiting";
 /// The end of the reason of [`Error::out_of_space`]. Clients compare it, so it must not change.
 const OUT_OF_SPACE: &str = ", so writes that need more space are refused: free some space there, or delete logs or ledgers";
+/// The end of the denial of a lease that has another owner. Clients compare it, so it must not change.
+#[doc(hidden)]
+pub const FOREIGN_LEASE: &str = "belongs to a process with another certificate";
 
 /// Why a request failed. Each variant calls for a different reaction.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -99,6 +102,16 @@ impl Error {
     /// Returns whether the request was refused for [lack of space](Self::out_of_space). Retry when there is room.
     pub const fn is_out_of_space(&self) -> bool {
         matches!(self, Self::BadRequest { why } if ends_with(why.as_str(), OUT_OF_SPACE))
+    }
+
+    /// Returns whether the request used a lease that its holder must replace: it has ended, or a metastore that was
+    /// rolled back has granted its id to another certificate.
+    pub const fn is_lease_lost(&self) -> bool {
+        match self {
+            Self::LeaseNotFound => true,
+            Self::BadRequest { why } => ends_with(why.as_str(), FOREIGN_LEASE),
+            _ => false,
+        }
     }
 
     /// Creates the [`Error::Unavailable`] of a member that is overloaded. Clients of all releases retry it.

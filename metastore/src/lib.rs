@@ -114,7 +114,7 @@ mod watch;
 
 pub use error::Error;
 #[doc(hidden)]
-pub use error::ends_with;
+pub use error::{FOREIGN_LEASE, ends_with};
 pub use keys::{Change, KeyValue, LeaseId, Page, Scan, Version};
 pub use limits::{
     KEY_BYTES_MAX, PAGE_ENTRIES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,

@@ -13,7 +13,7 @@ use inkfast_catalog::history::ROLLED_BACK;
 use inkfast_catalog::processes::Registered as Outcome;
 use inkfast_catalog::{Catalog, Cookie, Registration};
 use inkfast_disk::Space;
-use inkfast_metastore::{Error as StoreError, LeaseId, Metastore};
+use inkfast_metastore::{LeaseId, Metastore};
 use inkfast_protocol::BookieId;
 use inkfast_wire::Identity;
 use tokio::sync::{oneshot, watch};
@@ -135,11 +135,11 @@ impl Registrar {
             Err(error) => Err(inkfast::Error::from(error).into()),
         };
 
-        // An expired lease has taken the registration with it. That is no error: the caller registers again.
+        // A lost lease has taken the registration with it. That is no error: the caller registers again.
         match updated {
-            Err(Error::Catalog(inkfast::Error::Metastore(inkfast::MetastoreError(
-                StoreError::LeaseNotFound,
-            )))) => {
+            Err(Error::Catalog(inkfast::Error::Metastore(inkfast::MetastoreError(error))))
+                if error.is_lease_lost() =>
+            {
                 *registered = None;
                 Ok(())
             }

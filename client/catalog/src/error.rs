@@ -50,7 +50,9 @@ pub enum CatalogError {
 
 impl From<StoreError> for CatalogError {
     fn from(error: StoreError) -> Self {
-        if let Some(why) = error.denial() {
+        if let Some(why) = error.denial()
+            && !error.is_lease_lost()
+        {
             return Self::PermissionDenied(why.to_owned());
         }
         match error {
@@ -79,8 +81,8 @@ impl CatalogError {
         )
     }
 
-    /// Returns whether the request used a lease that has expired or was revoked.
-    pub const fn is_lease_ended(&self) -> bool {
-        matches!(self, Self::Metastore(StoreError::LeaseNotFound))
+    /// Returns whether the request used a lease that its holder must [replace](StoreError::is_lease_lost).
+    pub const fn is_lease_lost(&self) -> bool {
+        matches!(self, Self::Metastore(error) if error.is_lease_lost())
     }
 }

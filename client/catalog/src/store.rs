@@ -163,7 +163,7 @@ pub(crate) fn cas_outcome(
     match committed {
         Ok(version) => Ok(CasOutcome::Won(metadata_version(version))),
         Err(CatalogError::Conflict { .. }) => Ok(CasOutcome::Lost),
-        Err(error) if error.is_metastore_unavailable() || error.is_lease_ended() => {
+        Err(error) if error.is_metastore_unavailable() || error.is_lease_lost() => {
             tracing::warn!(%changed, %error, "metadata change has an unknown outcome");
             Ok(CasOutcome::Unknown)
         }

@@ -10,6 +10,7 @@ use tokio::time::{Duration, sleep};
 use super::restores::{
     STEP_SECONDS, bookies, call, leap_beyond, read, restore, survey, survey_with, write,
 };
+use crate::invariants::denials_are_intended;
 use crate::operator::restore::back_up;
 use crate::process::simulate;
 use crate::scenario::{METASTORE, Scenario};
@@ -101,6 +102,36 @@ fn no_position_is_confirmed_twice() {
         scenario.run_for(STEP_SECONDS);
         assert_recoverable(&mut scenario, client);
     });
+}
+
+#[test]
+fn bookies_register_again_if_others_have_got_their_lease_ids() {
+    simulate(
+        "regressions::rollbacks::bookies_register_again_if_others_have_got_their_lease_ids",
+        || {
+            let (mut scenario, [client]) = Scenario::start(3);
+            denials_are_intended::intend(|denial| denial.contains("another certificate"));
+            let copies = scenario.cluster.snapshot_metastore();
+            scenario.restart_bookies();
+            scenario.run_for(STEP_SECONDS);
+            bookies(&scenario).into_iter().for_each(|it| scenario.cut(METASTORE, it, true));
+            scenario.cluster.roll_back_metastore(copies);
+            scenario.as_admin(client, async |admin| {
+                let ttl = Duration::from_secs(10 * STEP_SECONDS);
+                for _ in 0..20 {
+                    admin.catalog().grant_announcement_lease(ttl).await.unwrap();
+                }
+            });
+
+            // The registrations in the copy expire meanwhile.
+            scenario.run_for(STEP_SECONDS);
+            bookies(&scenario).into_iter().for_each(|it| scenario.cut(METASTORE, it, false));
+            scenario.run_for(STEP_SECONDS);
+            let registered = scenario
+                .as_admin(client, async |admin| admin.catalog().registrations().await.unwrap());
+            assert_eq!(registered.len(), 3);
+        },
+    );
 }
 
 /// The rolled-back metastore gives the next segment of the log the id of a ledger of `payroll`.

@@ -20,7 +20,7 @@ use inkfast_metastore::messages::Request;
 use inkfast_metastore::state::{self, Answer, Operation, Rows, StateError};
 use inkfast_metastore::validation::check_operation;
 use inkfast_metastore::{Condition, Error, LeaseId, Scan, Transaction, Version, Write};
-use inkfast_metastore::{KeyValue, Page};
+use inkfast_metastore::{FOREIGN_LEASE, KeyValue, Page};
 use inkfast_wire::{AUDIT, Peer, PeerName, Role, Stream};
 use tokio::time::sleep;
 use uuid::Uuid;
@@ -501,5 +501,5 @@ fn describe(Transaction { writes, .. }: &Transaction) -> String {
 }
 
 fn foreign_lease_message(lease: LeaseId) -> String {
-    format!("lease {lease} belongs to a process with another certificate")
+    format!("lease {lease} {FOREIGN_LEASE}")
 }
