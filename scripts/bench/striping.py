@@ -1,8 +1,9 @@
 #!/usr/bin/env -S python3 -B
 """Compares striped ledgers with those of Apache BookKeeper, and prints the performance page's tables.
 
-Each system has six bookies on loopback, and they take turns. The run takes about 12 minutes, and needs a quiet machine
-with 16 GiB of memory, Java 17 and Maven. INKFAST is the path of the command; without it, the command is built.
+Each system has six bookies on loopback, and they take turns. The run takes about 25 minutes, and needs a quiet machine
+with 16 GiB of memory, 40 GB of disk space, Java 17 and Maven. INKFAST is the path of the command; without it, the
+command is built.
 """
 
 import argparse
@@ -29,6 +30,13 @@ BOOKIES = 6
 SHAPES = [Quorums(3, 2, 2), Quorums(5, 3, 2)]
 APPENDS = [("128 B", 128, 1000), ("1 KiB", 1024, 1000), ("64 KiB", 65536, 32)]
 ENTRY_BYTES = 1024
+# These loads are the README's headlines. They outlast the caches and the flush intervals of both systems.
+SUSTAINED = [
+    Appends("Appends of 1 KiB, 1,000 in flight", ENTRY_BYTES, 1000, quorums=Quorums(5, 3, 2)),
+    Appends("Appends of 1 KiB, 1,000 in flight", ENTRY_BYTES, 1000, quorums=Quorums(3, 3, 2)),
+    Appends("Appends of 1 KiB, 1 in flight", ENTRY_BYTES, 1, quorums=Quorums(3, 3, 2)),
+]
+SUSTAINED_SECONDS = 30
 READ_ENTRIES = 128 << 10
 # A fault happens this many seconds after the start of a load.
 FAULT_DELAY = 1
@@ -157,6 +165,16 @@ async def seconds_for(action: Callable[[int], Awaitable[None]], ledger: int) -> 
     return time.monotonic() - start
 
 
+async def measure_sustained_rates(systems: list[Ledgers], rounds: int) -> None:
+    table = Table(f"Entries/s over {SUSTAINED_SECONDS} s", systems)
+    for load in SUSTAINED:
+        for system in systems * rounds:
+            rate, _ = await system.cluster.append(load, SUSTAINED_SECONDS)
+            table.add(load.title, load.quorums, system, rate)
+            await system.cluster.settle()
+    table.print()
+
+
 async def measure_rates(systems: list[Ledgers], rounds: int, seconds: int) -> None:
     table = Table("Entries/s", systems)
     for system in systems * rounds:
@@ -195,7 +213,7 @@ async def measure_failures(systems: list[Ledgers], rounds: int) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
-    parser.add_argument("--seconds", type=int, default=3, help="the duration of each load of appends; default: 3")
+    parser.add_argument("--seconds", type=int, default=3, help="the duration of a short load of appends; default: 3")
     arguments = parser.parse_args()
     if arguments.rounds < 1 or arguments.seconds < 1:
         parser.error("--rounds and --seconds must be at least 1")
@@ -207,6 +225,7 @@ def main() -> None:
         theirs = await bookkeeper_cluster.start(supervisor, home, BOOKIES)
         writer = await start_bookkeeper_writer(supervisor, theirs)
         systems: list[Ledgers] = [InkfastLedgers(ours), BookKeeperLedgers(supervisor, theirs, writer)]
+        await measure_sustained_rates(systems, arguments.rounds)
         await measure_rates(systems, arguments.rounds, arguments.seconds)
         await measure_failures(systems, arguments.rounds)
 
