@@ -134,6 +134,23 @@ fn bookies_register_again_if_others_have_got_their_lease_ids() {
     );
 }
 
+/// An announcing writer then moves to another lease, as it does when its lease has expired.
+#[test]
+fn a_client_takes_the_lease_of_another_for_lost() {
+    simulate("regressions::rollbacks::a_client_takes_the_lease_of_another_for_lost", || {
+        let (mut scenario, [client]) = Scenario::start(3);
+        denials_are_intended::intend(|denial| denial.contains("another certificate"));
+        let lease = scenario.as_admin(client, async |admin| {
+            admin.catalog().grant_announcement_lease(Duration::from_secs(60)).await.unwrap()
+        });
+        let catalog = scenario.client(client).catalog().clone();
+        let renewal =
+            scenario.begin(client, async move { catalog.renew_announcements(lease).await });
+        let error = scenario.finish(renewal).unwrap_err();
+        assert!(error.is_lease_lost(), "{error}");
+    });
+}
+
 /// The rolled-back metastore gives the next segment of the log the id of a ledger of `payroll`.
 #[test]
 fn a_log_serves_no_record_of_another_one() {
