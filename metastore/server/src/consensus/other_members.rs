@@ -246,8 +246,12 @@ impl Network {
         loop {
             let step_began_at = Instant::now();
             let answer = timeout(STOPWATCH_STEP, &mut pending_report).await;
-            // If a step took much longer than its timeout, this process was not running. That is no network latency.
-            round_trip += step_began_at.elapsed().min(2 * STOPWATCH_STEP);
+            // If a step took much longer than its timeout, this process was not running. No part of such a step is
+            // known to be network latency, and the parts of many would add up to a distance.
+            let step = step_began_at.elapsed();
+            if step <= 2 * STOPWATCH_STEP {
+                round_trip += step;
+            }
             if let Ok(answer) = answer {
                 return Ok((answer?, round_trip));
             }

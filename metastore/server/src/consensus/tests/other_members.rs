@@ -90,6 +90,26 @@ fn member_that_is_slow_for_a_while_is_not_refused() {
     });
 }
 
+/// The leader runs only every 50 ms, and each request needs many such turns.
+#[test]
+fn overloaded_leader_takes_its_own_delays_for_no_distance() {
+    block_on(async {
+        let network = LocalTransport::default();
+        let (storage, leader) = network.found(MemoryDisk::new(), Executor::Inline).await;
+        let joining = network.join(&storage).await;
+        network.state().round_trip = Duration::from_millis(700);
+        let overload = async {
+            loop {
+                tokio::time::advance(Duration::from_millis(50)).await;
+            }
+        };
+        tokio::select! {
+            checked = leader.check_distance(joining, "near:1") => checked.unwrap(),
+            () = overload => unreachable!(),
+        }
+    });
+}
+
 #[test]
 fn one_slow_answer_among_failures_shows_no_distance() {
     block_on(async {
