@@ -30,7 +30,7 @@ BOOKIES = 6
 SHAPES = [Quorums(3, 2, 2), Quorums(5, 3, 2)]
 APPENDS = [("128 B", 128, 1000), ("1 KiB", 1024, 1000), ("64 KiB", 65536, 32)]
 ENTRY_BYTES = 1024
-# These loads are the README's headlines. They outlast the caches and the flush intervals of both systems.
+# These loads last for several of BookKeeper's flush intervals, so its rate includes the writes of its entry logs.
 SUSTAINED = [
     Appends("Appends of 1 KiB, 1,000 in flight", ENTRY_BYTES, 1000, quorums=Quorums(5, 3, 2)),
     Appends("Appends of 1 KiB, 1,000 in flight", ENTRY_BYTES, 1000, quorums=Quorums(3, 3, 2)),
