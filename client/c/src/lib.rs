@@ -6,9 +6,10 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `exports` | the exported functions, which convert pointers and catch panics; the only unsafe code |
+//! | `exports` | the exported functions, which convert pointers and catch panics |
 //! | `object`, `handles` | the table of all objects |
 //! | `process` | the state of the whole process, and its replacement after `fork` |
+//! | `host_lookups` | lookups of host names that `fork` waits for; with `exports`, the only unsafe code |
 //! | `call`, `queue`, `fields`, `failure` | operations in progress, and their options and results |
 //! | `session` | a client with its runtime |
 //! | `target` | what a writer appends to: a log or a ledger |
@@ -24,6 +25,8 @@ mod exports;
 mod failure;
 mod fields;
 mod handles;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod host_lookups;
 mod ledger;
 mod log;
 mod metrics;

@@ -14,7 +14,7 @@ use tokio::sync::broadcast;
 use crate::metrics::Metrics;
 use crate::object::Object;
 
-/// The longest wait for the gate. Its holder may be reading a file that hangs.
+/// The longest wait for the gate, and for the lookups. A file or a name server may hang.
 const GATE_TIMEOUT: Duration = Duration::from_secs(5);
 const GATE_RETRY_INTERVAL: Duration = Duration::from_micros(100);
 
@@ -37,6 +37,8 @@ static FORKS: AtomicUsize = AtomicUsize::new(0);
 static GATE: AtomicBool = AtomicBool::new(false);
 /// Whether a `fork` waits for the gate. It goes first.
 static IS_FORKING: AtomicBool = AtomicBool::new(false);
+/// The number of threads in `delaying_fork`. It only grows while the gate is held.
+static DELAYS: AtomicUsize = AtomicUsize::new(0);
 
 /// Returns the state of the current process, which is one `child` further for each fork.
 pub(crate) fn process() -> &'static Process {
@@ -68,6 +70,15 @@ pub(crate) async fn polled_without_fork<T>(work: impl Future<Output = T>) -> T {
     poll_fn(|context| without_fork(|| work.as_mut().poll(context))).await
 }
 
+/// Like [`without_fork`], for a function that may take long. It holds up no thread but one that forks.
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+pub(crate) fn delaying_fork<T>(function: impl FnOnce() -> T) -> T {
+    without_fork(|| DELAYS.fetch_add(1, Ordering::SeqCst));
+    let result = function();
+    DELAYS.fetch_sub(1, Ordering::SeqCst);
+    result
+}
+
 /// Takes the gate if it is free, and returns whether it was.
 fn try_take_gate() -> bool {
     !GATE.swap(true, Ordering::SeqCst)
@@ -86,6 +97,7 @@ pub(crate) extern "C" fn before_fork() {
     process();
     IS_FORKING.store(true, Ordering::SeqCst);
     wait_until(try_take_gate);
+    wait_until(|| DELAYS.load(Ordering::SeqCst) == 0);
 }
 
 pub(crate) extern "C" fn after_fork() {
@@ -95,5 +107,7 @@ pub(crate) extern "C" fn after_fork() {
 
 pub(crate) fn become_child() {
     FORKS.fetch_add(1, Ordering::Relaxed);
+    // If the wait has timed out, the child lacks the threads that would count down.
+    DELAYS.store(0, Ordering::SeqCst);
     after_fork();
 }

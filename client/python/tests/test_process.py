@@ -1,10 +1,13 @@
 """The binding never harms its process: at exit, after fork, or by leaking."""
 
 import os
+import platform
 import select
 import signal
 import subprocess
 import sys
+import tempfile
+import unittest
 from pathlib import Path
 
 from support import TIMEOUT, TestCase, cluster, times
@@ -29,6 +32,12 @@ class ProcessTest(TestCase):
 
     def test_fork_while_other_threads_connect(self):
         self.python("tests/programs/forks_while_connecting.py", times(20, 500))
+
+    @unittest.skipUnless(platform.libc_ver()[0] == "glibc", "only glibc's resolver has this lock")
+    def test_fork_waits_for_a_lookup(self):
+        with tempfile.TemporaryDirectory() as directory:
+            os.mkfifo(pipe := f"{directory}/host.conf")
+            self.python("tests/programs/forks_during_lookup.py", RESOLV_HOST_CONF=pipe)
 
     def test_green_threads_cooperate(self):
         self.python("tests/programs/green.py", self.log.name)
