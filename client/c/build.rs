@@ -14,8 +14,9 @@ fn main() {
         _ => {}
     }
     if os == "linux" && abi == "gnu" {
-        // The module `host_lookups` has the wrapper.
+        // The module `host_lookups` has the wrapper. The second option keeps a program's own wrapper from replacing it.
         link_with("--wrap=getaddrinfo");
+        link_with("-Bsymbolic");
     }
 }
 

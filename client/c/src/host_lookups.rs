@@ -7,7 +7,7 @@
 use std::ffi::{c_int, c_void};
 use std::{io, thread};
 
-use crate::process::delaying_fork;
+use crate::process::look_up_without_fork;
 
 /// The status that refers to `errno`.
 const EAI_SYSTEM: c_int = -11;
@@ -37,7 +37,7 @@ unsafe extern "C" fn __wrap_getaddrinfo(
         (status, io::Error::last_os_error())
     };
     // A thread that has used the resolver locks it once more when it ends, so `fork` must wait for that too.
-    let (status, error) = delaying_fork(|| match thread::Builder::new().spawn(lookup) {
+    let (status, error) = look_up_without_fork(|| match thread::Builder::new().spawn(lookup) {
         Ok(thread) => thread.join().expect("the lookup cannot panic"),
         Err(error) => (EAI_SYSTEM, error),
     });

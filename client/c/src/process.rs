@@ -11,12 +11,15 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::broadcast;
 
+use crate::lock;
 use crate::metrics::Metrics;
 use crate::object::Object;
 
-/// The longest wait for the gate, and for the lookups. A file or a name server may hang.
+/// The longest wait for the gate. Its holder may be reading a file that hangs.
 const GATE_TIMEOUT: Duration = Duration::from_secs(5);
 const GATE_RETRY_INTERVAL: Duration = Duration::from_micros(100);
+/// How long a lookup of a host name delays `fork`. An older one most likely waits for a name server, without a lock.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What belongs to one process.
 #[derive(Default)]
@@ -25,8 +28,22 @@ pub(crate) struct Process {
     /// The log messages, each with its level.
     pub(crate) events: OnceLock<broadcast::Sender<(u64, String)>>,
     pub(crate) metrics: OnceLock<Metrics>,
+    lookups: Mutex<Lookups>,
     /// Only set in a child.
     child: OnceLock<Box<Self>>,
+}
+
+/// The lookups of host names that are in flight.
+#[derive(Default)]
+struct Lookups {
+    count: usize,
+    latest_start: Option<Instant>,
+}
+
+impl Lookups {
+    fn may_hold_lock(&self) -> bool {
+        self.count > 0 && self.latest_start.is_some_and(|start| start.elapsed() < LOOKUP_TIMEOUT)
+    }
 }
 
 static FIRST_PROCESS: OnceLock<Process> = OnceLock::new();
@@ -37,8 +54,6 @@ static FORKS: AtomicUsize = AtomicUsize::new(0);
 static GATE: AtomicBool = AtomicBool::new(false);
 /// Whether a `fork` waits for the gate. It goes first.
 static IS_FORKING: AtomicBool = AtomicBool::new(false);
-/// The number of threads in `delaying_fork`. It only grows while the gate is held.
-static DELAYS: AtomicUsize = AtomicUsize::new(0);
 
 /// Returns the state of the current process, which is one `child` further for each fork.
 pub(crate) fn process() -> &'static Process {
@@ -70,12 +85,16 @@ pub(crate) async fn polled_without_fork<T>(work: impl Future<Output = T>) -> T {
     poll_fn(|context| without_fork(|| work.as_mut().poll(context))).await
 }
 
-/// Like [`without_fork`], for a function that may take long. It holds up no thread but one that forks.
+/// Delays `fork` during the lookup of a host name. A lookup may take long, so it does not keep the gate.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-pub(crate) fn delaying_fork<T>(function: impl FnOnce() -> T) -> T {
-    without_fork(|| DELAYS.fetch_add(1, Ordering::SeqCst));
-    let result = function();
-    DELAYS.fetch_sub(1, Ordering::SeqCst);
+pub(crate) fn look_up_without_fork<T>(lookup: impl FnOnce() -> T) -> T {
+    without_fork(|| {
+        let mut lookups = lock(&process().lookups);
+        lookups.count += 1;
+        lookups.latest_start = Some(Instant::now());
+    });
+    let result = lookup();
+    lock(&process().lookups).count -= 1;
     result
 }
 
@@ -97,7 +116,8 @@ pub(crate) extern "C" fn before_fork() {
     process();
     IS_FORKING.store(true, Ordering::SeqCst);
     wait_until(try_take_gate);
-    wait_until(|| DELAYS.load(Ordering::SeqCst) == 0);
+    // No further lookup starts while this thread has the gate.
+    wait_until(|| !lock(&process().lookups).may_hold_lock());
 }
 
 pub(crate) extern "C" fn after_fork() {
@@ -107,7 +127,5 @@ pub(crate) extern "C" fn after_fork() {
 
 pub(crate) fn become_child() {
     FORKS.fetch_add(1, Ordering::Relaxed);
-    // If the wait has timed out, the child lacks the threads that would count down.
-    DELAYS.store(0, Ordering::SeqCst);
     after_fork();
 }
