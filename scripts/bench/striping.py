@@ -20,7 +20,7 @@ from pathlib import Path
 import bookkeeper_cluster
 from bookkeeper_cluster import BookKeeper
 from inkfast_cluster import InkfastCluster, find_inkfast, quorum_options
-from launcher.processes import DEADLINE, Process, Supervisor
+from launcher.processes import DEADLINE, Process, Supervisor, require
 from loads import Appends, Quorums
 from peers import ask, next_response, start_server, wait_for_port
 from report import figure, rounded
@@ -85,9 +85,11 @@ class InkfastLedgers:
     async def _start_writer(self, quorums: Quorums, window: int, seconds: int) -> tuple[Process, int]:
         load = [*quorum_options(quorums), f"--entry-bytes={ENTRY_BYTES}", f"--window={window}", f"--seconds={seconds}"]
         writer = await self.cluster.begin("bench", "append", "--no-baseline", "--output=json", *load)
+        while not (listed := await self.cluster.query("ledger", "list", "--state", "open")):
+            require(writer.is_running, "the writer has ended before its ledger was listed")
+        [only] = listed
         await asyncio.sleep(FAULT_DELAY)
-        [listed] = await self.cluster.query("ledger", "list", "--state", "open")
-        return writer, listed["ledger"]
+        return writer, only["ledger"]
 
 
 async def start_bookkeeper_writer(supervisor: Supervisor, cluster: BookKeeper) -> Process:
@@ -159,6 +161,14 @@ class Table:
         print(flush=True)
 
 
+async def start_systems(supervisor: Supervisor, home: Path, inkfast: Path) -> list[Ledgers]:
+    ours = InkfastCluster(supervisor, home, inkfast)
+    await ours.deploy(BOOKIES)
+    theirs = await bookkeeper_cluster.start(supervisor, home, BOOKIES)
+    writer = await start_bookkeeper_writer(supervisor, theirs)
+    return [InkfastLedgers(ours), BookKeeperLedgers(supervisor, theirs, writer)]
+
+
 async def seconds_for(action: Callable[[int], Awaitable[None]], ledger: int) -> float:
     start = time.monotonic()
     await action(ledger)
@@ -219,17 +229,18 @@ def main() -> None:
         parser.error("--rounds and --seconds must be at least 1")
     inkfast = find_inkfast()
 
-    async def measure(supervisor: Supervisor, home: Path) -> None:
-        ours = InkfastCluster(supervisor, home, inkfast)
-        await ours.deploy(BOOKIES)
-        theirs = await bookkeeper_cluster.start(supervisor, home, BOOKIES)
-        writer = await start_bookkeeper_writer(supervisor, theirs)
-        systems: list[Ledgers] = [InkfastLedgers(ours), BookKeeperLedgers(supervisor, theirs, writer)]
+    async def rates(supervisor: Supervisor, home: Path) -> None:
+        systems = await start_systems(supervisor, home, inkfast)
         await measure_sustained_rates(systems, arguments.rounds)
         await measure_rates(systems, arguments.rounds, arguments.seconds)
-        await measure_failures(systems, arguments.rounds)
 
-    supervise_in_new_directory(measure)
+    async def failures(supervisor: Supervisor, home: Path) -> None:
+        await measure_failures(await start_systems(supervisor, home, inkfast), arguments.rounds)
+
+    supervise_in_new_directory(rates)
+    # The failures get new clusters, because BookKeeper deletes the entry logs of the earlier loads minutes later, and
+    # that stalls the disk of both systems.
+    supervise_in_new_directory(failures)
 
 
 if __name__ == "__main__":
