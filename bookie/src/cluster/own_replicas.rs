@@ -20,7 +20,7 @@ use inkfast_catalog::incomplete::{MissingEntries, ReplicaRecord, UnverifiedRepli
 use inkfast_protocol::log::VersionedLedger;
 use inkfast_protocol::messages::READ_ENTRIES_MAX;
 use inkfast_protocol::replica::{Span, is_verified};
-use inkfast_protocol::{BookieId, EntryId, LedgerId, Refusal};
+use inkfast_protocol::{BookieId, EntryId, LedgerId, LedgerMetadata, Places, Refusal};
 use inkfast_text::shell::CommandLine;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
@@ -61,6 +61,8 @@ pub(super) enum Completion {
     Below(EntryId),
     /// The bookie has lost data, and cannot tell which entries it needs without the writer or a close.
     AwaitsEnd,
+    /// The fetch has stopped at an entry that was never confirmed, so the check has overestimated the ledger's end.
+    Overshot,
     /// The metadata has changed meanwhile, or the bookie is not registered yet.
     NotRecorded,
 }
@@ -78,6 +80,25 @@ fn shows_loss(error: &Error) -> bool {
     let Error::Unreadable { lost, .. } = error else { return false };
     // After a move, the entry is on a bookie that the fetch has not asked.
     lost.refusals.iter().all(|(_, refusal)| refusal.is_missing() && *refusal != Refusal::moved())
+}
+
+/// Returns whether a fetch has failed at an entry that the writer has not written to an ack quorum. A writer that
+/// crashes leaves such gaps in a striped ledger, because it has sent more entries to some bookies than to others.
+fn shows_unwritten(ledger: &LedgerMetadata, error: &Error) -> bool {
+    let Error::Unreadable { lost, .. } = error else { return false };
+    let fragment = ledger.last_fragment();
+    // All entries of a closed ledger are confirmed, and so are those of earlier fragments.
+    if ledger.entry_count().is_some() || lost.entry < fragment.first {
+        return false;
+    }
+
+    let mut absent_at = Places::default();
+    for (place, bookie) in fragment.ensemble.iter().enumerate() {
+        if lost.refusals.contains(&(*bookie, Refusal::Absent)) {
+            absent_at.insert(place);
+        }
+    }
+    ledger.replication.is_unwritten(lost.entry.get(), absent_at)
 }
 
 impl OwnReplicas {
@@ -119,6 +140,10 @@ impl OwnReplicas {
         }
         if let Err(error) = fetched {
             catalog.mark_replica(self.bookie, ledger).await?;
+            // The mark is needed in this case too, because the entries before the unwritten one may not be stored yet.
+            if shows_unwritten(&known.value, &error) {
+                return Ok(Completion::Overshot);
+            }
             return Err(error);
         }
 
@@ -410,6 +435,7 @@ impl OwnReplicas {
 #[cfg(test)]
 mod tests {
     use inkfast_protocol::reader::UnreadableEntry;
+    use inkfast_protocol::{LedgerState, Replication, WriterId};
 
     use super::*;
 
@@ -424,5 +450,37 @@ mod tests {
         assert!(shows_loss(&unreadable(Refusal::in_limbo())));
         assert!(!shows_loss(&unreadable(Refusal::moved())));
         assert!(!shows_loss(&unreadable(Refusal::Unknown("timed out".to_owned()))));
+    }
+
+    #[test]
+    fn an_absent_entry_is_no_failure_only_if_it_may_be_unconfirmed() {
+        let bookies = [0, 1, 2, 3, 4].map(|number| BookieId(Uuid::from_u128(number)));
+        let id = LedgerId::new(1).unwrap();
+        let writer = WriterId(Uuid::from_u128(9));
+        let replication = Replication::new(5, 3, 2).unwrap();
+        let mut ledger = LedgerMetadata::new(id, writer, replication, bookies.to_vec());
+        // The entries 5 and 10 belong to the first three bookies.
+        let unreadable = |entry, refusals: [Refusal; 3]| {
+            let refusals = bookies.into_iter().zip(refusals).collect();
+            let lost = UnreadableEntry { entry: EntryId::new(entry), refusals };
+            Error::Unreadable { ledger: id, lost }
+        };
+        let absent = |entry| unreadable(entry, [const { Refusal::Absent }; 3]);
+        let timeout = || Refusal::Unknown("timed out".to_owned());
+
+        assert!(shows_unwritten(&ledger, &absent(5)));
+        let two_absent = unreadable(5, [Refusal::Absent, timeout(), Refusal::Absent]);
+        assert!(shows_unwritten(&ledger, &two_absent));
+        let one_absent = unreadable(5, [Refusal::Absent, timeout(), Refusal::in_limbo()]);
+        assert!(!shows_unwritten(&ledger, &one_absent));
+
+        let mut ensemble = bookies.to_vec();
+        ensemble[4] = BookieId(Uuid::from_u128(5));
+        ledger.change_ensemble(EntryId::new(10), 0, ensemble);
+        assert!(!shows_unwritten(&ledger, &absent(5)));
+        assert!(shows_unwritten(&ledger, &absent(10)));
+
+        ledger.state = LedgerState::Closed { last: Some(EntryId::new(10)), length: 0 };
+        assert!(!shows_unwritten(&ledger, &absent(10)));
     }
 }

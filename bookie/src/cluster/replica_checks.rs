@@ -339,7 +339,11 @@ impl Checks {
                 *pending = Pending { outcome: Some(completion), poll_at, ..Pending::new() };
                 self.to_refill.remove(&ledger);
             }
-            Ok(completion @ (Completion::AwaitsEnd | Completion::NotRecorded)) => {
+            Ok(
+                completion @ (Completion::AwaitsEnd
+                | Completion::Overshot
+                | Completion::NotRecorded),
+            ) => {
                 pending.back_off(Some(completion));
             }
             Err(error) => {
