@@ -61,7 +61,7 @@ pub(super) enum Completion {
     Below(EntryId),
     /// The bookie has lost data, and cannot tell which entries it needs without the writer or a close.
     AwaitsEnd,
-    /// The fetch has stopped at an entry that was never confirmed, so the check has overestimated the ledger's end.
+    /// The fetch has stopped at an entry that no ack quorum has, so the check has overestimated the ledger's end.
     Overshot,
     /// The metadata has changed meanwhile, or the bookie is not registered yet.
     NotRecorded,
@@ -140,8 +140,10 @@ impl OwnReplicas {
         }
         if let Err(error) = fetched {
             catalog.mark_replica(self.bookie, ledger).await?;
-            // The mark is needed in this case too, because the entries before the unwritten one may not be stored yet.
-            if shows_unwritten(&known.value, &error) {
+            // Without `refill_end`, the end is only an upper bound. The mark is needed even if it was too high, because
+            // the entries before the unwritten one may not be stored yet.
+            if refill_end.is_none() && shows_unwritten(&known.value, &error) {
+                tracing::debug!(%ledger, %error, "entry was not written, checking the replica again");
                 return Ok(Completion::Overshot);
             }
             return Err(error);
