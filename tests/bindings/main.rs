@@ -21,6 +21,8 @@ mod failover;
 mod rust_driver;
 #[path = "../releases/0c6f473/tests/bindings/rust_driver.rs"]
 mod rust_driver_0c6f473;
+#[path = "../releases/11ad8b4/tests/bindings/rust_driver.rs"]
+mod rust_driver_11ad8b4;
 #[path = "../releases/b01fb86/tests/bindings/rust_driver.rs"]
 mod rust_driver_b01fb86;
 #[path = "../releases/d246cc6/tests/bindings/rust_driver.rs"]
@@ -29,9 +31,9 @@ mod rust_driver_d246cc6;
 mod rust_driver_dfa58ec;
 
 /// The drivers and scripts that the quick tier runs: the current ones, those of 0.1.3, and those of the latest release.
-const MAIN_RELEASES: &[Option<&str>] = &[None, Some("dfa58ec"), Some("b01fb86")];
+const MAIN_RELEASES: &[Option<&str>] = &[None, Some("dfa58ec"), Some("11ad8b4")];
 /// The other releases that have drivers.
-const OTHER_RELEASES: &[Option<&str>] = &[Some("0c6f473"), Some("d246cc6")];
+const OTHER_RELEASES: &[Option<&str>] = &[Some("0c6f473"), Some("d246cc6"), Some("b01fb86")];
 
 /// Starts three bookies in a runtime of their own.
 fn start() -> (Runtime, Cluster) {

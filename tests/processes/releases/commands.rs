@@ -40,8 +40,8 @@ pub(super) fn assert_data_opens(home: &Path) {
     run(&[&["certs", "create", "--dir", "certs", "--name", "b3"], &CLIENTS[..]].concat());
 
     run(&["metastore", "restore", "backup", "--dir", "restored"]);
-    // A restore puts open ledgers into recovery.
-    Release::start(home, "restored").assert_metadata(&["state"]);
+    // A restore puts open ledgers into recovery, and only an open ledger is listed with a writer.
+    Release::start(home, "restored").assert_metadata(&["state", "writer"]);
 
     // The data of 0.1.2 has neither mirrors, nor seals, options and properties.
     let has_mirrors = home.join("b1/.mirror").exists();
@@ -142,7 +142,13 @@ impl<'a> Release<'a> {
 
     /// Checks what the metastore knows without bookies. The fields `changed` of ledgers may differ.
     fn assert_metadata(&self, changed: &[&str]) {
-        assert_has(&self.json(&["ledger", "list"]), &self.expected("ledgers.json")[0], changed);
+        let mut expected = self.expected("ledgers.json").remove(0);
+        // Only the bookies know whether a writer is connected.
+        let ledgers = expected.as_array_mut().unwrap().iter_mut();
+        for writer in ledgers.filter_map(|ledger| ledger.get_mut("writer")) {
+            *writer = json!("unknown");
+        }
+        assert_has(&self.json(&["ledger", "list"]), &expected, changed);
         assert_has(&self.json(&["access", "list"]), &self.expected("access.json")[0], &[]);
         assert_eq!(numbers_in(&self.text(&["bookie", "repairs"])), ["3600", "64"]);
         let retention = self.text(&["log", "retain", "kept"]);
